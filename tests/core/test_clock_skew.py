@@ -69,6 +69,26 @@ def test_a_clock_that_is_set_while_the_node_runs_is_noticed_at_once_and_without_
     assert isinstance(error(heard, 0), ClockSkewed)
 
 
+def test_old_frames_do_not_make_a_right_clock_wrong() -> None:
+    """A node stands still, and then reads what the others had asked it."""
+    cluster = Cluster()
+    cluster.pass_time(3_000)
+    *others, late = cluster.nodes
+    for node in others:
+        node._skew.was_set()
+        node.end_turn()
+    cluster.now_ms += 45_000
+    cluster.wall_ms += 45_000
+    for node in cluster.nodes:
+        cluster.begin(node)
+    for node in others:
+        link = cluster.links[node.id, late.id]
+        frames, link.wire = link.wire, []
+        for message in cluster.readers[id(link)].feed(b"".join(frames)):
+            late.receive(cluster.back[node.id, late.id], message)
+    assert (late.now.skew_ms, late.now.wall_ms) == (0, cluster.wall_ms)
+
+
 def test_what_was_written_within_the_limit_can_be_deleted_anywhere() -> None:
     cluster, heard = Skewed(29_000), Heard()
     a, b, _ = cluster.nodes

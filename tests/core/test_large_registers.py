@@ -143,6 +143,27 @@ def test_a_start_restores_a_linearizable_collection_from_engine_and_log() -> Non
         before = after
 
 
+def test_a_node_starts_although_a_purge_was_faster_than_the_log() -> None:
+    """FLUSHDB removes the stored record, while the log still has a change of it."""
+    machine, dots = Machine(), DotSource(b"node01", b"inc1")
+    state = AddMembers(tuple(b"member-%d" % each for each in range(300)), LIMIT).apply(dots, b"", 1, 0)
+    before = Register(BALLOTS[1], BALLOTS[0], state).encode()
+    after = Register(BALLOTS[2], BALLOTS[1], RemoveMembers((b"member-2",)).apply(dots, state, 2, 0)).encode()
+    change = register_changes.change(before, after)
+    assert change is not None
+    machine.store.append([encode_chunk([SLOT], [RKEY], [before[:8]], [change])])
+    machine.open()
+    assert not machine.find(1)
+    # A flush has stored the newer record, and its changes are still in the log.
+    machine.store.put(SLOT, RKEY, b"", after)
+    machine.store.append(
+        [encode_rows([(SLOT, RKEY, b"", after)]), encode_chunk([SLOT], [RKEY], [before[:8]], [change])]
+    )
+    machine.open()
+    record = machine.find(1)
+    assert record is not None and encoded(record) == encoded(after)
+
+
 def test_a_change_of_another_state_is_noticed(scene: Scene) -> None:
     dots, record = DotSource(b"node01", b"inc1"), scene.records[0]
     assert isinstance(record, LargeRegister)

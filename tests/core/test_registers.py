@@ -8,6 +8,7 @@ import pytest
 from tests.core.cluster import Cluster, Heard
 from tests.core.moves import FORGETFUL, KEY, NEW, OLD, SLOT, Moves
 
+from ringwise.core.cluster.paxos_messages import Learn
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import LINEARIZABLE, ONE, QUORUM
 from ringwise.core.coordinator import linearizable_batch, linearizable_keys
@@ -367,6 +368,77 @@ def test_a_lock_does_not_expire_when_a_clock_is_set(step_ms: int, number: int) -
         cluster.run()
         assert state(heard, index) == b"0"
         wrong_ms = step_ms
+
+
+def test_an_accept_does_not_take_back_a_promise_of_the_same_turn() -> None:
+    """The last vote for a proposal arrives, and then another proposer asks this owner for a greater ballot."""
+    cluster, heard = Cluster(), Heard()
+    owners = cluster.nodes[0].topology.owners[cluster.nodes[0].bucket.slot_of(KEY)]
+    first, second, third = map(cluster.by_id.__getitem__, owners)
+
+    def increment(node: Node, index: int) -> None:
+        node.registers.run(KEY, "increment", (b"1", 0), heard, index, node.bucket)
+
+    def carry(sender: Node, receiver: Node) -> None:
+        """What one node has sent to the other over both connections."""
+        ways = (
+            (cluster.links[sender.id, receiver.id], cluster.back[sender.id, receiver.id]),
+            (cluster.back[receiver.id, sender.id], cluster.links[receiver.id, sender.id]),
+        )
+        for link, answers in ways:
+            frames, link.wire = link.wire, []
+            for message in cluster.readers[id(link)].feed(b"".join(frames)):
+                receiver.receive(answers, message)
+
+    for index, node in enumerate((first, third)):
+        increment(node, index)
+        cluster.run()
+    increment(first, 2)
+    cluster.step(first)
+    carry(first, third)
+    cluster.step(third)
+    second.clock.last += 1_000  # so its ballot is greater
+    increment(second, 3)
+    cluster.step(second)
+    carry(third, first)
+    carry(second, first)
+    cluster.step(first)
+    carry(first, third)
+    cluster.step(third)
+    for _ in range(100):
+        cluster.pass_time(10)
+    numbers = [state(heard, index) for index, (kind, _) in heard.outcomes.items() if kind == "updated"]
+    assert len(numbers) == len(set(numbers)) >= 3
+
+
+def test_a_read_asks_by_the_document_that_named_the_owners() -> None:
+    """A node stands still while a slot moves, and another owner comes. Then it reads a GET, and after that the new document."""
+    moves, heard = Moves(5, FORGETFUL), Heard()
+    away, first, former = moves.owners
+    new = moves.others[0]
+    for index, value in enumerate((b"older", OLD)):
+        first.registers.run(KEY, "put", (value, b"", 0, 0), heard, index, first.bucket)
+        moves.until(lambda index=index: index in heard.outcomes)  # type: ignore[misc]
+    former.surplus_copies.tick = lambda: None  # type: ignore[method-assign]  # it deletes its copy later
+    wires = {pair: (moves.links.pop(pair), moves.back.pop(pair)) for pair in [*moves.links] if away.id in pair}
+    moves.nodes.remove(away)
+    moves.move(first, away, new)
+    moves.until(lambda: not moves.is_moving(first) and new.id in first.topology.owners[SLOT])
+    first.update(KEY, "put", (NEW, b"", 0, 0), LINEARIZABLE, heard, 5)
+    moves.until(lambda: 5 in heard.outcomes)
+    moves.nodes.append(away)
+    for pair, (link, twin) in wires.items():
+        moves.links[pair], moves.back[pair] = link, twin
+    moves.begin(away)
+    away.get(KEY, LINEARIZABLE, heard, 6)
+    assert first.topology.document is not None
+    away.receive(moves.links[away.id, first.id], Learn(first.topology.document.encode()))
+    for link, twin in wires.values():
+        link.wire.clear()
+        twin.wire.clear()
+    for _ in range(50):
+        moves.pass_time(10)
+    assert state(heard, 6) == NEW
 
 
 def test_members_of_a_linearizable_collection_are_not_collected() -> None:

@@ -142,11 +142,11 @@ class Node:
         self.hints = HintedHandoff(shared)
         self.fallbacks = Fallbacks(shared, self.hints)
         self.catch_up = CatchUp(shared)
-        self.replica = Replica(shared, self.catch_up, self.hints)
+        self.acceptor = RegisterAcceptor(shared)
+        self.replica = Replica(shared, self.catch_up, self.hints, self.acceptor)
 
         self._forming = forming = Forming(paxos, config, self.now)
         self.forwarding = forwarding = Forwarding(shared)
-        self.acceptor = RegisterAcceptor(shared)
         self.registers = registers = Registers(shared, forming, forwarding, self.acceptor)
         self.reads = reads = ReadCoordinator(shared, forming, forwarding, registers, self.fallbacks, self.catch_up)
         self.writes = WriteCoordinator(shared, forming, forwarding, registers, reads, self.hints, self.fallbacks)

@@ -31,7 +31,8 @@ from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.indexed_collection import indexed_if_large, is_excerpt
 from ringwise.core.data.keys import BUCKET_BYTES, key_of, storage_key
 from ringwise.core.data.record import CHECKSUM_BYTES, Indexed, is_intact
-from ringwise.core.data.register_changes import changed, is_change
+from ringwise.core.data.register import is_register
+from ringwise.core.data.register_changes import changed, is_change, is_included
 from ringwise.core.data.versions import max_stamp, merge
 from ringwise.core.handoff.hints import BUCKET as HINTS
 from ringwise.core.peers.messages import decode_chunk
@@ -188,7 +189,8 @@ class Store:
                     others.append(position)
                     continue
             elif base:
-                if len(base) > CHECKSUM_BYTES:  # a delta, and its record is not here
+                # A delta without its record, or a state that the owners vote on.
+                if len(base) > CHECKSUM_BYTES or is_register(record):
                     others.append(position)
                     continue
                 absent.append(position)
@@ -434,7 +436,9 @@ class Store:
                     continue
             if is_change(record):
                 state = changed(present or b"", record)
-                assert state is not None, "the log has all changes of the key since the stored record"
+                if state is None:  # a flush or a purge was faster than the log
+                    assert is_included(record, present or b""), "the log lacks a change of a linearizable key"
+                    continue
             else:
                 state = merge(b"", merge(present, record) if present and present[:CHECKSUM_BYTES] != base else record)
             if type(state) is bytes:

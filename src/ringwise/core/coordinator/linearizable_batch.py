@@ -107,7 +107,7 @@ class AcceptBatches(NodeProtocol):
         batch.present.append(record)
         batch.records.append(new_record)
         batch.sent.append(sent)
-        batch.size += len(sent)
+        batch.size += records.size_of(sent)
         if batch.size > self._config.frame_bytes_max // 2:
             self._send(self.open.pop(place))
         return True

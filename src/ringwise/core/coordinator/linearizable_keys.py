@@ -20,9 +20,11 @@ An operation takes effect once. If an accept fails, nobody knows yet whether its
 from __future__ import annotations
 
 from collections import Counter, OrderedDict, deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import chain
+from math import inf
 
 from msgspec import structs
 
@@ -74,7 +76,10 @@ PROMISES_MAX = 100_000  # next ballots that are remembered, in 25 MB
 OPERATIONS_COUNTED_DEFAULT = 256
 OPERATIONS_COUNTED = OPERATIONS_COUNTED_DEFAULT  # the simulator and the tests change it
 HANDOVER_SHARE = 0.9
+TAKEN_BACK_MS = 60_000.0  # for so long, a key that several nodes use is not handed over again
+TAKEN_BACK_MAX = 10_000  # such keys
 
+_NO_NODE = NO_BALLOT[:NODE_BYTES]
 _NO_OPTIONS = b"", 0, 0  # content type, flags and expiry of a plain SET
 
 
@@ -121,6 +126,7 @@ class Registers(NodeProtocol):
         self._promised: OrderedDict[bytes, bytes] = OrderedDict()
         self._origins: Counter[NodeId] = Counter()  # of the last operations
         self._heir = b""  # the owner that gets the keys which it uses
+        self._taken_back: OrderedDict[bytes, float] = OrderedDict()  # by row key: when others used it, too
 
     # -- operations
 
@@ -263,12 +269,24 @@ class Registers(NodeProtocol):
             self._accept_batches.seal()
         self._agreed_reads.seal()
         requests, self.requests = self.requests, {}
-        for peer, request in requests.items():
+        for request in chain.from_iterable(map(self._parts, requests.values())):
             request.id, request.started_ms = self._peers.next_id(), self._now.now_ms
             questions = [round_.question for _, round_ in request.asked]
             frame = encode(AskRegisters(request.id, self._topology.epoch, self._clock.last, questions))
-            if not self._peers.ask(peer, request, frame):
-                request.lost(peer)
+            if not self._peers.ask(request.peer, request, frame):
+                request.lost(request.peer)
+
+    def _parts(self, request: _Request) -> Iterator[_Request]:
+        """The questions of a request, in frames of limited size (B3)."""
+        part, size = _Request(self, request.peer), 0
+        for asked in request.asked:
+            part.asked.append(asked)
+            size += records.size_of(asked[1].question.state or b"")
+            if size > self._config.frame_bytes_max:
+                yield part
+                part, size = _Request(self, request.peer), 0
+        if part.asked:
+            yield part
 
     def _begin(self, key: PendingKey) -> None:
         record = self._store.find(key.slot, key.rkey)
@@ -293,7 +311,16 @@ class Registers(NodeProtocol):
             self._clock.last = stamp = self._clock.last + 1
             self._run(key, ballot_of(stamp, self._proposer, fast=True), NO_BALLOT, state, 0, record)
         else:
+            if node_in(register.promised) not in (self._peers.me, _NO_NODE):
+                self._take_back(key.rkey)
             self._ask(key, Question(key.slot, key.rkey, self._next_ballot(), known=known), state)
+
+    def _take_back(self, rkey: bytes) -> None:
+        """Another owner may be changing the key. If it got the key again, the two would disturb each other."""
+        self._taken_back[rkey] = self._now.now_ms
+        self._taken_back.move_to_end(rkey)
+        if len(self._taken_back) > TAKEN_BACK_MAX:
+            self._taken_back.popitem(last=False)
 
     def _has_majority(self, slot: int) -> bool:
         number = self._topology.owner_set[slot]
@@ -318,7 +345,9 @@ class Registers(NodeProtocol):
     def _ballot_after(self, key: PendingKey, results: Sequence[Result]) -> bytes:
         """The next ballot, which may be for the owner that has forwarded these operations."""
         ballot, heir = self._next_ballot(), self._heir
-        if heir and heir in self._topology.serving[key.slot] and all(each.operation.origin == heir for each in results):
+        if not heir or self._now.now_ms < self._taken_back.get(key.rkey, -inf) + TAKEN_BACK_MS:
+            return ballot
+        if heir in self._topology.serving[key.slot] and all(each.operation.origin == heir for each in results):
             return ballot_of(stamp_of(ballot), heir + self._proposer[NODE_BYTES:])
         return ballot
 
@@ -402,15 +431,18 @@ class Registers(NodeProtocol):
                 state = versions.merge(state, ordinary or b"")
             elif vote.accepted == accepted and vote.state is not None:
                 state = vote.state
-        record = self._common_record(key, question.ballot, accepted)
-        self._run(key, question.ballot, accepted, state, round_.last_operation if is_chosen else 0, record)
+        if self._has_common_record(key, question.ballot, accepted):
+            # The accept goes with those of other keys at the end of the turn. This owner may promise another ballot before that.
+            self._remember(key.rkey, question.ballot + accepted)
+            self.ready.append(key)
+            return
+        self._run(key, question.ballot, accepted, state, round_.last_operation if is_chosen else 0)
 
-    def _common_record(self, key: PendingKey, promised: bytes, accepted: bytes) -> bytes | None:
-        """The record of this node, if the owners that have just voted should have the same."""
+    def _has_common_record(self, key: PendingKey, promised: bytes, accepted: bytes) -> bool:
+        """Whether the owners that have just voted should have the same record as this node."""
         if key.runs or key.tries or is_fast(accepted) or accepted == NO_BALLOT:
-            return None
-        record = self._store.find(key.slot, key.rkey)
-        return record if record and registers.ballots_in(record) == promised + accepted else None
+            return False
+        return registers.ballots_in(self._store.find(key.slot, key.rkey) or b"") == promised + accepted
 
     def _newest(self, round_: Round) -> bytes:
         """The ballot of the state to go on from. A fast one counts only if it may last; then no other one may."""

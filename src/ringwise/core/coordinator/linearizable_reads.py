@@ -41,6 +41,7 @@ class _Batch(Request):
     reads: AgreedReads
     replicas: Replicas
     need: int
+    epoch: int  # of the topology document with these owners
     rkeys: list[bytes] = field(default_factory=list)
     slots: list[int] = field(default_factory=list)
     records: list[bytes] = field(default_factory=list)
@@ -86,7 +87,7 @@ class AgreedReads(NodeProtocol):
         place = number, rkey[:BUCKET_BYTES], need
         batch = self.open.get(place)
         if batch is None:
-            batch = self.open[place] = _Batch(self, replicas, need)
+            batch = self.open[place] = _Batch(self, replicas, need, topology.epoch)
         position = batch.positions.get(rkey, -1)
         if position >= 0 and batch.records[position] is record:
             batch.readers[position].append(reader)
@@ -104,7 +105,7 @@ class AgreedReads(NodeProtocol):
         batches, self.open = self.open, {}
         for batch in batches.values():
             batch.id, batch.started_ms = self._peers.next_id(), self._now.now_ms
-            me, epoch, stamp = self._peers.me, self._topology.epoch, self._clock.last
+            me, epoch, stamp = self._peers.me, batch.epoch, self._clock.last
             checksums = b"".join([record[:CHECKSUM_BYTES] for record in batch.records])
             frame = encode(CompareStates(batch.id, epoch, stamp, batch.slots, batch.rkeys, checksums))
             batch.same.add(me)

@@ -39,6 +39,11 @@ def is_change(sent: bytes) -> bool:
     return sent[FORM_AT : FORM_AT + 1] == b"\x09"
 
 
+def is_included(sent: bytes, record: bytes) -> bool:
+    """Whether a stored record is at least as new as the one that a change led to."""
+    return not record or register.decode(record).accepted >= sent[ACCEPTED_AT:_DELTA_AT]
+
+
 def changed(before: bytes, sent: bytes) -> bytes | None:
     """The record after a change; None if the change was made from another record."""
     state, delta = record.state_in_register(before), sent[_DELTA_AT:]

@@ -14,7 +14,7 @@ A node with a skewed clock uses the time of the others, so its reads hide exactl
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Sequence
 from math import inf
 
 from ringwise.core.cluster.topology import Topology
@@ -43,6 +43,9 @@ class ClockSkew:
         self._conditions = conditions
         self._limit_ms = clock.max_offset_ms // 2
         self._clocks: dict[NodeId, float] = {}  # by peer: its wall clock minus this node's monotonic clock
+        self._announced: dict[
+            NodeId, float
+        ] = {}  # the same, as the peer said by itself; exact only if that came at once
         self.own_ms = 0.0  # the same of this machine, at the last comparison
         self._ask_ms = 0.0
         self._reported_ms = 0.0  # the skew in the condition: small differences between measurements do not change it
@@ -72,12 +75,14 @@ class ClockSkew:
         now = self._now
         if not message.wall_ms:
             self._peers.post(link, encode(Time(message.sent_ms, now.wall_ms)))
-            clock_ms = message.own_ms - now.now_ms  # less exact than the half-way time of an answer
+            clock_ms = message.own_ms - now.now_ms
             if message.own_ms and abs(clock_ms - self._clocks.get(link.peer, -inf)) > STEP_MS:
-                self._clocks[link.peer] = clock_ms
+                self._announced[link.peer] = clock_ms
                 self._compare()
+                self.ask(link)
         elif 0 <= now.now_ms - message.sent_ms <= ROUND_TRIP_MS_MAX:
             self._clocks[link.peer] = message.wall_ms - (message.sent_ms + now.now_ms) / 2
+            self._announced.pop(link.peer, None)
             self._compare()
 
     def _compare(self) -> None:
@@ -85,7 +90,8 @@ class ClockSkew:
         members = self._topology.members
         own_ms = self.own_ms = now.machine_ms - now.now_ms
         clocks = {node: clock_ms for node, clock_ms in self._clocks.items() if node in members}
-        now.uncertainty_ms = _farthest(clocks, own_ms)
+        announced = [clock_ms for node, clock_ms in self._announced.items() if node in members]
+        now.uncertainty_ms = _farthest([*clocks.values(), *announced], own_ms)
         behind = [node for node, clock_ms in clocks.items() if own_ms - clock_ms > limit_ms]
         ahead = [node for node, clock_ms in clocks.items() if clock_ms - own_ms > limit_ms]
         if 2 * len(behind) > len(members) or 2 * len(ahead) > len(members) or (behind and len(members) == 2):
@@ -93,7 +99,7 @@ class ClockSkew:
             skew_ms = own_ms - sorted(clocks[node] for node in others)[len(others) // 2]
             right_ms = sorted([*clocks.values(), own_ms])[(1 + len(clocks)) // 2]
             now.skewed(right_ms, skew_ms)
-            now.uncertainty_ms = _farthest(clocks, right_ms)
+            now.uncertainty_ms = _farthest([*clocks.values(), *announced], right_ms)
             self._report(skew_ms, others, "this node takes no writes", severe=True)
             self._forget_far_stamps()
             return
@@ -123,6 +129,6 @@ class ClockSkew:
         self._conditions.set("clock_skew", message, "set the clocks of all nodes right (NTP)", severe=severe)
 
 
-def _farthest(clocks: Mapping[NodeId, float], own_ms: float) -> int:
+def _farthest(clocks: Sequence[float], own_ms: float) -> int:
     """How far the clock of another member is from this one, at most."""
-    return round(max((abs(clock_ms - own_ms) for clock_ms in clocks.values()), default=0))
+    return round(max((abs(clock_ms - own_ms) for clock_ms in clocks), default=0))

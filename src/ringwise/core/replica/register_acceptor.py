@@ -39,6 +39,11 @@ from ringwise.core.peers.messages import (
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 Then = Callable[[Vote], None]
+
+
+def _nobody_waits() -> None: ...
+
+
 _NOT_IN_MEMORY = b"\xff" * messages.DIGEST_BYTES  # a question about the key alone loads its record
 
 
@@ -101,6 +106,11 @@ class RegisterAcceptor(NodeProtocol):
         base, record = old[: messages.DIGEST_BYTES], register.encode()
         self._store.put(slot, rkey, base, record)
         self._chunks.append(messages.encode_rows([(slot, rkey, base, record)]))
+
+    def note_merged(self, rkey: bytes) -> None:
+        """A hint or a repair has brought a state. Readers are told of it when it is on the disk."""
+        self._changed.add(rkey)
+        self.votes.append(_nobody_waits)
 
     def is_unsynced(self, rkey: bytes) -> bool:
         """Whether the last promise or state of a key is not on the disk yet."""

@@ -29,6 +29,7 @@ from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, Read, ReadReply, Row, Write, WriteReply
 from ringwise.core.rate_limit import KeyRateLimit
 from ringwise.core.replica.catch_up import CatchUp
+from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 GAP_DOTS = 64  # changes beyond a gap; fewer are probably on their way, and each of them makes every write slower
@@ -45,8 +46,9 @@ class Hints(Protocol):
 class Replica(NodeProtocol):
     """Applies the writes and answers the reads of other nodes."""
 
-    def __init__(self, shared: SharedState, catch_up: CatchUp, hints: Hints) -> None:
+    def __init__(self, shared: SharedState, catch_up: CatchUp, hints: Hints, acceptor: RegisterAcceptor) -> None:
         super().__init__(shared)
+        self._acceptor = acceptor
         self._catch_up = catch_up
         self._hints = hints
         self._gap_limit = KeyRateLimit()
@@ -173,6 +175,8 @@ class Replica(NodeProtocol):
         stamp = versions.shadowing_stamp(state, record) if state != record else 0
         if state != local:
             self._store.put(slot, rkey, local[:8], state)
+            if is_register(state):
+                self._acceptor.note_merged(rkey)
         if stamp:
             higher.append((position, stamp))
         if isinstance(state, rows.IndexedCollection) and len(state.cloud) + len(state.progress.missing) > GAP_DOTS:
