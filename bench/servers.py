@@ -257,7 +257,7 @@ def ringwise(
     if not binary.exists():
         raise BenchmarkError(f"{binary} is missing: run make setup")
     # Clients, HTTP and peers each count up from a port of their own, a thousand apart.
-    first = free_ports([base + node for base in (0, 1000, 2000, 3000) for node in range(nodes)])
+    first = free_ports([base + node for base in (0, 1000, 2000, 3000, 4000) for node in range(nodes)])
     ports = [first + node for node in range(nodes)]
     directory.mkdir(parents=True)
     options = [

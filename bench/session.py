@@ -50,6 +50,7 @@ class IdleNode:
         self.repair: Any = None
         self.hints: Any = None
         self.fallbacks: Any = None
+        self.relays: Any = None
         self.liveness: Any = None
         self.bootstrap: Any = None
         self.tombstones: Any = None
@@ -100,6 +101,9 @@ class IdleNode:
         raise NotImplementedError
 
     def remove(self, name: str, done: object) -> None:
+        raise NotImplementedError
+
+    def remove_datacenters(self, names: object, force: bool, done: object) -> None:
         raise NotImplementedError
 
     def abort(self, done: object) -> None:

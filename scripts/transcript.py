@@ -29,7 +29,7 @@ COMMAND_TIMEOUT_S = 120.0
 UP_TIMEOUT_S = 300.0  # the first `make up` installs
 SOON_S = 10.0
 PAUSE_S = 0.1
-NODES = 5  # of the largest cluster on a page
+NODES = 6  # of the largest cluster on a page
 # The first port of each kind, as pages name them; those of the other nodes count up from there.
 PORTS = (7379, 8379, 9379, 10379)
 UP = re.compile(r"make up|\.venv/bin/ringwise dev --data-dir \S+( --[-a-z]+ \d+)*")

@@ -15,6 +15,7 @@ from .conftest import free_base
     ("page", "commands"),
     [
         ("README.md", 10),
+        ("docs/datacenters.md", 14),
         ("docs/first-hour.md", 26),
         ("docs/grow.md", 8),
         ("docs/locks.md", 11),
@@ -25,4 +26,4 @@ def test_everything_goes_as_the_page_says(page: str, commands: int, tmp_path: Pa
     missing = [tool for tool in ("redis-cli", "curl") if shutil.which(tool) is None]
     if missing:
         pytest.skip(f"not on this machine: {', '.join(missing)}")
-    assert run(ROOT / page, free_base(), tmp_path / "data") >= commands
+    assert run(ROOT / page, free_base(6), tmp_path / "data") >= commands

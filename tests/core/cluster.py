@@ -242,9 +242,13 @@ def change_slots(topology: Topology, *slots: int, later: int = 0) -> None:
     topology.changed_max = topology.epoch
 
 
+def member_of(i: int, datacenter: str = "") -> Member:
+    return Member(f"n{i + 1}", bytes([i + 1]) * 6, "127.0.0.1", 9379 + i, 7379 + i, 8379 + i, dc=datacenter)
+
+
 @cache
-def _document(count: int, formed: bool) -> Document:
-    members = [Member(f"n{i + 1}", bytes([i + 1]) * 6, "127.0.0.1", 9379 + i, 7379 + i, 8379 + i) for i in range(count)]
+def _document(count: int, formed: bool, datacenters: tuple[str, ...] = ("",)) -> Document:
+    members = [member_of(i, datacenters[i % len(datacenters)]) for i in range(count)]
     document: Document | None = first_document(b"c" * 16, members[0])
     for member in members[1:]:
         assert document is not None
@@ -259,8 +263,14 @@ def _document(count: int, formed: bool) -> Document:
 class Cluster:
     """`count` formed nodes, all linked."""
 
-    def __init__(self, count: int = 3, config: NodeConfig | None = None, formed: bool = True) -> None:
-        document = _document(count, formed)
+    def __init__(
+        self,
+        count: int = 3,
+        config: NodeConfig | None = None,
+        formed: bool = True,
+        datacenters: tuple[str, ...] = ("",),
+    ) -> None:
+        document = _document(count, formed, datacenters)
         self.now_ms = 1000.0
         self.wall_ms = 1_700_000_000_000
         self.config = config or NodeConfig()
@@ -280,6 +290,7 @@ class Cluster:
 
     def _start(self, member: Member, document: Document, store: DictStore) -> Node:
         topology = Topology()
+        topology.me = member.id
         topology.install(document)
         return self._node(member, topology, store)
 

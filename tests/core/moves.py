@@ -25,8 +25,8 @@ FORGETFUL = NodeConfig(repair_interval_ms=0, hints_max=0, step_pause_ms=0)
 class Moves(Cluster):
     """Nodes of which three own the key. Only its slot moves."""
 
-    def __init__(self, count: int = 5, config: NodeConfig = FAST) -> None:
-        super().__init__(count, config)
+    def __init__(self, count: int = 5, config: NodeConfig = FAST, datacenters: tuple[str, ...] = ("",)) -> None:
+        super().__init__(count, config, datacenters=datacenters)
         self.owners = [self.by_id[owner] for owner in self.nodes[0].topology.owners[SLOT]]
         self.others = [node for node in self.nodes if node not in self.owners]
         for store in self.stores:

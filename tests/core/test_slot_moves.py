@@ -348,4 +348,6 @@ def test_any_changes_in_any_order_keep_the_overlap_and_end(changes: list[str], r
             document = following
     document = settled(document)
     assert all(each.weight for each in document.members)
-    assert {len(set(owners)) for owners in document.owners()} == {min(document.replicas, len(document.members))}
+    assert {len(set(owners)) for owners in document.owners()} == {
+        min(document.copies(document.replicas), len(document.members))
+    }

@@ -74,9 +74,13 @@ class FakeRepair:
         self.running = True
 
 
+class NoRelays:
+    relayed = repeated = 0
+
+
 class NoFilling:
     donors: dict[NodeId, Donor] = {}  # noqa: RUF012
-    received = unreadable = 0
+    received = received_bytes = unreadable = 0
     active = False
     share = 1.0
     waits_for: list[NodeId] = []  # noqa: RUF012
@@ -160,6 +164,7 @@ class FakeNode:
         self.buckets: dict[str, FakeNode] = {"0": self}  # that were selected
         self.hints: Any = NoHints()
         self.fallbacks: Any = NoFallbacks()
+        self.relays: Any = NoRelays()
         self.sloppy = False  # a stand-in counts for whatever is asked
         self.bootstrap: Any = NoFilling()
         self.tombstones: Any = NoReaping()
@@ -281,6 +286,9 @@ class FakeNode:
     def remove(self, name: str, done: Callable[[Document | Failure], None]) -> None:
         node = next(member.id for member in self.topology.members.values() if member.name == name)
         self._decide(lambda document: remove(document, name, node), done)
+
+    def remove_datacenters(self, names: object, force: bool, done: object) -> None:
+        raise NotImplementedError
 
     def abort(self, done: Callable[[Document | Failure], None]) -> None:
         self._decide(abort, done)

@@ -95,7 +95,7 @@ def test_what_is_announced_is_what_a_node_speaks_for() -> None:
             node = FakeNode(me=me)
             node.down.update(down)
             told = ports_by_slot(node) if told is None else told
-            mine = [is_first(node.topology, slot, node.id, node.is_up) for slot in range(SLOTS)]
+            mine = [is_first(node.topology.local[slot], node.id, node.is_up) for slot in range(SLOTS)]
             assert mine == [ports[0] == member.cluster_port for ports in told]
             claimed += [slot for slot in range(SLOTS) if mine[slot]]
         assert sorted(claimed) == list(range(SLOTS))

@@ -11,6 +11,7 @@ from ringwise.cli.node_client import NodeClient
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
 from ringwise.cli.output import aligned, print_json
+from ringwise.core.cluster.copies import least_copies, parse_copies
 
 F = TypeVar("F", bound=Callable[..., object])
 
@@ -47,8 +48,9 @@ def _rules(command: F) -> F:
             "--r", help="Level of reads that name none: one, quorum, all, strong, a number of owners, or default."
         ),
         click.option(
-            "--n", type=click.IntRange(min=1), help="Copies of each key; without it, as many as bucket 0 has."
+            "--home", metavar="DATACENTER", help="All copies are in this data centre, so only its nodes vote."
         ),
+        click.option("--n", help="Copies of each key in each data centre: 3, or eu=3,us=2.  [default: as bucket 0]"),
     ):
         command = option(command)
     return command
@@ -130,7 +132,7 @@ def _print_rules(bucket: dict[str, Any], as_json: bool) -> None:
         print_json(bucket)
     else:
         _print([bucket])
-        r, w, n = str(bucket["r"]), str(bucket["w"]), int(bucket["n"])
+        r, w, n = str(bucket["r"]), str(bucket["w"]), least_copies(parse_copies(str(bucket["n"])))
         if r.isdigit() and w.isdigit() and int(r) + int(w) <= n:
             click.echo(
                 f"A read may miss the last write, because R + W = {int(r) + int(w)} is not more than N = {n}.", err=True

@@ -10,7 +10,8 @@ from pathlib import Path
 import click
 import msgspec
 
-from ringwise.cli.dev_layout import DIRECTORY, HOST, NODES_MAX, Layout, NodeLayout
+from ringwise.cli.dev_layout import DATACENTERS, DIRECTORY, HOST, NODES_MAX, Layout, NodeLayout
+from ringwise.cli.dev_wan import Wan
 from ringwise.cli.node_options import credentials
 from ringwise.cli.options import as_json, command_line
 from ringwise.cli.output import aligned, print_json
@@ -29,9 +30,9 @@ _DIRECTORY = click.option(
 # Options that the supervisor sets for each node (supervisor.py), or that matter on several machines only.
 _OF_ONE_NODE = {
     *("config", "data_dir", "name", "host", "port", "http_port", "peer_port", "cluster_port", "join", "expect"),
-    *("weight", "rack", "processes", "own_http_port", "stop_with_stdin"),
+    *("weight", "rack", "datacenter", "wan_port_offset", "processes", "own_http_port", "stop_with_stdin"),
 }
-_DEFAULTS = {"membership": "local"}  # where they differ from those of a node alone
+LATENCY_MS = click.FloatRange(0, 300)
 
 
 def _options_of_nodes() -> list[click.Option]:
@@ -40,7 +41,8 @@ def _options_of_nodes() -> list[click.Option]:
     for option in serve.params:
         if isinstance(option, click.Option) and option.name not in _OF_ONE_NODE:
             mine = copy(option)
-            mine.default = _DEFAULTS.get(str(option.name), option.default)
+            if option.name == "membership":
+                mine.show_default = "local; wan with --datacenters"
             options.append(mine)
     return options
 
@@ -60,6 +62,12 @@ def _node_number(text: str) -> int:
 @click.option(
     "--port", type=click.IntRange(1, 65535), help="Port of the first node, for a new cluster.  [default: 7379]"
 )
+@click.option(
+    "--datacenters",
+    type=click.IntRange(1, len(DATACENTERS)),
+    help="How many data centres, for a new cluster: three nodes each.",
+)
+@click.option("--latency-ms", type=LATENCY_MS, default=40, show_default=True, help="Between data centres, each way.")
 @_DIRECTORY
 @as_json
 @click.pass_context
@@ -68,6 +76,8 @@ def dev(
     /,
     nodes: int | None,
     port: int | None,
+    datacenters: int | None,
+    latency_ms: float,
     data_dir: Path | None,
     password_file: Path | None,
     tls_ca: Path | None,
@@ -82,9 +92,10 @@ def dev(
         return
     password = os.environ.get("RINGWISE_PASSWORD") if password_file is not None else None
     access = credentials(password_file, tls_ca, password)
-    layout = Layout.open(data_dir or DIRECTORY, nodes, port)
+    layout = Layout.open(data_dir or DIRECTORY, nodes, port, datacenters)
+    ctx.params["membership"] = ctx.params["membership"] or ("wan" if layout.state.datacenters else "local")
     print_line = _print_text_as_json if as_json else click.echo
-    supervisor = DevSupervisor(layout, command_line(_OF_NODES, ctx.params), access, print_line)
+    supervisor = DevSupervisor(layout, command_line(_OF_NODES, ctx.params), access, print_line, Wan(latency_ms))
 
     def welcome(running: list[tuple[NodeLayout, int]], seconds: float) -> None:
         if as_json:
@@ -96,7 +107,7 @@ def dev(
     print_line(f"Stopped. The data are in {layout.directory}")
 
 
-dev.params[3:3] = _OF_NODES
+dev.params[5:5] = _OF_NODES
 
 
 @dev.command()
@@ -169,6 +180,17 @@ def heal(ctx: click.Context, node: int | None, data_dir: Path | None, as_json: b
     _command(ctx, data_dir, "heal", node, as_json)
 
 
+@dev.command()
+@click.option("--cut", is_flag=True, help="Let nothing cross it, until 'ringwise dev heal'.")
+@click.option("--latency-ms", type=LATENCY_MS, help="Each way, from now on.")
+@_DIRECTORY
+@as_json
+@click.pass_context
+def wan(ctx: click.Context, cut: bool, latency_ms: float | None, data_dir: Path | None, as_json: bool) -> None:
+    """Show or change the network between the data centres."""
+    _command(ctx, data_dir, "wan", None, as_json, cut=cut, latency_ms=latency_ms)
+
+
 def _directory(ctx: click.Context, own: Path | None) -> Path:
     """The value of --data-dir, which may stand before or after `start`."""
     outer: Path | None = ctx.parent.params["data_dir"] if ctx.parent is not None else None
@@ -176,10 +198,16 @@ def _directory(ctx: click.Context, own: Path | None) -> Path:
 
 
 def _command(
-    ctx: click.Context, data_dir: Path | None, command: str, node: int | None, as_json: bool, direction: str = "both"
+    ctx: click.Context,
+    data_dir: Path | None,
+    command: str,
+    node: int | None,
+    as_json: bool,
+    direction: str = "both",
+    **more: object,
 ) -> None:
     """Sends a command to the supervisor, and prints its answer; as JSON, with the state of all nodes."""
-    reply = ask(_directory(ctx, data_dir), command, node, direction)
+    reply = ask(_directory(ctx, data_dir), command, node, direction, **more)
     if as_json or (ctx.parent is not None and ctx.parent.params["as_json"]):
         print_json(reply)
     else:
@@ -231,7 +259,7 @@ def _welcome(layout: Layout, running: list[tuple[NodeLayout, int]], seconds: flo
     header = ("node", "pid", "redis", "http", "peers", "cluster", "data directory", "log")
     rows = [
         (
-            node.name,
+            f"{node.name} in {node.datacenter}" if node.datacenter else node.name,
             str(pid),
             str(node.port),
             str(node.http_port),

@@ -19,6 +19,8 @@ NODES_MAX = 100
 NODES = 3
 HOST = "127.0.0.1"
 DIRECTORY = Path("data")
+DATACENTERS = ("eu", "us", "asia")
+WAN_PORT_OFFSET = 2000  # from the peer port of a node (dev_wan.py)
 
 
 @dataclass(frozen=True)
@@ -30,6 +32,11 @@ class NodeLayout:
     cluster_port: int
     data_dir: Path
     log: Path
+    datacenter: str = ""
+
+    @property
+    def wan_port(self) -> int:
+        return self.peer_port + WAN_PORT_OFFSET
 
     @property
     def name(self) -> str:
@@ -46,6 +53,7 @@ class ClusterState(msgspec.Struct):
         False  # every node has been a member, so a node with an empty directory joins, the first one included
     )
     absent: list[int] = []  # numbers up to `nodes` that no node has (any more)
+    datacenters: dict[int, str] = {}  # by number of a node; empty if there is one data centre
 
     @property
     def numbers(self) -> list[int]:
@@ -58,14 +66,20 @@ class Layout:
     state: ClusterState
 
     @classmethod
-    def open(cls, directory: Path, nodes: int | None, port: int | None) -> Layout:
+    def open(cls, directory: Path, nodes: int | None, port: int | None, datacenters: int | None = None) -> Layout:
         """The layout recorded in the directory, which the options may not contradict, or a new one."""
         if (directory / "identity").exists():
             raise StartError(f"{directory} is the directory of a single node; choose another --data-dir")
         try:
             state = msgspec.json.decode((directory / "dev.json").read_bytes(), type=ClusterState)
         except FileNotFoundError:
-            state = ClusterState(FORMAT, nodes or NODES, port or CLIENT_PORT)
+            state = ClusterState(FORMAT, nodes or NODES * (datacenters or 1), port or CLIENT_PORT)
+            if datacenters is not None and datacenters > state.nodes:
+                raise StartError(f"{datacenters} data centres need at least as many nodes") from None
+            if datacenters is not None and datacenters > 1:
+                state.datacenters = {
+                    each: DATACENTERS[(each - 1) * datacenters // state.nodes] for each in state.numbers
+                }
             if state.port + CLUSTER_PORT - CLIENT_PORT + state.nodes > 65536:
                 raise StartError(f"no room for {state.nodes} nodes above port {state.port}") from None
             return cls(directory, state)
@@ -75,7 +89,11 @@ class Layout:
             raise StartError(f"{directory / 'dev.json'} is damaged: {error}") from error
         if state.format > FORMAT:
             raise StartError(f"{directory} was written by a newer version (format {state.format}, known: {FORMAT})")
-        for option, asked, kept in (("--nodes", nodes, len(state.numbers)), ("--port", port, state.port)):
+        for option, asked, kept in (
+            ("--nodes", nodes, len(state.numbers)),
+            ("--port", port, state.port),
+            ("--datacenters", datacenters, len({*state.datacenters.values()}) or 1),
+        ):
             if asked is not None and asked != kept:
                 made = f"{directory} holds a cluster with {option} {kept}"
                 raise StartError(f"{made}; leave {option} out, or choose another --data-dir")
@@ -98,9 +116,17 @@ class Layout:
 
     def add(self, number: int) -> None:
         numbers = {*self.state.numbers, number}
+        if self.state.datacenters:
+            self.state.datacenters[number] = self._datacenter_of(number)
         self._set_numbers(numbers)
 
+    def _datacenter_of(self, number: int) -> str:
+        """A new node comes into the data centre with the fewest."""
+        names = list(self.state.datacenters.values())
+        return self.state.datacenters.get(number) or min(names, key=names.count, default="")
+
     def remove(self, number: int) -> None:
+        self.state.datacenters.pop(number, None)
         self._set_numbers({*self.state.numbers} - {number})
 
     def _set_numbers(self, numbers: set[int]) -> None:
@@ -118,6 +144,7 @@ class Layout:
             port + CLUSTER_PORT - CLIENT_PORT,
             self.directory / f"n{number}",
             self.directory / f"n{number}.log",
+            self._datacenter_of(number),
         )
 
     def join_address(self, node: NodeLayout) -> str | None:

@@ -51,14 +51,23 @@ def leave(name: str, node: NodeClient, as_json: bool) -> None:
 
 
 @click.command()
-@click.argument("name")
+@click.argument("name", required=False)
+@click.option("--datacenter", multiple=True, metavar="NAME", help="All members of this data centre. May be repeated.")
+@click.option("--force", is_flag=True, help="Also if the data centre has most voters, or the only copies of a bucket.")
 @at_node
 @as_json
-def remove(name: str, node: NodeClient, as_json: bool) -> None:
+def remove(name: str | None, datacenter: tuple[str, ...], force: bool, node: NodeClient, as_json: bool) -> None:
     """Remove member NAME, which is down and will not come back. The others copy its slots from one another.
 
     What was acknowledged by fewer than a majority may be lost with it.
     """
+    if datacenter and name is None:
+        labels = ",".join(datacenter)
+        text = f"the nodes in {labels} are no members any more; {WATCH}"
+        _change(node, as_json, text, "REMOVE-DATACENTERS", labels, *(["FORCE"] if force else []))
+        return
+    if name is None or datacenter or force:
+        raise click.UsageError("name one member, or give --datacenter; --force is for data centres")
     _change(node, as_json, f"{name} is no member any more, and the others copy its slots; {WATCH}", "REMOVE", name)
 
 

@@ -123,7 +123,11 @@ PORT = click.IntRange(1, 65535)
     show_default=True,
     help="When the log reaches the disk: every second, before each answer, or when the system likes.",
 )
-@click.option("--level", default="quorum", show_default=True, help="Consistency where a request names none.")
+@click.option(
+    "--level",
+    show_default="quorum; local_quorum with several data centres",
+    help="Consistency where a request names none.",
+)
 @click.option(
     "--replicas",
     type=click.IntRange(1, 7),
@@ -142,6 +146,12 @@ PORT = click.IntRange(1, 65535)
     "--rack", default="", metavar="RACK", help="Copies of a key stay in different racks while there are enough."
 )
 @click.option(
+    "--datacenter",
+    type=_member_name,
+    metavar="NAME",
+    help="Each data centre has its own copies of all keys. It cannot be changed after the first start.",
+)
+@click.option(
     "--expect",
     type=click.IntRange(1, 1000),
     default=1,
@@ -151,8 +161,7 @@ PORT = click.IntRange(1, 65535)
 @click.option(
     "--membership",
     type=click.Choice(MEMBERSHIPS),
-    default="lan",
-    show_default=True,
+    show_default="lan; wan with --datacenter",
     help="How soon a silent member is suspected: for one machine, one data centre, or several.",
 )
 @click.option(
@@ -199,6 +208,7 @@ PORT = click.IntRange(1, 65535)
 )
 @click.option("--debug-commands", is_flag=True, help="Serve DEBUG SLEEP, for tests of clients.")
 @click.option("--own-http-port", type=PORT, hidden=True)
+@click.option("--wan-port-offset", type=PORT, hidden=True)
 @click.option("--stop-with-stdin", is_flag=True, hidden=True)
 @click.pass_context
 def serve(
@@ -233,6 +243,7 @@ def serve(
     # Imported here: what a node needs takes longer to load than the other commands take to run.
     from ringwise.runtime.serve import run
 
+    options["membership"] = options["membership"] or ("wan" if options["datacenter"] else "lan")
     settings = Settings(
         data_dir=data_dir.absolute(),
         name=name or "",
@@ -240,6 +251,6 @@ def serve(
         http_port=http_port,
         peer_port=peer_port,
         cluster_port=cluster_port,
-        **options,  # each is named as its setting
+        **{name: value for name, value in options.items() if value is not None},  # each is named as its setting
     )
     sys.exit(run(settings))

@@ -16,7 +16,7 @@ import click
 from ringwise.cli.node_client import CallError, NodeClient, NodeError, UnreachableError
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
-from ringwise.cli.output import print_json, print_table, terminal
+from ringwise.cli.output import print_json, print_table, size_text, terminal
 
 ATTENTION = 3
 WATCH_S = 1.0
@@ -47,6 +47,7 @@ class MemberStatus:
     reap_waiting: int = 0  # tombstones and expired records that are not collected yet
     reap_waits_for: str = ""  # the members that hold this up
     lost: bool = False  # given up by `ringwise replace`
+    datacenter: str = ""
     weight: float = 1.0
     slots: int = 0
     slots_planned: int = 0  # after the change that is under way
@@ -64,6 +65,7 @@ class ChangeStatus:
     planning: bool  # the moves are not known yet
     moves: int  # of slots
     moves_left: int
+    slot_bytes: float = 0.0  # the data in one slot, by an estimate
 
     def __str__(self) -> str:
         parts = [f"{name} joins" for name in self.joining] + [f"{name} leaves" for name in self.leaving]
@@ -75,7 +77,9 @@ class ChangeStatus:
         if self.planning:
             return f"{what}: the moves of slots are not planned yet"
         moved = self.moves - self.moves_left
-        return f"{what}: {moved:,} of {self.moves:,} slots moved ({100 * moved // max(1, self.moves)}%)"
+        text = f"{what}: {moved:,} of {self.moves:,} slots moved ({100 * moved // max(1, self.moves)}%)"
+        done, total = (size_text(round(slots * self.slot_bytes)) for slots in (moved, self.moves))
+        return f"{text}, about {done} of {total}" if self.slot_bytes else text
 
 
 @dataclass
@@ -137,13 +141,18 @@ def _add_slots(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
         if member.name in slots:
             known = slots[member.name]
             member.weight, member.slots, member.slots_planned = known["weight"], known["slots"], known["slots_planned"]
+            member.datacenter = known.get("datacenter", "")
 
 
 def _change_status(reply: dict[str, Any]) -> ChangeStatus | None:
     if not reply["changing"]:
         return None
     names = ("joining", "leaving", "removed", "weights", "moves", "moves_left")
-    return ChangeStatus(**{name: reply[name] for name in names}, planning=bool(reply["planning"]))
+    return ChangeStatus(
+        **{name: reply[name] for name in names},
+        planning=bool(reply["planning"]),
+        slot_bytes=reply.get("slot_bytes", 0.0),
+    )
 
 
 def _watch(node: NodeClient) -> NodeClient:
@@ -191,7 +200,7 @@ def _pace(moved: int, seconds: float, left: int) -> str:
         return ""
     rate = moved / seconds
     minutes, rest_s = divmod(round(left / rate), 60)
-    return f", {rate:,.0f} a second, {minutes}:{rest_s:02} left"
+    return f", {rate:,.0f} slots a second, {minutes}:{rest_s:02} left"
 
 
 def _member_status(node: NodeClient, known: dict[str, str], line: str) -> MemberStatus:
@@ -257,6 +266,12 @@ def _attention(cluster: ClusterStatus) -> list[str]:
         if member.answers and member.lost:
             lines.append(f"{name} was given up for lost, and is up: an empty node with its name would take its place")
         lines += [f"{name}: {text}" for text in member.conditions.values()]
+    reached = {member.datacenter for member in cluster.members if member.linked}
+    for name in sorted({member.datacenter for member in cluster.members} - reached - {""}):
+        lines.append(
+            f"data centre {name} cannot be reached, so hints and deleted keys pile up; "
+            f"if it is lost for good: ringwise remove --datacenter {name}"
+        )
     short, copies = cluster.under_replicated_slots, cluster.replicas
     if cluster.formed and short and any(member.filling or not member.answers for member in cluster.members):
         lines.append(f"{short:,} slots are under-replicated: fewer than {copies} copies of each are whole and up")
@@ -290,7 +305,10 @@ def _print(cluster: ClusterStatus) -> None:
         known = (member.name or member.id, state, member.gossip, member.address, str(member.peer_port))
         rows.append((*known, *(own if member.answers else ("",) * len(own))))
     hosts = [member.address.rpartition(":")[0] for member in cluster.members]
-    if 1 < len(set(hosts)) < len(hosts):  # some host has several members
+    datacenters = [member.datacenter for member in cluster.members]
+    if len(set(datacenters)) > 1:
+        columns, rows = ("data centre", *columns), _grouped(datacenters, rows)
+    elif 1 < len(set(hosts)) < len(hosts):  # some host has several members
         columns, rows = ("host", *columns), _grouped(hosts, rows)
     print_table(console, columns, rows)
     waiting = sum(member.reap_waiting for member in cluster.members)
@@ -305,7 +323,7 @@ def _print(cluster: ClusterStatus) -> None:
 
 
 def _grouped(hosts: list[str], rows: list[tuple[str, ...]]) -> list[tuple[str, ...]]:
-    """The rows of each host side by side, with its name before the first, and not in the addresses."""
+    """The rows of each host or data centre side by side, with its name before the first, and not in the addresses."""
     grouped = []
     for host in dict.fromkeys(hosts):
         label = host

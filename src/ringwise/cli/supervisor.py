@@ -21,7 +21,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import IO, Generic, TypeVar
 
-from ringwise.cli.dev_layout import DIRECTORY, HOST, Layout, NodeLayout
+from ringwise.cli.dev_layout import DIRECTORY, HOST, WAN_PORT_OFFSET, Layout, NodeLayout
+from ringwise.cli.dev_wan import Wan
 from ringwise.cli.node_client import CallError, Credentials, NodeClient
 from ringwise.runtime.settings import CLIENT_PORT, StartError
 
@@ -170,8 +171,9 @@ class DevSupervisor(Supervisor[NodeProcess]):
     """All the nodes of a layout, and the socket that `dev start` and `dev stop` talk to."""
 
     def __init__(
-        self, layout: Layout, options: list[str], credentials: Credentials, print_line: Callable[[str], None]
+        self, layout: Layout, options: list[str], credentials: Credentials, print_line: Callable[[str], None], wan: Wan
     ) -> None:
+        self._wan = wan
         self._layout = layout
         self._print_line = print_line
         self._options = options
@@ -201,6 +203,7 @@ class DevSupervisor(Supervisor[NodeProcess]):
             server.close()
             (self._layout.directory / "dev.sock").unlink(missing_ok=True)
             await self._stop_all(STOP_TIMEOUT_S)
+            self._wan.close()
 
     def _arguments(self, node: NodeLayout, options: list[str], join: str | None = None) -> list[str]:
         join = join or self._layout.join_address(node)
@@ -210,6 +213,7 @@ class DevSupervisor(Supervisor[NodeProcess]):
             *("--cluster-port", str(node.cluster_port)),
             *(("--join", join) if join is not None else ()),
             *("--expect", str(len(self._layout.state.numbers))),
+            *(("--datacenter", node.datacenter, "--wan-port-offset", str(WAN_PORT_OFFSET)) if node.datacenter else ()),
             *options,
         ]
 
@@ -257,6 +261,7 @@ class DevSupervisor(Supervisor[NodeProcess]):
         return None
 
     async def _start(self, node: NodeProcess) -> None:
+        await self._wan.listen(node.layout)
         await node.start()
         node.watcher = asyncio.create_task(self._watch(node))
 
@@ -305,8 +310,12 @@ class DevSupervisor(Supervisor[NodeProcess]):
         try:
             request = json.loads(await reader.readline())
             try:
-                text = await self._do(request["command"], request["node"], request["direction"])
-                reply: dict[str, object] = {"text": text, "nodes": self.described()}
+                reply: dict[str, object]
+                if request["command"] == "wan":
+                    reply = self._wan.change(request["cut"], request["latency_ms"])
+                else:
+                    text = await self._do(request["command"], request["node"], request["direction"])
+                    reply = {"text": text, "nodes": self.described()}
             except StartError as error:
                 reply = {"error": str(error)}
             writer.write(json.dumps(reply).encode() + b"\n")
@@ -372,6 +381,7 @@ class DevSupervisor(Supervisor[NodeProcess]):
         layout = next(filter(_has_free_ports, self._layout.free_nodes()), None)
         if seed is None or layout is None:
             raise StartError("no node is running that a new one could join" if seed is None else "no ports are free")
+        await self._wan.listen(layout)
         arguments = self._arguments(layout, self._options, f"{HOST}:{seed.peer_port}")
         node = self._nodes[layout.number] = NodeProcess(layout, arguments, self._credentials)
         self._layout.add(layout.number)
@@ -459,6 +469,7 @@ class DevSupervisor(Supervisor[NodeProcess]):
             return False
 
     async def _heal_all(self) -> str:
+        self._wan.heal()
         running = [node for node in self._nodes.values() if node.pid is not None]
         for node in running:
             await self._switch(node, "heal")
@@ -516,7 +527,7 @@ def data_dir_option(layout: Layout) -> str:
     return "" if layout.directory == DIRECTORY else f" --data-dir {layout.directory}"
 
 
-def ask(directory: Path, command: str, node: int | None, direction: str = "both") -> dict[str, object]:
+def ask(directory: Path, command: str, node: int | None, direction: str = "both", **more: object) -> dict[str, object]:
     """Sends a command to the supervisor that runs on a directory, and returns its answer (text, nodes). Raises StartError."""
     with socket.socket(socket.AF_UNIX) as connection:
         try:
@@ -528,7 +539,9 @@ def ask(directory: Path, command: str, node: int | None, direction: str = "both"
         if command != "remove":  # a node may have much data to hand over
             connection.settimeout(READY_TIMEOUT_S + STOP_TIMEOUT_S)
         try:
-            connection.sendall(json.dumps({"command": command, "node": node, "direction": direction}).encode() + b"\n")
+            connection.sendall(
+                json.dumps({"command": command, "node": node, "direction": direction, **more}).encode() + b"\n"
+            )
             line = connection.makefile("rb").readline()
         except OSError as error:
             raise StartError(f"the cluster on {directory} does not answer: {error}") from error

@@ -10,7 +10,7 @@ class NodeConfig:
     """Times are milliseconds, sizes bytes."""
 
     replicas: int = 3  # N, for the first topology document of a cluster
-    default_level: str = "quorum"
+    default_level: str = ""  # empty: `quorum`, or `local_quorum` if there are several data centres
     request_timeout_ms: int = 1000  # a client rarely waits longer; after that, the outcome of a write is unknown
     flush_timeout_ms: int = 5_000  # flushes are rare, but several at once have to wait for one another
     hedge_ms: int = 30  # then a read asks one more owner: well past the usual p99, far below the deadline

@@ -8,11 +8,14 @@
 | `strong` | majority | majority | yes: reads never go back (R3)   |
 | `r=,w=`  | number   | number   | no; a missing number is that of `quorum` |
 
+These count the owners of all data centres together. `local_one`, `local_quorum` and `local_strong` count only those in the data
+centre of the coordinator, and `each_quorum` needs a majority in every one (R10).
+
 At `linearizable`, all operations on the key take effect one after another, by another protocol
 (core/coordinator/linearizable_keys.py).
 
-`one` and `quorum` are sloppy: if an owner cannot be reached, a fallback node counts (core/handoff/fallbacks.py). All others count
-owners only.
+`one`, `quorum`, `local_one` and `local_quorum` are sloppy: if an owner cannot be reached, a fallback node counts
+(core/handoff/fallbacks.py). All others count owners only.
 
 If R + W > N, every read meets every acknowledged write. If W + W > N, a later `SET` wins over an earlier one (V5).
 """
@@ -25,8 +28,11 @@ from ringwise.core.errors import ImpossibleLevel, UnknownLevel
 
 MAJORITY = 0
 ALL_OWNERS = -1
+EVERYWHERE, LOCAL, EACH = range(
+    3
+)  # scopes: all owners together, those of one data centre, or each data centre by itself
 
-_COUNT = rb"(one|quorum|all|strong|[1-9][0-9]?)"
+_COUNT = rb"((?:local_)?(?:one|quorum|strong)|each_quorum|all|[1-9][0-9]?)"
 _R_AND_W = re.compile(rb"(r|w)=%b(?:,(?!\1)(r|w)=%b)?" % (_COUNT, _COUNT))
 
 
@@ -35,6 +41,11 @@ def needed(count: int, n: int) -> int:
     if count == MAJORITY:
         return n // 2 + 1
     return n if count == ALL_OWNERS else count
+
+
+def _count_code(count: int, scope: int) -> int:
+    """One byte. Numbers are below 100, and other scopes than EVERYWHERE have only 1 or MAJORITY."""
+    return (count + 100 * scope) & 0xFF
 
 
 class Level(msgspec.Struct, frozen=True):
@@ -46,14 +57,14 @@ class Level(msgspec.Struct, frozen=True):
     name: str
     sloppy: bool = False  # fallback nodes count
     linearizable: bool = False  # R and W do not matter
+    read_scope: int = EVERYWHERE
+    write_scope: int = EVERYWHERE
     code: int = 0  # a small number for each level, by which the hot path groups operations
 
     def __post_init__(self) -> None:
-        msgspec.structs.force_setattr(
-            self,
-            "code",
-            self.linearizable << 18 | self.sloppy << 17 | (self.r & 0xFF) << 9 | (self.w & 0xFF) << 1 | self.repair,
-        )
+        r, w = _count_code(self.r, self.read_scope), _count_code(self.w, self.write_scope)
+        code = self.linearizable << 18 | self.sloppy << 17 | r << 9 | w << 1 | self.repair
+        msgspec.structs.force_setattr(self, "code", code)
 
     @classmethod
     def parse(cls, text: bytes) -> "Level":
@@ -81,7 +92,8 @@ class Level(msgspec.Struct, frozen=True):
         name = f"r={r.decode()},w={w.decode()}".lower()
         if reads.linearizable or writes.linearizable:  # an order of all operations has no halves
             raise UnknownLevel(name)
-        return cls(reads.r, writes.w, reads.repair, name, sloppy=reads.sloppy and writes.sloppy)
+        sloppy = reads.sloppy and writes.sloppy
+        return cls(reads.r, writes.w, reads.repair, name, sloppy, False, reads.read_scope, writes.write_scope)
 
     def needed_reads(self, n: int) -> int:
         return needed(self.r, n)
@@ -101,5 +113,14 @@ QUORUM = Level(r=MAJORITY, w=MAJORITY, repair=False, name="quorum", sloppy=True)
 ALL = Level(r=ALL_OWNERS, w=ALL_OWNERS, repair=True, name="all")
 STRONG = Level(r=MAJORITY, w=MAJORITY, repair=True, name="strong")
 LINEARIZABLE = Level(r=MAJORITY, w=MAJORITY, repair=True, name="linearizable", linearizable=True)
+LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG = (
+    Level(level.r, level.w, level.repair, f"local_{level.name}", level.sloppy, read_scope=LOCAL, write_scope=LOCAL)
+    for level in (ONE, QUORUM, STRONG)
+)
+EACH_QUORUM = Level(r=MAJORITY, w=MAJORITY, repair=False, name="each_quorum", read_scope=EACH, write_scope=EACH)
 
-LEVELS = {level.name.encode(): level for level in (ONE, QUORUM, ALL, STRONG, LINEARIZABLE)}
+LEVELS = {
+    level.name.encode(): level
+    for level in (ONE, QUORUM, ALL, STRONG, LINEARIZABLE, LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG, EACH_QUORUM)
+}
+DATACENTER_LEVELS = frozenset(level.name for level in LEVELS.values() if level.read_scope != EVERYWHERE)

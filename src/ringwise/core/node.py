@@ -36,6 +36,7 @@ from ringwise.core.coordinator.read_modify_write import ReadModifyWrite
 from ringwise.core.coordinator.recent_reads import RecentReads
 from ringwise.core.coordinator.scan import Done, ScanCoordinator
 from ringwise.core.coordinator.write import WriteCoordinator
+from ringwise.core.coordinator.write_relay import Relay
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.record import alarms
 from ringwise.core.data.versions import Write
@@ -105,6 +106,7 @@ class Node:
         self.id: NodeId = member.id
         self.started_ms = started_ms
         self.topology = topology
+        topology.me = self.id
         topology.formats[self.id] = FORMAT
         self.store = store
         self.config = config
@@ -144,12 +146,14 @@ class Node:
         self.catch_up = CatchUp(shared)
         self.acceptor = RegisterAcceptor(shared)
         self.replica = Replica(shared, self.catch_up, self.hints, self.acceptor)
+        self._relay = Relay(shared, self.replica)
 
         self._forming = forming = Forming(paxos, config, self.now)
         self.forwarding = forwarding = Forwarding(shared)
         self.registers = registers = Registers(shared, forming, forwarding, self.acceptor)
         self.reads = reads = ReadCoordinator(shared, forming, forwarding, registers, self.fallbacks, self.catch_up)
         self.writes = WriteCoordinator(shared, forming, forwarding, registers, reads, self.hints, self.fallbacks)
+        self.relays = self.writes.quorum.relays
         self.updates = ReadModifyWrite(shared, forming, forwarding, registers, reads, self.writes)
         self.forward_receiver = ForwardReceiver(shared, self.writes, self.updates, registers)
         self.scans = ScanCoordinator(shared, self.reads)
@@ -192,6 +196,7 @@ class Node:
         self.set_weight = requests.set_weight
         self.set_pace = requests.set_pace
         self.remove = requests.remove
+        self.remove_datacenters = requests.remove_datacenters
         self.abort = requests.abort
         self.is_up = peers.is_up
         self.compute = store.compute
@@ -199,6 +204,7 @@ class Node:
 
         self._receivers: dict[type, Callable[[Link, Any], None]] = {
             messages.Write: self.replica.write,
+            messages.RelayWrite: self._relay.receive,
             messages.Read: self.replica.read,
             messages.Fetch: self.catch_up.serve,
             messages.AskRegisters: self.acceptor.answer,
@@ -373,6 +379,7 @@ class Node:
         self.peers.link_up(link)
         self.linked_since[link.peer] = self.now.wall_ms
         self._skew.ask(link)
+        self._relay.link_up(link.peer)
         self.liveness.link_up(link.peer, self.now.now_ms)
 
     def link_down(self, link: Link) -> None:

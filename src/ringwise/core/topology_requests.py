@@ -12,17 +12,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import NamedTuple
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.bucket_rules import flush_all
+from ringwise.core.cluster.copies import label_of
 from ringwise.core.cluster.document import Document, Member
-from ringwise.core.cluster.document_changes import flush
+from ringwise.core.cluster.document_changes import ChangeRefused, flush
 from ringwise.core.cluster.paxos import Change, Paxos, ProposalFailed
 from ringwise.core.cluster.paxos_messages import EpochReport
-from ringwise.core.cluster.slot_moves import abort, declare_lost, remove, set_pace, set_weight
+from ringwise.core.cluster.slot_moves import abort, declare_lost, remove, remove_datacenters, set_pace, set_weight
+from ringwise.core.consistency import EACH, MAJORITY
 from ringwise.core.errors import (
     Failure,
     FlushNotAgreed,
@@ -151,6 +153,36 @@ class TopologyRequests(NodeProtocol):
         else:
             self._propose(lambda newest: remove(newest, name, member.id), done, done)
 
+    def remove_datacenters(
+        self, names: Collection[str], force: bool, done: Callable[[Document | Failure], None]
+    ) -> None:
+        """Removes all members of data centres that are down for good. `force`: also if they have most of the voters (T7)."""
+        document, members = self._topology.document, self._topology.members.values()
+        removed = [member for member in members if member.dc in names]
+        change = partial(remove_datacenters, names=names, force=force)
+        if document is None or {member.dc for member in removed} != set(names):
+            labels = ", ".join(sorted({label_of(member.dc) for member in members}))
+            done(Refused(f"there is no such data centre; the members are in {labels}"))
+        elif up := [member.name for member in removed if self._peers.is_up(member.id)]:
+            done(Refused(f"{', '.join(up)} is up; only a data centre that is down for good is removed"))
+        elif len({*document.voters} - {member.id for member in removed}) >= document.majority():
+            self._propose(change, done, done)
+        elif not force:
+            done(
+                Refused(
+                    "most voters are there, so the others cannot agree; if its nodes are stopped for good, use --force"
+                )
+            )
+        else:
+            try:
+                imposed = self._paxos.impose(change, self._now.now_ms)
+            except ChangeRefused as refusal:
+                done(Refused(refusal.reason))
+                return
+            late = partial(done, UnknownOutcome(1, 0, "some members have not heard of it yet"))
+            deadline_ms = self._now.now_ms + self._config.flush_timeout_ms
+            self._pending.append(_Pending(imposed.epoch, deadline_ms, self._known_to_all, partial(done, imposed), late))
+
     def abort(self, done: Callable[[Document | Failure], None]) -> None:
         """Takes back the change of members that is under way."""
         self._propose(abort, done, done)
@@ -210,16 +242,17 @@ class TopologyRequests(NodeProtocol):
         return all(self._paxos.has_document(node, epoch) for node in self._topology.members if self._peers.is_up(node))
 
     def _known_to_owners(self, slots: range, epoch: int) -> bool:
-        """A majority of the owners of each of these slots has it."""
+        """A majority of the owners of each of these slots has it, in each data centre."""
         return not self._lacking(slots, epoch)[0]
 
     def _lacking(self, slots: range, epoch: int) -> tuple[int, int]:
         """The number of owners that need this epoch, and that have it, for the slots that lack most. (0, 0): none lacks any."""
         worst = 0, 0
         for number in sorted(set(self._topology.owner_set[slots.start : slots.stop])):
-            replicas = self._topology.sets[number]
-            needed = len(replicas.owners) // 2 + 1
-            present = sum(self._paxos.has_document(owner, epoch) for owner in replicas.serving)
-            if needed - present > worst[0] - worst[1]:
-                worst = needed, present
+            replicas = self._topology.in_scope(number, EACH)
+            for part in replicas.parts or (replicas,):
+                needed = part.needed(MAJORITY)
+                present = sum(self._paxos.has_document(owner, epoch) for owner in part.serving)
+                if needed - present > worst[0] - worst[1]:
+                    worst = needed, present
         return worst

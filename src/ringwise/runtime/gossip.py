@@ -42,8 +42,11 @@ class GossipSocket:
         turn: Turn,
         partition: Callable[[], str],
         cipher: DatagramCipher | None = None,
+        port_offset: Callable[[bytes], int] = lambda _: 0,
     ) -> None:
-        """`partition`: what `ringwise dev partition` cuts off now, one of `peers.DIRECTIONS`."""
+        """`partition`: what `ringwise dev partition` cuts off now, one of `peers.DIRECTIONS`. `port_offset` is added to the
+        peer port of a member."""
+        self._port_offset = port_offset
         self.failed = 0  # datagrams that made the handler fail
         self.sent = 0
         self._loop = loop
@@ -93,7 +96,7 @@ class GossipSocket:
                 if self._cipher is not None:
                     payload = self._cipher.encrypt(payload, datagram.to)
                 with suppress(OSError):  # no route, a full buffer, or a port that refused the last datagram
-                    sock.sendto(payload, (address, datagram.address.peer_port))
+                    sock.sendto(payload, (address, datagram.address.peer_port + self._port_offset(datagram.to)))
                     self.sent += 1
 
     def _read(self) -> None:

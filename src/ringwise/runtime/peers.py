@@ -379,9 +379,11 @@ class Peers:
         rng: random.Random,
         authenticator: Callable[[bool], Authenticator] | None = None,
         cipher: DatagramCipher | None = None,
+        port_offset: Callable[[NodeId], int] = lambda _: 0,
     ) -> None:
         """`authenticator` makes that of a new link, and gets whether this node dials. In a cluster without credentials, it and
-        `cipher` are None."""
+        `cipher` are None. `port_offset` is added to the peer port of a member."""
+        self._port_offset = port_offset
         self.loop = loop
         self.node = node
         self.turn = turn
@@ -418,7 +420,9 @@ class Peers:
         document = self.node.topology.document
         if document is None or self._closed:
             return
-        addresses = self.node.addresses()
+        addresses = {
+            node: (host, port + self._port_offset(node)) for node, (host, port) in self.node.addresses().items()
+        }
         for node, dialer in list(self._dialers.items()):
             if addresses.get(node) != dialer.address:
                 self._drop(self._dialers.pop(node))

@@ -31,6 +31,7 @@ from functools import partial
 import uvloop
 from prometheus_client import CollectorRegistry
 
+from ringwise.core.cluster.copies import datacenter_named, label_of
 from ringwise.core.cluster.document import LEFT, Document, Member, TopologyDamaged, TopologyTooNew
 from ringwise.core.cluster.document_changes import ChangeRefused, join
 from ringwise.core.cluster.paxos import PaxosStateDamaged, ProposalFailed
@@ -41,6 +42,7 @@ from ringwise.core.consistency import Level
 from ringwise.core.data.dots import DotSource
 from ringwise.core.errors import ImpossibleLevel, UnknownLevel
 from ringwise.core.gossip.packets import HOST_BYTES_MAX, State
+from ringwise.core.gossip.presets import PRESETS
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.node import Node
 from ringwise.core.peers.messages import NodeId
@@ -201,6 +203,7 @@ class Process:
                 settings.http_port,
                 settings.weight,
                 settings.rack,
+                datacenter_named(settings.datacenter),
                 cluster_port=settings.cluster_port,
             ),
             Topology(),
@@ -224,8 +227,8 @@ class Process:
         self._turn = turn = Turn(loop, node, store, self._after_turn, _fail)
         authenticator = _authenticator(certificates, lines)
         cipher = DatagramCipher(identity.node) if authenticator is not None else None
-        self._peers = peers = Peers(loop, node, turn, rng, authenticator, cipher)
-        self._gossip = GossipSocket(loop, node.liveness, turn, lambda: peers.partition, cipher)
+        self._peers = peers = Peers(loop, node, turn, rng, authenticator, cipher, self._port_offset)
+        self._gossip = GossipSocket(loop, node.liveness, turn, lambda: peers.partition, cipher, self._port_offset)
         clients = Clients(
             settings.port,
             os.getpid(),
@@ -376,8 +379,16 @@ class Process:
         if seed.refusal:
             raise StartError(f"{self._settings.data_dir} cannot join {address_text(seed.address)}: {seed.refusal}")
 
+    def _port_offset(self, member: NodeId) -> int:
+        """With `ringwise dev`, the way to other data centres leads through cli/dev_wan.py."""
+        topology = self._node.topology
+        return 0 if topology.datacenter_of.get(member) == topology.datacenter else self._settings.wan_port_offset
+
     def _update_address(self, document: Document) -> None:
         """Proposes a topology with the new address of this node, if it has one since its last start."""
+        datacenter = label_of(self._node.topology.datacenter)
+        if self._settings.datacenter not in ("", datacenter):
+            raise StartError(f"this member is in data centre {datacenter}; to move it, let it leave, and join anew")
         try:
             if join(document, self._node.member) is None:
                 return
@@ -445,13 +456,15 @@ class Process:
 
 def _node_config(settings: Settings) -> NodeConfig:
     try:
-        level = Level.parse(settings.level.encode())
-        level.check(settings.replicas)
+        level = Level.parse(settings.level.encode() or b"quorum")
+        if not settings.datacenter:  # with several, N is greater
+            level.check(settings.replicas)
     except (UnknownLevel, ImpossibleLevel) as error:
         raise StartError(str(error)) from error
     return NodeConfig(
         replicas=settings.replicas,
-        default_level=level.name,
+        default_level=level.name if settings.level else "",
+        request_timeout_ms=PRESETS[settings.membership].request_timeout_ms,
         members_expected=settings.expect,
         membership=settings.membership,
         hints_max=settings.hints_max,

@@ -43,10 +43,12 @@ class Settings:
     tls_ca: Path | None = None
     insecure: bool = False  # serves other machines without a password
     sync: Literal["periodic", "batch", "off"] = "periodic"
-    level: str = "quorum"
+    level: str = ""  # empty: it depends on the number of data centres
     replicas: int = 3
     weight: float = 1.0
     rack: str = ""
+    datacenter: str = ""
+    wan_port_offset: int = 0  # `ringwise dev`: members in other data centres are reached so far above their peer ports
     expect: int = 1
     membership: Literal["local", "lan", "wan"] = "lan"
     memtable_mb: int = 256

@@ -11,7 +11,7 @@ from ringwise.core.consistency import Level
 from ringwise.server.command_queue import CommandQueue
 from ringwise.server.errors import printable
 from ringwise.server.hot_keys import HotKeys
-from ringwise.server.node_interface import Node
+from ringwise.server.node_interface import Node, default_level
 from ringwise.server.reply_cache import ReplyCache
 from ringwise.wire.replies import NULL
 
@@ -89,10 +89,9 @@ class Client:
         self.set_protocol(2)
         self.name = b""
         self.queue: CommandQueue | None = None  # since MULTI
-        self._default_level = Level.parse(self.node.config.default_level.encode())
         self._own_level: Level | None = None  # by RW.CONSISTENCY
         self.wrote_elsewhere = False  # some of the writes since the last WAIT are in other buckets
-        self.level = self.node.bucket.level or self._default_level
+        self.level = self.node.bucket.level or default_level(self.node)
         self.write_levels = [self.level]  # of the writes that WAIT has to account for
 
     def authenticate(self) -> None:
@@ -110,7 +109,7 @@ class Client:
 
     def _update_level(self) -> None:
         """R2: the level of the connection, else that of the bucket, else that of the node."""
-        self.level = self._own_level or self.node.bucket.level or self._default_level
+        self.level = self._own_level or self.node.bucket.level or default_level(self.node)
         self._note_level(self.level)
 
     def _note_level(self, level: Level) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any, Protocol, TypeVar
 
 from ringwise.core.cluster.bucket_catalog import Bucket
@@ -17,6 +17,7 @@ from ringwise.core.coordinator.key_estimate import KeyEstimate
 from ringwise.core.coordinator.merge_functions import MergeFunctions
 from ringwise.core.coordinator.read_batch import About
 from ringwise.core.coordinator.scan import Done
+from ringwise.core.coordinator.write_relay import RelaySender
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, NotReady
 from ringwise.core.gossip.liveness import Liveness
@@ -48,6 +49,7 @@ class Node(Protocol):
     repair: AntiEntropy
     hints: HintedHandoff
     fallbacks: Fallbacks
+    relays: RelaySender
     liveness: Liveness
     bootstrap: Bootstrap
     tombstones: TombstoneCollector
@@ -74,12 +76,21 @@ class Node(Protocol):
     def set_pace(self, keys_per_s: int, done: Callable[[Document | Failure], None]) -> None: ...
     def set_weight(self, name: str, weight: float, done: Callable[[Document | Failure], None]) -> None: ...
     def remove(self, name: str, done: Callable[[Document | Failure], None]) -> None: ...
+    def remove_datacenters(
+        self, names: Collection[str], force: bool, done: Callable[[Document | Failure], None]
+    ) -> None: ...
     def abort(self, done: Callable[[Document | Failure], None]) -> None: ...
     def explain(self, key: bytes, done: Callable[[Explanation | Failure], None]) -> None: ...
     def compute(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None: ...
     def after(self, delay_ms: float, call: Callable[[], None]) -> None: ...
     def cut_turn(self) -> None: ...
     def is_up(self, node: NodeId) -> bool: ...
+
+
+def default_level(node: Node) -> Level:
+    """R2: the level if neither request, connection nor bucket has one."""
+    name = node.config.default_level
+    return Level.parse(name.encode()) if name else node.bucket.default
 
 
 def is_up(node: Node, member: NodeId) -> bool:

@@ -93,7 +93,7 @@ def level_in(client: Client, text: bytes) -> Level:
     """A level that this cluster can provide once it has all its members; raises ImpossibleLevel, which names N."""
     level = Level.parse(text)
     document = client.node.topology.document
-    level.check(client.node.config.replicas if document is None else client.node.bucket.rules.n)
+    level.check(client.node.config.replicas if document is None else document.copies(client.node.bucket.rules.n))
     return level
 
 

@@ -5,6 +5,7 @@
     python -m ringwise.sim --seed 17 --trace           one of them again, with every event
     python -m ringwise.sim --seed 17 --trace --key k3  the same, without the messages that do not name this key
     python -m ringwise.sim --linearizable              200 seeds with clients that use linearizable keys
+    python -m ringwise.sim --datacenters               200 seeds with two or three data centres
     python -m ringwise.sim --crash-points              a power failure at each durable step of changes of the members
     python -m ringwise.sim --pairs 3                   stale reads for each pair of R and W
 
@@ -48,21 +49,21 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, metavar="N", help="number of processes")
     parser.add_argument("--nodes", type=int, default=0, metavar="N", help="at least so many nodes in each history")
     parser.add_argument("--linearizable", action="store_true", help="all clients use linearizable keys")
+    parser.add_argument("--datacenters", action="store_true", help="the nodes are in two or three data centres")
     parser.add_argument("--resume", type=Path, metavar="FILE", help="note each result here, and go on where it stopped")
     parser.add_argument("--trace", action="store_true", help="with one history: print every event")
     parser.add_argument("--key", default="", metavar="KEY", help="with --trace: only messages with this key")
     options = parser.parse_args(arguments)
     if options.pairs is not None:
         return run_pairs(options.pairs, options.jobs)
+    history = partial(run, nodes=options.nodes, linearizable=options.linearizable, datacenters=options.datacenters)
     if options.seed is not None:
-        history = partial(run, options.seed, nodes=options.nodes, linearizable=options.linearizable)
-        return run_one(history, options.trace, options.key)
+        return run_one(partial(history, options.seed), options.trace, options.key)
     if options.crash_point is not None:
         return run_one(partial(run_point, options.crash_point), options.trace, options.key)
     if options.crash_points is not None:
         return run_crash_points(options.crash_points, options.jobs, options.resume)
     seeds = range(options.first, options.first + options.seeds)
-    history = partial(run, nodes=options.nodes, linearizable=options.linearizable)
     return run_many(history, seeds, options.jobs, options.resume)
 
 

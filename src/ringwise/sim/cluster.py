@@ -12,7 +12,7 @@ from ringwise.core.data.keys import storage_key
 from ringwise.core.data.record import CHECKSUM_BYTES, encoded
 from ringwise.core.gossip.packets import State
 from ringwise.core.peers.messages import NodeId
-from ringwise.sim.history import Death, History, Violation, bucket_of
+from ringwise.sim.history import Death, History, Operation, Violation, bucket_of
 from ringwise.sim.machine import Machine
 from ringwise.sim.network import Network
 from ringwise.sim.scenario import Scenario
@@ -60,9 +60,21 @@ class Cluster:
         )
         names = [f"n{number}" for number in range(1, scenario.nodes + scenario.spares + 1)]
         self.machines = [
-            Machine(self, rng, name, rng.choice(names[: max(1, number)]), store, scenario.work_ms, scenario.turn_ms)
+            Machine(
+                self,
+                rng,
+                name,
+                rng.choice(names[: max(1, number)]),
+                store,
+                scenario.work_ms,
+                scenario.turn_ms,
+                scenario.datacenter_of(name),
+            )
             for number, name in enumerate(names)
         ]
+        self.network.datacenter_of = {machine.name: machine.datacenter for machine in self.machines}
+        self.datacenters = sorted({machine.datacenter for machine in self.machines})
+        self.default_level = "local_quorum" if scenario.datacenters > 1 else "quorum"
         for machine in self.machines[scenario.nodes :]:
             machine.spare = True
         self._documents: dict[int, bytes] = {}  # by epoch
@@ -86,6 +98,10 @@ class Cluster:
 
     def machine(self, name: str) -> Machine:
         return self.machines[int(name[1:]) - 1]
+
+    def counted_by(self, operation: Operation, names: Iterable[str]) -> list[str]:
+        """Those of these machines that the level of the operation counts."""
+        return [name for name in names if operation.datacenter in ("", self.machine(name).datacenter)]
 
     def replicas(self, key: bytes) -> dict[str, bytes]:
         """The record that each owner has, in memory or on disk, by its name."""

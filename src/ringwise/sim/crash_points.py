@@ -83,7 +83,7 @@ class MemberChange(Simulation):
         cluster, scheduler, history = self.cluster, self._scheduler, self.history
         history.members_changed = True
         until_ms = scheduler.now_ms + WRITES_MS
-        level = cluster.config.default_level
+        level = cluster.default_level
         workload = Workload(scheduler, self._rng, self.scenario.mix, cluster.machines, level, 1, until_ms, history)
         nemesis = Nemesis(cluster, self._rng, self.scenario.power)
         client = workload.clients[0]

@@ -21,7 +21,7 @@ Vector = dict[bytes, int]  # by actor: the counter up to which its dots are cove
 
 WRITES = frozenset({"set", "update", "put", "delete"})
 READS = frozenset({"get", "inspect"})
-SLOPPY = frozenset({"one", "quorum"})  # levels at which fallback nodes count
+SLOPPY = frozenset({"one", "quorum", "local_one", "local_quorum"})  # levels at which fallback nodes count
 FLUSH_TIMEOUT_MS = 6_000.0  # more than the deadline of the node
 
 # Buckets beside the default one. The first letter of a key names its bucket.
@@ -64,6 +64,15 @@ class Operation:
     call: tuple[bytes, ...] = ()  # on a linearizable key: the command without the key, and its reply
     reply: bytes | int | None = None
     dot: Dot | None = None  # of a delete, which has no value to identify it
+    datacenter: str = ""  # at a local level: the one whose owners count
+
+    def shares_owners(self, other: "Operation") -> bool:
+        """Whether the quorums of the two are counted among the same owners, or one has a majority everywhere (R10)."""
+        return self.datacenter == other.datacenter or not {self.level, other.level}.isdisjoint(("each_quorum", "all"))
+
+    def meets(self, write: "Operation") -> bool:
+        """Whether its read has an owner in common with the write."""
+        return self.r + write.w > N and self.shares_owners(write)
 
     @property
     def writes(self) -> bool:
@@ -118,6 +127,7 @@ class Scan:
     ended_ms: float = inf  # when the last page came
     cursor: int = 0
     keys: set[bytes] = field(default_factory=set)
+    pages: list[Operation] = field(default_factory=list)
 
     def __str__(self) -> str:
         return f"the scan of client {self.client} at {self.level}, {self.began_ms:.1f} to {self.ended_ms:.1f} ms,"

@@ -107,10 +107,12 @@ class Machine:
         store_config: StoreConfig,
         work_ms: float,
         turn_ms: float,
+        datacenter: str = "",
     ) -> None:
         """`seed`: the machine to join. The one that is its own seed founds the cluster."""
         self.world = world
         self.name = name
+        self.datacenter = datacenter
         self.disk = TornDisk(rng, partial(self.count_down, "step"))
         self.medium = Medium()
         self.up = False
@@ -314,7 +316,7 @@ class Machine:
         store.witness, store.name = world.witness, self.name
         store.wall_ms = lambda: EPOCH_MS + LATEST_CLOCK_MS + int(world.scheduler.now_ms)
         identity.begin(store.position, rng.randbytes)
-        member = Member(self.name, identity.node, f"{self.name}.sim", 9379, 7379, 8379)
+        member = Member(self.name, identity.node, f"{self.name}.sim", 9379, 7379, 8379, dc=self.datacenter)
         topology = Topology()
         store.owns = lambda slot: identity.node in topology.owners[slot]
         self._node = node = WitnessedNode(

@@ -13,6 +13,7 @@ from typing import Any, TypeAlias
 
 from ringwise.core.cluster.bucket_rules import Settings
 from ringwise.core.cluster.bucket_rules import change as change_bucket
+from ringwise.core.cluster.copies import Copies
 from ringwise.core.errors import Refused, UnknownOutcome
 from ringwise.core.node import Node
 from ringwise.sim.cluster import Cluster
@@ -44,7 +45,7 @@ class MemberChanges:
         spares = [machine for machine in self._cluster.machines if machine.spare]
         changes: list[tuple[float, Steps]] = [
             (1, self._set_any_weight()),
-            (3, self.set_copies(self._rng.choice((2, 3, 4)))),
+            (3, self.set_copies(self._any_copies())),
         ]
         if len(members) < len(self._cluster.members):  # perhaps a change is under way
             changes.append((4, self.abort()))
@@ -76,7 +77,11 @@ class MemberChanges:
         yield f"{machine.name} is to have the weight {weight}", 0.0
         yield from self._ask(None, lambda node, done: node.set_weight(machine.name, weight, done))
 
-    def set_copies(self, copies: int) -> Steps:
+    def _any_copies(self) -> Copies:
+        copies = {datacenter: self._rng.choice((2, 3, 4)) for datacenter in self._cluster.datacenters}
+        return copies.get("", copies)
+
+    def set_copies(self, copies: Copies) -> Steps:
         self._cluster.history.copies_changed = True
         yield f"there are to be {copies} copies", 0.0
         change = partial(change_bucket, label="0", settings=Settings(n=copies))

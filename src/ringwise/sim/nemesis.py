@@ -67,6 +67,9 @@ class Nemesis:
         }
         if power:
             faults["bad disk"] = (1, self._bad_disk)
+        if len(cluster.datacenters) > 1:
+            faults["cut data centre"] = (4, self._cut_datacenter)
+            faults["crash data centre"] = (3, self._crash_datacenter)
         self._faults = [(weight, fault) for name, (weight, fault) in faults.items() if not kinds or name in kinds]
 
     def plan(self, from_ms: float, until_ms: float, faults_max: int = FAULTS_MAX) -> None:
@@ -166,6 +169,15 @@ class Nemesis:
             machine.start()
             yield "", self._between(0, 800)
 
+    def _crash_datacenter(self) -> Fault:
+        datacenter = self._any().datacenter
+        machines = [machine for machine in self._machines if machine.datacenter == datacenter]
+        for machine in machines:
+            machine.crash(self._power)
+        yield f"all in {datacenter} {'lose power' if self._power else 'are killed'}", self._between(500, 8_000)
+        for machine in machines:
+            machine.start()
+
     def _stop(self) -> Fault:
         machine = self._any()
         machine.stop()
@@ -260,7 +272,14 @@ class Nemesis:
         names = [machine.name for machine in self._machines]
         self._rng.shuffle(names)
         cut = self._rng.randint(1, len(names) - 1)
-        some, others = sorted(names[:cut]), sorted(names[cut:])
+        yield from self._separate(sorted(names[:cut]))
+
+    def _cut_datacenter(self) -> Fault:
+        datacenter = self._any().datacenter
+        yield from self._separate([machine.name for machine in self._machines if machine.datacenter == datacenter])
+
+    def _separate(self, some: list[str]) -> Fault:
+        others = [machine.name for machine in self._machines if machine.name not in some]
         directions = {pair for a in some for b in others for pair in ((a, b), (b, a))}
         yield from self._block(directions, f"partition: {' '.join(some)} | {' '.join(others)}")
 

@@ -23,6 +23,7 @@ from ringwise.sim.trace import Trace
 from ringwise.wire.frame import FrameReader
 
 DATAGRAM_DELAY = 50  # a late datagram takes so many times as long as others
+WAN_MS = 20.0  # from one data centre to another
 
 
 @dataclass
@@ -123,6 +124,7 @@ class Network:
         self.quality = self.usual_quality = quality
         self.disturbed_ms = -inf  # when the network was last worse than usual
         self.blocked: set[tuple[str, str]] = set()  # (sender, receiver)
+        self.datacenter_of: dict[str, str] = {}  # by host
         self.ends: list[LinkEnd] = []  # both ends of every open connection, oldest first
 
     # Connections.
@@ -234,11 +236,14 @@ class Network:
             self._deliver_in_order(end, [frame])
 
     def _deliver_late(self, end: LinkEnd, frame: bytes) -> None:
-        time_ms = max(end._greeted_ms, self._scheduler.now_ms + self._delay() * 4)
+        time_ms = max(
+            end._greeted_ms, self._scheduler.now_ms + self._delay() * 4 + self._distance_ms(end.host, end.other.host)
+        )
         self._scheduler.at(time_ms, self._deliver, end, [frame])
 
     def _deliver_in_order(self, end: LinkEnd, frames: list[bytes]) -> None:
-        end._last_ms = max(end._last_ms, self._scheduler.now_ms + self._delay())
+        delay_ms = self._delay() + self._distance_ms(end.host, end.other.host)
+        end._last_ms = max(end._last_ms, self._scheduler.now_ms + delay_ms)
         self._scheduler.at(end._last_ms, self._deliver, end, frames)
 
     def _deliver(self, sender: LinkEnd, frames: list[bytes]) -> None:
@@ -267,11 +272,15 @@ class Network:
         for _ in range(copies):
             if (sender.name, receiver.name) not in self.blocked and random() >= quality.datagram_loss:
                 factor = DATAGRAM_DELAY if random() < quality.datagram_late else 1
-                self._scheduler.after(self._delay() * factor, self._deliver_datagram, receiver, payload)
+                delay_ms = self._delay() * factor + self._distance_ms(sender, receiver)
+                self._scheduler.after(delay_ms, self._deliver_datagram, receiver, payload)
 
     def _deliver_datagram(self, receiver: Host, payload: bytes) -> None:
         if receiver.up:
             receiver.datagram(payload)
+
+    def _distance_ms(self, sender: Host, receiver: Host) -> float:
+        return 0.0 if self.datacenter_of.get(sender.name) == self.datacenter_of.get(receiver.name) else WAN_MS
 
     def _delay(self) -> float:
         return self.quality.latency_ms + self._rng.expovariate(1.0) * self.quality.jitter_ms

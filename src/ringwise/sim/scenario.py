@@ -7,7 +7,7 @@ import random
 from dataclasses import dataclass, field, replace
 
 from ringwise.sim.network import Quality
-from ringwise.sim.workload import COUNTERS, DELETIONS, FLUSHES, POLICIES, Mix
+from ringwise.sim.workload import COUNTERS, DATACENTER_LEVELS, DELETIONS, FLUSHES, POLICIES, Mix
 from ringwise.storage.commitlog import SyncMode
 
 SCANS = 0.1
@@ -21,6 +21,7 @@ CHANGES_EVERY = 7
 @dataclass(frozen=True)
 class Scenario:
     nodes: int = 3  # when the cluster forms
+    datacenters: int = 1  # the machines take turns
     spares: int = 0  # machines that may join it later. With any, members also leave (sim/member_changes.py)
     power: bool = False  # crashes may lose power, so the log is synced before each acknowledgement
     work_ms: float = 1.0  # how long a piece of slow work takes
@@ -64,10 +65,20 @@ class Scenario:
             return scenario
         return replace(scenario, nodes=max(nodes_min, rng.choice((3, 4))), spares=rng.choice((1, 2)))
 
+    def in_datacenters(self, seed: int) -> "Scenario":
+        """The same in two data centres, or for one seed of eleven in three. Each has at least three nodes."""
+        count = 2 if seed % 11 else 3
+        mix = replace(self.mix, levels=DATACENTER_LEVELS)
+        return replace(self, datacenters=count, nodes=3 * count + min(1, self.nodes - 3), mix=mix)
+
+    def datacenter_of(self, machine: str) -> str:
+        return "" if self.datacenters == 1 else f"dc{(int(machine[1:]) - 1) % self.datacenters + 1}"
+
     @property
     def sync_mode(self) -> SyncMode:
         return "batch" if self.power else "periodic"
 
     def __str__(self) -> str:
         nodes = f"{self.nodes}+{self.spares}" if self.spares else f"{self.nodes}"
-        return f"{nodes} nodes, {self.sync_mode:8}"
+        where = f" in {self.datacenters} data centres" if self.datacenters > 1 else ""
+        return f"{nodes} nodes{where}, {self.sync_mode:8}"

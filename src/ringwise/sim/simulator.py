@@ -19,6 +19,7 @@ from ringwise.core.errors import Failure
 from ringwise.sim.checks.anti_entropy import check_repairs
 from ringwise.sim.checks.bootstrap import check_bootstrap
 from ringwise.sim.checks.bucket_rules import SETTINGS
+from ringwise.sim.checks.datacenters import check_datacenters
 from ringwise.sim.checks.handoff import check_handoff
 from ringwise.sim.checks.linearizability import check_register
 from ringwise.sim.checks.liveness import check_liveness
@@ -103,7 +104,7 @@ class Simulation:
             self._rng,
             scenario.mix,
             cluster.machines,
-            cluster.config.default_level,
+            cluster.default_level,
             CLIENTS,
             until_ms,
             self.history,
@@ -143,6 +144,8 @@ class Simulation:
             self.violations += check_register(key, self.history)
         if self.scenario.spares:
             self.violations += [*check_versions(cluster), *check_votes(cluster)]
+        if self.scenario.datacenters > 1:
+            self.violations += check_datacenters(cluster)
 
     def _form(self) -> None:
         cluster = self.cluster
@@ -248,10 +251,11 @@ def run(
     write: Callable[[str], None] | None = None,
     nodes: int = 0,
     linearizable: bool = False,
+    datacenters: bool = False,
 ) -> Report:
     """The history of a seed, with at least so many nodes. The seed also gives the conditions, unless there is a scenario.
 
-    `linearizable`: all clients use linearizable keys.
+    `linearizable`: all clients use linearizable keys. `datacenters`: there are two or three.
     """
     rng = random.Random(seed)
     drawn = Scenario.draw(seed, rng, nodes)
@@ -259,7 +263,9 @@ def run(
     indexed_collection.INDEX_FROM_BYTES = INDEXED_BYTES_MIN if indexed else indexed_collection.INDEX_FROM_BYTES_DEFAULT
     linearizable_keys.OPERATIONS_COUNTED = 1 if seed % 2 else linearizable_keys.OPERATIONS_COUNTED_DEFAULT
     drawn = replace(drawn, mix=REGISTERS, collection=False) if linearizable else drawn
+    drawn = drawn.in_datacenters(seed) if datacenters else drawn
     simulation = Simulation(seed, scenario or drawn, rng, write)
     simulation.command += f" --nodes {nodes}" if nodes else ""
     simulation.command += " --linearizable" if linearizable else ""
+    simulation.command += " --datacenters" if datacenters else ""
     return simulation.run_and_report()

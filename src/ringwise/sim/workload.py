@@ -25,10 +25,19 @@ CONTEXTS_MAX = 4  # that a client remembers of a key
 COUNTER_BITS = 62
 SCORE_BITS = 52  # a score is a double
 
-# By level: R and W.
+# By level: R and W. With several data centres, 2 means a majority, and 3 means all.
 LEVELS: dict[str, tuple[int, int]] = {"one": (1, 1), "quorum": (2, 2), "all": (3, 3), "strong": (2, 2)}
-LEVELS["linearizable"] = 2, 2
+LEVELS |= dict.fromkeys(("linearizable", "local_quorum", "local_strong", "each_quorum"), (2, 2)) | {"local_one": (1, 1)}
 LEVELS |= {f"r={r},w={w}": (r, w) for r in (1, 2, 3) for w in (1, 2, 3)}
+DATACENTER_LEVELS = (
+    ("local_quorum", 50),
+    ("local_one", 8),
+    ("local_strong", 8),
+    ("each_quorum", 18),
+    ("quorum", 6),
+    ("strong", 5),
+    ("all", 5),
+)
 
 
 @dataclass(frozen=True)
@@ -135,6 +144,7 @@ class Server(Protocol):
     """A machine, as clients see it."""
 
     name: str
+    datacenter: str
     up: bool
 
     def connect(self, client: "Client") -> Connection: ...
@@ -148,7 +158,7 @@ class Client:
         self._workload = workload
         self._rng = rng
         self._connection: Connection | None = None
-        self._node = ""
+        self._node = self._datacenter = ""
         self._rounds = 0  # how often it has sent commands
         self._scan: Scan | None = None
         self._additions: defaultdict[bytes, list[Operation]] = defaultdict(list)  # by collection
@@ -227,6 +237,7 @@ class Client:
 
     def _connect(self, server: Server) -> None:
         self._connection, self._node = server.connect(self), server.name
+        self._datacenter = server.datacenter
 
     def _check_timeout(self, round_number: int) -> None:
         if self.open and round_number == self._rounds and self._connection is not None:
@@ -313,6 +324,7 @@ class Client:
             scan = self._scan = Scan(self.number, level, LEVELS[level][0], count, workload.scheduler.now_ms)
             workload.history.scans.append(scan)
         page = self._begin("scan", b"", scan.level)
+        scan.pages.append(page)
         return [self._request([page], b"SCAN", b"%d" % scan.cursor, b"COUNT", b"%d" % scan.count, at_level=True)]
 
     def _begin(self, kind: str, key: bytes, level: str) -> Operation:
@@ -323,6 +335,7 @@ class Client:
         operation = Operation(
             number, self.number, self._node, kind, key, level, *LEVELS[level], workload.scheduler.now_ms
         )
+        operation.datacenter = self._datacenter if level.startswith("local_") else ""
         operations.append(operation)
         if kind in ("set", "update", "put", "lease", "pfadd", "call") or kind in ADDITIONS:
             operation.value = b"%s.%d" % (key, number)

@@ -21,7 +21,7 @@ from ringwise.core.cluster.bucket_rules import LWW, MERGE, level_of
 from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules
 from ringwise.core.cluster.ring import OWN_NUMBERS, OWN_NUMBERS_EACH, slot_in, slot_of, slots_of_bucket
 from ringwise.core.cluster.topology import Topology
-from ringwise.core.consistency import Level
+from ringwise.core.consistency import LOCAL_QUORUM, QUORUM, Level
 from ringwise.core.data import versions
 from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, BucketIncarnation, position_of
 from ringwise.core.data.record import Sibling
@@ -33,27 +33,28 @@ CODE_SHIFT = 48  # operations are grouped by bucket, owners and level; the bits 
 class Bucket:
     """One bucket."""
 
-    def __init__(self, rules: BucketRules) -> None:
+    def __init__(self, rules: BucketRules, default: Level = QUORUM) -> None:
         self.number = rules.number
         self.code = rules.number << CODE_SHIFT
         self.slots = slots_of_bucket(rules.number)
         self.slot_of = slot_of if self.slots.start == 0 else partial(slot_in, rules.number)
         self.dropped = False
-        self.watchers: set[Callable[[], None]] = set()  # called when `level` changes
+        self.watchers: set[Callable[[], None]] = set()  # called when `level` or `default` changes
         self.level: Level | None = None  # of operations without a level; None: the default of the node
         self.merge_failure = ""  # why the merge function failed the last time
-        self.apply_rules(rules)
+        self.default = default  # of the cluster, if the node has none either
+        self.apply_rules(rules, default)
 
-    def apply_rules(self, rules: BucketRules) -> None:
+    def apply_rules(self, rules: BucketRules, default: Level = QUORUM) -> None:
         """Takes over new rules, or a new incarnation."""
         incarnation = BucketIncarnation(rules.number, rules.incarnation)
         self.rules = rules
         self.merge = rules.policy.removeprefix(MERGE) if rules.policy.startswith(MERGE) else ""  # its merge function
         self.prefix = incarnation.prefix  # of its row keys
         self.row_key = incarnation.row_key
-        level = level_of(rules) if rules.r or rules.w else None
-        if level != self.level:
-            self.level = level
+        level = level_of(rules, default) if rules.r or rules.w else None
+        if (level, default) != (self.level, self.default):
+            self.level, self.default = level, default
             for watcher in self.watchers:
                 watcher()
 
@@ -98,12 +99,13 @@ class BucketCatalog:
         """Takes over the present document. Returns the row key prefixes that are void from now on, and the new ones."""
         document = self._topology.document
         rules = document.all_buckets() if document else [BucketRules(number) for number in range(NUMBERED_BUCKETS)]
+        default = LOCAL_QUORUM if self._topology.spans_datacenters else QUORUM
         for each in rules:
             bucket = self._buckets.get(each.number)
             if bucket is None:
-                self._buckets[each.number] = Bucket(each)
-            elif bucket.rules != each:
-                bucket.apply_rules(each)
+                self._buckets[each.number] = Bucket(each, default)
+            elif bucket.rules != each or bucket.default is not default:
+                bucket.apply_rules(each, default)
         for number in self._buckets.keys() - {each.number for each in rules}:
             self._buckets.pop(number).dropped = True
         prefixes = {bucket.prefix for bucket in self._buckets.values()}

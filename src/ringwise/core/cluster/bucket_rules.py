@@ -18,6 +18,7 @@ import re
 import msgspec
 from msgspec import structs
 
+from ringwise.core.cluster.copies import Copies, label_of, least_copies
 from ringwise.core.cluster.document import FORMAT_COPIES, FORMAT_OWN_SLOTS, NUMBERED_BUCKETS, BucketRules, Document
 from ringwise.core.cluster.document_changes import (
     ChangeRefused,
@@ -36,7 +37,7 @@ from ringwise.core.cluster.ring import (
     own_range,
     slots_of_bucket,
 )
-from ringwise.core.consistency import Level
+from ringwise.core.consistency import QUORUM, Level
 from ringwise.core.errors import Failure
 
 SIBLINGS = "siblings"
@@ -56,7 +57,7 @@ _NAME = re.compile(r"[a-z][a-z0-9_.-]{0,63}")
 class Settings(msgspec.Struct, frozen=True):
     """The rules to change. None leaves a rule as it is."""
 
-    n: int | None = None
+    n: Copies | None = None
     r: str | None = None
     w: str | None = None
     policy: str | None = None
@@ -82,6 +83,7 @@ def create(document: Document, name: str, settings: Settings) -> Document | None
             "a bucket's name has 1 to 64 of a-z, 0-9, '_', '-', '.', and begins with a letter; "
             f"the numbers 0 to {NUMBERED_BUCKETS - 1} are there already"
         )
+    _check_datacenters(document, settings.n)
     present = find(document, name)
     if present is not None:
         if with_settings(present, settings) == present:
@@ -89,7 +91,8 @@ def create(document: Document, name: str, settings: Settings) -> Document | None
         raise ChangeRefused(f"there is a bucket {name} already, with other rules: ringwise bucket show {name}")
     if sum(bool(rules.name) for rules in document.buckets) >= NAMED_MAX:
         raise ChangeRefused(f"there are {NAMED_MAX:,} buckets, the most there can be")
-    if settings.n not in (None, document.replicas):
+    # A bucket that names its data centres must not follow bucket 0 to other ones.
+    if settings.n not in (None, document.replicas) or isinstance(settings.n, dict):
         return _create_with_own_slots(document, name, settings)
     number = NUMBERED_BUCKETS + document.named
     if number >= OWN_NUMBERS:
@@ -120,12 +123,13 @@ def _create_with_own_slots(document: Document, name: str, settings: Settings) ->
     changed[first : first + OWN_SLOTS] = [document.epoch + 1] * OWN_SLOTS
     table = make_table(document.members, owners, changed)
     following = structs.replace(with_rules(document, [rules]), table=table, own_named=named)
-    return structs.replace(following, format=max(document.format, FORMAT_OWN_SLOTS))
+    return structs.replace(following, format=max(following.format, FORMAT_OWN_SLOTS))
 
 
 def change(document: Document, label: str, settings: Settings) -> Document | None:
     """Changes the rules of a bucket. None if it has them already."""
     rules = _existing(document, label)
+    _check_datacenters(document, settings.n)
     changed = with_settings(rules, settings)
     if changed == rules:
         return None
@@ -145,12 +149,20 @@ def _with_other_copies(document: Document, rules: BucketRules, changed: BucketRu
     following = with_rules(document, [*same, changed])
     if document.formed:
         # R and W have to be possible until the copies are there.
-        with_settings(changed, Settings(n=min(rules.n, changed.n)))
+        with_settings(changed, Settings(n=min(rules.n, changed.n, key=least_copies)))
         before = {copies_decided_by(each.number): each.n for each in document.buckets}
         changes = {"buckets": following.buckets, "settled_copies": list(before.items())}
         moving = change_members(document, document.members, **changes)
-        return structs.replace(moving, format=max(document.format, FORMAT_COPIES))
+        return structs.replace(moving, format=max(following.format, FORMAT_COPIES))
     return with_planned_table(structs.replace(following, epoch=document.epoch), document.members)
+
+
+def _check_datacenters(document: Document, n: Copies | None) -> None:
+    present = {member.dc for member in document.members if member.weight}
+    for datacenter in n if isinstance(n, dict) else ():
+        if datacenter not in present:
+            names = ", ".join(sorted(map(label_of, present)))
+            raise ChangeRefused(f"no member is in a data centre {label_of(datacenter)}; the members are in {names}")
 
 
 def copies_decided_by(number: int) -> int:
@@ -171,9 +183,9 @@ def flush_all(document: Document) -> Document:
     return with_rules(document, [next_incarnation(rules) for rules in document.all_buckets()])
 
 
-def level_of(rules: BucketRules) -> Level:
-    """The level of operations that name none."""
-    return Level.of(rules.r.encode() or b"quorum", rules.w.encode() or b"quorum")
+def level_of(rules: BucketRules, default: Level = QUORUM) -> Level:
+    """The level of operations that name none. `default` has R or W if the rules name only one of them."""
+    return Level.of((rules.r or default.name).encode(), (rules.w or default.name).encode())
 
 
 def _existing(document: Document, label: str) -> BucketRules:
@@ -187,8 +199,8 @@ def with_settings(rules: BucketRules, settings: Settings) -> BucketRules:
     """The rules with these settings. Raises ChangeRefused if they are not possible."""
     changes = {name: value for name, value in structs.asdict(settings).items() if value is not None}
     changed = structs.replace(rules, **changes)
-    n, engine, policy = changed.n, changed.engine, changed.policy
-    if not 1 <= n <= N_MAX:
+    n, engine, policy = least_copies(changed.n), changed.engine, changed.policy
+    if not 1 <= n <= N_MAX or (isinstance(changed.n, dict) and min(changed.n.values()) < 1):
         raise ChangeRefused(f"N, the number of copies, is 1 to {N_MAX}")
     for which, text in (("R", changed.r), ("W", changed.w)):
         if text.isdigit() and int(text) > n:
@@ -197,7 +209,7 @@ def with_settings(rules: BucketRules, settings: Settings) -> BucketRules:
         level_of(changed).check(n)
     except Failure as error:
         raise ChangeRefused(
-            f"R and W are one, quorum, all, strong, a number up to N, or both linearizable: {error}"
+            f"R and W are levels such as quorum, a number up to N, or both linearizable: {error}"
         ) from error
     if policy not in POLICIES and not _MERGED.fullmatch(policy):
         raise ChangeRefused(f"there is no policy {policy!r}; there are {', '.join(POLICIES)}, {MERGE}NAME")

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from ringwise.core.cluster.document import Document, Member, NodeId
 from ringwise.core.cluster.document_changes import ChangeRefused, join, plan_owners
-from ringwise.core.cluster.placement import Owners, fair_shares
+from ringwise.core.cluster.placement import Owners, by_datacenter, fair_shares
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.slot_moves import set_weight
 
@@ -102,5 +102,9 @@ def _new_member(document: Document, number: int) -> Member:
 def _worst_load(members: Sequence[Member], owners: Owners) -> float:
     owners = owners[:SLOTS]
     loads = Counter(owner for each in owners for owner in each)
-    shares = fair_shares(members, max(map(len, owners)))
-    return max((loads[member.id] / share for member, share in zip(members, shares, strict=True) if share), default=1.0)
+    ratios: list[float] = []
+    for local in by_datacenter(members).values():
+        ids = {member.id for member in local}
+        shares = fair_shares(local, max(len(ids.intersection(each)) for each in set(owners)))
+        ratios += [loads[member.id] / share for member, share in zip(local, shares, strict=True) if share]
+    return max(ratios, default=1.0)

@@ -4,8 +4,8 @@ A document is immutable. Functions in document_changes.py make the next one, and
 
 Invariants
 - Nodes look owners up in the table and never compute them, so two versions of the program cannot disagree about them (T2).
-- A preference list has N nodes, or as many as there are members. N is that of the default bucket. A bucket with another N has
-  slots of its own (ring.py).
+- A preference list has N nodes of each data centre, or as many as there are members. N is that of the default bucket. A bucket
+  with another N has slots of its own (ring.py).
 - `changed()[slot]` is the epoch that last changed or reordered the owners of the slot (T4, T5). A flush changes no slot: the new
   incarnation is in the row keys, so other buckets are not disturbed (bucket_catalog.py).
 - Every member can read the `format` of the document (T6). A field that came with a later format keeps its default until
@@ -24,6 +24,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from ringwise.core.cluster.copies import Copies, copies_in
 from ringwise.core.cluster.ring import ALL_SLOTS, OWN_SLOTS, SLOTS
 from ringwise.core.data.keys import BucketIncarnation
 
@@ -38,7 +39,8 @@ FORMAT_PUT_UNLESS_SEEN = 7  # owners know this operation
 FORMAT_ACCEPT_FIRST = 7  # owners compare ordinary records before they accept the first states of keys together
 FORMAT_COMPARE = 8  # owners know the message `CompareStates`, and changes of large linearizable collections
 FORMAT_CACHE = 8  # buckets have `cache_ms`
-FORMAT = 8  # the newest that this version can read
+FORMAT_DATACENTERS = 9  # members are in several data centres (T7), with their levels and the message `RelayWrite`
+FORMAT = 9  # the newest that this version can read
 NODE_ID_BYTES = 6
 PLANNED, COPYING, SWITCHED = range(3)  # the phases of a move (slot_moves.py)
 REPLACED, REMOVED, LEFT = range(3)  # how a node has ceased to be a member
@@ -69,7 +71,7 @@ class Member(msgspec.Struct, array_like=True, frozen=True):
     http_port: int
     weight: float = 1.0
     rack: str = ""
-    dc: str = ""
+    dc: str = ""  # its data centre (copies.py)
     cluster_port: int = 0  # for clients in cluster mode; 0: they use `port`
 
 
@@ -78,16 +80,14 @@ class BucketRules(msgspec.Struct, array_like=True, frozen=True):
 
     number: int = 0
     name: str = ""
-    n: int = 3
+    n: Copies = 3
     policy: str = "siblings"
     engine: str = "lsm"
     incarnation: int = 1
     r: str = ""  # the default R and W of requests (R2): the name of a level, or a number
     w: str = ""
     ttl_s: int = 0  # default time to live; 0: for ever
-    cache_ms: int = (
-        0  # for so long, an owner answers reads again without asking others (core/coordinator/recent_reads.py)
-    )
+    cache_ms: int = 0  # for so long, an owner answers reads again by itself (core/coordinator/recent_reads.py)
 
     @property
     def label(self) -> str:
@@ -183,7 +183,7 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
     # How many buckets have had each range of own slots: gives the next one a number that none had before.
     own_named: list[int] = []
     # While N changes: the number of each bucket with an N of its own, and this N before, to which `abort` returns.
-    settled_copies: list[tuple[int, int]] = []
+    settled_copies: list[tuple[int, Copies]] = []
 
     def encode(self) -> bytes:
         return _encoder.encode(self)
@@ -218,9 +218,17 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
         return msgspec.structs.replace(self, epoch=self.epoch + 1, **changes)
 
     @property
-    def replicas(self) -> int:
+    def replicas(self) -> Copies:
         """N of all buckets that have none of their own."""
         return self.buckets[0].n
+
+    @cached_property
+    def datacenters(self) -> set[str]:
+        return {member.dc for member in self.members}
+
+    def copies(self, n: Copies) -> int:
+        """How many copies this N means in all data centres together."""
+        return sum(copies_in(n, datacenter) for datacenter in self.datacenters)
 
     def member(self, node: NodeId) -> Member | None:
         return next((member for member in self.members if member.id == node), None)

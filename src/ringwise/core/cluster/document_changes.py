@@ -18,6 +18,7 @@ import msgspec
 from ringwise.core.cluster.document import (
     FORMAT,
     FORMAT_CACHE,
+    FORMAT_DATACENTERS,
     FORMAT_MOVES,
     NODE_ID_BYTES,
     BucketRules,
@@ -34,6 +35,7 @@ from ringwise.core.cluster.document import (
 )
 from ringwise.core.cluster.placement import plan
 from ringwise.core.cluster.ring import OWN_SLOTS, SLOTS, own_range
+from ringwise.core.consistency import DATACENTER_LEVELS
 
 MEMBERS_MAX = 1024  # a document of 1,000 members has about 250 KB: frames and the state file are built for that
 FORMER_MAX = 256  # the document remembers so many former members, in 20 KB
@@ -93,6 +95,11 @@ def join(document: Document, member: Member) -> Document | None:
     if old is None:
         if len(members) == MEMBERS_MAX:
             raise ChangeRefused(f"the cluster has {MEMBERS_MAX} members, the most there can be")
+        if not member.dc and all(other.dc for other in members):  # it would get a copy of all data
+            names = " or ".join(sorted({other.dc for other in members}))
+            raise ChangeRefused(f"all members name their data centre: start this node with --datacenter {names}")
+        if member.dc:
+            document = msgspec.structs.replace(document, format=max(document.format, FORMAT_DATACENTERS))
         members.append(member)
         return change_members(document, members) if document.formed else with_planned_table(document, members)
     if old.id in document.lost and old is not present:
@@ -104,7 +111,7 @@ def join(document: Document, member: Member) -> Document | None:
             again=document.formed,
         )
     if not document.formed:
-        members[members.index(old)] = member
+        members[members.index(old)] = msgspec.structs.replace(member, dc=old.dc)  # buckets may count on it
         return with_planned_table(document, members)
     moved = _with_labels(member, old)
     members[members.index(old)] = moved
@@ -139,6 +146,8 @@ def with_rules(document: Document, changed: Sequence[BucketRules]) -> Document:
     """The next document, with these rules of buckets."""
     rules = {each.number: each for each in (*document.buckets, *changed)}
     least = FORMAT_CACHE if any(each.cache_ms for each in changed) else 0
+    if any(isinstance(each.n, dict) or {each.r, each.w} & DATACENTER_LEVELS for each in changed):
+        least = FORMAT_DATACENTERS
     return document.successor(format=max(document.format, least), buckets=[rules[number] for number in sorted(rules)])
 
 
@@ -190,16 +199,20 @@ def _replace(document: Document, old: Member, member: Member) -> Document:
 def choose_voters(members: Sequence[Member], voters: Sequence[NodeId]) -> list[NodeId]:
     """An odd number, at most seven: a fourth voter would need one more vote, and tolerate no more failures than three.
 
-    Voters stay voters while they are members. New ones come from racks without a voter, then in the order of joining.
+    Data centres take turns, so that the loss of one costs few votes. Within one, voters stay voters while they are members. New
+    ones come from racks without a voter, then in the order of joining.
     """
     count = min(VOTERS_MAX, len(members))
     count -= 1 - count % 2
-    by_id = {member.id: member for member in members}
-    chosen = [by_id[node] for node in voters if node in by_id][:count]
+    seats = {node: seat for seat, node in enumerate(voters)}
+    chosen: list[Member] = []
+
+    def rank(member: Member) -> tuple[int, int, int]:
+        racks = [other.rack for other in chosen if other.dc == member.dc]
+        return len(racks), seats.get(member.id, len(seats)), racks.count(member.rack)
+
     while len(chosen) < count:
-        racks = [(member.dc, member.rack) for member in chosen]
-        candidates = [member for member in members if member not in chosen]
-        chosen.append(min(candidates, key=lambda member: racks.count((member.dc, member.rack))))
+        chosen.append(min((member for member in members if member not in chosen), key=rank))
     return [member.id for member in chosen]
 
 

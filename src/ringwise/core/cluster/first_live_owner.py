@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ringwise.core.cluster.document import NodeId
-from ringwise.core.cluster.topology import Topology
 
 IsUp = Callable[[NodeId], bool]
 
@@ -21,9 +20,9 @@ def live_first(owners: tuple[NodeId, ...], me: NodeId, is_up: IsUp) -> tuple[Nod
     return tuple(sorted(owners, key=lambda owner: owner != me and not is_up(owner)))  # sorting is stable
 
 
-def is_first(topology: Topology, slot: int, me: NodeId, is_up: IsUp) -> bool:
-    """Whether `me` is the first live owner of this slot. HOT"""
-    for owner in topology.serving[slot]:
+def is_first(owners: tuple[NodeId, ...], me: NodeId, is_up: IsUp) -> bool:
+    """Whether `me` is the first live one of these owners. HOT"""
+    for owner in owners:
         if owner == me or is_up(owner):
             return owner == me
     return False

@@ -53,6 +53,7 @@ PROPOSALS_MAX = 64  # waiting changes; the voters decide on one at a time, and o
 DEADLINE_MS = 10_000
 RETRY_MS = 100  # the first pause after a lost message or a rejection; each further pause is twice as long, up to:
 RETRY_MS_MAX = 5_000
+IMPOSED_EPOCHS = 1_000_000  # more than the lost voters can have decided by themselves
 
 Change = Callable[[Document], Document | None]
 Done = Callable[["Document | ProposalFailed"], None]
@@ -184,6 +185,22 @@ class Paxos:
             return
         self._proposals.append(_Proposal(change, done, now_ms + DEADLINE_MS if deadline_ms is None else deadline_ms))
         self._start_proposal(now_ms)
+
+    def impose(self, change: Change, now_ms: float) -> Document:
+        """Puts a change in force without a vote, because most voters are lost for good (T7). Raises ChangeRefused.
+
+        Its epoch is far ahead. So if lost voters come back, they take this document, whatever they have decided.
+        """
+        document = self.topology.document
+        assert document is not None
+        others = [node for node in self.topology.members if node != self.me and self._is_up(node)]
+        if unknown := [node for node in others if self._epochs.get(node) != document.epoch]:
+            self.outbox += [(node, EpochReport(document.epoch, True)) for node in unknown]
+            raise ChangeRefused("the members that are up compare their topologies: try again", again=True)
+        changed = change(msgspec.structs.replace(document, epoch=document.epoch + IMPOSED_EPOCHS))
+        if changed is not None:
+            self._decided(changed, now_ms)
+        return changed or document
 
     def tick(self, now_ms: float) -> None:
         self._count_own_votes(now_ms)
@@ -395,6 +412,8 @@ class Paxos:
 
     def _learn(self, sender: NodeId, message: Learn, now_ms: float) -> None:
         epoch = epoch_of(message.document)
+        if epoch >= self.topology.epoch + IMPOSED_EPOCHS // 2 and sender in self.topology.former:
+            return  # T7: two data centres have removed each other
         if epoch > self.topology.epoch:
             document, present = Document.decode(message.document), self.topology.document
             # A node without a document accepts only one that has it as a member. Other nodes stay in their cluster.

@@ -15,18 +15,20 @@ Invariants
 - A node holds its share of slots, rounded down or up.
 - The same members in the same order and the same previous table give the same table, in every process.
 
-A rack belongs to one data centre, and a host to one rack. Members without labels are all in one rack.
+Each data centre is planned by itself (T7). A rack belongs to one data centre, and a host to one rack. Members without labels are
+all in one rack.
 """
 
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import lru_cache
 from math import ceil, floor
 
 from msgspec import structs
 
+from ringwise.core.cluster.copies import Copies, copies_in
 from ringwise.core.cluster.document import Member, NodeId
 from ringwise.core.cluster.ring import CIRCLE_BITS, SLOTS, Ring, points_of
 
@@ -39,10 +41,38 @@ _ORDER_SLACK = 0.05  # loads of first owners may differ so much from even ones: 
 
 
 def plan(
-    members: Sequence[Member], replicas: int, previous: Sequence[tuple[NodeId, ...]] | None, slots: int = SLOTS
+    members: Sequence[Member], replicas: Copies, previous: Sequence[tuple[NodeId, ...]] | None, slots: int = SLOTS
 ) -> Owners:
-    """For each of so many slots: `replicas` owners, or as many as there are members, in order of preference."""
-    copies = min(replicas, len(members))
+    """For each of so many slots: `replicas` owners in each data centre, or as many as it has members, in order of preference."""
+    plans: list[Owners] = []
+    datacenters = by_datacenter(members)
+    for datacenter, local in datacenters.items():
+        copies = min(copies_in(replicas, datacenter), len(local))
+        if copies:
+            # If a whole data centre was removed, the list may begin with its members.
+            is_mixed = previous and (len(datacenters) > 1 or max(map(len, previous)) > copies)
+            kept = _only(previous, local) if previous and is_mixed else previous
+            plans.append(_plan_datacenter(local, copies, kept, slots))
+    return plans[0] if len(plans) == 1 else [sum(lists, ()) for lists in zip(*plans, strict=True)]
+
+
+def by_datacenter(members: Iterable[Member]) -> dict[str, list[Member]]:
+    """The members of each data centre, in their order."""
+    datacenters: dict[str, list[Member]] = {}
+    for member in members:
+        datacenters.setdefault(member.dc, []).append(member)
+    return datacenters
+
+
+def _only(owners: Sequence[tuple[NodeId, ...]], members: Sequence[Member]) -> Owners:
+    ids = {member.id for member in members}
+    lists = {nodes: tuple(node for node in nodes if node in ids) for nodes in set(owners)}
+    return [lists[nodes] for nodes in owners]
+
+
+def _plan_datacenter(
+    members: Sequence[Member], copies: int, previous: Sequence[tuple[NodeId, ...]] | None, slots: int
+) -> Owners:
     if previous is None:  # the simulator forms the same few clusters again and again
         planned = _first_plan(tuple(structs.replace(each, id=b"", port=0) for each in members), copies, slots)
     else:

@@ -29,12 +29,14 @@ The functions are pure, as those of document_changes.py. A member with weight 0 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Hashable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Collection, Container, Hashable, Mapping, Sequence
 from typing import Any
 
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_rules import Settings, copies_decided_by, with_settings
+from ringwise.core.cluster.copies import copies_in, label_of, least_copies
 from ringwise.core.cluster.document import (
     COPYING,
     LEFT,
@@ -59,7 +61,7 @@ from ringwise.core.cluster.document_changes import (
     choose_voters,
     make_table_of_routes,
 )
-from ringwise.core.cluster.ring import OWN_SLOTS, SLOTS, own_range
+from ringwise.core.cluster.ring import OWN_SLOTS, SLOTS, own_range, slots_of_bucket
 
 # That a node copies, before they switch together. Each step is a document, which costs all nodes some time.
 SLOTS_AT_ONCE = 8192
@@ -98,16 +100,74 @@ def remove(document: Document, name: str, node: NodeId) -> Document | None:
         raise ChangeRefused(f"the cluster holds no data yet: start {name} on an empty directory with --join")
     if document.bootstrapping:
         raise ChangeRefused("a node is being filled in the place of a lost one: wait for it", again=True)
-    members = _with_weight(document, member, 0.0)
-    former = [*document.former, Former(node, name, document.epoch + 1, REMOVED)][-FORMER_MAX:]
-    voters = choose_voters(
-        [each for each in members if each.weight], [each for each in document.voters if each != node]
-    )
+    following = _without_members(document, [member])
+    _check_copies(document, following.members, document.buckets)
+    if names := ", ".join(rules.label for rules in _without_copy(following)):
+        raise ChangeRefused(
+            f"{name} has the last copy of keys in bucket {names}: start it again, or give these keys up: ringwise replace {name}"
+        )
+    return following
+
+
+def remove_datacenters(document: Document, names: Collection[str], *, force: bool = False) -> Document | None:
+    """Removes all members of data centres that will not come back (T7). `force`: drops buckets that have no copy elsewhere."""
+    former = {each.id for each in document.former}
+    removed = [member for member in document.members if member.dc in names and member.id not in former]
+    if not removed:
+        return None
+    if not document.formed:
+        raise ChangeRefused("the cluster holds no data yet: start all nodes on empty directories")
+    following = _without_members(document, removed)
+    doomed = _without_copy(following)
+    if any(not rules.number for rules in doomed):
+        raise ChangeRefused(
+            "some keys of bucket 0 have no copy in any other data centre: start one of their owners again"
+        )
+    if doomed and not force:
+        labels = ", ".join(rules.label for rules in doomed)
+        raise ChangeRefused(f"bucket {labels} has no copy in any other data centre; --force drops it with all its keys")
+
+    def without_them(rules: BucketRules) -> BucketRules:
+        if isinstance(rules.n, int):
+            return rules
+        # Nothing is left of N if the bucket was about to move to these data centres.
+        n = {name: count for name, count in rules.n.items() if name not in names}
+        return structs.replace(rules, n=n or max(rules.n.values()))
+
+    return structs.replace(following, buckets=[without_them(each) for each in document.buckets if each not in doomed])
+
+
+def _without_members(document: Document, removed: Sequence[Member]) -> Document:
+    ids = {member.id for member in removed}
+    members = [structs.replace(each, weight=0.0) if each.id in ids else each for each in document.members]
+    if not any(each.weight for each in members):
+        raise ChangeRefused("all other members are leaving: run 'ringwise abort' first")
+    former = [*document.former, *(Former(each.id, each.name, document.epoch + 1, REMOVED) for each in removed)]
     draft = _Draft(document)
-    draft.cancel(node, is_removed=True)
-    draft.touch(node)
-    lost = [each for each in document.lost if each != node]
-    return change_members(document, members, former=former, voters=voters, lost=lost, table=draft.table(members))
+    for member in removed:
+        draft.cancel(member.id, is_removed=True)
+        draft.touch(member.id)
+    return change_members(
+        document,
+        members,
+        former=former[-max(FORMER_MAX, len(members)) :],
+        voters=choose_voters([each for each in members if each.weight], document.voters),
+        lost=[each for each in document.lost if each not in ids],
+        bootstrapping=[each for each in document.bootstrapping if each not in ids],
+        table=draft.table(members),
+    )
+
+
+def _without_copy(document: Document) -> list[BucketRules]:
+    """Bucket 0 and those with slots of their own, if all owners of one of their slots are removed."""
+    former = {each.id for each in document.former}
+    orphans = {number for number, route in enumerate(document.routes) if former.issuperset(route.lists[0])}
+    return [
+        rules
+        for rules in document.buckets
+        if copies_decided_by(rules.number) == rules.number
+        and orphans.intersection(map(document.numbers.__getitem__, slots_of_bucket(rules.number)))
+    ]
 
 
 def declare_lost(document: Document, name: str, node: NodeId | None = None) -> Document | None:
@@ -314,7 +374,7 @@ class _Draft:
     def plan(self, planned: Sequence[PreferenceList]) -> None:
         """Plans the moves that lead to these owners."""
         document = self._before
-        host_of = {member.id: (member.dc, member.rack, member.host) for member in document.members}
+        members = {member.id: member for member in document.members}
         owners = document.owners()
         used = {own_range(rules.number) for rules in document.buckets}
         for own, first in enumerate(range(SLOTS, len(owners), OWN_SLOTS)):
@@ -326,7 +386,7 @@ class _Draft:
         self._touch([False] * len(self._routes))
         self._numbers = [number[pair] for pair in pairs]
         self._routes = [Route((present,)) for present, _ in number]
-        following = iter([_route(present, last, host_of, former) for present, last in number])
+        following = iter([_route(present, last, members, former) for present, last in number])
         self.change(lambda _: next(following))
 
     def start(self, node: NodeId) -> bool:
@@ -382,20 +442,39 @@ class _Draft:
             if all(member.weight for member in members):
                 changes["settled"], changes["settled_copies"] = [], []
         table = self.table(members)
-        changes |= {"members": members, "former": former[-FORMER_MAX:], "voters": voters, "table": table}
+        changes |= {
+            "members": members,
+            "former": former[-max(FORMER_MAX, len(members)) :],
+            "voters": voters,
+            "table": table,
+        }
         return before.successor(**changes)
 
 
 def _route(
-    present: PreferenceList, planned: PreferenceList, host_of: Mapping[NodeId, Hashable], former: Container[NodeId]
+    present: PreferenceList, planned: PreferenceList, members: Mapping[NodeId, Member], former: Container[NodeId]
 ) -> Route:
-    """The lists from the present owners to the planned ones. If N becomes smaller, removed owners are out at once."""
-    surplus = len(present) - len(planned)
-    gone = [owner for owner in present if owner in former and owner not in planned][: max(0, surplus)]
-    present = tuple(owner for owner in present if owner not in gone)
-    if set(planned) == set(present):
-        return Route((planned,))
-    return Route((present, *steps(present, planned, host_of)))
+    """The lists from the present owners to the planned ones. If N becomes smaller, removed owners are out at once.
+
+    One data centre changes after another (T7). Those that lose copies come last.
+    """
+    surplus = Counter(members[owner].dc for owner in present)
+    surplus.subtract(members[owner].dc for owner in planned)
+
+    def within(owners: PreferenceList, datacenter: str) -> PreferenceList:
+        return tuple(owner for owner in owners if members[owner].dc == datacenter)
+
+    for datacenter, count in surplus.items():
+        gone = [owner for owner in within(present, datacenter) if owner in former][: max(0, count)]
+        present = tuple(owner for owner in present if owner not in gone)
+    host_of = {owner: (members[owner].rack, members[owner].host) for owner in present + planned}
+    lists = [present]
+    for datacenter in sorted(surplus, key=surplus.__getitem__):
+        before, after = within(present, datacenter), within(planned, datacenter)
+        if set(before) != set(after):
+            others = tuple(owner for owner in lists[-1] if owner not in before)
+            lists += [others + owners for owners in steps(before, after, host_of)]
+    return Route((*lists[:-1], planned))
 
 
 def _arrives(node: NodeId, lists: Sequence[PreferenceList]) -> bool:
@@ -425,9 +504,20 @@ def _with_weight(document: Document, member: Member, weight: float) -> list[Memb
 
 
 def _check_copies(document: Document, members: Sequence[Member], buckets: Sequence[BucketRules]) -> None:
-    """There is a member left for each copy of a key."""
-    copies = max(rules.n for rules in buckets)
-    copies = min(copies, max(map(len, document.lists())))  # there may be fewer members
-    left = sum(1 for each in members if each.weight)
-    if left < copies:
-        raise ChangeRefused(f"each key has {copies} copies, and only {left} members would be left: add a node first")
+    """There is a member left for each copy of a key. A data centre may end as a whole, if the keys have copies elsewhere."""
+    left = Counter(member.dc for member in members if member.weight)
+    datacenter_of = {member.id: member.dc for member in document.members}
+    present: Counter[str] = Counter()  # the most copies of a slot: there may be fewer members than N
+    for owners in document.lists():
+        present |= Counter(map(datacenter_of.__getitem__, owners))
+    for rules in sorted(buckets, key=lambda each: -least_copies(each.n)):
+        is_homeless = not any(copies_in(rules.n, datacenter) for datacenter in left)
+        for datacenter in present:
+            copies = min(copies_in(rules.n, datacenter), present[datacenter])
+            if left[datacenter] < copies and (left[datacenter] or is_homeless):
+                where = f" in {label_of(datacenter)}" if len(present) > 1 else ""
+                raise ChangeRefused(
+                    f"each key has {copies} copies{where}, and only {left[datacenter]} members would be left: add a node first"
+                )
+        if is_homeless:
+            raise ChangeRefused(f"no member would be left in a data centre of bucket {rules.label}: add a node first")

@@ -5,6 +5,8 @@
 Gossip knows which members are up (core/gossip). This module knows what the members have decided.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Container, Iterator, Sequence
 from operator import itemgetter
 from typing import Generic, TypeVar
@@ -24,6 +26,7 @@ from ringwise.core.cluster.document import (
     Route,
 )
 from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS
+from ringwise.core.consistency import EACH, EVERYWHERE, LOCAL, MAJORITY, needed
 from ringwise.core.errors import NotReady, OlderMembers, Replaced
 
 
@@ -32,6 +35,8 @@ class Replicas(msgspec.Struct, frozen=True):
 
     While a slot moves from C to D, one of them is an owner, and the other is `extra`. Both get every write, and share one vote,
     which counts when both have the write (slot_moves.py). If N changes, one comes or goes alone. It is `extra`, and has no vote.
+
+    With several data centres, `Topology.in_scope` makes the same for the owners that a level counts (R10).
     """
 
     owners: PreferenceList  # sorted; R and W are computed from their number
@@ -39,14 +44,27 @@ class Replicas(msgspec.Struct, frozen=True):
     extra: NodeId | None = None
     partner: NodeId | None = None  # the owner that shares its vote with `extra`; None: `extra` has no vote
     filling: NodeId | None = None  # a node that still copies the data, and counts for nothing alone
+    datacenter: str | None = None  # if all of the above are only the nodes of this data centre
+    distant: PreferenceList = ()  # then those of the others: they get the writes, and have no vote
+    parts: tuple[Replicas, ...] = ()  # those of each data centre, if each needs a majority of its own
     writers: PreferenceList = ()  # all that get the writes
     special: bool = False  # whether some acknowledgements are no votes of their own
 
     def __post_init__(self) -> None:
         writers = self.owners if self.extra is None else (*self.owners, self.extra)
-        msgspec.structs.force_setattr(self, "writers", writers)
-        special = self.extra is not None or len(self.serving) < len(self.owners)
+        msgspec.structs.force_setattr(self, "writers", writers + self.distant)
+        special = self.extra is not None or len(self.serving) < len(self.owners) or bool(self.distant or self.parts)
         msgspec.structs.force_setattr(self, "special", special)
+
+    @property
+    def scope(self) -> int:
+        return EACH if self.parts else EVERYWHERE if self.datacenter is None else LOCAL
+
+    def needed(self, count: int) -> int:
+        """How many votes the R or W of a level means."""
+        if self.parts:
+            return sum(part.needed(MAJORITY) for part in self.parts)
+        return needed(count, len(self.owners))
 
     @property
     def arriving(self) -> NodeId | None:
@@ -65,6 +83,8 @@ class Replicas(msgspec.Struct, frozen=True):
 
     def is_majority(self, nodes: Container[NodeId]) -> bool:
         """Whether the votes of these nodes are a majority."""
+        if self.parts:
+            return all(part.is_majority(nodes) for part in self.parts)
         votes = sum(owner in nodes for owner in self.serving if owner != self.partner)
         if self.partner is not None:
             votes += self.partner in nodes and self.extra in nodes
@@ -120,6 +140,55 @@ class Topology:
         self.bootstrapping: frozenset[NodeId] = frozenset()
         self.former: dict[NodeId, Former] = {}
         self.formats: dict[NodeId, int] = {}  # the newest that each node can read, by its Hello (T6)
+        self.me: NodeId = b""  # the node that has this topology. It is set before the first document
+        self.datacenter = ""  # of that node
+        self.rank = 0  # its place among the members of its data centre
+        self.datacenter_of: dict[NodeId, str] = {}  # of members, and of removed ones that still are owners
+        self.spans_datacenters = False
+        self.local = BySlot[PreferenceList](())  # by slot: the serving owners that local levels count
+        self._scopes: dict[tuple[int, int], Replicas] = {}  # by index into `sets`, and scope
+
+    def in_scope(self, number: int, scope: int) -> Replicas:
+        """The nodes of `sets[number]`, with votes for those that count in this scope (R10)."""
+        replicas = self.sets[number]
+        if scope == EVERYWHERE or not self.spans_datacenters:
+            return replicas
+        scoped = self._scopes.get((number, scope))
+        if scoped is None:
+            if scope == LOCAL:
+                scoped = self.part(replicas, self._local_datacenter(replicas.serving or replicas.owners))
+            else:
+                scoped = msgspec.structs.replace(replicas, parts=tuple(self.parts(replicas)))
+            self._scopes[number, scope] = scoped
+        return scoped
+
+    def parts(self, replicas: Replicas) -> list[Replicas]:
+        """The replicas in each data centre that has owners."""
+        if not self.spans_datacenters:
+            return [replicas]
+        return [self.part(replicas, name) for name in sorted({self.datacenter_of[owner] for owner in replicas.owners})]
+
+    def part(self, replicas: Replicas, datacenter: str) -> Replicas:
+        """The replicas in one data centre. A slot never moves from one data centre to another in one step (T7)."""
+        here = {node for node in replicas.writers if self.datacenter_of[node] == datacenter}
+        return Replicas(
+            tuple(node for node in replicas.owners if node in here),
+            tuple(node for node in replicas.serving if node in here),
+            replicas.extra if replicas.extra in here else None,
+            replicas.partner if replicas.partner in here else None,
+            replicas.filling if replicas.filling in here else None,
+            datacenter,
+            tuple(node for node in replicas.writers if node not in here),
+        )
+
+    def _local_datacenter(self, owners: PreferenceList) -> str:
+        """That of this node. If it has none of the owners, all its nodes use the same other one."""
+        names = {self.datacenter_of[owner] for owner in owners}
+        return self.datacenter if self.datacenter in names else min(names, default="")
+
+    def _local(self, serving: PreferenceList) -> PreferenceList:
+        datacenter = self._local_datacenter(serving)
+        return tuple(owner for owner in serving if self.datacenter_of[owner] == datacenter)
 
     def stores(self, node: NodeId, slot: int) -> bool:
         """Whether the node gets the writes of this slot."""
@@ -181,6 +250,11 @@ class Topology:
         self.members.clear()
         self.members.update((member.id, member) for member in document.members if member.id not in self.former)
         self.bootstrapping = frozenset(document.bootstrapping)
+        self.datacenter_of = {member.id: member.dc for member in document.members}
+        self.datacenter = self.datacenter_of.get(self.me, "")
+        self.rank = sum(node < self.me and name == self.datacenter for node, name in self.datacenter_of.items())
+        self.spans_datacenters = len(document.datacenters) > 1
+        self._scopes.clear()
         self.changed = Changes([*document.table.changed, (ALL_SLOTS - len(document.numbers), 0)])
         self.changed_max = max([epoch for _, epoch in document.table.changed])
 
@@ -196,7 +270,9 @@ class Topology:
         index_of = {replicas: index for index, replicas in enumerate(self.sets)}
         sets = [index_of.get(replicas, 0) for _, replicas in kinds]
         self.owners.replace([owners for owners, _ in kinds], numbers)
-        self.serving.replace([self._serving(owners) for owners, _ in kinds], numbers)
+        serving = [self._serving(owners) for owners, _ in kinds]
+        self.serving.replace(serving, numbers)
+        self.local.replace(list(map(self._local, serving)) if self.spans_datacenters else serving, numbers)
         self.owner_set[:] = itemgetter(*numbers)(sets)  # faster than a loop
         return True
 

@@ -16,8 +16,9 @@ from typing import TypeAlias
 
 from msgspec import structs
 
+from ringwise.core.cluster.document import FORMAT_DATACENTERS
 from ringwise.core.cluster.ring import slot_in
-from ringwise.core.consistency import LINEARIZABLE
+from ringwise.core.consistency import LINEARIZABLE, LOCAL, Level
 from ringwise.core.errors import (
     ClockSkewed,
     Failure,
@@ -182,9 +183,26 @@ class Forwarding(NodeProtocol):
                 new_queue.extend(waiting)
                 return
 
+    def _owners_up(self, operation: Operation, slot: int) -> list[NodeId]:
+        """The owners that may coordinate the operation, the best first."""
+        topology = self._topology
+        if topology.spans_datacenters:
+            level = Level.parse(operation.level)
+            if LOCAL in (level.read_scope, level.write_scope):  # R10: it would mean other owners in another data centre
+                return self._peers.up(topology.local[slot])
+            if not level.linearizable:
+                return self._nearest(self._peers.up(topology.serving[slot]))
+        return self._peers.up(topology.serving[slot])
+
     def _add(self, operation: Operation, slot: int, sink: Sink, index: int, first_owner: NodeId | None) -> None:
         is_second = first_owner is not None
-        owners = [owner for owner in self._peers.up(self._topology.serving[slot]) if owner != first_owner]
+        if b"_" in operation.level:  # T6: such as `local_quorum`, which the version before does not know
+            try:
+                self._topology.check_format(FORMAT_DATACENTERS)
+            except Failure as error:
+                sink.failed(index, error)
+                return
+        owners = [owner for owner in self._owners_up(operation, slot) if owner != first_owner]
         if not owners:
             sink.failed(index, _refusal(is_second))
             return
@@ -229,7 +247,7 @@ class Forwarding(NodeProtocol):
         for position in sorted(batch.unanswered):
             operation, sink, index = batch.operations[position], batch.sinks[position], batch.indexes[position]
             slot = slot_in(operation.bucket, operation.key)
-            if batch.is_second or not {*self._peers.up(self._topology.serving[slot])} - {batch.owner}:
+            if batch.is_second or not {*self._owners_up(operation, slot)} - {batch.owner}:
                 sink.failed(index, _refusal(batch.is_second))
             else:
                 self._add(operation, slot, sink, index, batch.owner)

@@ -32,7 +32,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import FORMAT_PUT_UNLESS_SEEN, FORMAT_REGISTERS
 from ringwise.core.cluster.first_live_owner import is_first
 from ringwise.core.cluster.forming import Forming
-from ringwise.core.consistency import LINEARIZABLE
+from ringwise.core.consistency import EACH, EVERYWHERE, LINEARIZABLE, MAJORITY
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.linearizable_batch import AcceptBatches
 from ringwise.core.coordinator.linearizable_reads import AgreedReads
@@ -61,6 +61,7 @@ from ringwise.core.peers.messages import (
     Vote,
     encode,
 )
+from ringwise.core.peers.tally import votes_up
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
@@ -165,7 +166,7 @@ class Registers(NodeProtocol):
         except Failure as error:
             sink.failed(index, error)
             return
-        if is_first(topology, slot, self._peers.me, self._peers.is_up):
+        if is_first(topology.serving[slot], self._peers.me, self._peers.is_up):
             self.run(key, name, arguments, sink, index, bucket)
             return
         if self._has_key(slot, bucket.row_key(key)):
@@ -332,8 +333,12 @@ class Registers(NodeProtocol):
         return known
 
     def _has_all_owners(self, key: PendingKey) -> bool:
-        replicas = self._topology.sets[self._topology.owner_set[key.slot]]
+        replicas = self._topology.in_scope(self._topology.owner_set[key.slot], self._first_scope(key))
         return not replicas.special and all(map(self._peers.is_up, replicas.owners))
+
+    def _first_scope(self, key: PendingKey) -> int:
+        """V10: an ordinary key may have writes that only one data centre knows, and each one must stop taking more."""
+        return EVERYWHERE if key.bucket.level is LINEARIZABLE else EACH
 
     def _begin_soon(self, key: PendingKey) -> None:
         self.ready.append(key)
@@ -352,11 +357,13 @@ class Registers(NodeProtocol):
         return ballot
 
     def _ask(self, key: PendingKey, question: Question, state: bytes) -> None:
-        replicas = self._topology.sets[self._topology.owner_set[key.slot]]
+        may_be_ordinary = question.ballot and question.state is None and question.known == NO_BALLOT
+        scope = self._first_scope(key) if may_be_ordinary else EVERYWHERE
+        replicas = self._topology.in_scope(self._topology.owner_set[key.slot], scope)
         nodes = {node for node in replicas.writers if self._peers.is_up(node)}
         if not replicas.is_majority(nodes):
-            needed = len(replicas.owners) // 2 + 1
-            self._fail(key, QuorumNotReached(needed, len(nodes.intersection(replicas.serving))))
+            up = votes_up(replicas, self._peers) if replicas.parts else len(nodes.intersection(replicas.serving))
+            self._fail(key, QuorumNotReached(replicas.needed(MAJORITY), up))
             return
         key.round = round_ = Round(question, replicas, state, self._now.now_ms, self._last_operation, nodes)
         for node in sorted(nodes):
@@ -621,7 +628,7 @@ class Registers(NodeProtocol):
                 self._give_up(key, late)
             age_ms = 0.0 if key.round is None else now_ms - key.round.started_ms
             if key.round is not None and is_fast(key.round.question.ballot):
-                if age_ms > self._config.hedge_ms:  # an owner is slow
+                if age_ms > self._hedge_ms(key.round.replicas.owners):  # an owner is slow
                     self.retry(key, at_once=True)
             elif (
                 age_ms > 2 * self._config.request_timeout_ms

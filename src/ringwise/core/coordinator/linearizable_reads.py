@@ -164,4 +164,5 @@ class AgreedReads(NodeProtocol):
         for batch in list(self._sent.values()):
             if self._now.now_ms < batch.started_ms + self._config.hedge_ms:
                 break
-            self._end_all(batch, agreed=False)
+            if self._now.now_ms >= batch.started_ms + self._hedge_ms(batch.replicas.owners):
+                self._end_all(batch, agreed=False)

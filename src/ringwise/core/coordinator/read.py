@@ -12,7 +12,7 @@ from typing import Protocol
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.cluster.ring import slot_of
-from ringwise.core.consistency import QUORUM, Level
+from ringwise.core.consistency import MAJORITY, Level
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.coordinator.read_batch import About, ReadBatch
@@ -20,6 +20,7 @@ from ringwise.core.coordinator.read_quorum import ReadQuorum
 from ringwise.core.data.keys import BUCKET_BYTES, key_of
 from ringwise.core.errors import Failure, ReadNotAnswered
 from ringwise.core.handoff.fallbacks import Fallbacks
+from ringwise.core.peers.tally import votes_up
 from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.sink import Sink
@@ -117,7 +118,9 @@ class ReadCoordinator(NodeProtocol):
                 sink.found(index, local_record)
                 return
         else:
-            local_record = self._remote_collections.get(rkey, b"") if about is None else b""
+            local_record = (
+                self._remote_collections.get(rkey, b"") if about is None and not batch.replicas.parts else b""
+            )
         reads = self._new_reads if ordered else self._update_reads
         if rkey in reads and batch.join(rkey, local_record, about, sink, index, raw):
             return
@@ -138,13 +141,13 @@ class ReadCoordinator(NodeProtocol):
         topology.check_member(me)
         if not topology.formed:
             code = -1 - len(self.open)  # a batch for one read: if a write comes now, later reads wait behind it
-        replicas = topology.sets[owner_set]
-        copies, serving = len(replicas.owners), replicas.serving
-        level.check(copies)
+        replicas = topology.in_scope(owner_set, level.read_scope)
+        serving = replicas.serving
+        level.check(len(replicas.owners) + len(replicas.distant))
         if bucket is not None:
             bucket.check()
-        batch = ReadBatch(replicas, level.needed_reads(copies), me in serving, level, bucket)
-        up = len(self._peers.up(serving)) + batch.owned
+        batch = ReadBatch(replicas, replicas.needed(level.r), me in serving, level, bucket)
+        up = votes_up(replicas, self._peers) if replicas.parts else len(self._peers.up(serving)) + batch.owned
         if up < batch.need and level.sloppy:
             available = self._fallbacks.available(replicas, reading=True)
             batch.is_fallback = me in available
@@ -180,7 +183,10 @@ class ReadCoordinator(NodeProtocol):
         for record in lost:
             replicas = self._topology.sets[self._topology.owner_set[record.slot]]
             copies = len(replicas.owners)
-            batch = ReadBatch(replicas, copies - QUORUM.needed_reads(copies) + 1, owned=False)
+            # The fewest owners that may have acknowledged a write: a majority in one data centre, or two (R10).
+            local = self._topology.part(replicas, self._topology.datacenter)
+            fewest = min(replicas.needed(MAJORITY), max(2, local.needed(MAJORITY)))
+            batch = ReadBatch(replicas, copies - fewest + 1, owned=False)
             batch.slots, batch.rkeys, batch.records = [record.slot], [record.rkey], [b""]
             batch.sinks, batch.indexes = [record], [0]
             self.quorum.send(batch)

@@ -99,8 +99,10 @@ class ReadModifyWrite(NodeProtocol):
         update = _Update(self, key, level, sink, index, bucket, operation, arguments)
         self.reads.get(key, level, update, 0, bucket, partial(names_in, operation, arguments), ordered=False, raw=True)
 
-    def count_owners(self, key: bytes, bucket: Bucket) -> int:
-        return len(self._topology.owners[bucket.slot_of(key)])
+    def writes_further(self, key: bytes, bucket: Bucket, level: Level) -> bool:
+        """Whether a write at this level needs more owners than a read, or other ones."""
+        replicas = self._topology.in_scope(self._topology.owner_set[bucket.slot_of(key)], level.write_scope)
+        return level.read_scope != level.write_scope or replicas.needed(level.w) > replicas.needed(level.r)
 
     def repeat(
         self, key: bytes, write: Write, stamp: int, level: Level, sink: Sink, index: int, bucket: Bucket
@@ -188,8 +190,7 @@ class _Update(_Phases, BatchReader):
         """The record is already as the client wants it. W owners must have it, as after any other update: if only one owner knew
         that a member was removed, the others would bring the member back."""
         level, record = self._level, self._read_record
-        copies = self._coordinator.count_owners(self._key, self._bucket)
-        if record and (self._differs or level.needed_writes(copies) > level.needed_reads(copies)):
+        if record and (self._differs or self._coordinator.writes_further(self._key, self._bucket, level)):
             names = names_in(self._name, self._arguments)
             unchanged = _Unchanged(self, record)
             self._coordinator.writes.confirm(self._key, record, level, unchanged, 0, self._bucket, names)

@@ -81,12 +81,16 @@ class ReadQuorum(NodeProtocol):
             return
         fewest = min(tally.acknowledged(i) for i in unreached)
         missing = tally.need - fewest - len(batch.pending) - batch.unsynced + extra
+        if batch.replicas.parts:  # R10: any of the owners may be the one that its data centre needs
+            missing = len(batch.replicas.owners)
         if missing > 0 and not batch.asked_all:
             self._turn += 1
             up = self._peers.up(batch.replicas.serving)
             candidates = [owner for owner in up if owner not in batch.asked]
             shift = self._turn % len(candidates) if candidates else 0
             candidates = candidates[shift:] + candidates[:shift]
+            if self._topology.spans_datacenters and batch.replicas.datacenter is None:
+                candidates = self._nearest(candidates)
             too_few = len(up) + batch.owned < tally.need  # R2: a slow owner is no reason to ask a fallback node
             if too_few and batch.level is not None and batch.level.sloppy:
                 available = self._fallbacks.available(batch.replicas, reading=True)
@@ -110,15 +114,22 @@ class ReadQuorum(NodeProtocol):
         batch.pending[node] = None
         return True
 
-    def ask_all(self, rkey: bytes) -> None:
+    def ask_all(self, rkey: bytes) -> bool:
         """B1: this node is about to write the key. An owner that is asked later would show the write, so unanswered reads of the
-        key ask all their owners now, and none later."""
+        key ask all their owners now, and none later.
+
+        Returns whether such a read may wait for another data centre. There, a write through a relay could overtake it.
+        """
+        is_distant = False
         for batch in self.sent.values():
+            if self._topology.spans_datacenters and batch.replicas.datacenter is None and rkey in batch.rkeys:
+                is_distant = True
             if not batch.asked_all and rkey in batch.rkeys:
                 batch.asked_all = True
                 for owner in self._peers.up(batch.replicas.serving):
                     if owner not in batch.asked:
                         self._ask(batch, owner)
+        return is_distant
 
     # -- answers
 
@@ -164,7 +175,7 @@ class ReadQuorum(NodeProtocol):
             for position, record in message.differing:
                 if position in fresh:
                     batch.differing.setdefault(position, []).append(record)
-            self._count(batch, fresh)
+            self._count(batch, fresh, peer)
         if message.refused:
             waiting = batch.pending.pop(peer, set())
             self._peers.answered(peer, batch.id)
@@ -223,8 +234,10 @@ class ReadQuorum(NodeProtocol):
         else:
             self._receive_records(batch, link, ReadReply(batch.id, [position], [(position, record)], []))
 
-    def _count(self, batch: ReadBatch, positions: Sequence[int]) -> None:
-        """Counts one more copy, and answers the reads that have enough. HOT"""
+    def _count(self, batch: ReadBatch, positions: Sequence[int], peer: NodeId = b"") -> None:
+        """Counts the copy of a peer, or else of this node, and answers the reads that have enough. HOT"""
+        if batch.replicas.parts:
+            positions = batch.up_to_majority(peer or self._peers.me, positions)
         reached = batch.tally.add(positions)
         if not reached:
             return
@@ -259,7 +272,7 @@ class ReadQuorum(NodeProtocol):
                 self.sent.pop(batch.id, None)
                 for position in batch.tally.unreached():
                     self.fail(batch, position)
-            elif age_ms >= self._config.hedge_ms * (1 + batch.hedges):
+            elif age_ms >= self._hedge_ms(batch.asked) + self._config.hedge_ms * batch.hedges:
                 batch.hedges += 1
                 self.ask_more(batch, extra=1)
 

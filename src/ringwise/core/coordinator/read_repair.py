@@ -39,6 +39,7 @@ class MergedRecord(NamedTuple):
     sink: Sink
     sink_index: int
     names: Names  # the members of a large collection that the reader asked about
+    scope: int  # of the read (R10)
 
 
 class ReadRepair(NodeProtocol):
@@ -74,13 +75,13 @@ class ReadRepair(NodeProtocol):
             sink.found(index, record)  # the owners agree, and at most this node has no copy
         elif batch.repair:
             answer = _AnswerWhenStored(sink, index, record)
-            self.merged.append(MergedRecord(slot, rkey, record, batch.need, answer, index, names))
+            self.merged.append(MergedRecord(slot, rkey, record, batch.need, answer, index, names, batch.replicas.scope))
         else:
             if position in batch.raw:  # an update asks
                 sink.owners_differ(index)
             sink.found(index, record)
             if self._is_due(batch, position, record) and self._topology.formed and not self._store.failed:
-                self.merged.append(MergedRecord(slot, rkey, record, 1, NULL_SINK, 0, names))
+                self.merged.append(MergedRecord(slot, rkey, record, 1, NULL_SINK, 0, names, batch.replicas.scope))
 
     def _is_due(self, batch: ReadBatch, position: int, record: bytes) -> bool:
         if type(record) is bytes:

@@ -149,10 +149,10 @@ class ScanCoordinator(NodeProtocol):
             topology.check_member(self._me)
             page.bucket.check()
             for number in sorted(set(topology.owner_set[first:last])) if len(topology.sets) > 1 else [0]:
-                owners, serving = topology.sets[number].owners, topology.sets[number].serving
-                page.level.check(len(owners))
-                if not page.first_only or self._me in serving:
-                    needs.append((serving, page.level.needed_reads(len(owners))))
+                page.level.check(len(topology.sets[number].owners))
+                replicas = topology.in_scope(number, page.level.read_scope)
+                if not page.first_only or self._me in replicas.serving:
+                    needs += [(part.serving, part.needed(page.level.r)) for part in replicas.parts or (replicas,)]
         except Failure as error:
             page.done(error)
             return
@@ -196,7 +196,7 @@ class ScanCoordinator(NodeProtocol):
         candidates = [owner for owner in self._peers.up(owners) if owner not in request.asked]
         shift = self._turn % len(candidates) if candidates else 0
         count = 0
-        for owner in candidates[shift:] + candidates[:shift]:
+        for owner in self._nearest(candidates[shift:] + candidates[:shift]):
             if count == missing:
                 break
             if self._peers.ask(owner, request, request.frame):
@@ -258,7 +258,7 @@ class ScanCoordinator(NodeProtocol):
         self._read(page, FIRST_READS)
 
     def _is_first(self, slot: int) -> bool:
-        return is_first(self._topology, slot, self._me, self._peers.is_up)
+        return is_first(self._topology.local[slot], self._me, self._peers.is_up)
 
     def _read(self, page: _PageInProgress, count: int) -> None:
         """Reads the next keys, or ends the page."""

@@ -18,7 +18,7 @@ from msgspec import structs
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.cluster.ring import slot_in, slot_of
-from ringwise.core.consistency import Level
+from ringwise.core.consistency import EVERYWHERE, Level
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.coordinator.read import ReadCoordinator
@@ -46,6 +46,7 @@ from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.operations.change import Change
 from ringwise.core.operations.expiry import WithExpiry
 from ringwise.core.peers import messages
+from ringwise.core.peers.tally import votes_up
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.sink import Sink
 
@@ -79,6 +80,7 @@ class WriteCoordinator(NodeProtocol):
         self._store_put = self._store.put
         self._make_record = self._dots.put
         self._name_rows()
+        self._behind_reads = False  # whether an open write must not overtake a read in another data centre (B1)
         # The last change: the record that its reader had, and the record that it left on this node.
         self._last_read = self._last_state = b""
 
@@ -230,11 +232,19 @@ class WriteCoordinator(NodeProtocol):
     ) -> None:
         """Brings a record that was read to as many owners as a write needs, because fewer may have it (R1)."""
         slot = bucket.slot_of(key)
-        copies = len(self._topology.owners[slot])
-        self.repair(slot, bucket.row_key(key), record, level.needed_writes(copies), sink, index, names)
+        need = self._topology.in_scope(self._owner_set[slot], level.write_scope).needed(level.w)
+        self.repair(slot, bucket.row_key(key), record, need, sink, index, names, level.write_scope)
 
     def repair(
-        self, slot: int, rkey: bytes, record: bytes, need: int, sink: Sink, index: int, names: Names = None
+        self,
+        slot: int,
+        rkey: bytes,
+        record: bytes,
+        need: int,
+        sink: Sink,
+        index: int,
+        names: Names = None,
+        scope: int = EVERYWHERE,
     ) -> None:
         """Brings a merged record to the owners (R3), without a new dot. `names`: only these members of a large collection."""
         if rkey[:BUCKET_BYTES] not in self._live:
@@ -243,14 +253,14 @@ class WriteCoordinator(NodeProtocol):
         owned = self._me in self._topology.serving[slot]
         local_record = self._find(slot, rkey) if owned else b""
         if local_record is None:
-            again = partial(self.repair, slot, rkey, record, need, sink, index, names)
+            again = partial(self.repair, slot, rkey, record, need, sink, index, names, scope)
             self._loader.load(slot, rkey, again, partial(sink.failed, index))
             return
         if owned and (self._store.failed or not self._topology.formed):
             sink.failed(index, WritesStopped(self._store.failure or "the cluster is forming; try again"))
             return
         in_pages = need > 1 and names is None and owned and isinstance(record, IndexedCollection)
-        batch = self.batches.open_internal(slot, rkey, need, False, in_pages=in_pages)
+        batch = self.batches.open_internal(slot, rkey, need, False, in_pages=in_pages, scope=scope)
         if indexed_collection.is_excerpt(record):  # it is marked, because it is not the whole record
             batch.rows.append((slot, rkey, messages.OFFERED, record, sink, index))
             return
@@ -274,7 +284,7 @@ class WriteCoordinator(NodeProtocol):
         """B1: earlier reads of the key ask the owners before this write leaves, so they show nothing of it."""
         if self._reads.is_open(rkey):
             self.seal()
-        self._reads.quorum.ask_all(rkey)
+        self._behind_reads |= self._reads.quorum.ask_all(rkey)
 
     def _batch_for(
         self,
@@ -337,14 +347,16 @@ class WriteCoordinator(NodeProtocol):
         """Raises the reason why the writes cannot reach their level, or must not be taken now."""
         if self._now.skew_ms:
             raise ClockSkewed(self._now.skew_ms)
-        replicas = self._topology.sets[self._owner_set[slot]]
+        replicas = self._topology.in_scope(self._owner_set[slot], level.write_scope)
         copies, serving = len(replicas.owners), replicas.serving
-        level.check(copies)
+        level.check(copies + len(replicas.distant))
         bucket.check()
-        need = level.needed_writes(copies)  # of all owners, also while one of them is bootstrapping (T4)
+        need = replicas.needed(level.w)  # of all owners, also while one of them is bootstrapping (T4)
         batch = WriteBatch(replicas, need, blind, level.sloppy, self._me in serving)
         up = batch.local + len(self._peers.up(serving))
-        if replicas.extra and replicas.partner and not self._peers.is_up(replicas.extra):
+        if replicas.parts:
+            up = votes_up(replicas, self._peers)
+        elif replicas.extra and replicas.partner and not self._peers.is_up(replicas.extra):
             up -= self._peers.is_up(replicas.partner)  # their vote needs both
         if up < need and level.sloppy and (batch.local or not up):
             available = self._fallbacks.available(replicas)
@@ -376,8 +388,9 @@ class WriteCoordinator(NodeProtocol):
         self._reads.seal()
 
     def _send_open(self) -> None:
+        directly, self._behind_reads = self._behind_reads, False
         for batch in self.batches.close():
-            self.quorum.send(batch)
+            self.quorum.send(batch, directly)
 
     # -- a new topology
 

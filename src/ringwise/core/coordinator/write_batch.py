@@ -11,6 +11,7 @@ from typing import NamedTuple, Protocol, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import code_of
 from ringwise.core.cluster.document import NODE_ID_BYTES
+from ringwise.core.consistency import EVERYWHERE, MAJORITY
 from ringwise.core.coordinator.coalescing import Row, coalesce
 from ringwise.core.data import collection_sync, versions
 from ringwise.core.data.counter import is_value
@@ -73,7 +74,11 @@ class WriteBatch(QuorumBatch):
     _indexed_rows: int = field(init=False, default=0)
 
     def votes(self, owner: NodeId, positions: Sequence[int]) -> Sequence[int]:
-        """The positions for which an owner's acknowledgement is a vote (T4)."""
+        """The positions for which an owner's acknowledgement is a vote (T4, R10)."""
+        votes = self._votes_with_partner(owner, positions)
+        return self.up_to_majority(owner, votes) if self.replicas.parts else votes
+
+    def _votes_with_partner(self, owner: NodeId, positions: Sequence[int]) -> Sequence[int]:
         replicas = self.replicas
         if owner not in (replicas.extra, replicas.partner):
             return positions if owner in replicas.serving else ()
@@ -186,16 +191,20 @@ class WriteBatches(NodeProtocol):
         first: WriteBatch | None = None,
         in_pages: bool = False,
         is_repair: bool | None = None,
+        scope: int = EVERYWHERE,
     ) -> WriteBatch:
         """The open batch for repairs, or for writes that are made again as those of `first` were (V5)."""
         is_repair = not blind if is_repair is None else is_repair
         number = self._topology.owner_set[slot]
-        replicas = self._topology.sets[number]
+        scope = scope if first is None else first.replicas.scope
+        replicas = self._topology.in_scope(number, scope)
         local, sloppy = self._peers.me in replicas.serving, False
         if first is not None:
             local, sloppy = first.local, first.sloppy
+            if not first.below_majority:  # N may have grown since
+                need = replicas.needed(MAJORITY) if replicas.parts else max(need, replicas.needed(MAJORITY))
         code = code_of(rkey) | number << 20 | 1 << 19 | blind << 18 | local << 17 | sloppy << 16 | in_pages << 15
-        code |= is_repair << 14 | need
+        code |= is_repair << 14 | scope << 12 | need
         batch = self.open.get(code)
         if batch is None:
             batch = self.open[code] = WriteBatch(replicas, need, blind, sloppy, local, is_repair, in_pages)

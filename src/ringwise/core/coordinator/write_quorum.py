@@ -15,6 +15,7 @@ from itertools import takewhile
 from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.coordinator.shadowed_writes import ShadowedWrites
 from ringwise.core.coordinator.write_batch import WriteBatch, WriteBatches
+from ringwise.core.coordinator.write_relay import RelaySender
 from ringwise.core.data import versions
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, key_of
@@ -47,6 +48,7 @@ class WriteQuorum(NodeProtocol):
         self._hints = hints
         self._fallbacks = fallbacks
         self._shadowed_writes = ShadowedWrites(shared, batches)
+        self.relays = RelaySender(shared, self)
         self._unlogged: list[WriteBatch] = []
         # Batches that an owner has refused because it has a newer topology. It gets them again under that topology.
         self._stale: dict[tuple[NodeId, int], WriteBatch] = {}
@@ -58,8 +60,11 @@ class WriteQuorum(NodeProtocol):
 
     # -- sending
 
-    def send(self, batch: WriteBatch) -> None:
-        """Puts a closed batch into the log of this turn, and into the outboxes of the other owners. HOT"""
+    def send(self, batch: WriteBatch, directly: bool = False) -> None:
+        """Puts a closed batch into the log of this turn, and into the outboxes of the other owners. HOT
+
+        `directly`: not through relays in other data centres.
+        """
         batch.counter = self
         batch.id = self._peers.next_id()
         batch.epoch = self._topology.epoch
@@ -86,7 +91,12 @@ class WriteQuorum(NodeProtocol):
         # A node that was an owner when it made the write is no fallback node at levels that count owners only. It has no vote.
         is_fallback = batch.by_fallback = batch.local and batch.sloppy and self._me not in replicas.writers
         batch.place = self._me
-        for owner in replicas.writers:
+        owners: Sequence[NodeId] = replicas.writers
+        if batch.is_repair and replicas.distant:  # a local read has found nothing wrong in other data centres
+            owners = [owner for owner in owners if owner not in replicas.distant]
+        if self._topology.spans_datacenters and not (directly or is_fallback or batch.in_pages):
+            owners = self._send_to_relays(batch, owners)
+        for owner in owners:
             if owner == self._me:
                 continue
             if is_fallback and replicas.has_vote(owner):  # this node takes the place of the first owner
@@ -100,6 +110,24 @@ class WriteQuorum(NodeProtocol):
                 self._missed(batch, owner, None)
         if not batch.local:
             self.fail_hopeless(batch)
+
+    def _send_to_relays(self, batch: WriteBatch, owners: Sequence[NodeId]) -> list[NodeId]:
+        """R10: sends the batch once to each other data centre. Returns the owners that do not get it in this way."""
+        topology = self._topology
+        groups: dict[str, list[NodeId]] = {}
+        for owner in owners:
+            datacenter = topology.datacenter_of.get(owner, topology.datacenter)
+            if datacenter != topology.datacenter and self._peers.is_up(owner) and not self._to_offer(batch, owner):
+                groups.setdefault(datacenter, []).append(owner)
+        for group in groups.values():
+            if len(group) > 1 and self.relays.send(batch, group):
+                batch.pending.update(dict.fromkeys(group))
+        return [owner for owner in owners if owner not in batch.pending]
+
+    def send_directly(self, batch: WriteBatch, owner: NodeId) -> None:
+        """The batch has not reached this owner through a relay."""
+        if not self._peers.ask(owner, batch, self._frame(batch, owner)):
+            self.lost(batch, owner)
 
     def _frame(self, batch: WriteBatch, peer: NodeId) -> bytes:
         owner, offered = batch.fallbacks.get(peer, b""), self._to_offer(batch, peer)
@@ -172,12 +200,21 @@ class WriteQuorum(NodeProtocol):
 
     def receive(self, batch: WriteBatch, link: Link, message: WriteReply) -> None:
         """A node has answered, for all writes of a batch or for some. HOT"""
-        for position, stamp in message.higher:
-            batch.greater_stamps[position] = max(stamp, batch.greater_stamps.get(position, 0))
+        if message.higher:
+            self._note_stamps(batch, message)
         if message.refused:
             self._refused(batch, link, message)
         else:
             self._count_answer(batch, link.peer, message.positions)
+
+    def acknowledged(self, batch: WriteBatch, owner: NodeId, reply: WriteReply) -> None:
+        """An owner has answered through a relay, and refuses nothing."""
+        self._note_stamps(batch, reply)
+        self._count_answer(batch, owner, reply.positions)
+
+    def _note_stamps(self, batch: WriteBatch, reply: WriteReply) -> None:
+        for position, stamp in reply.higher:
+            batch.greater_stamps[position] = max(stamp, batch.greater_stamps.get(position, 0))
 
     def _count_answer(self, batch: WriteBatch, peer: NodeId, positions: Sequence[int]) -> None:
         """R2: an owner and its fallback node count once, because only one copy is left when the hint is handed over."""
@@ -274,8 +311,9 @@ class WriteQuorum(NodeProtocol):
     def fail_hopeless(self, batch: WriteBatch) -> None:
         """Fails the writes that too few owners can still acknowledge. They may be stored somewhere, so the outcome is unknown."""
         tally, counted, replicas = batch.tally, batch.counted, batch.replicas
-        usual = not (counted or batch.fallbacks or replicas.special)
-        if usual and tally.open and tally.least + len(batch.pending) + batch.unlogged >= tally.need:
+        usual = not (counted or batch.fallbacks) and replicas.extra is None
+        voters = len(batch.pending.keys() & replicas.serving) if replicas.special else len(batch.pending)
+        if usual and tally.open and tally.least + voters + batch.unlogged >= tally.need:
             return  # mostly, so that no single write has to be looked at
         waiting = {batch.fallbacks.get(peer, peer) for peer in batch.pending}
         if batch.unlogged:
@@ -311,6 +349,7 @@ class WriteQuorum(NodeProtocol):
     def tick(self) -> None:
         """Fails the writes that are past their deadline."""
         self._shadowed_writes.tick()
+        self.relays.tick()
         late_ms = self._now.now_ms - self._config.request_timeout_ms
         for batch in list(takewhile(lambda batch: batch.started_ms <= late_ms, self._sent.values())):
             self._sent.pop(batch.id, None)

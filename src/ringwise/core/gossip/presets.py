@@ -22,6 +22,7 @@ class Preset(msgspec.Struct, frozen=True, kw_only=True):
     gossip_interval_ms: float  # how often updates are sent that no probe carries
     sync_interval_ms: float  # how often two of up to 32 members compare everything; with more members, less often
     dead_interval_ms: float  # how often one dead member is pinged, which finds healed partitions
+    request_timeout_ms: int = 1_000  # of reads and writes (core/config.py)
     helpers: int = 3  # for an indirect probe: if 5 % of packets are lost, all three fail once in 150 times (SWIM 4.1)
     confirmations: int = 3  # they reduce a suspicion to its minimum (Lifeguard's K)
     suspicion_max_factor: float = 3.0  # how much longer it lasts unconfirmed: a single accuser is often slow itself
@@ -69,5 +70,6 @@ WAN = Preset(  # between data centres: round trips up to 300 ms, and routes that
     gossip_interval_ms=500,
     sync_interval_ms=60_000,
     dead_interval_ms=5_000,
+    request_timeout_ms=2_000,  # a linearizable operation may take three round trips
 )
 PRESETS = {preset.name: preset for preset in (LOCAL, LAN, WAN)}

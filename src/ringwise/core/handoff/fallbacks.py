@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ringwise.core.cluster.ring import successors
+from ringwise.core.cluster.ring import slot_of, successors
 from ringwise.core.cluster.topology import Replicas
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.peers.messages import NodeId
@@ -37,7 +37,8 @@ class Fallbacks(NodeProtocol):
     def order(self, replicas: Replicas) -> list[NodeId]:
         """The members without these replicas, in their order on the ring, from where it first meets this set of nodes.
 
-        So all slots of the set have the same fallback nodes, and their writes can travel together.
+        So all slots of the set have the same fallback nodes, and their writes can travel together. At a local level, only
+        members in the data centre of these owners count (R10).
         """
         topology = self._topology
         if topology.epoch != self._epoch:
@@ -46,10 +47,13 @@ class Fallbacks(NodeProtocol):
         order = self._orders.get(replicas)
         if order is None:
             slot = topology.owner_set.index(topology.sets.index(replicas)) if replicas in topology.sets else 0
+            if replicas.datacenter is not None:
+                slot = slot_of(b"".join(replicas.owners))
             others = {
                 member.name: node
                 for node, member in topology.members.items()
                 if node not in replicas.writers and member.weight  # a node that leaves takes no new data
+                if replicas.datacenter in (None, member.dc)
             }
             weights = [(name, topology.members[node].weight) for name, node in others.items()]
             order = self._orders[replicas] = [others[name] for name in successors(slot, weights)]

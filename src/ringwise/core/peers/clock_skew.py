@@ -43,9 +43,8 @@ class ClockSkew:
         self._conditions = conditions
         self._limit_ms = clock.max_offset_ms // 2
         self._clocks: dict[NodeId, float] = {}  # by peer: its wall clock minus this node's monotonic clock
-        self._announced: dict[
-            NodeId, float
-        ] = {}  # the same, as the peer said by itself; exact only if that came at once
+        # The same, as the peer has told it unasked. This is wrong if the message was delayed.
+        self._announced: dict[NodeId, float] = {}
         self.own_ms = 0.0  # the same of this machine, at the last comparison
         self._ask_ms = 0.0
         self._reported_ms = 0.0  # the skew in the condition: small differences between measurements do not change it
@@ -75,13 +74,16 @@ class ClockSkew:
         now = self._now
         if not message.wall_ms:
             self._peers.post(link, encode(Time(message.sent_ms, now.wall_ms)))
-            clock_ms = message.own_ms - now.now_ms
+            clock_ms = message.own_ms - now.now_ms + self._peers.round_trips_ms.get(link.peer, 0.0) / 2
             if message.own_ms and abs(clock_ms - self._clocks.get(link.peer, -inf)) > STEP_MS:
                 self._announced[link.peer] = clock_ms
                 self._compare()
-                self.ask(link)
+                self._peers.post(link, encode(Time(now.now_ms)))  # without the time here, or the peer might ask back
         elif 0 <= now.now_ms - message.sent_ms <= ROUND_TRIP_MS_MAX:
             self._clocks[link.peer] = message.wall_ms - (message.sent_ms + now.now_ms) / 2
+            took_ms, round_trips_ms = now.now_ms - message.sent_ms, self._peers.round_trips_ms
+            # One slow answer says little about the distance, so the figure rises slowly.
+            round_trips_ms[link.peer] = min(took_ms, (3 * round_trips_ms.get(link.peer, took_ms) + took_ms) / 4)
             self._announced.pop(link.peer, None)
             self._compare()
 

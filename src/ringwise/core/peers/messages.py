@@ -89,6 +89,20 @@ class WriteReply(Answer, frozen=True, tag=3):
     refused: list[tuple[int, int]]
 
 
+class RelayWrite(Write, frozen=True, tag=28):
+    """A write from another data centre, which the receiver also passes on to other owners in its own (R10)."""
+
+    count: int = 0  # of the records
+    others: list[NodeId] = []
+
+
+class RelayReply(Answer, frozen=True, tag=29):
+    """The answer of one of these others; None if the relay cannot reach it."""
+
+    owner: NodeId
+    reply: WriteReply | None
+
+
 class Read(_Request, frozen=True, tag=4):
     """Asks for states of keys that differ from the asking node's, which sends digests of its own."""
 
@@ -383,6 +397,8 @@ Message: TypeAlias = (
     | RegisterVotes
     | AcceptStates
     | CompareStates
+    | RelayWrite
+    | RelayReply
     | PaxosMessage
 )
 

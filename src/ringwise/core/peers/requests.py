@@ -26,6 +26,7 @@ class Peers:
         self.links: dict[NodeId, Link] = {}  # that this node dialled
         # Links that a peer dialled, and sent Paxos or gossip over. This node may be unable to dial some of these peers.
         self.incoming: dict[NodeId, Link] = {}
+        self.round_trips_ms: dict[NodeId, float] = {}  # measured when clocks are compared (clock_skew.py)
         self.late: set[NodeId] = set()
         self.dead: frozenset[NodeId] = frozenset()  # dead or left, as gossip says
         self._unavailable: set[NodeId] = set()  # late or dead: one look-up for each group of operations

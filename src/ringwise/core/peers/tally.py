@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from ringwise.core.cluster.topology import Replicas
+from ringwise.core.consistency import MAJORITY
 from ringwise.core.peers.link import Request
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.peers.requests import Peers
@@ -116,6 +117,11 @@ def new_positions(
     return fresh
 
 
+def votes_up(replicas: Replicas, peers: Peers) -> int:
+    """R10: how many of the owners that are up can count, if each data centre needs a majority of its own."""
+    return sum(min(part.needed(MAJORITY), sum(map(peers.is_up, part.serving))) for part in replicas.parts)
+
+
 @dataclass(eq=False, slots=True)
 class QuorumBatch(Request):
     """Operations on keys with the same owners, which share a request. Each ends when enough owners have answered."""
@@ -133,6 +139,19 @@ class QuorumBatch(Request):
     records: Sequence[bytes] = field(init=False)
     sinks: Sequence[Sink] = field(init=False)
     indexes: Sequence[int] = field(init=False)
+    _part_tallies: list[Tally] | None = field(init=False, default=None)  # for each of `replicas.parts`
+
+    def up_to_majority(self, owner: NodeId, positions: Sequence[int]) -> Sequence[int]:
+        """R10: the positions for which the owner's data centre still needed a vote. Further votes cannot stand for other ones."""
+        parts = self.replicas.parts
+        if self._part_tallies is None:
+            self._part_tallies = [Tally(self.tally.count, part.needed(MAJORITY)) for part in parts]
+        for part, tally in zip(parts, self._part_tallies, strict=True):
+            if part.has_vote(owner):
+                needed = list(filter(tally.is_open, positions))
+                tally.add(positions)
+                return needed
+        return ()
 
     def count_answer(self, peers: Peers, peer: NodeId, positions: Sequence[int]) -> Sequence[int]:
         """The positions for which the peer answers for the first time. It answers for `positions`, or without any for all."""

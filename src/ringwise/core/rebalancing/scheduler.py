@@ -139,7 +139,13 @@ class Rebalancing(NodeProtocol):
         """Whether so many earlier owners know the present document that no majority of them follows an older one.
 
         `by_majority`: a majority has to know it. Then this is also true if there was one owner less before.
+
+        This has to hold for all owners together, and for those in this node's data centre (T7).
         """
+        local = self._topology.part(replicas, self._topology.datacenter)
+        return self._is_known_to(replicas, by_majority) and self._is_known_to(local, by_majority)
+
+    def _is_known_to(self, replicas: Replicas, by_majority: bool) -> bool:
         earlier = [replicas.extra if owner == replicas.partner else owner for owner in replicas.owners]
         if replicas.partner is None and replicas.extra is not None:
             earlier.append(replicas.extra)

@@ -29,6 +29,7 @@ from ringwise.core.cluster.topology import Replicas
 from ringwise.core.consistency import QUORUM
 from ringwise.core.data import versions
 from ringwise.core.data.keys import POSITION_BITS
+from ringwise.core.data.record import size_of
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.repair.anti_entropy import ANSWER_DEADLINES
@@ -167,6 +168,7 @@ class Donor(RecordFetch):
     def merged(self, key: DifferingKey, record: bytes, state: bytes, *, changed: bool) -> None:
         self.received += changed
         self._bootstrap.received += changed
+        self._bootstrap.received_bytes += size_of(record)
 
     def batch_ended(self, count: int) -> None:
         now_ms = self._now.now_ms
@@ -187,6 +189,7 @@ class Bootstrap(NodeProtocol):
         self.donors: dict[NodeId, Donor] = {}
         self._current: Donor | None = None
         self.received = 0  # keys, since the start of the node
+        self.received_bytes = 0  # of records
         self.unreadable = 0
         self._epoch = 0  # of `_slots`
         self._slots: dict[Replicas, list[int]] = {}  # to be copied
@@ -294,7 +297,7 @@ class Bootstrap(NodeProtocol):
         if leaving is not None and self._peers.is_up(leaving):
             donor = self.donors.get(leaving)
             peers = (leaving,) if donor is None or not donor.unreadable else peers
-        for peer in peers:
+        for peer in self._nearest(peers):
             if peer == self._peers.me:
                 continue
             donor = self.donors.get(peer)
@@ -316,6 +319,11 @@ class Bootstrap(NodeProtocol):
     def _is_copied(self, replicas: Replicas) -> bool:
         done = {peer for peer, donor in self.donors.items() if donor.done and replicas in donor.gives}
         whole = {peer for peer in done if not self.donors[peer].unreadable}
+        local = self._topology.part(replicas, self._topology.datacenter)
+        return self._are_enough(replicas, done, whole) and self._are_enough(local, done, whole)  # T7
+
+    def _are_enough(self, replicas: Replicas, done: set[NodeId], whole: set[NodeId]) -> bool:
+        """`whole`: those of the donors in `done` that could read all records."""
         count = len(replicas.owners)
         # A majority, and not only as many as see each acknowledged write. Otherwise N could grow twice while a majority of the
         # first owners still follows an older document.

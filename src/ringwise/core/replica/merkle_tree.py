@@ -67,7 +67,7 @@ class MerkleTree:
     """The trees of all slots of one node."""
 
     def __init__(self) -> None:
-        self.leaves = array("Q", bytes(8 * ALL_SLOTS * LEAVES))
+        self.leaves = array("Q", [0]) * (ALL_SLOTS * LEAVES)
         self.roots = array("Q", bytes(8 * ALL_SLOTS))
         self.ready = bytearray(ALL_SLOTS)  # by slot
 
@@ -94,7 +94,7 @@ class MerkleTree:
 
     def forget_all(self) -> None:
         """Drops the trees of all slots."""
-        self.leaves = array("Q", bytes(8 * ALL_SLOTS * LEAVES))
+        self.leaves = array("Q", [0]) * (ALL_SLOTS * LEAVES)
         self.roots = array("Q", bytes(8 * ALL_SLOTS))
         self.ready[:] = bytes(ALL_SLOTS)
 
@@ -109,7 +109,7 @@ class MerkleTree:
         return all(compress(self.ready, shared))
 
     def root(self, shared: bytes) -> int:
-        return reduce(xor, compress(self.roots, shared), 0)
+        return reduce(xor, filter(None, compress(self.roots, shared)), 0)
 
     def groups(self, shared: bytes) -> list[int]:
         starts = range(0, len(shared), GROUP_SLOTS)

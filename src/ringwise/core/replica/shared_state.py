@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Iterable
 from dataclasses import dataclass
+from math import inf
 from typing import NamedTuple
 
 from ringwise.core.cluster.bucket_catalog import BucketCatalog
@@ -72,6 +74,23 @@ class NodeProtocol:
         if epoch == self._topology.epoch:
             return 0
         return messages.BEHIND if epoch > self._topology.epoch else messages.STALE
+
+    def _nearest(self, nodes: Iterable[messages.NodeId]) -> list[messages.NodeId]:
+        """R10: those in this node's data centre first, in their order. Then the others, by their measured round trips."""
+        topology, round_trips_ms = self._topology, self._peers.round_trips_ms
+
+        def distance_ms(node: messages.NodeId) -> float:
+            return -1.0 if topology.datacenter_of.get(node) == topology.datacenter else round_trips_ms.get(node, inf)
+
+        return sorted(nodes, key=distance_ms)
+
+    def _hedge_ms(self, nodes: Iterable[messages.NodeId]) -> float:
+        """After this time, the answers of these nodes count as slow. The way to another data centre takes longer."""
+        topology = self._topology
+        distant = [
+            node for node in nodes if topology.datacenter_of.get(node, topology.datacenter) != topology.datacenter
+        ]
+        return self._config.hedge_ms + max((self._peers.round_trips_ms.get(node, 0.0) for node in distant), default=0.0)
 
     def _observe(self, stamp: int) -> bool:
         """V7: the clock advances past another member's stamp. Returns False if this is too far in the future."""

@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 from ringwise.core.cluster import bucket_rules as buckets
 from ringwise.core.cluster.bucket_rules import Settings
+from ringwise.core.cluster.copies import Copies, copies_in, copies_text, datacenter_named, parse_copies
 from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules, Document
 from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.paxos import Change
@@ -57,11 +58,11 @@ def rw_bucket(call: Call) -> None:
         case b"SHOW", [name]:
             call.answer(described(_named(document, name)))
         case b"CREATE", [name, *options]:
-            label, settings = printable(name), _settings(options)
+            label, settings = printable(name), _settings(options, document)
             _check_function(call, settings)
             _change(call, lambda document: buckets.create(document, label, settings), label)
         case b"SET", [name, *options] if options:
-            label, settings = printable(name), _settings(options)
+            label, settings = printable(name), _settings(options, document)
             _check_function(call, settings)
             _change(call, lambda document: buckets.change(document, label, settings), label)
         case b"DROP", [name]:
@@ -78,14 +79,17 @@ def _named(document: Document, name: bytes) -> BucketRules:
     return rules
 
 
-def _settings(options: list[bytes]) -> Settings:
+def _settings(options: list[bytes], document: Document) -> Settings:
     if len(options) % 2:
         raise CommandError(SYNTAX)
-    values: dict[str, str | int] = {}
+    values: dict[str, str | Copies] = {}
+    home: str | None = None
     for option, text in zip(options[::2], options[1::2], strict=True):
         match option.upper():
             case b"N":
-                values["n"] = integer_of(text)
+                values["n"] = _copies(text)
+            case b"HOME":
+                home = datacenter_named(printable(text))
             case b"TTL":
                 values["ttl_s"] = integer_of(text)
             case b"CACHE_MS":
@@ -98,7 +102,19 @@ def _settings(options: list[bytes]) -> Settings:
                 values[which.decode().lower()] = printable(text)
             case _:
                 raise CommandError(SYNTAX)
+    if home is not None:
+        n = values.get("n") or copies_in(document.replicas, home) or BucketRules().n
+        if not isinstance(n, int):
+            raise CommandError("ERR a bucket with a home has all its copies there, so its N is a single number")
+        values["n"] = {home: n}
     return Settings(**values)  # type: ignore[arg-type]
+
+
+def _copies(text: bytes) -> Copies:
+    try:
+        return parse_copies(text.decode("utf-8", "replace"))
+    except ValueError as error:
+        raise CommandError(f"ERR {error}") from error
 
 
 def _level(text: bytes) -> str:
@@ -145,7 +161,7 @@ def described(rules: BucketRules) -> dict[bytes | str, Value]:
     return {
         "bucket": rules.label,
         "number": rules.number,
-        "n": rules.n,
+        "n": rules.n if isinstance(rules.n, int) else copies_text(rules.n),
         "r": rules.r or "default",
         "w": rules.w or "default",
         "policy": rules.policy,

@@ -2,7 +2,7 @@
 
 There is no primary here. For each slot, the most preferred owner that is up is listed first (core/cluster/first_live_owner.py),
 in the place of a primary; preference orders differ from slot to slot, so the load spreads. Any node answers for any key and none
-redirects, so a client with an old map is slower, not wrong.
+redirects, so a client with an old map is slower, not wrong. The map has only owners in the data centre of the node (R10).
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from itertools import groupby, islice
 from ringwise.core.cluster.document import Member, NodeId
 from ringwise.core.cluster.first_live_owner import live_first
 from ringwise.core.cluster.ring import SLOTS, slot_of
+from ringwise.core.consistency import LOCAL
 from ringwise.core.gossip.packets import State
 from ringwise.server.call import Call
 from ringwise.server.errors import CommandError, printable
@@ -26,11 +27,11 @@ def ranges(node: Node) -> list[Range]:
     """(first slot, last slot, owners with the live ones first) of each run of equal owners, without nodes in bootstrap."""
     check_in_cluster(node.topology)
     ordered: dict[tuple[NodeId, ...], tuple[NodeId, ...]] = {}
-    for owners in set(islice(node.topology.serving, SLOTS)):
+    for owners in set(islice(node.topology.local, SLOTS)):
         ordered[owners] = live_first(owners, node.id, node.is_up)
     result: list[Range] = []
     start = 0
-    for owners, run in groupby(islice(node.topology.serving, SLOTS), key=ordered.__getitem__):
+    for owners, run in groupby(islice(node.topology.local, SLOTS), key=ordered.__getitem__):
         count = sum(1 for _ in run)
         result.append((start, start + count - 1, owners))
         start += count
@@ -158,9 +159,8 @@ def info(call: Call) -> Value:
     """A slot is ok while a majority of its owners is up: the default level then works for its keys."""
     node = call.node
     topology = node.topology
-    majority = [
-        2 * sum(is_up(node, each) for each in replicas.serving) > len(replicas.owners) for replicas in topology.sets
-    ]
+    local = [topology.in_scope(number, LOCAL) for number in range(len(topology.sets))]
+    majority = [2 * sum(is_up(node, each) for each in replicas.serving) > len(replicas.owners) for replicas in local]
     reachable = sum(majority[number] for number in topology.owner_set[:SLOTS]) if topology.epoch else 0
     fields = {
         "cluster_enabled": 1,

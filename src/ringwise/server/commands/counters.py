@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringwise.core.consistency import QUORUM, STRONG
+from ringwise.core.consistency import EVERYWHERE, LOCAL, LOCAL_QUORUM, LOCAL_STRONG, QUORUM, STRONG
 from ringwise.core.data import versions
 from ringwise.core.data.counter import INTEGER_MAX, session_actor
 from ringwise.core.data.record import COUNTER_MAX
@@ -63,8 +63,15 @@ def rw_incr(call: Call) -> None:
     check_key(call, key)
     if call.level is QUORUM:
         call.level = STRONG
-    level, copies = call.level, len(call.node.topology.owners[call.node.bucket.slot_of(key)])
-    if level.sloppy or level.needed_reads(copies) + level.needed_writes(copies) <= copies:
+    elif call.level is LOCAL_QUORUM:
+        call.level = LOCAL_STRONG
+    level, topology = call.level, call.node.topology
+    number = topology.owner_set[call.node.bucket.slot_of(key)]
+    reads, writes = topology.in_scope(number, level.read_scope), topology.in_scope(number, level.write_scope)
+    if EVERYWHERE not in (level.read_scope, level.write_scope):  # they have to meet in this data centre
+        reads = writes = topology.in_scope(number, LOCAL)
+    copies = max(len(reads.owners), len(writes.owners))
+    if level.sloppy or reads.needed(level.r) + writes.needed(level.w) <= copies:
         raise CommandError(
             f"ERR RW.INCR must see what it has done before, so it needs R + W > {copies} owners, and {level.name} has less; "
             "use quorum or strong"

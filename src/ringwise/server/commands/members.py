@@ -4,6 +4,7 @@ RW.MEMBERS
 RW.MEMBERS STATUS                                     the slots of each member, and how far a change is
 RW.MEMBERS PLAN [ADD n] [LEAVE name] [WEIGHT name w]  what a change would move; LEAVE and WEIGHT may be repeated
 RW.MEMBERS LEAVE name | REMOVE name | WEIGHT name w | ABORT
+RW.MEMBERS REMOVE-DATACENTERS name,… [FORCE]
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from collections.abc import Callable
 from functools import partial
 
 from ringwise.core.cluster.change_preview import Preview, count_slots, preview, requested_change
+from ringwise.core.cluster.copies import datacenter_named, label_of
 from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import MEMBERS_MAX, ChangeRefused
 from ringwise.core.cluster.ring import SLOTS
@@ -29,15 +31,20 @@ def rw_members(call: Call) -> None:
     check_in_cluster(node.topology)
     match [word.upper() for word in words[:1]], words[1:]:
         case [], []:
-            call.answer([f"{member.host}:{member.port}" for member in node.topology.members.values()])
+            # Clients try them in this order, so those in this data centre come first.
+            members = sorted(node.topology.members.values(), key=lambda member: member.dc != node.topology.datacenter)
+            call.answer([f"{member.host}:{member.port}" for member in members])
         case [b"STATUS"], []:
-            call.answer(_status(node))
+            node.key_estimate.update(lambda: call.answer(_status(node)))
         case [b"PLAN"], options:
             _plan(call, options)
         case [b"LEAVE"], [name]:
             _change(call, partial(node.set_weight, printable(name), 0.0))
         case [b"REMOVE"], [name]:
             _change(call, partial(node.remove, printable(name)))
+        case [b"REMOVE-DATACENTERS"], [labels, *force] if [word.upper() for word in force] in ([], [b"FORCE"]):
+            names = [datacenter_named(printable(label)) for label in labels.split(b",")]
+            _change(call, partial(node.remove_datacenters, names, bool(force)))
         case [b"WEIGHT"], [name, weight]:
             _change(call, partial(node.set_weight, printable(name), _weight_of(weight)))
         case [b"PACE"], [keys_per_s]:
@@ -82,6 +89,7 @@ def _status(node: Node) -> Value:
         {
             "node": member.name,
             "address": f"{member.host}:{member.port}",
+            "datacenter": label_of(member.dc),
             "weight": member.weight,
             "slots": slots[member.id],
             "slots_planned": planned[member.id],
@@ -99,6 +107,7 @@ def _status(node: Node) -> Value:
         "planning": int(document.unplanned),
         "moves": moves_made(document) + document.moves_left(),
         "moves_left": document.moves_left(),
+        "slot_bytes": _keys_in_slot(node) * node.key_estimate.record_bytes,
         "members": members,
         "copying": copying(node),
     }
@@ -141,9 +150,13 @@ def _plan(call: Call, options: list[bytes]) -> None:
     node.key_estimate.update(compute)
 
 
+def _keys_in_slot(node: Node) -> float:
+    """On average, by the last estimate."""
+    return sum(bucket.keys for bucket in node.key_estimate.buckets.values()) / SLOTS
+
+
 def _described(node: Node, document: Document, result: Preview) -> Value:
-    estimate = node.key_estimate
-    keys_in_slot = sum(bucket.keys for bucket in estimate.buckets.values()) / SLOTS
+    estimate, keys_in_slot = node.key_estimate, _keys_in_slot(node)
     slots_now, _ = count_slots(document)
     present = {member.name: slots_now[member.id] for member in document.members}
 

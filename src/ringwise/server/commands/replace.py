@@ -62,6 +62,7 @@ def copying(node: Node) -> dict[bytes | str, Value]:
     return {
         "percent": int(100 * bootstrap.share),
         "received": bootstrap.received,
+        "received_bytes": bootstrap.received_bytes,
         "waits_for": _names(topology, bootstrap.waits_for),
         "sources": sources,
     }
@@ -80,5 +81,6 @@ def under_replicated(node: Node) -> int:
     up = members_up(node)
     copies = [len(up.intersection(replicas.serving)) for replicas in topology.sets]
     shared, own = topology.owner_set[:SLOTS], topology.owner_set[SLOTS : topology.slots]
-    short = sum(copies[number] < document.replicas for number in shared)
+    wanted = document.copies(document.replicas)
+    short = sum(copies[number] < wanted for number in shared)
     return short + sum(copies[number] < len(topology.sets[number].owners) for number in own)

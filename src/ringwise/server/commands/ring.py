@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from itertools import islice
 
+from ringwise.core.cluster.placement import by_datacenter
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.topology import Topology
 from ringwise.server.arguments import slot_in
@@ -20,21 +22,22 @@ def rw_ring(call: Call) -> None:
         call.answer(_ring(topology))
     elif len(call.arguments) == 3 and call.arguments[1].upper() == b"SLOT":
         slot = slot_in(call.arguments[2])
-        owners: list[Value] = [topology.members[owner].name for owner in topology.owners[slot]]
+        owners: list[Value] = [topology.name_of(owner) for owner in topology.owners[slot]]
         call.answer({"slot": slot, "owners": owners, "changed": topology.changed[slot]})
     else:
         raise CommandError(SYNTAX)
 
 
 def _ring(topology: Topology) -> Value:
-    owned = dict.fromkeys(topology.members, 0)
-    first = dict.fromkeys(topology.members, 0)
+    owned, first = Counter[bytes](), Counter[bytes]()
     for owners in islice(topology.owners, SLOTS):
         first[owners[0]] += 1
         for owner in owners:
             owned[owner] += 1
-    weights = {member.id: member.weight for member in topology.members.values()}
-    fair = fair_shares(weights, sum(owned.values()))
+    fair: dict[bytes, float] = {}
+    for local in by_datacenter(topology.members.values()).values():
+        weights = {member.id: member.weight for member in local if member.weight}
+        fair |= fair_shares(weights, sum(owned[member.id] for member in local))
     members: list[Value] = [
         {
             "node": member.name,
@@ -43,7 +46,7 @@ def _ring(topology: Topology) -> Value:
             "weight": member.weight,
             "slots": owned[member.id],
             "first": first[member.id],
-            "fair": fair[member.id],
+            "fair": fair.get(member.id, 0.0),
         }
         for member in topology.members.values()
     ]

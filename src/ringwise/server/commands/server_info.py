@@ -7,6 +7,7 @@ from fnmatch import fnmatchcase
 from struct import calcsize
 
 from ringwise import __version__
+from ringwise.core.cluster.copies import label_of
 from ringwise.core.cluster.document import NUMBERED_BUCKETS
 from ringwise.core.data.record import alarms
 from ringwise.server.arguments import integer_of
@@ -15,7 +16,7 @@ from ringwise.server.commands.connection import REDIS_VERSION
 from ringwise.server.commands.replace import under_replicated
 from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity
 from ringwise.server.hot_keys import HotKey
-from ringwise.server.node_interface import members_up
+from ringwise.server.node_interface import default_level, members_up
 from ringwise.wire.replies import OK, Simple, Value, Verbatim
 
 
@@ -216,8 +217,8 @@ def _settings(call: Call) -> dict[str, str]:
         "port": str(call.client.clients.port),
         "notify-keyspace-events": "",
         "lazyfree-lazy-user-del": "no",
-        "rw.default-level": config.default_level,
-        "rw.replicas": str(document.replicas if document is not None else config.replicas),
+        "rw.default-level": default_level(call.node).name,
+        "rw.replicas": str(document.copies(document.replicas) if document is not None else config.replicas),
         "rw.request-timeout-ms": str(config.request_timeout_ms),
         "rw.key-bytes-max": str(config.key_bytes_max),
         "rw.value-bytes-max": str(config.value_bytes_max),
@@ -301,6 +302,7 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             "os": " ".join((platform.system(), platform.release(), platform.machine())),
             "arch_bits": 8 * calcsize("P"),
             "server_time_usec": node.now.wall_ms * 1000,
+            "datacenter": label_of(topology.datacenter),
             "tcp_port": clients.port,
             "uptime_in_seconds": up_s,
             "uptime_in_days": up_s // 86400,
@@ -337,7 +339,7 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             "members_up": len(members_up(node)),
             "cut_off": int(bool(clients.cut_off)),  # by RW.DEV PARTITION
             "cut_off_direction": clients.cut_off,
-            "default_level": node.config.default_level,
+            "default_level": default_level(node).name,
             "hottest_key_percent": f"{100 * hottest.share:.1f}" if (hottest := _hottest(call)) else "0.0",
             "hints_waiting": node.hints.waiting,
             "hints_kept": node.hints.kept,
@@ -346,6 +348,8 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             "hints_dropped": node.hints.dropped,
             "hints_unreadable": node.hints.unreadable,
             "hints_bytes": node.hints.bytes,
+            "relayed_writes": node.relays.relayed,
+            "relayed_writes_repeated": node.relays.repeated,
             "stand_in_writes": node.fallbacks.writes,
             "stand_in_reads": node.fallbacks.reads,
             **{f"hints_for_{member.hex()}": count for member, count in node.hints.waiting_for().items()},
@@ -361,6 +365,7 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             "filling": int(node.bootstrap.active),
             "fill_percent": int(100 * node.bootstrap.share),
             "fill_received": node.bootstrap.received,
+            "fill_received_bytes": node.bootstrap.received_bytes,
             "fill_unreadable": node.bootstrap.unreadable,
             "reap_waiting": node.tombstones.waiting,
             "reap_waits_for": ",".join(topology.name_of(each) for each in node.tombstones.waits_for),

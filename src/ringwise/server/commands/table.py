@@ -265,7 +265,7 @@ TABLE = CommandTable((
             find_keys=_inner_keys),
     Command("rw.bucket", -2, "admin", NO_KEYS, buckets.rw_bucket, "ringwise",
             "Manages buckets: LIST | SHOW name | CREATE name … | SET name [N n] [R r] [W w] [POLICY p] [TTL s] [CACHE_MS ms] "
-            "[ENGINE e] | "
+            "[ENGINE e] [HOME datacenter] | "
             "DROP name"),
     Command("rw.cas", -4, "write denyoom fast", ONE_KEY, versions.rw_cas, "ringwise",
             "Sets a key if it has this version (RW.GET tells it), and returns the new version: key version value [EX s | PX ms]"),
@@ -286,7 +286,7 @@ TABLE = CommandTable((
             "The client numbers the increments of a session from 1 on"),
     Command("rw.members", -1, ABOUT, NO_KEYS, members.rw_members, "ringwise",
             "Returns host:port of every member, or changes the members: STATUS | PLAN [ADD n] [LEAVE name] [WEIGHT name w] | "
-            "LEAVE name | REMOVE name | WEIGHT name w | PACE keys | ABORT"),
+            "LEAVE name | REMOVE name | REMOVE-DATACENTERS names [FORCE] | WEIGHT name w | PACE keys | ABORT"),
     Command("rw.put", -3, "write denyoom", ONE_KEY, versions.rw_put, "ringwise",
             "Replaces the versions that the context names: key value [CONTEXT c [IFCURRENT]] [TYPE mime] [FLAGS n] [EX s | PX"
             " ms]"),

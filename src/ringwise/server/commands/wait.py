@@ -38,8 +38,12 @@ def wait(call: Call) -> None:
         copies = len(topology.owners[call.node.bucket.slots.start])
         call.answer(min(len(others), max(0, copies - 1)))
         return
-    copies = min(len(topology.owners[call.node.bucket.slot_of(key)]) for key in keys or [b""])
-    w = max(1, min([level.needed_writes(copies) for level in client.write_levels], default=1))
+    numbers = {topology.owner_set[call.node.bucket.slot_of(key)] for key in keys or [b""]}
+    copies = min(len(topology.sets[number].owners) for number in numbers)
+    counts = [
+        topology.in_scope(number, each.write_scope).needed(each.w) for each in client.write_levels for number in numbers
+    ]
+    w = max(1, min(counts, default=1))
     elsewhere, client.wrote_elsewhere = client.wrote_elsewhere, False
     if asked < w or copies <= w or elsewhere:
         call.answer(min(w, copies) - 1)

@@ -12,6 +12,7 @@ from typing import TypeAlias
 
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.config import NodeConfig
+from ringwise.core.consistency import LOCAL
 from ringwise.core.errors import Failure
 from ringwise.server.http import batch, keys
 from ringwise.server.http.bodies import Health, Ready
@@ -158,7 +159,7 @@ def why_not_ready(operations: Operations) -> str | None:
         return f"{len(topology.members)} of {expected} expected members have joined"
     up = members_up(node)
     for number in set(topology.owner_set[:SLOTS]):  # a bucket with fewer copies may lack some, and the others work
-        replicas = topology.sets[number]
+        replicas = topology.in_scope(number, LOCAL)
         reachable, copies = len(up.intersection(replicas.serving)), len(replicas.owners)
         if reachable <= copies // 2:
             return f"of the {copies} owners of some keys {reachable} can be reached, no majority"

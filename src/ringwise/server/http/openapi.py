@@ -11,6 +11,7 @@ import msgspec
 
 from ringwise import __version__
 from ringwise.core.config import NodeConfig
+from ringwise.core.consistency import LEVELS
 from ringwise.server.http.bodies import Error, Found, Query, Result
 from ringwise.server.http.message import JSON
 from ringwise.server.http.parse import CONTEXT_HEADER
@@ -167,7 +168,7 @@ def _in_bucket(operation: _Schema) -> _Schema:
 
 def _parameters(config: NodeConfig, owners_max: int, context: _Schema) -> _Schema:
     """Those in paths and headers."""
-    levels = "eventual (which is one), quorum, strong, all, linearizable"
+    levels = "eventual (which is one), quorum, strong, all, linearizable, or a level for data centres"
     count = {"enum": [str(number) for number in range(1, owners_max + 1)]}
     key = f"1 to {config.key_bytes_max} bytes, percent-encoded; slashes need no encoding"
     bucket = "The bucket's name, or a number from 0 to 15; 0 is the bucket of the paths that name none"
@@ -175,9 +176,7 @@ def _parameters(config: NodeConfig, owners_max: int, context: _Schema) -> _Schem
     return {
         "Key": _parameter("path", "key", _ref("schemas", "Key"), key, required=True, example="greeting"),
         "Bucket": _parameter("path", "bucket", _STRING | label, bucket, required=True, example="3"),
-        "Consistency": _parameter(
-            "header", "Consistency", {"enum": ["eventual", "one", "quorum", "all", "strong", "linearizable"]}, levels
-        ),
+        "Consistency": _parameter("header", "Consistency", {"enum": ["eventual", *map(bytes.decode, LEVELS)]}, levels),
         "R": _parameter("header", "R", count, "Owners that must answer a read; overrides Consistency"),
         "W": _parameter("header", "W", count, "Owners that must store a write; overrides Consistency"),
         "If-None-Match": _parameter("header", "If-None-Match", _STRING, "An ETag you have: 304 if it is still current"),

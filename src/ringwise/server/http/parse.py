@@ -13,7 +13,7 @@ from ringwise.core.errors import Failure
 from ringwise.server.arguments import CONTENT_TYPE_BYTES_MAX
 from ringwise.server.http.bodies import TOKEN_PATTERN, TTL_S_MAX
 from ringwise.server.http.message import Refusal, Request, refusal_of
-from ringwise.server.node_interface import Node
+from ringwise.server.node_interface import Node, default_level
 
 CONTEXT_HEADER = "X-Ringwise-Context"
 FLAGS_HEADER = "X-Ringwise-Flags"
@@ -76,7 +76,7 @@ def level_of(request: Request, node: Node) -> Level:
             raise _bad_level(f"{which} is a number of owners, from 1 to as many as a key has")
     if node.bucket.level is not None and not counts and "Consistency" not in request.headers:
         return node.bucket.level
-    name = request.headers.get("Consistency", node.config.default_level).strip().lower()
+    name = request.headers.get("Consistency", default_level(node).name).strip().lower()
     level = ONE if name == "eventual" else _level(name)
     return _level(",".join(f"{which.lower()}={count}" for which, count in counts.items())) if counts else level
 

@@ -34,6 +34,7 @@ The cluster, mostly when all faults are over:
     moved                 the new owners of a slot have its writes (`members`)
     known                 an owner is out only when enough others know its successor (`members`)
     votes                 a write counts only with the earlier and the next owners of a slot that moves (`members`)
+    placed                a write is in the data centres that its level asks for (`datacenters`)
     filled                a node whose disk was lost gets its data back (`bootstrap`)
     linearizable          one order explains all replies about a linearizable key (`linearizability`)
     exception             no node raises one

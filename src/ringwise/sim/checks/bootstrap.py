@@ -31,6 +31,7 @@ def check_bootstrap(cluster: Cluster, emptied: Machine) -> Iterator[Violation]:
         covered = key.versions.with_collected(dict(record.decode(replicas[emptied.name]).vector))
         for write in key.operations:
             owned = write.writes and write.outcome == "ok" and write.w > N // 2 and write.number not in fallbacks
+            owned = owned and write.datacenter in ("", emptied.datacenter)
             if owned and write.ended_ms < history.emptied_ms[-1] and key.misses(covered, write):
                 yield key.violation("filled", f"{emptied.name} got its data back without {write}", write)
 

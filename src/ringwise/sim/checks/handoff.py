@@ -10,7 +10,17 @@ from ringwise.sim.cluster import Cluster
 from ringwise.sim.history import Violation
 
 # Under any other fault, a coordinator may die or lose its disk before it knows that an owner missed a write.
-REMEMBERING_FAULTS = {"skew", "pause", "partition", "one way", "break", "loss", "disorder", "slow disk"}
+REMEMBERING_FAULTS = {
+    "skew",
+    "pause",
+    "partition",
+    "one way",
+    "break",
+    "loss",
+    "disorder",
+    "slow disk",
+    "cut data centre",
+}
 TIMEOUT_MS = 60_000.0
 
 

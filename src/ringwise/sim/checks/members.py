@@ -55,8 +55,9 @@ def _check_moved(cluster: Cluster) -> Iterator[Violation]:
         }
         for write in key.operations:
             if write.writes and write.outcome == "ok" and write.w > N // 2 and write.number not in fallbacks:
-                lacking = sorted(name for name, vector in covered.items() if key.misses(vector, write))
-                if len(covered) - len(lacking) < min(write.w, len(covered)):  # N may be smaller now
+                owners = cluster.counted_by(write, covered)
+                lacking = sorted(name for name in owners if key.misses(covered[name], write))
+                if len(owners) - len(lacking) < min(write.w, len(owners)):  # N may be smaller now
                     yield key.violation(
                         "moved", f"{write} is missing at {lacking}, of the owners {sorted(covered)}", write
                     )
@@ -142,7 +143,7 @@ def check_votes(cluster: Cluster) -> Iterator[Violation]:
                 continue
             earlier_or_next = [replicas.extra if owner == replicas.partner else owner for owner in replicas.owners]
             for owners in (replicas.owners, earlier_or_next):
-                if _count(key, write, [names[owner] for owner in owners]) < write.w:
+                if count_holders(key, write, cluster.counted_by(write, map(names.__getitem__, owners))) < write.w:
                     text = f"{write} was acknowledged, and too few of {sorted(names[owner] for owner in owners)} had it"
                     yield key.violation("votes", text, write)
 
@@ -159,7 +160,7 @@ def _epoch_at(cluster: Cluster, machine: str, at_ms: float) -> int:
     return max((epoch for time_ms, epoch in cluster.epochs[machine] if time_ms <= at_ms), default=0)
 
 
-def _count(key: KeyHistory, write: Operation, names: list[str]) -> int:
+def count_holders(key: KeyHistory, write: Operation, names: list[str]) -> int:
     """How many of these machines had a version of the write when it was acknowledged."""
     copies = key.versions.copies
     return max(

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from ringwise.core.data.hyperloglog import covers, from_redis, of_elements
-from ringwise.sim.history import N, Operation, Violation
+from ringwise.sim.history import Operation, Violation
 
 NUMBER = b"n"
 
@@ -38,7 +38,7 @@ def check_merging(operations: list[Operation]) -> Iterator[Violation]:
 
 
 def must_see(reading: Operation, write: Operation) -> bool:
-    return write.before(reading) and reading.r + write.w > N
+    return write.before(reading) and reading.meets(write)
 
 
 def _check_sums(operations: list[Operation]) -> Iterator[Violation]:
@@ -56,7 +56,7 @@ def _check_sums(operations: list[Operation]) -> Iterator[Violation]:
             continue
         for increment in increments:
             earlier = increment is reading or increment.before(reading)
-            if earlier and reading.r + increment.w > N and not total & increment.amount:
+            if earlier and reading.meets(increment) and not total & increment.amount:
                 text = f"{reading} does not include {increment}"
                 yield Violation("counted", reading.key, text, (increment, reading))
 
@@ -101,7 +101,7 @@ def _check_members(operations: list[Operation]) -> Iterator[Violation]:
                 text = f"{reading} shows {addition}, which was refused"
                 yield Violation("member", reading.key, text, (addition, reading))
             for removal in removals.get(member, ()):
-                if addition.w + removal.r > N and must_see(reading, removal):
+                if removal.meets(addition) and must_see(reading, removal):
                     text = f"{reading} shows a member that {removal} removed"
                     yield Violation("member", reading.key, text, (removal, reading))
 

@@ -185,17 +185,21 @@ def _check_order(key: KeyHistory) -> Iterator[Violation]:
         elif operation.kind in ("update", "delete"):
             for version in key.versions_of(operation):
                 for write, versions in earlier:
-                    if operation.r + write.w > N and not any(version.saw(each.dot) for each in versions):
+                    if operation.meets(write) and not any(version.saw(each.dot) for each in versions):
                         yield key.violation("blind", f"{operation} did not see {write}", write, operation)
         elif operation.kind == "inspect":
             covered = key.covered_by(operation)
             for write, _ in earlier:
-                if operation.r + write.w > N and key.misses(covered, write):
+                if operation.meets(write) and key.misses(covered, write):
                     yield key.violation("stale", f"{operation} misses {write}", write, operation)
-            if operation.level == "strong":
+            if operation.level in ("strong", "local_strong"):
                 for other, before in strong:
                     later = other.before(operation) and not key.flushes.may_remove(other, operation)
-                    if later and any(covered.get(actor, 0) < counter for actor, counter in before.items()):
+                    if (
+                        later
+                        and other.shares_owners(operation)
+                        and any(covered.get(actor, 0) < counter for actor, counter in before.items())
+                    ):
                         text = f"{operation} covers {show_vector(covered)}, and {other} covered {show_vector(before)}"
                         yield key.violation("backwards", text, other, operation)
                 strong.append((operation, covered))
@@ -217,7 +221,8 @@ def _check_shadowed(
         return
     newest = max((version.stamp, version.dot) for version in written)
     for write, versions in earlier:
-        if write.w + operation.w > N and min((version.stamp, version.dot) for version in versions) >= newest:
+        overlaps = write.w + operation.w > N and write.shares_owners(operation)
+        if overlaps and min((version.stamp, version.dot) for version in versions) >= newest:
             yield key.violation("shadowed", f"{operation} is hidden by {write}", write, operation)
 
 
@@ -229,7 +234,7 @@ def _check_value(
         # A version with a greater stamp that was written after the acknowledgement (V5) need not be known yet.
         (max((version.stamp for version in versions if version.time_ms <= write.ended_ms), default=0), write)
         for write, versions in earlier
-        if reading.r + write.w > N and not may_have_expired(write, reading.ended_ms, key.history)
+        if reading.meets(write) and not may_have_expired(write, reading.ended_ms, key.history)
     ]
     if not stamps:
         return
@@ -270,7 +275,7 @@ def _check_pipelines(key: KeyHistory) -> Iterator[Violation]:
             if write.client != reading.client or write.began_ms != reading.began_ms or not write.writes:
                 continue
             if write.number < reading.number:
-                expected = write.outcome == "ok" and reading.r + write.w > N and key.misses(covered, write)
+                expected = write.outcome == "ok" and reading.meets(write) and key.misses(covered, write)
                 if expected and not key.flushes.may_remove(write, reading):
                     yield key.violation("order", f"{reading} misses {write}, which was sent before it", write, reading)
             # In this bucket, a read writes the merged value, and shows the state after that, which later writes may be in.
@@ -293,8 +298,9 @@ def _check_scans(key: KeyHistory) -> Iterator[Violation]:
         if key.key in scan.keys or scan.ended_ms == inf:
             continue
         for write in key.operations:
+            is_met = all(page.shares_owners(write) for page in scan.pages)
             lasting = write.writes and write.kind != "delete" and write.outcome == "ok"
-            if lasting and write.ended_ms < scan.began_ms and scan.r + write.w > N:
+            if lasting and write.ended_ms < scan.began_ms and scan.r + write.w > N and is_met:
                 stamp = min((version.stamp for version in key.versions_of(write)), default=inf)
                 deleted = any(each.stamp >= stamp and each.time_ms <= scan.ended_ms for each in tombstones)
                 if stamp < inf and not deleted:

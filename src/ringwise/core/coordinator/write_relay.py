@@ -1,0 +1,169 @@
+"""Sends a write to another data centre once (R10). One owner there is the *relay*: it passes the write on to the others.
+
+    coordinator ══ RelayWrite ══▶ relay ── Write ──▶ the other owners in its data centre
+    coordinator ◀═ RelayReply ═══ relay ◀─ WriteReply ─┘
+
+The relay only carries messages. The coordinator counts each owner's acknowledgement, and keeps the hints. If an owner refuses, or
+no answer comes soon, the coordinator sends the write to this owner directly (write_quorum.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from itertools import takewhile
+from typing import Protocol
+
+from ringwise.core.coordinator.write_batch import WriteBatch
+from ringwise.core.peers.link import Link, Request
+from ringwise.core.peers.messages import Answer, NodeId, RelayReply, RelayWrite, Write, WriteReply, encode
+from ringwise.core.peers.requests import Peers
+from ringwise.core.peers.tally import new_positions
+from ringwise.core.replica.replica import Replica
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+
+PATIENCE = 0.4  # request timeouts. Then there is still time to send the write directly
+
+
+class Coordinator(Protocol):
+    """The sender of a batch (write_quorum.py)."""
+
+    def acknowledged(self, batch: WriteBatch, owner: NodeId, reply: WriteReply) -> None: ...
+    def send_directly(self, batch: WriteBatch, owner: NodeId) -> None: ...
+
+
+@dataclass(eq=False, slots=True)
+class _Crossing(Request):
+    """A batch on its way to the owners in one other data centre."""
+
+    sender: RelaySender
+    batch: WriteBatch
+    relay: NodeId
+    waits_for: list[NodeId]
+    id: int
+    started_ms: float
+
+    @property
+    def rkeys(self) -> Sequence[bytes]:
+        return self.batch.rkeys
+
+    def answer(self, link: Link, message: Answer) -> None:
+        if isinstance(message, RelayReply):
+            self.sender.receive(self, message.owner, message.reply)
+        elif isinstance(message, WriteReply):
+            self.sender.receive(self, self.relay, message)
+
+    def lost(self, peer: NodeId) -> None:
+        self.sender.end(self)
+
+    forgotten = lost
+
+
+class RelaySender(NodeProtocol):
+    """The coordinator's part."""
+
+    def __init__(self, shared: SharedState, coordinator: Coordinator) -> None:
+        super().__init__(shared)
+        self._coordinator = coordinator
+        self._crossings: dict[int, _Crossing] = {}  # unanswered, by id: the oldest first
+        self.relayed = 0  # writes that went to a relay
+        self.repeated = 0  # writes that an owner then had to get directly
+
+    def send(self, batch: WriteBatch, owners: list[NodeId]) -> bool:
+        """Sends a batch to these owners, which are up and in one other data centre. False if it could not be sent."""
+        # A coordinator keeps its relay, so that its writes keep their order. Different coordinators take different ones.
+        relay = owners[self._topology.rank % len(owners)]
+        crossing = _Crossing(self, batch, relay, owners, self._peers.next_id(), self._now.now_ms)
+        others = [owner for owner in owners if owner != relay]
+        message = RelayWrite(crossing.id, batch.epoch, self._clock.last, batch.chunk, b"", len(batch.rows), others)
+        if not self._peers.ask(relay, crossing, encode(message)):
+            return False
+        self._crossings[crossing.id] = crossing
+        self.relayed += len(batch.rows)
+        return True
+
+    def receive(self, crossing: _Crossing, owner: NodeId, reply: WriteReply | None) -> None:
+        """An owner has answered. None: the relay cannot reach it."""
+        if owner not in crossing.waits_for:
+            return
+        if reply is None or reply.refused:
+            self._repeat(crossing, owner)
+        else:
+            self._coordinator.acknowledged(crossing.batch, owner, reply)
+            if owner not in crossing.batch.pending:
+                crossing.waits_for.remove(owner)
+        if not crossing.waits_for:
+            self.end(crossing)
+
+    def end(self, crossing: _Crossing) -> None:
+        """Owners that have not answered through the relay get the batch directly."""
+        self._crossings.pop(crossing.id, None)
+        self._peers.answered(crossing.relay, crossing.id)
+        while crossing.waits_for:
+            self._repeat(crossing, crossing.waits_for[0])
+
+    def _repeat(self, crossing: _Crossing, owner: NodeId) -> None:
+        crossing.waits_for.remove(owner)
+        self.repeated += len(crossing.batch.rows)
+        self._coordinator.send_directly(crossing.batch, owner)
+
+    def tick(self) -> None:
+        """Gives up the relays that are slow."""
+        if self._crossings:
+            late_ms = self._now.now_ms - PATIENCE * self._config.request_timeout_ms
+            for crossing in list(takewhile(lambda each: each.started_ms <= late_ms, self._crossings.values())):
+                self.end(crossing)
+
+
+@dataclass(eq=False, slots=True)
+class _PassedOn(Request):
+    """A write that this node has passed on. The answers go back to its coordinator."""
+
+    peers: Peers
+    coordinator: Link
+    message: RelayWrite
+    pending: dict[NodeId, set[int] | None]
+    id: int
+    started_ms: float
+
+    def answer(self, link: Link, message: Answer) -> None:
+        if not isinstance(message, WriteReply):
+            return
+        owner = link.peer
+        if message.positions and not message.refused:
+            new_positions(self.pending, owner, message.positions, self.message.count)
+        else:
+            del self.pending[owner]
+        if owner not in self.pending:
+            self.peers.answered(owner, self.id)
+        self.peers.post(self.coordinator, encode(RelayReply(self.message.id, owner, message)))
+
+    def lost(self, peer: NodeId) -> None:
+        self.peers.post(self.coordinator, encode(RelayReply(self.message.id, peer, None)))
+
+
+class Relay(NodeProtocol):
+    """The relay's part."""
+
+    def __init__(self, shared: SharedState, replica: Replica) -> None:
+        super().__init__(shared)
+        self._replica = replica
+        self._linked: dict[NodeId, int] = {}  # by peer: this node's greatest stamp when their link came up
+
+    def link_up(self, peer: NodeId) -> None:
+        self._linked[peer] = self._clock.last
+
+    def receive(self, link: Link, message: RelayWrite) -> None:
+        """Stores the records, and passes them on with the epoch and the stamp of their coordinator."""
+        self._replica.write(link, message)
+        peers = self._peers
+        request = _PassedOn(peers, link, message, dict.fromkeys(message.others), peers.next_id(), self._now.now_ms)
+        frame = encode(Write(request.id, message.epoch, message.stamp, message.chunk))
+        for owner in message.others:
+            if not (self._may_pass_on(link, message, owner) and peers.ask(owner, request, frame)):
+                request.lost(owner)
+
+    def _may_pass_on(self, link: Link, message: RelayWrite, owner: NodeId) -> bool:
+        """V8: an owner that has restarted no longer knows which frames are obsolete. So it gets none from before its link."""
+        is_member = link.peer not in self._topology.former
+        return is_member and self._peers.is_up(owner) and message.stamp >= self._linked.get(owner, 0)

@@ -1,0 +1,319 @@
+"""Several data centres, step by step (T7, R10)."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from itertools import pairwise
+
+import pytest
+from msgspec import structs
+from tests.core.cluster import Heard, _document, member_of
+from tests.core.moves import FORGETFUL, KEY, NEW, OLD, SLOT, Moves
+from tests.core.test_replace import FAST
+
+from ringwise.core.cluster import bucket_rules, slot_moves
+from ringwise.core.cluster.bucket_rules import Settings
+from ringwise.core.cluster.copies import Copies, copies_text, parse_copies
+from ringwise.core.cluster.document import Document
+from ringwise.core.cluster.document_changes import ChangeRefused, choose_voters, join, plan_owners
+from ringwise.core.config import NodeConfig
+from ringwise.core.consistency import ALL, EACH_QUORUM, LEVELS, LINEARIZABLE, LOCAL_ONE, LOCAL_QUORUM, QUORUM, Level
+from ringwise.core.errors import Failure, QuorumNotReached, Refused
+from ringwise.core.node import Node
+
+TWO, THREE = ("eu", "us"), ("eu", "us", "asia")
+
+
+class World(Moves):
+    def __init__(self, count: int = 6, config: NodeConfig = FAST, datacenters: tuple[str, ...] = TWO) -> None:
+        self.crossed: list[bytes] = []  # frames between data centres
+        self.silent: set[bytes] = set()  # nodes that get no frames, although their links stand
+        super().__init__(count, config, datacenters)
+        self.eu, self.us = self.nodes_in("eu"), self.nodes_in("us")
+
+    def nodes_in(self, datacenter: str) -> list[Node]:
+        """The owners of the key come first."""
+        return [node for node in (*self.owners, *self.others) if node.member.dc == datacenter]
+
+    def deliver(self) -> bool:
+        for (sender, receiver), link in self.links.items():
+            if receiver in self.silent:
+                link.wire.clear()
+            if self.by_id[sender].member.dc != self.by_id[receiver].member.dc:
+                self.crossed += link.wire
+        return super().deliver()
+
+    def holders(self, value: bytes) -> set[Node]:
+        return {node for node in self.nodes if value in (node.store.find(SLOT, node.bucket.row_key(KEY)) or b"")}
+
+    def decide(self, request: Callable[[Callable[[Document | Failure], None]], None]) -> Document | Failure:
+        results: list[Document | Failure] = []
+        request(results.append)
+        self.until(lambda: bool(results))
+        return results[0]
+
+    def create(self, name: str, settings: Settings) -> None:
+        change = partial(bucket_rules.create, name=name, settings=settings)
+        assert isinstance(self.decide(partial(self.eu[0].change_buckets, change)), Document)
+
+    def write_in(self, name: str, node: Node) -> bool:
+        heard, view = Heard(), node.select(name)
+        assert view is not None
+        view.put(KEY, NEW, view.bucket.level or view.bucket.default, heard, 0)
+        return self.is_acknowledged(heard)
+
+    def finish_moves(self, node: Node) -> None:
+        for _ in range(2_000):
+            self.pass_time(100)
+            if not self.is_moving(node):
+                return
+        raise AssertionError("slots still move")
+
+
+@pytest.mark.parametrize("level", [LOCAL_ONE, LOCAL_QUORUM, EACH_QUORUM, QUORUM, ALL], ids=lambda level: level.name)
+def test_a_write_crosses_once_to_each_other_data_centre(level: Level) -> None:
+    world = World(9, FORGETFUL, THREE)
+    assert world.write(world.eu[0], NEW, level)
+    world.pass_time(900)
+    assert world.holders(NEW) == set(world.nodes)
+    assert sum(NEW in frame for frame in world.crossed) == 2
+
+
+def test_owners_get_the_write_directly_if_the_relay_is_silent() -> None:
+    for relay in range(3):
+        world = World(config=FORGETFUL)
+        world.silent.add(world.us[relay].id)
+        assert world.write(world.eu[0], NEW, EACH_QUORUM)
+        assert world.holders(NEW) == set(world.nodes) - {world.us[relay]}
+
+
+def test_a_relay_passes_no_old_frame_to_an_owner_that_may_have_restarted() -> None:
+    world = World()
+    writer = world.eu[0]
+    writer.put(KEY, OLD, LOCAL_ONE, Heard(), 0)
+    world.step(writer)
+    world.silent.add(writer.id)
+    for twin in [world.back[writer.id, node.id] for node in world.us]:
+        twin.up = False  # so the writer sends nothing directly
+    world.wall_ms += 5
+    for node in world.us:
+        world.begin(node)
+        for other in set(world.us) - {node}:
+            world.connect(node, other)
+    world.run()
+    assert len(world.holders(OLD).intersection(world.us)) == 1
+
+
+def test_a_write_does_not_overtake_a_read_of_its_client() -> None:
+    world, heard = World(), Heard()
+    writer = world.eu[0]
+    writer.get(KEY, EACH_QUORUM, heard, 0)
+    writer.put(KEY, NEW, EACH_QUORUM, heard, 1)
+    world.step(writer)
+    for node in world.us:
+        read, write = [frame for frame in world.links[writer.id, node.id].wire if writer.bucket.row_key(KEY) in frame]
+        assert NEW not in read and NEW in write
+
+
+def test_both_sides_of_a_cut_go_on_and_keep_both_values() -> None:
+    world = World()
+    world.split(*world.us)
+    assert world.eu[0].bucket.default is LOCAL_QUORUM
+    assert world.write(world.eu[0], OLD, LOCAL_QUORUM) and world.write(world.us[0], NEW, LOCAL_QUORUM)
+    assert world.shows(OLD, world.eu[1], LOCAL_QUORUM) and world.shows(NEW, world.us[1], LOCAL_QUORUM)
+    world.heal()
+    world.until(lambda: world.holders(OLD) == world.holders(NEW) == set(world.nodes))
+
+
+def test_anti_entropy_brings_what_no_hint_has() -> None:
+    world = World(config=NodeConfig(hints_max=0, repair_interval_ms=1_000))
+    world.split(*world.us)
+    assert world.write(world.eu[0], NEW, LOCAL_QUORUM)
+    world.heal()
+    world.until(lambda: world.holders(NEW) == set(world.nodes))
+
+
+@pytest.mark.parametrize("is_known", [True, False])
+def test_votes_of_one_data_centre_do_not_count_for_another(is_known: bool) -> None:
+    """Four of six owners answer, but only one of them is in us."""
+    for level, datacenter in ((EACH_QUORUM, "eu"), (LOCAL_QUORUM, "us")):
+        world, heard = World(), Heard()
+        node = world.nodes_in(datacenter)[0]
+        if is_known:
+            world.split(*world.us[1:])
+        world.silent = {each.id for each in world.us[1:]}
+        node.get(b"another key", level, heard, 0)
+        assert not world.write(node, NEW, level)
+        world.pass_time(100)
+        assert isinstance(heard.outcomes[0][1], QuorumNotReached)
+        assert bool(world.holders(NEW)) is not is_known
+
+
+def test_forwarding_and_fallback_nodes_stay_in_the_data_centre() -> None:
+    world = World(8)
+    first, second, third, other = world.us
+    world.split(second, third)
+    assert world.write(other, NEW, LOCAL_QUORUM)
+    assert world.holders(NEW) == {first, other, *world.eu[:3]}
+    assert sum(NEW in frame for frame in world.crossed) == 1
+
+
+def test_a_read_asks_the_nearest_owners() -> None:
+    world = World(9, FAST, THREE)
+    world.run()
+    reader = world.eu[0]
+    for near, far in (("us", "asia"), ("asia", "us")):
+        reader.peers.round_trips_ms.update({node.id: 200.0 if node.member.dc == far else 80.0 for node in world.nodes})
+        reader.get(KEY, QUORUM, Heard(), 0)
+        world.step(reader)
+        [batch] = reader.reads.quorum.sent.values()
+        assert Counter(world.by_id[node].member.dc for node in batch.asked) == {"eu": 2, near: 2}
+        world.run()
+
+
+def test_a_key_becomes_linearizable_only_with_the_writes_of_every_data_centre() -> None:
+    """Four of six owners know nothing of a write that the other two have acknowledged."""
+    world, heard = World(config=FORGETFUL), Heard()
+    world.split(*world.us[:2])
+    assert world.write(world.us[0], OLD, LOCAL_QUORUM)
+    world.eu[0].get(KEY, LINEARIZABLE, heard, 0)
+    world.until(lambda: 0 in heard.outcomes)
+    assert isinstance(heard.outcomes[0][1], Failure)
+    world.heal()
+    assert world.shows(OLD, world.eu[0], LINEARIZABLE)
+
+
+def test_only_the_home_of_a_linearizable_bucket_votes() -> None:
+    world = World()
+    world.create("bank", Settings(n={"eu": 3}, r="linearizable", w="linearizable"))
+    world.create("private", Settings(n={"eu": 3}))
+    assert world.write_in("bank", world.us[0]) and world.write_in("private", world.us[0])
+    world.split(*world.us)
+    assert world.write_in("bank", world.eu[0])
+    assert not world.write_in("bank", world.us[0]) and not world.write_in("private", world.us[0])
+    assert not any(world.stores[world.nodes.index(node)].records for node in world.us)
+
+
+def test_a_linearizable_bucket_in_three_data_centres_outlives_one() -> None:
+    world = World(9, FAST, THREE)
+    world.create("bank", Settings(n=1, r="linearizable", w="linearizable"))
+    world.split(*world.eu)
+    assert world.write_in("bank", world.us[0])
+
+
+def test_a_data_centre_is_added_and_the_first_one_ends() -> None:
+    world = World(3, NodeConfig(repair_interval_ms=0, step_pause_ms=0), ("eu",))
+    assert world.write(world.eu[0], OLD, QUORUM)
+    for number in (3, 4, 5):
+        world.us.append(world.start_empty(number, member_of(number, "us")))
+        world.stores[number].sync_mode = "off"
+        world.ask_to_join(world.us[-1], world.eu[0])
+    world.finish_moves(world.eu[0])
+    assert world.holders(OLD) == set(world.nodes)
+    assert all(node.bucket.default is LOCAL_QUORUM for node in world.nodes)
+    assert "3 copies in eu" in str(world.decide(partial(world.us[0].set_weight, "n1", 0.0)))
+    change = partial(bucket_rules.change, label="0", settings=Settings(n={"us": 3}))
+    assert isinstance(world.decide(partial(world.us[0].change_buckets, change)), Document)
+    world.finish_moves(world.us[0])
+    assert world.shows(OLD, world.eu[0], LOCAL_QUORUM)
+    world.until(lambda: world.holders(OLD) == set(world.us))
+    assert isinstance(world.decide(partial(world.us[0].set_weight, "n1", 0.0)), Document)
+
+
+def test_a_new_owner_copies_from_a_majority_of_its_own_data_centre() -> None:
+    world = World(7, FORGETFUL)
+    first, second, third, new = world.eu
+    world.split(first, second)
+    assert world.write(first, OLD, LOCAL_QUORUM)
+    world.move(third, *world.us, second, new)
+    for _ in range(50):
+        world.pass_time(100)
+    assert new.bootstrap.active
+    world.heal()
+    world.finish_moves(new)
+    assert new in world.holders(OLD)
+
+
+@pytest.mark.parametrize("lost", TWO)
+def test_a_lost_data_centre_is_removed(lost: str) -> None:
+    """eu has three of the five voters."""
+    world = World(
+        config=NodeConfig(repair_interval_ms=0, step_pause_ms=0, collect_after_ms=100, collect_interval_ms=100)
+    )
+    gone = world.nodes_in(lost)
+    node, *others = [each for each in world.nodes if each not in gone]
+    assert world.write(gone[0], OLD, EACH_QUORUM)
+    world.create("far", Settings(n={lost: 3}))
+    assert "is up" in str(world.decide(partial(node.remove_datacenters, [lost], True)))
+    world.split(*gone)
+    node.put(b"deleted", NEW, LOCAL_QUORUM, Heard(), 0)
+    node.update(b"deleted", "delete", (), LOCAL_QUORUM, Heard(), 0)
+    for _ in range(3 if lost == "eu" else 0):  # the lost voters go on by themselves
+        gone[0].flush(lambda _: None)
+    for _ in range(20):
+        world.pass_time(100)
+    refusal = world.decide(partial(node.remove_datacenters, [lost], False))
+    assert isinstance(refusal, Refused) and "--force" in str(refusal)
+    assert not any(each.tombstones.collected for each in world.nodes)
+    assert isinstance(world.decide(partial(node.remove_datacenters, [lost], True)), Document)
+    world.finish_moves(node)
+    assert node.bucket.default is QUORUM and node.select("far") is None
+    world.until(lambda: any(each.tombstones.collected for each in (node, *others)))
+    world.heal()
+    world.until(lambda: all(each.replaced for each in gone))
+    assert world.shows(OLD, node, ALL)
+
+
+@pytest.mark.parametrize("n", [2, {"eu": 4, "us": 1}, {"us": 2}])
+def test_each_step_of_a_move_changes_one_owner_in_one_data_centre(n: Copies) -> None:
+    document = bucket_rules.change(_document(8, True, TWO), "0", Settings(n=n))
+    assert document is not None and Document.decode(document.encode()).replicas == n
+    datacenter_of = {member.id: member.dc for member in document.members}
+    planned = slot_moves.plan_moves(document, plan_owners(document, document.members, document.owners()))
+    for lists, _ in map(planned.routes.__getitem__, planned.used_numbers):
+        assert Counter(map(datacenter_of.get, lists[-1])) == (dict.fromkeys(TWO, n) if isinstance(n, int) else n)
+        for before, after in pairwise(map(set, lists)):
+            assert len(before - after) <= 1 and len(after - before) <= 1
+            assert len({datacenter_of[node] for node in before ^ after}) == 1
+
+
+def test_voters_spread_over_the_data_centres() -> None:
+    members = [member_of(number, THREE[number // 7]) for number in range(21)]
+    voters = choose_voters(members, [member.id for member in members[:7]])
+    assert Counter(member.dc for member in members if member.id in voters) == {"eu": 3, "us": 2, "asia": 2}
+
+
+def test_mistakes_are_refused() -> None:
+    document = _document(6, True, TWO)
+    with pytest.raises(ChangeRefused, match="--datacenter eu or us"):
+        join(document, member_of(6))
+    with pytest.raises(ChangeRefused, match="no member is in a data centre ue; the members are in eu, us"):
+        bucket_rules.create(document, "bank", Settings(n={"ue": 3}))
+    for n in ({}, {"eu": 3, "us": -1}):
+        with pytest.raises(ChangeRefused, match="is 1 to 15"):
+            bucket_rules.create(document, "bank", Settings(n=n))
+    with pytest.raises(ValueError, match="such as eu=3,us=2"):
+        parse_copies("eu=3,us")
+
+
+def test_the_last_copy_of_a_key_is_not_removed() -> None:
+    document = bucket_rules.create(_document(4, True), "pages", Settings(n=1))
+    assert document is not None
+    with pytest.raises(ChangeRefused, match="n1 has the last copy of keys in bucket pages"):
+        slot_moves.remove(document, "n1", document.members[0].id)
+
+
+def test_a_second_data_centre_needs_the_new_format() -> None:
+    joined = join(structs.replace(_document(3, True), format=8), member_of(3, "us"))
+    assert joined is not None and joined.format == 9
+
+
+def test_texts_of_copies_and_levels() -> None:
+    assert parse_copies('{"us": 2, "default": 3, "asia": 0}') == parse_copies("default=3, us=2") == {"": 3, "us": 2}
+    assert copies_text({"": 3, "us": 2}) == "default=3,us=2"
+    names = [name for name in (*LEVELS, b"1", b"99") if name != b"linearizable"]
+    levels = [Level.of(r, w) for r in names for w in names]
+    assert all(Level.parse(level.name.encode()) == level for level in levels)
+    assert len({level.code for level in levels}) == len({structs.replace(level, name="") for level in levels})

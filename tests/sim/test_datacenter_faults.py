@@ -1,0 +1,74 @@
+"""Planted faults in the work of several data centres (R10): simulated histories find each of them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+
+import pytest
+from tests.sim.planted import Fault, Patch, expect_caught
+
+from ringwise.core.coordinator.forwarding import Forwarding
+from ringwise.core.coordinator.write_batch import WriteBatch
+from ringwise.core.coordinator.write_quorum import WriteQuorum
+from ringwise.core.coordinator.write_relay import Relay
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import RelayReply, RelayWrite, WriteReply, encode
+from ringwise.core.peers.tally import QuorumBatch
+from ringwise.sim.scenario import Scenario
+from ringwise.sim.simulator import run
+from ringwise.sim.workload import Mix
+
+MIX = Mix(kinds=(("set", 1), ("inspect", 1)), levels=(("local_quorum", 1), ("each_quorum", 1)), keys=30)
+TWO = Scenario(nodes=6, datacenters=2, mix=MIX, faults=("partition", "loss"))
+WITH_NON_OWNERS = replace(TWO, nodes=8)
+ONLY_WRITES = replace(TWO, hints=True, faults=("cut data centre",), mix=replace(MIX, kinds=(("set", 1),), keys=300))
+
+
+def local_quorum_counts_distant_owners(patch: Patch) -> None:
+    patch.setattr(WriteBatch, "_votes_with_partner", lambda _self, _owner, positions: positions)
+
+
+def each_quorum_counts_all_votes_together(patch: Patch) -> None:
+    patch.setattr(QuorumBatch, "up_to_majority", lambda _self, _owner, positions: positions)
+
+
+def relay_acknowledges_for_the_others(patch: Patch) -> None:
+    receive = Relay.receive
+
+    def hasty(self: Relay, link: Link, message: RelayWrite) -> None:
+        for owner in message.others:
+            self._peers.post(link, encode(RelayReply(message.id, owner, WriteReply(0, [], [], []))))
+        receive(self, link, message)
+
+    patch.setattr(Relay, "receive", hasty)
+
+
+def local_write_is_forwarded_to_any_data_centre(patch: Patch) -> None:
+    patch.setattr(Forwarding, "_owners_up", lambda self, _, slot: self._peers.up(self._topology.serving[slot]))
+
+
+def no_hint_if_the_relay_fails(patch: Patch) -> None:
+    patch.setattr(WriteQuorum, "send_directly", lambda _self, _batch, _owner: None)
+
+
+FAULTS: list[Fault] = [
+    (local_quorum_counts_distant_owners, TWO, {"placed"}, 6),
+    (each_quorum_counts_all_votes_together, TWO, {"placed"}, 6),
+    (relay_acknowledges_for_the_others, TWO, {"placed"}, 6),
+    (local_write_is_forwarded_to_any_data_centre, WITH_NON_OWNERS, {"placed"}, 6),
+    (no_hint_if_the_relay_fails, ONLY_WRITES, {"handed"}, 6),
+]
+
+
+@pytest.mark.parametrize(("fault", "scenario", "checks", "seeds"), FAULTS, ids=[fault.__name__ for fault, *_ in FAULTS])
+def test_a_deliberate_fault_is_caught(
+    fault: Callable[[Patch], None], scenario: Scenario, checks: set[str], seeds: int, monkeypatch: Patch
+) -> None:
+    expect_caught(fault, scenario, checks, seeds, monkeypatch)
+
+
+@pytest.mark.parametrize("scenario", [WITH_NON_OWNERS, ONLY_WRITES, None])
+def test_without_a_fault_nothing_is_found(scenario: Scenario | None) -> None:
+    report = run(1, scenario, datacenters=True)
+    assert not report.violations, report
