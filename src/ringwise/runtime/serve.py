@@ -234,7 +234,7 @@ class Process:
             os.getpid(),
             started_ms,
             settings.sync,
-            usage,
+            lambda: usage()._replace(disk_bytes=store.log_bytes + engine.table_bytes),
             # Only for `ringwise dev`.
             partition=peers.set_partition if settings.stop_with_stdin and not settings.shares_ports else None,
             multi=settings.multi,

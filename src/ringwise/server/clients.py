@@ -30,13 +30,14 @@ class Passwords(Protocol):
 
 
 class Usage(NamedTuple):
-    """Resources of the process: resident memory, now and at its peak, the machine's memory, and processor time."""
+    """Resources of the process: resident memory, now and at its peak, the machine's memory, processor time and disk."""
 
     memory_bytes: int = 0
     memory_peak_bytes: int = 0
     machine_bytes: int = 0
     user_s: float = 0.0
     system_s: float = 0.0
+    disk_bytes: int = 0  # of the commit log and the SSTables
 
 
 class Client:

@@ -320,7 +320,13 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             **_bytes("maxmemory", 0),
             "maxmemory_policy": "noeviction",
         },
-        "persistence": {"loading": 0, "rdb_bgsave_in_progress": 0, "aof_enabled": 1, "aof_rewrite_in_progress": 0},
+        "persistence": {
+            "loading": 0,
+            "rdb_bgsave_in_progress": 0,
+            "aof_enabled": 1,
+            "aof_rewrite_in_progress": 0,
+            "disk_bytes": usage.disk_bytes,
+        },
         "stats": {
             "total_connections_received": clients.connections_total - clients.counted_from[0],
             "total_commands_processed": clients.commands_total - clients.counted_from[1],
