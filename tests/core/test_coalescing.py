@@ -246,3 +246,27 @@ def test_a_joint_change_fits_into_a_frame(chunks: list[int]) -> None:
     cluster.run()
     assert [outcome for outcome, _ in replies(heard)] == ["updated"] * 129
     assert fits(cluster, chunks)
+
+
+@settings(max_examples=100, deadline=None)
+@given(st.lists(st.sampled_from([1, 2, 0, -1, 2**62, -(2**62)]), min_size=2, max_size=10))
+def test_each_increment_of_a_turn_gets_its_own_sum_or_its_own_overflow(amounts: list[int]) -> None:
+    cluster, heard = Cluster(), Heard()
+    for index, amount in enumerate(amounts):
+        cluster.nodes[0].update(b"n", "increment", (b"%d" % amount, 0), QUORUM, heard, index)
+    cluster.run()
+    total = 0
+    for index, amount in enumerate(amounts):
+        outcome: Any = heard.outcomes[index]
+        if -(2**63) <= total + amount < 2**63:
+            total += amount
+            assert versions.value_of(outcome[1][1], cluster.wall_ms) == b"%d" % total
+        else:
+            assert outcome[0] == "failed"
+    assert shown(cluster, 1) == {b"n": b"%d" % total}
+
+
+def test_fifty_increments_of_a_turn_need_one_dot() -> None:
+    cluster, _, _ = played([[("incr", b"1", 0)] * 50])
+    (record,) = cluster.stores[0].records.values()
+    assert list(versions.seen_dots(record).vector.values()) == [1]

@@ -4,7 +4,8 @@
         ─▶ write.py: to W owners ─▶ the sink gets the records before and after
 
 A `Write` replaces exactly what was read, so an update never drops a version that it has not seen. A `Change` is applied to this
-node's newest record. Updates of one turn that have read the same record, and only add members, become one change (B5).
+node's newest record. Updates of one turn that have read the same record, and only add members or integers, become one
+change (B5).
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from ringwise.core.coordinator.write import WriteCoordinator
 from ringwise.core.data import versions
 from ringwise.core.data.register import is_register
 from ringwise.core.data.versions import Write
-from ringwise.core.errors import CollectionTooLarge, Failure, OwnersChanged, UnknownOutcome
+from ringwise.core.errors import CollectionTooLarge, Failure, NumberOverflow, OwnersChanged, UnknownOutcome
 from ringwise.core.operations.change import Arguments, Change
 from ringwise.core.operations.table import names_in, run_operation
 from ringwise.core.peers.messages import ForwardedUpdate
@@ -260,12 +261,16 @@ class _JointChange(Sink):
             update.fallback_counted(index)
 
     def stored(self, index: int, record: bytes) -> None:
-        for update, _ in self._updates:
-            update.stored(index, record)
+        assert self._change is not None
+        updates, parts = zip(*self._updates, strict=True)
+        states = self._change.reply_states(record, parts, updates[0]._coordinator.now.wall_ms)
+        for update, state in zip(updates, states, strict=True):
+            update.stored(index, state)
 
     def failed(self, index: int, error: Failure) -> None:
         for update, change in self._updates:
-            if isinstance(error, CollectionTooLarge):  # nothing was written, and a single change may be small enough
+            # Nothing was written, and a single change may be small enough.
+            if isinstance(error, (CollectionTooLarge, NumberOverflow)):
                 update.change(change, update)
             else:
                 update.failed(index, error)

@@ -31,6 +31,10 @@ class Change(msgspec.Struct, frozen=True):
         """One change with the effect of this one and a later one (B5); None if there is none."""
         return None
 
+    def reply_states(self, record: bytes, parts: Sequence[Change], wall_ms: int) -> list[bytes]:
+        """For each of the changes that `then` has joined to this one, the state that its reply shows. No node stores these."""
+        return [record] * len(parts)
+
 
 Arguments: TypeAlias = Sequence[bytes | int]
 Operation: TypeAlias = Callable[[bytes, Arguments, int], Write | Change | None]  # (record, arguments, wall_ms)

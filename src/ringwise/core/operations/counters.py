@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from msgspec import structs
+
 from ringwise.core.data import hyperloglog, versions
 from ringwise.core.data import record as records
 from ringwise.core.data.counter import (
@@ -22,7 +26,7 @@ from ringwise.core.data.counter import (
 )
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.indexed_collection import as_indexed, covering
-from ringwise.core.data.record import Sibling
+from ringwise.core.data.record import Record, Sibling
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import SequenceGap, TooManySessions, WrongType
 from ringwise.core.operations.change import Arguments, Change, as_bytes, as_int
@@ -48,6 +52,26 @@ class Increment(Change, frozen=True):
         replaced += _leftovers(siblings, value, wall_ms)
         write = Write(value.tag + amount_text(total), content_type=CONTRIBUTION, context=covering(replaced))
         return dots.write(record, write, stamp)
+
+    def then(self, later: Change) -> Change | None:
+        """Joins integers of the same sign: if the last sum does not overflow, no sum before it does."""
+        if isinstance(later, Increment) and isinstance(self.amount, int) and isinstance(later.amount, int):
+            return Increment(self.amount + later.amount) if self.amount * later.amount > 0 else None
+        return None
+
+    def reply_states(self, record: bytes, parts: Sequence[Change], wall_ms: int) -> list[bytes]:
+        """Each increment gets its own sum, as a plain value."""
+        version = versions.visible_version(record, wall_ms)
+        if version is None or not versions.is_plain(version):  # the counter has expired since
+            return [record] * len(parts)
+        total, states = add(number_of(version.value), -self.amount), []
+        for part in parts:
+            assert isinstance(part, Increment)
+            total = add(total, part.amount)
+            states.append(
+                records.encode(Record([version.dot], [], [structs.replace(version, value=amount_text(total))]))
+            )
+        return states
 
 
 class IdempotentIncrement(Change, frozen=True):
