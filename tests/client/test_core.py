@@ -280,3 +280,18 @@ def test_importing_is_light() -> None:
         "assert rooms == {'client'}, rooms; assert 'uvloop' not in sys.modules"
     )
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_spread_reads_avoid_a_failed_node_and_leave_the_writes_where_they_are() -> None:
+    routing = Routing(ADDRESSES, random.Random(1), spread_reads=True)
+    routing.failed(NODES[2], 0.0)
+    readers = set()
+    for _ in range(30):
+        read = Exchange([commands.exists("k", None)], routing, 8.0)
+        read.begin(0.0)
+        read.answered([1])
+        readers.add(read.address)
+        write = Exchange([commands.put("k", "v", None)], routing, 8.0)
+        write.begin(0.0)
+        assert write.address == NODES[0]
+    assert readers == set(NODES[:2])

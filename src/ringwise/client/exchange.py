@@ -41,6 +41,7 @@ class Exchange(Generic[T]):
         self.attempt_deadline = deadline
         self._commands = commands
         self._routing = routing
+        self._spread = routing.spread_reads and not any(command.write for command in commands)
         self._deadline = deadline
         self._tried: set[Address] = set()
         self._rounds = 0
@@ -50,12 +51,12 @@ class Exchange(Generic[T]):
     def begin(self, now: float) -> float:
         """Chooses the node to ask, and returns the seconds to wait before. Where no attempt is left, nothing stays pending."""
         pause = 0.0
-        address = self._routing.pick(now, self._tried)
+        address = self._routing.pick(now, self._tried, self._spread)
         if address is None:
             self._rounds += 1
             pause = self._routing.pause(self._rounds)
             self._tried.clear()
-            address = self._routing.pick(now, self._tried)
+            address = self._routing.pick(now, self._tried, self._spread)
         if address is None or self._rounds == ROUNDS or now + pause >= self._deadline:
             self._give_up(now)
             return 0.0
@@ -82,7 +83,7 @@ class Exchange(Generic[T]):
 
     def answered(self, replies: Sequence[Any]) -> None:
         """Every pending command has its reply. Those that another node may accept remain pending."""
-        self._routing.answered(self.address)
+        self._routing.answered(self.address, self._spread)
         self.pending = self._apply_replies(replies)
 
     def lost(self, replies: Sequence[Any], cause: BaseException, now: float, *, sent: bool) -> None:

@@ -1,7 +1,8 @@
 """The choice of a node. Times are monotonic seconds.
 
 A client stays with one node until that fails, then goes to the next; a node that failed is asked again after a pause that
-doubles with each failure, with jitter, so that a thousand clients do not come back at once.
+doubles with each failure, with jitter, so that a thousand clients do not come back at once. With `spread_reads`, each read goes
+to a random node. Writes stay with one node, since successive writes through different nodes can become siblings.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ def parse_address(text: str) -> Address:
 class Routing:
     """The known nodes, in the order in which they are asked: those given first, then those learned."""
 
-    def __init__(self, addresses: Iterable[str], rng: random.Random) -> None:
+    def __init__(self, addresses: Iterable[str], rng: random.Random, spread_reads: bool = False) -> None:
         if isinstance(addresses, str):
             addresses = [addresses]
         self._states: dict[Address, _State] = {parse_address(text): _State() for text in addresses}
@@ -50,22 +51,25 @@ class Routing:
         self._given = list(self._states)
         self._current = self._given[0]
         self._rng = rng
+        self.spread_reads = spread_reads
         self._members_due = 0.0
 
     @property
     def addresses(self) -> list[Address]:
         return list(self._states)
 
-    def pick(self, now: float, tried: Set[Address]) -> Address | None:
+    def pick(self, now: float, tried: Set[Address], spread: bool = False) -> Address | None:
         """The node to ask next; None: all were tried. A node in its pause is chosen only where there is no other."""
         states = self._states
         current = self._current
-        if current not in tried and current in states and states[current].retry_at <= now:
+        if not spread and current not in tried and current in states and states[current].retry_at <= now:
             return current
         untried = [address for address in states if address not in tried]
         if not untried:
             return None
         ready = [address for address in untried if states[address].retry_at <= now]
+        if spread and ready:
+            return self._rng.choice(ready)
         return ready[0] if ready else min(untried, key=lambda address: states[address].retry_at)
 
     def failed(self, address: Address, now: float) -> None:
@@ -76,8 +80,9 @@ class Routing:
             state.retry_at = now + pause * (0.5 + self._rng.random())
         self._members_due = 0.0
 
-    def answered(self, address: Address) -> None:
-        self._current = address
+    def answered(self, address: Address, spread: bool = False) -> None:
+        if not spread:
+            self._current = address
         state = self._states.get(address)
         if state is not None and state.failures:
             self._states[address] = _State()

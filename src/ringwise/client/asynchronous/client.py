@@ -32,6 +32,7 @@ class AsyncClient:
 
     `timeout`: seconds for a whole call, tries on other nodes included. `level`: the default consistency level; None leaves
     it to the bucket, or the node. `bucket`: the name of the bucket that has the keys, or its number from 0 to 15.
+    `spread_reads`: each read goes to a random member, instead of the node that gets the writes.
     `password`, `ssl` and the other options of a connection: see `AccessOptions`.
     """
 
@@ -43,12 +44,13 @@ class AsyncClient:
         level: str | None = None,
         max_connections: int = MAX_CONNECTIONS,
         bucket: str | int = 0,
+        spread_reads: bool = False,
         **access: Unpack[AccessOptions],
     ) -> None:
         self._timeout = commands.checked_timeout(timeout)
         self._level = level
         self._access = Access(addresses, access, bucket)
-        self._routing = Routing(self._access.addresses, random.Random())
+        self._routing = Routing(self._access.addresses, random.Random(), spread_reads)
         self._max_connections = commands.checked_count(max_connections, "max_connections", 1)
         self._pool = AsyncPool(self._max_connections, self._access.tls)
 
@@ -60,6 +62,7 @@ class AsyncClient:
             level=self._level,
             max_connections=self._max_connections,
             bucket=bucket,
+            spread_reads=self._routing.spread_reads,
             **self._access.options,
         )
 
