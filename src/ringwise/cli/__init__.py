@@ -24,6 +24,7 @@ COMMANDS = {
     **dict.fromkeys(("get", "put", "delete"), "keys"),
     **dict.fromkeys(("certs", "password"), "certs"),
     **dict.fromkeys(("plan", "leave", "remove", "weight", "pace", "abort"), "members"),
+    "autoscale": "autoscale",
 }
 
 

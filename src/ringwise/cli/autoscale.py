@@ -1,0 +1,94 @@
+"""`ringwise autoscale`: adds and drains nodes as the load changes (docs/autoscale.md). The parts are in autoscaling/."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import click
+import msgspec
+
+from ringwise.cli.autoscaling.autoscaler import WAIT, Autoscaler
+from ringwise.cli.autoscaling.local import LocalProvider
+from ringwise.cli.autoscaling.observer import Observer
+from ringwise.cli.autoscaling.policy import Limits, Policy, Resources
+from ringwise.cli.autoscaling.provider import Provider
+from ringwise.cli.dev_layout import DIRECTORY
+from ringwise.cli.node_client import NodeClient
+from ringwise.cli.node_options import at_node
+from ringwise.cli.options import F, as_json
+from ringwise.runtime.settings import StartError
+
+
+def _number(name: str, default: float, text: str) -> Callable[[F], F]:
+    return click.option(name, type=click.FloatRange(0, min_open=True), metavar="NUMBER", default=default, help=text)
+
+
+@click.command(context_settings={"show_default": True})
+@click.option("--min", "nodes_min", type=click.IntRange(1), required=True, help="The fewest nodes.")
+@click.option("--max", "nodes_max", type=click.IntRange(1), required=True, help="The most nodes.")
+@_number("--node-requests", 20_000, "Capacity of a node: Redis commands a second.")
+@_number("--node-cores", 1, "Capacity of a node: processor time, in cores.")
+@_number("--node-gb", 100, "Capacity of a node: gigabytes on its disk.")
+@_number("--interval-s", 10, "Seconds between two measurements.")
+@_number("--grow-after-s", 30, "How long the load must be high before nodes are added.")
+@_number("--shrink-after-s", 300, "How long the load must be low before a node is drained.")
+@_number("--cool-down-s", 60, "The pause after a change has ended.")
+@click.option("--provider", type=click.Choice(["local", "kubernetes"]), default="local", help="What runs the nodes.")
+@click.option(
+    "--data-dir",
+    type=click.Path(file_okay=False, path_type=Path),
+    default=DIRECTORY,
+    help="For local: the directory of 'ringwise dev'.",
+)
+@click.option("--statefulset", default="ringwise", help="For kubernetes: the name of the StatefulSet.")
+@click.option("--namespace", default="default", help="For kubernetes: its namespace.")
+@click.option("--datacenter", metavar="NAME", help="Scale only this data centre. Needed if there are several.")
+@click.option("--dry-run", is_flag=True, help="Explain each decision, and change nothing.")
+@at_node
+@as_json
+def autoscale(
+    nodes_min: int,
+    nodes_max: int,
+    node_requests: float,
+    node_cores: float,
+    node_gb: float,
+    interval_s: float,
+    provider: str,
+    data_dir: Path,
+    statefulset: str,
+    namespace: str,
+    datacenter: str | None,
+    dry_run: bool,
+    node: NodeClient,
+    as_json: bool,
+    **delays_s: float,
+) -> None:
+    """Add and drain nodes as the load changes, until Ctrl-C. The disk of a drained node is deleted."""
+    if nodes_min > nodes_max:
+        raise click.UsageError(f"--min {nodes_min} is above --max {nodes_max}")
+    limits = Limits(nodes_min, nodes_max, Resources(node_requests, node_cores, node_gb * 1e9), **delays_s)
+    observer = Observer(node)
+    if provider == "local" and len({*observer.observe().datacenters.values()}) > 1:
+        raise StartError("the provider 'local' cannot scale a cluster with several data centres")
+    runner = LocalProvider(data_dir, node.port) if provider == "local" else _kubernetes(namespace, statefulset)
+    autoscaler = Autoscaler(observer, runner, Policy(limits, time.monotonic()), datacenter, dry_run)
+    autoscaler.check()
+    last_reason = ""
+    while True:
+        time.sleep(interval_s)
+        report = autoscaler.run_round(time.monotonic())
+        if as_json:
+            click.echo(msgspec.json.encode({"time": round(time.time(), 3), **report._asdict()}))
+        elif dry_run or report.action != WAIT or report.reason != last_reason:
+            click.echo(f"{time.strftime('%H:%M:%S')} {report}")
+        last_reason = report.reason
+
+
+def _kubernetes(namespace: str, name: str) -> Provider:
+    try:
+        from ringwise.cli.autoscaling.stateful_set import StatefulSetProvider, connect
+    except ModuleNotFoundError as error:
+        raise StartError(f"{error}; install Ringwise with its extra: pip install '.[kubernetes]'") from error
+    return StatefulSetProvider(connect(), namespace, name)

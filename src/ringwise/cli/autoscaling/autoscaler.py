@@ -1,0 +1,109 @@
+"""One round of automatic scaling: observe, decide, act.
+
+    a drain:  the provider notes it ─▶ the node hands over its data, and leaves (T4) ─▶ the provider releases the node
+
+The provider and the topology hold all progress, so the autoscaler may be killed at any time. A disk is deleted only if the note
+names its node, and a later topology of the same cluster lacks that node.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import NamedTuple, Protocol
+
+from ringwise.cli.autoscaling.observer import Observation
+from ringwise.cli.autoscaling.policy import Policy
+from ringwise.cli.autoscaling.provider import Drain, Provider
+from ringwise.runtime.settings import StartError
+
+WAIT = "wait"
+
+
+class Cluster(Protocol):
+    """What the autoscaler needs of a cluster (observer.py)."""
+
+    def observe(self) -> Observation: ...
+    def leave(self, name: str) -> None: ...
+
+
+class Report(NamedTuple):
+    """What a round has done, and why."""
+
+    action: str
+    reason: str
+    load: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.action}: {self.reason}" + (f" ({self.load})" if self.load else "")
+
+
+@dataclass
+class Autoscaler:
+    """Scales one data centre of a cluster."""
+
+    cluster: Cluster
+    provider: Provider
+    policy: Policy
+    datacenter: str | None = None
+    dry_run: bool = False
+
+    def check(self) -> None:
+        """Raises StartError if the cluster or the provider cannot be asked, or the data centre is unclear."""
+        self._own_members(self.cluster.observe(), self.provider.inventory().nodes)
+
+    def run_round(self, now_s: float) -> Report:
+        """Takes at most one step. An error is reported, and a later round tries again."""
+        try:
+            report = self._step(now_s)
+        except StartError as error:
+            return self._wait(now_s, str(error))
+        return report._replace(action=f"would {report.action}") if self.dry_run and report.action != WAIT else report
+
+    def _step(self, now_s: float) -> Report:
+        nodes, drain = self.provider.inventory()
+        state = self.cluster.observe()
+        members = self._own_members(state, nodes)
+        if state.changing:
+            return self._wait(now_s, "a change of the members is under way")
+        if drain is not None and _has_left(drain, state):
+            self.policy.start_cool_down(now_s)
+            if not self.dry_run:
+                self.provider.release(drain.node)
+            return Report(f"release {drain.node}", "it has left the cluster, and its disk is not needed any more")
+        if strangers := sorted(members - {*nodes}):
+            return self._wait(now_s, f"the provider does not run these members: {', '.join(strangers)}")
+        if absent := sorted({*nodes} - members):
+            return self._wait(now_s, f"these nodes have not joined yet: {', '.join(absent)}")
+
+        usage = [state.usage[name] for name in nodes if name in state.usage]
+        change, reason, load = self.policy.decide(now_s, len(nodes), usage, state.copies, state.down)
+        if change > 0:
+            if not self.dry_run:
+                self.provider.add(change)
+            return Report("add 1 node" if change == 1 else f"add {change} nodes", reason, load)
+        if change < 0:
+            if not self.dry_run:
+                self.provider.note_drain(Drain(nodes[-1], state.cluster, state.epoch))
+                self.cluster.leave(nodes[-1])
+            return Report(f"drain {nodes[-1]}", reason, load)
+        return Report(WAIT, reason, load)
+
+    def _wait(self, now_s: float, reason: str) -> Report:
+        self.policy.start_cool_down(now_s)
+        return Report(WAIT, reason)
+
+    def _own_members(self, state: Observation, nodes: list[str]) -> set[str]:
+        """The members of the data centre. A silent member counts if the provider runs it. Raises StartError."""
+        names = sorted({*state.datacenters.values()})
+        if self.datacenter is None:
+            if len(names) > 1:
+                raise StartError(f"the cluster has the data centres {', '.join(names)}: name one with --datacenter")
+            return {*state.members}
+        if self.datacenter not in names:
+            raise StartError(f"no member of the data centre {self.datacenter} answers, only of {', '.join(names)}")
+        silent = {*state.members} - state.datacenters.keys()
+        return {name for name, its in state.datacenters.items() if its == self.datacenter} | (silent & {*nodes})
+
+
+def _has_left(drain: Drain, state: Observation) -> bool:
+    return state.cluster == drain.cluster and state.epoch > drain.epoch and drain.node not in state.members

@@ -1,0 +1,106 @@
+"""Asks all members for their counters, and turns two readings into rates."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from typing import TypeAlias
+
+from ringwise.cli.autoscaling.policy import Resources
+from ringwise.cli.members import DECISION_TIMEOUT_S
+from ringwise.cli.node_client import CallError, NodeClient
+
+Info: TypeAlias = dict[str, str]
+
+SECTIONS = ("server", "stats", "cpu", "persistence", "ringwise")  # not the keyspace, which reads the disk
+THREADS = 32  # so that silent members do not delay the others
+
+
+@dataclass(frozen=True)
+class Observation:
+    """The cluster at one moment. Members have their names."""
+
+    cluster: str
+    epoch: int
+    changing: bool
+    copies: int  # the largest N of a bucket
+    members: list[str]
+    down: list[str]  # they do not answer, or gossip does not call them alive
+    datacenters: dict[str, str]  # of the members that answer
+    usage: dict[str, Resources]  # of the members that have answered twice in a row
+
+
+class Observer:
+    """Watches one cluster. If the first node fails or leaves, it asks the other members."""
+
+    def __init__(self, seed: NodeClient) -> None:
+        self._seed = seed
+        self._newest = seed  # the member with the newest topology
+        self._members: list[NodeClient] = []
+        self._readings: dict[str, Info] = {}
+
+    def observe(self) -> Observation:
+        """Raises CallError if no member answers."""
+        first = self._find_members()
+        with ThreadPoolExecutor(THREADS) as threads:
+            replies = zip(self._members, threads.map(_info, self._members), strict=True)
+            # The address of a member that is down may belong to a node of another cluster by now.
+            infos = {node: info for node, info in replies if info.get("cluster_id") == first["cluster_id"]}
+        if not infos:
+            reason = "no member answers at the address that the cluster has for it"
+            raise CallError(reason, reason)
+        self._newest = max(infos, key=lambda node: int(infos[node]["epoch"]))
+        newest, topology = infos[self._newest], self._newest.json("RW.MEMBERS", "STATUS")
+        members = [member["node"] for member in topology["members"]]
+        readings = {info["node"]: info for info in infos.values() if info["node"] in members}
+        before, self._readings = self._readings, readings
+        alive = {name for name, info in readings.items() if newest.get(f"state_{info['node_id']}") == "alive"}
+        usage = {name: usage_between(before[name], readings[name]) for name in readings.keys() & before.keys()}
+        return Observation(
+            cluster=newest["cluster_id"],
+            epoch=topology["epoch"],
+            changing=bool(topology["changing"] or newest["filling_members"]),
+            copies=max(bucket["n"] for bucket in self._newest.json("RW.BUCKET", "LIST")),
+            members=members,
+            down=sorted({*members} - alive),
+            datacenters={name: info.get("datacenter", "default") for name, info in readings.items()},
+            usage={name: each for name, each in usage.items() if each is not None},
+        )
+
+    def _find_members(self) -> Info:
+        """Notes the addresses of the members, and returns the INFO of the node that named them. Raises CallError."""
+        errors = []
+        for node in dict.fromkeys([self._newest, self._seed, *self._members]):
+            try:
+                info, members = node.info("ringwise"), node.json("RW.MEMBERS")
+            except CallError as error:
+                errors.append(error)
+            else:
+                addresses = (address.rpartition(":") for address in members)
+                self._members = [NodeClient(host, int(port), node.credentials) for host, _, port in addresses]
+                return info
+        raise errors[0]
+
+    def leave(self, name: str) -> None:
+        """Lets a member begin to hand over its data. Raises CallError."""
+        self._newest.call("RW.MEMBERS", "LEAVE", name, timeout_s=DECISION_TIMEOUT_S)
+
+
+def _info(node: NodeClient) -> Info:
+    try:
+        return node.info(*SECTIONS)
+    except CallError:
+        return {}
+
+
+def usage_between(before: Info, after: Info) -> Resources | None:
+    """The rates between two readings of a node. None if it has restarted, or its counters or its clock were set back."""
+
+    def growth(field: str) -> float:
+        return float(after[field]) - float(before[field])
+
+    seconds, requests = growth("server_time_usec") / 1e6, growth("total_commands_processed")
+    cpu_s = growth("used_cpu_user") + growth("used_cpu_sys")
+    if seconds <= 0 or min(requests, cpu_s, growth("uptime_in_seconds")) < 0:
+        return None
+    return Resources(requests / seconds, cpu_s / seconds, int(after.get("disk_bytes", 0)))

@@ -1,0 +1,122 @@
+"""Decides when a cluster gets more nodes, or fewer. The policy has no clock and no sockets.
+
+The *load* is the mean use of the nodes, as a share of a node's capacity. The scarcest of three resources counts. It is a mean,
+because another node does not help a single busy node.
+
+Hysteresis: the cluster grows above `GROW_ABOVE`, and shrinks only if the load would stay below `SHRINK_BELOW` afterwards. So
+under a steady load no change is taken back.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from statistics import fmean
+from typing import NamedTuple
+
+GROW_ABOVE = 0.8
+GROW_TO = 0.65  # the load that new nodes are to bring about
+SHRINK_BELOW = 0.5
+
+
+class Resources(NamedTuple):
+    """What one node uses, or its capacity."""
+
+    requests_per_s: float
+    cores: float
+    disk_bytes: float
+
+
+RESOURCE_NAMES = ("requests", "processor time", "disk space")
+
+
+@dataclass(frozen=True)
+class Limits:
+    """The options of `ringwise autoscale`."""
+
+    nodes_min: int
+    nodes_max: int
+    capacity: Resources
+    grow_after_s: float
+    shrink_after_s: float
+    cool_down_s: float
+
+
+class Decision(NamedTuple):
+    """`change` is the number of nodes to add; -1 drains one, and 0 changes nothing."""
+
+    change: int
+    reason: str
+    load: str = ""  # apart from the reason, because it differs each time
+
+
+class Policy:
+    """Remembers since when the load has been high or low. Times are monotonic seconds."""
+
+    def __init__(self, limits: Limits, now_s: float) -> None:
+        self._limits = limits
+        self.start_cool_down(now_s)  # an earlier autoscaler may have changed the cluster a moment ago
+
+    def start_cool_down(self, now_s: float) -> None:
+        """Forgets the load so far. Call it while the cluster changes, because copying is load, too."""
+        self._cool_until_s = now_s + self._limits.cool_down_s
+        self._direction, self._since_s = 0, now_s
+
+    def decide(
+        self, now_s: float, nodes: int, usage: Sequence[Resources], copies: int, down: Sequence[str]
+    ) -> Decision:
+        """The next step for a cluster in which no change is under way.
+
+        `usage` has the nodes that could be measured. `copies` is the largest N of a bucket.
+        """
+        limits = self._limits
+        if not usage:
+            self._direction = 0
+            return Decision(0, "the load is not measured yet")
+        shares = [[used / most for used, most in zip(each, limits.capacity, strict=True)] for each in usage]
+        load, resource = max(zip(map(fmean, zip(*shares, strict=True)), RESOURCE_NAMES, strict=True))
+        change, reason = self._wanted(nodes, load, max(map(max, shares)), copies)
+        if change < 0 and down:
+            change, reason = 0, f"no node is drained while a member is down ({', '.join(down)})"
+        elif change < 0 and len(usage) < nodes:
+            change, reason = 0, "the load of some nodes is not measured yet"
+        change, reason = self._delayed(now_s, change, reason)
+        return Decision(change, reason, f"{nodes} nodes use {load:.0%} of their capacity for {resource}")
+
+    def _wanted(self, nodes: int, load: float, busiest: float, copies: int) -> tuple[int, str]:
+        least, most = self._limits.nodes_min, self._limits.nodes_max
+        if nodes < least:
+            return least - nodes, f"--min is {least}"
+        if nodes > max(most, copies):
+            return -1, f"--max is {most}"
+        if load > GROW_ABOVE:
+            if nodes >= most:
+                return 0, f"the load is high, but --max is {most}"
+            return min(
+                most, 2 * nodes, math.ceil(nodes * load / GROW_TO)
+            ) - nodes, f"the load is above {GROW_ABOVE:.0%}"
+        if busiest > GROW_ABOVE:
+            return 0, "only some nodes are busy: spread the clients, or see 'ringwise hot'"
+        if load * nodes >= SHRINK_BELOW * (nodes - 1):
+            return 0, "the cluster has the right size"
+        if nodes <= least:
+            return 0, f"the load is low, but --min is {least}"
+        if nodes <= copies:
+            return 0, f"the load is low, but keys have {copies} copies"
+        return -1, f"the load would be below {SHRINK_BELOW:.0%} with one node less"
+
+    def _delayed(self, now_s: float, change: int, reason: str) -> tuple[int, str]:
+        """Holds a change back until its reason has lasted, and the cool-down is over."""
+        limits, direction = self._limits, min(change, 1)
+        if direction != self._direction:
+            self._direction, self._since_s = direction, now_s
+        if not change:
+            return 0, reason
+        if now_s < self._cool_until_s:
+            return 0, f"{reason}, but the cool-down of {limits.cool_down_s:g} s is not over"
+        needed_s = limits.grow_after_s if change > 0 else limits.shrink_after_s
+        if now_s - self._since_s < needed_s:
+            return 0, f"{reason}, but this has not lasted {needed_s:g} s yet"
+        self.start_cool_down(now_s)
+        return change, reason

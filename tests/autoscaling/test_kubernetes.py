@@ -1,0 +1,175 @@
+"""The autoscaler with the official client of Kubernetes, against a scripted API server and a scripted cluster."""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Iterator
+from dataclasses import replace
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from typing import Any
+
+import pytest
+from kubernetes import client
+
+from ringwise.cli.autoscaling.autoscaler import Autoscaler
+from ringwise.cli.autoscaling.observer import Observation
+from ringwise.cli.autoscaling.policy import Limits, Policy, Resources
+from ringwise.cli.autoscaling.stateful_set import StatefulSetProvider
+from ringwise.runtime.settings import StartError
+
+SET = "/apis/apps/v1/namespaces/shop/statefulsets/kv"
+CLAIMS = "/api/v1/namespaces/shop/persistentvolumeclaims/"
+PODS = [f"kv-{number}" for number in range(4)]
+BUSY = dict.fromkeys(PODS, Resources(85, 0, 0))
+
+
+class World:
+    """A StatefulSet of four pods, and the idle cluster that they run."""
+
+    api: client.ApiClient
+
+    def __init__(self) -> None:
+        self.replicas, self.version = 4, 1
+        self.annotations: dict[str, str] = {}
+        self.claims = {f"data-{pod}" for pod in PODS}
+        self.requests_left = 1000  # then the API server fails
+        self.leaving: list[str] = []
+        usage = dict.fromkeys(PODS, Resources(0, 0, 0))
+        self.state = Observation("c", 7, False, 3, PODS, [], dict.fromkeys(PODS, "eu"), usage)
+
+    def answer(self, method: str, path: str, body: Any) -> tuple[int, object]:
+        self.requests_left -= 1
+        if self.requests_left < 0:
+            return 500, {"message": "etcd is down"}
+        if (claim := path.removeprefix(CLAIMS)) in self.claims:
+            if method == "DELETE":
+                self.claims.remove(claim)
+            return 200, {"metadata": {"name": claim}}
+        if path != SET:
+            return 404, {"message": "not found"}
+        if method == "PATCH":
+            if body["metadata"]["resourceVersion"] != str(self.version):
+                return 409, {"message": "the object has been modified"}
+            merged = self.annotations | body["metadata"]["annotations"]
+            self.annotations = {name: value for name, value in merged.items() if value is not None}
+            self.replicas, self.version = body["spec"]["replicas"], self.version + 1
+        templates = [{"metadata": {"name": "data"}}]
+        return 200, {
+            "metadata": {"resourceVersion": str(self.version), "annotations": self.annotations},
+            "spec": {"replicas": self.replicas, "selector": {}, "template": {}, "volumeClaimTemplates": templates},
+        }
+
+    def observe(self) -> Observation:
+        return self.state
+
+    def leave(self, name: str) -> None:
+        assert self.annotations, "the note comes first"
+        self.leaving.append(name)
+        self.update(changing=True)
+
+    def update(self, **changes: Any) -> None:
+        self.state = replace(self.state, **changes)
+
+    def end_drain(self) -> None:
+        self.update(changing=False, epoch=9, members=PODS[:3])
+
+    def run_round(self, **options: Any) -> str:
+        """Each round has a new autoscaler, as after a crash."""
+        policy = Policy(Limits(3, 12, Resources(100, 1, 1), 0, 0, 0), 0)
+        return str(Autoscaler(self, StatefulSetProvider(self.api, "shop", "kv"), policy, **options).run_round(0))
+
+
+@pytest.fixture
+def world() -> Iterator[World]:
+    world = World()
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            body = json.loads(self.rfile.read(int(self.headers.get("Content-Length", 0))) or "null")
+            status, reply = world.answer(self.command, self.path, body)
+            self.send_response(status)
+            self.send_header("Content-Type", "application/json")
+            self.end_headers()
+            self.wfile.write(json.dumps(reply).encode())
+
+        do_PATCH = do_DELETE = do_GET  # noqa: N815
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        world.api = client.ApiClient(client.Configuration(host=f"http://127.0.0.1:{server.server_port}"))
+        yield world
+        server.shutdown()
+
+
+def test_pods_are_added_once(world: World) -> None:
+    world.update(usage=BUSY)
+    assert world.run_round().startswith("add 2 nodes")
+    assert world.run_round() == "wait: these nodes have not joined yet: kv-4, kv-5"
+    assert world.replicas == 6
+
+
+def test_no_pod_gets_an_old_volume(world: World) -> None:
+    world.update(usage=BUSY)
+    world.claims.add("data-kv-4")
+    assert "data-kv-4 still exists" in world.run_round() and world.replicas == 4
+
+
+@pytest.mark.parametrize("requests", range(5))
+def test_a_pod_is_drained_before_it_stops_wherever_the_autoscaler_fails(world: World, requests: int) -> None:
+    assert world.run_round().startswith("drain kv-3")
+    assert "under way" in world.run_round()
+    assert (world.leaving, world.replicas, len(world.claims)) == (["kv-3"], 4, 4)
+    world.end_drain()
+    world.requests_left = requests
+    assert world.run_round() == "wait: Kubernetes answers 500: etcd is down"
+    world.requests_left = 1000
+    assert world.run_round().startswith("release kv-3")
+    assert (world.replicas, world.annotations, world.claims) == (3, {}, {f"data-{pod}" for pod in PODS[:3]})
+    assert "--min is 3" in world.run_round()
+
+
+@pytest.mark.parametrize("doubt", [{"cluster": "other"}, {"epoch": 6}, {"members": PODS}, {"changing": True}])
+def test_a_volume_stays_unless_its_node_has_certainly_left(world: World, doubt: dict[str, object]) -> None:
+    world.run_round()
+    world.end_drain()
+    world.update(**doubt)
+    world.run_round()
+    assert (world.replicas, len(world.claims)) == (4, 4)
+
+
+def test_changes_by_hand_are_not_overwritten(world: World) -> None:
+    provider = StatefulSetProvider(world.api, "shop", "kv")
+    provider.inventory()
+    world.run_round()
+    with pytest.raises(StartError, match="409"):
+        provider.add(1)
+    world.end_drain()
+    world.replicas = 5
+    assert "not the last pod" in world.run_round() and world.replicas == 5
+
+
+def test_a_dry_run_changes_nothing(world: World) -> None:
+    assert world.run_round(dry_run=True).startswith("would drain kv-3: the load would be below 50%")
+    assert world.version == 1 and not world.leaving
+    idle = world.state.usage
+    world.update(usage=BUSY)
+    assert world.run_round(dry_run=True).startswith("would add 2 nodes")
+    world.update(usage=idle)
+    world.run_round()
+    world.end_drain()
+    assert world.run_round(dry_run=True).startswith("would release kv-3")
+    assert (world.replicas, len(world.claims)) == (4, 4)
+
+
+def test_only_the_named_data_centre_counts(world: World) -> None:
+    state = world.state
+    world.update(members=[*PODS, "far"], down=["far"])
+    assert "does not run these members: far" in world.run_round()
+    assert "while a member is down (far)" in world.run_round(datacenter="eu")
+    world.update(
+        down=[], datacenters=state.datacenters | {"far": "us"}, usage=state.usage | {"far": Resources(999, 0, 0)}
+    )
+    assert "name one with --datacenter" in world.run_round()
+    assert "no member of the data centre asia" in world.run_round(datacenter="asia")
+    assert world.run_round(datacenter="eu").startswith("drain kv-3")
