@@ -1,0 +1,172 @@
+"""Automatic scaling from end to end: the load rises and falls, and `ringwise autoscale` adds and drains real nodes.
+
+    .venv/bin/python -m bench.autoscale [--short]
+
+All nodes share the processors of one machine, and a new node brings no real capacity. So the load generator caps each node at
+a fixed rate, and does not send the requests beyond it. Like a load balancer, it avoids nodes that join or leave. It repeats no
+request. The autoscaler is killed during the first drain, and started again.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import random
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from pathlib import Path
+
+import redis
+from bench import servers
+from bench.servers import NODES, BenchmarkError, Process
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from ringwise.cli.node_client import Credentials, NodeClient
+
+CAP = 150  # requests a second of each node: so few that a busy machine serves them, too
+TICK_S = 0.1
+PATIENCE_S = 240.0
+TIMEOUT_S = 30.0
+COUNTER = "writes"
+
+
+def connect(port: int) -> redis.Redis:
+    return redis.Redis("127.0.0.1", port, socket_timeout=TIMEOUT_S, retry=Retry(NoBackoff(), 0), decode_responses=True)
+
+
+class Load:
+    """Sends requests in threes: it writes a new key, reads an earlier one, and increments a counter."""
+
+    def __init__(self, port: int) -> None:
+        self.served = 0
+        self.failures: list[str] = []
+        self.keys: list[str] = []  # acknowledged; each has its name as its value
+        self.nodes = NODES
+        self.changing = False
+        self._seed = NodeClient("127.0.0.1", port, Credentials())
+        self._clients: dict[int, redis.Redis] = {}  # by port
+        self._due = 0.0  # requests that each node is still to get
+        self._last_s = time.monotonic()
+
+    def tick(self, offered: float) -> None:
+        """Sends the requests that have become due, at `offered` a second."""
+        time.sleep(TICK_S)
+        status = self._seed.json("RW.MEMBERS", "STATUS", timeout_s=TIMEOUT_S)
+        self.nodes, self.changing = len(status["members"]), bool(status["changing"])
+        serving = [each for each in status["members"] if each["node"] not in status["joining"] + status["leaving"]]
+        now_s = time.monotonic()
+        seconds = min(1.0, now_s - self._last_s)  # a longer stall is not made up for
+        threes, self._due = divmod(self._due + seconds * min(CAP, offered / len(serving)), 3)
+        self._last_s = now_s
+        for member in serving:
+            try:
+                self._send(int(member["address"].rpartition(":")[2]), int(threes))
+            except redis.RedisError as error:
+                self.failures.append(f"{member['node']}: {error}")
+
+    def _send(self, port: int, threes: int) -> None:
+        written = [f"key:{len(self.keys) + number}" for number in range(threes)]
+        read = random.choices(self.keys, k=threes) if self.keys else written
+        if port not in self._clients:
+            self._clients[port] = connect(port)
+        pipeline = self._clients[port].pipeline(transaction=False)
+        for new, old in zip(written, read, strict=True):
+            pipeline.set(new, new)
+            pipeline.get(old)
+            pipeline.incr(COUNTER)
+        values = pipeline.execute()[1::3]
+        self.failures += [f"{key} is {value}" for key, value in zip(read, values, strict=True) if key != value]
+        self.keys += written
+        self.served += 3 * threes
+
+    def count_lost(self) -> int:
+        """Acknowledged keys that are missing, plus the error of the counter."""
+        client = self._clients[self._seed.port]
+        pages = [self.keys[at : at + 500] for at in range(0, len(self.keys), 500)]
+        lost = sum(key != value for page in pages for key, value in zip(page, client.mget(page), strict=True))
+        return lost + abs(len(self.keys) - int(client.get(COUNTER) or 0))
+
+
+class Scene:
+    """A cluster, its load and its autoscaler."""
+
+    def __init__(self, stack: ExitStack, directory: Path, nodes_max: int, delay_s: float) -> None:
+        port = servers.ringwise(stack, directory, "quorum").ports[0]
+        self.load = Load(port)
+        self.data = directory / "data"
+        self.rows: list[tuple[str, int, int, int]] = []
+        self.decisions: list[str] = []
+        self._stack = stack
+        self._delay_s = delay_s
+        self._log = directory / "decisions"
+        self._log.touch()
+        options = {"min": NODES, "max": nodes_max, "port": port, "data-dir": self.data, "interval-s": delay_s / 2}
+        options |= {"node-requests": CAP, "node-cores": 100}  # so that the speed of the machine decides nothing
+        options |= dict.fromkeys(("grow-after-s", "shrink-after-s", "cool-down-s"), delay_s)
+        self._options = [f"--{name}={value}" for name, value in options.items()]
+
+    def start_autoscaler(self) -> Process:
+        process = Process([str(Path(sys.executable).with_name("ringwise")), "autoscale", *self._options], self._log)
+        self._stack.callback(process.stop)
+        return process
+
+    def run_until(self, offered: int, done: Callable[[], bool]) -> None:
+        """Offers a load, and prints the decisions. Raises BenchmarkError if it takes too long."""
+        deadline_s = time.monotonic() + PATIENCE_S
+        while not done():
+            if time.monotonic() > deadline_s:
+                raise BenchmarkError(f"the cluster still has {self.load.nodes} nodes after {PATIENCE_S:.0f} s")
+            self.load.tick(offered)
+            for line in self._log.read_text().split("\n")[len(self.decisions) : -1]:
+                self.decisions.append(line)
+                print(line, flush=True)
+
+    def measure(self, title: str, offered: int) -> None:
+        """Adds a row to the table."""
+        nodes, served, began_s = self.load.nodes, self.load.served, time.monotonic()
+        self.run_until(offered, lambda: time.monotonic() > began_s + self._delay_s)
+        self.rows.append((title, nodes, offered, round((self.load.served - served) / (time.monotonic() - began_s))))
+
+
+def run(short: bool, figures: Path | None) -> None:
+    nodes_max, delay_s = (4, 1.0) if short else (6, 4.0)
+    low, high = CAP // 2, round(0.9 * CAP * nodes_max)
+    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
+        scene = Scene(stack, Path(directory) / "cluster", nodes_max, delay_s)
+        load, autoscaler = scene.load, scene.start_autoscaler()
+        scene.measure("at first", low)
+        scene.measure("the load has risen", high)
+        scene.run_until(high, lambda: load.nodes == nodes_max and not load.changing)
+        scene.measure("nodes were added", high)
+        scene.run_until(low, lambda: any(" drain " in line for line in scene.decisions))
+        autoscaler.popen.kill()
+        print("(the autoscaler is killed, and started again)")
+        scene.start_autoscaler()
+        scene.run_until(low, lambda: any(f" release n{NODES + 1}:" in line for line in scene.decisions))
+        scene.measure("the load has fallen", low)
+        lost, directories = load.count_lost(), sorted(path.parent.name for path in scene.data.glob("*/identity"))
+    print(f"\nEach node is capped at {CAP} requests a second.\n")
+    print("| when | nodes | offered a second | served a second |\n| --- | ---: | ---: | ---: |")
+    for row in scene.rows:
+        print("| {} | {} | {:,} | {:,} |".format(*row))
+    print(f"\n{load.served:,} requests, {len(load.failures)} failed; {2 * len(load.keys):,} writes, {lost} lost")
+    if figures is not None:
+        figures.write_text(json.dumps({"rows": scene.rows, "served": load.served, "directories": directories}))
+    if load.failures or lost:
+        raise BenchmarkError(f"requests failed, or writes were lost: {load.failures[:5]}")
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description="Nodes come and go with the load")
+    parser.add_argument("--short", action="store_true", help="from three nodes to four and back")
+    parser.add_argument("--json", type=Path, help="write the figures to this file")
+    given = parser.parse_args()
+    return servers.run_to_the_end(lambda: run(given.short, given.json))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
