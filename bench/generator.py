@@ -13,7 +13,7 @@ import argparse
 import asyncio
 import gc
 import random
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import dataclass
 from time import perf_counter
 from typing import cast
@@ -55,7 +55,7 @@ class Kind:
 
     suffix: bytes
     lines: int
-    good: frozenset[bytes]
+    good: Container[bytes]
 
 
 SET = Kind(b"", 1, frozenset({OK}))

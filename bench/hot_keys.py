@@ -1,0 +1,102 @@
+"""One key gets 90% of the requests: the throughput beside that of a uniform load, and beside Redis.
+
+    .venv/bin/python -m bench.hot_keys [--nodes 3,6]
+
+Fifty connections are spread over all nodes, at level `quorum`, without `cache_ms`. Uniform and hot runs alternate. The table has
+their medians. The processor time of the busiest node shows what would limit a cluster with one machine for each node. At the end,
+the hot counter and the hot set must have every write.
+"""
+
+from __future__ import annotations
+
+import argparse
+import random
+import sys
+import tempfile
+from collections.abc import Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from statistics import median
+
+from bench import generator, servers
+from bench.generator import Kind, command, key_of
+from bench.servers import BenchmarkError, System
+
+KEYS = 10_000
+MEMBERS = 1_000_000  # so most SADDs add a new member
+VALUE_BYTES = 100
+HOT_SHARE = 0.9
+
+
+class _Integers:
+    """All replies that are a number."""
+
+    def __contains__(self, reply: object) -> bool:
+        return isinstance(reply, bytes) and reply[:1] == b":" and reply[-1:] == b"\n"
+
+
+KINDS = {
+    "GET": Kind(b"", 2, {b"$%d\r\n%b\r\n" % (VALUE_BYTES, b"x" * VALUE_BYTES)}),
+    "INCR": Kind(b"", 1, _Integers()),
+    "SADD": generator.ADD,
+}
+
+
+def request(name: str, number: int, rng: random.Random) -> bytes:
+    key = key_of(number) if name == "GET" else f"{name}:{number}".encode()
+    return command(name.encode(), key, *([b"%d" % rng.randrange(MEMBERS)] if name == "SADD" else []))
+
+
+def measure(system: System, name: str, commands: Sequence[bytes]) -> tuple[float, float]:
+    """Requests a second, and the microseconds of processor time that the busiest node spends on each."""
+    before = {pid: servers.cpu_seconds([pid]) for pid in system.pids}
+    measured = generator.measure_all(system.ports, KINDS[name], commands)
+    if measured.failures:
+        raise BenchmarkError(f"{measured.failures} requests failed: {measured.first_failure}")
+    busiest_s = max(servers.cpu_seconds([pid]) - seconds for pid, seconds in before.items())
+    return measured.rps, 1e6 * busiest_s / len(commands)
+
+
+def compare(system: System, name: str, requests: int, rounds: int) -> str:
+    """The figures of one row. Key 0 is the hot one."""
+    rng, hot_commands = random.Random(1), list[bytes]()
+    runs: dict[float, list[tuple[float, float]]] = {0.0: [], HOT_SHARE: []}
+    for share in [*runs] * rounds:
+        numbers = [0 if rng.random() < share else rng.randrange(1, KEYS) for _ in range(requests)]
+        commands = [request(name, number, rng) for number in numbers]
+        hot_commands += [each for each, number in zip(commands, numbers, strict=True) if not number]
+        runs[share].append(measure(system, name, commands))
+    if name != "GET":
+        read, expected = ("GET", len(hot_commands)) if name == "INCR" else ("SCARD", len({*hot_commands}))
+        if str(reply := servers.ask(system.ports[0], read, f"{name}:0")) != str(expected):
+            raise BenchmarkError(f"{read} of the hot key gives {reply}, not {expected}")
+    (uniform, uniform_us), (hot, hot_us) = (map(median, zip(*each, strict=True)) for each in runs.values())
+    return f"{uniform:,.0f} | {hot:,.0f} | {hot / uniform:.2f} | {uniform_us:.0f} | {hot_us:.0f}"
+
+
+def run(sizes: list[int], requests: int, rounds: int) -> None:
+    print("| system | command | uniform, a second | hot, a second | ratio | busiest node: uniform, µs | hot, µs |")
+    print("| --- | --- |" + " ---: |" * 5)
+    for nodes in (0, *sizes):
+        with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
+            place = Path(directory) / "system"
+            system = (
+                servers.ringwise(stack, place, "quorum", nodes=nodes) if nodes else servers.redis_alone(stack, place)
+            )
+            generator.preload(system.ports[0], KEYS, VALUE_BYTES)
+            title = f"Ringwise, {nodes} nodes" if nodes else system.title
+            for name in KINDS:
+                print(f"| {title} | `{name}` | {compare(system, name, requests, rounds)} |", flush=True)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description="One hot key beside a uniform load")
+    parser.add_argument("--nodes", default="3,6", help="sizes of clusters, with commas between them")
+    parser.add_argument("--requests", type=int, default=10_000, help="of each run")
+    parser.add_argument("--rounds", type=int, default=3)
+    given = parser.parse_args()
+    return servers.run_to_the_end(lambda: run([*map(int, given.nodes.split(","))], given.requests, given.rounds))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
