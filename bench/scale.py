@@ -1,8 +1,9 @@
-"""How the topology document grows with the cluster (T2, T4): prints a table of docs/scale.md.
+"""How gossip and the topology document grow with the cluster (R6, T2, T4): prints a table of docs/scale.md.
 
     .venv/bin/python -m bench.scale
 
-A formed cluster of so many nodes takes in one more. Every change of the document goes to every member as a whole.
+In a simulated cluster of so many nodes, with the preset `lan`, one node dies. Then a formed cluster takes in one more node.
+Every change of the document goes to every member as a whole.
 """
 
 import time
@@ -13,7 +14,20 @@ from bench.spread import cluster
 from ringwise.core.cluster.document import Document, NodeId
 from ringwise.core.cluster.document_changes import first_document, form, join, plan_owners, with_planned_table
 from ringwise.core.cluster.slot_moves import end_copying, end_moves, plan_moves, start_copying
+from ringwise.core.gossip.presets import PRESETS
+from ringwise.sim.gossip import detect
 
+COLUMNS = (
+    "nodes",
+    "gossip, bytes/s a node",
+    "rounds until all know of a failure",
+    "document KB",
+    "planning s",
+    "slots that move",
+    "changes",
+    "largest change KB",
+    "all changes MB",
+)
 STEPS: tuple[Callable[[Document, NodeId], Document | None], ...] = (start_copying, end_copying, end_moves)
 
 
@@ -35,24 +49,27 @@ def row(count: int) -> list[str]:
     assert formed is not None
     joined = join(formed, newcomer)
     assert joined is not None
-    began_s = time.perf_counter()
+    began_s = time.process_time()
     planned = plan_moves(joined, plan_owners(joined, joined.members, joined.owners()))
-    seconds = time.perf_counter() - began_s
+    seconds = time.process_time() - began_s
     sizes = [len(document.encode()) for document in (joined, planned, *changes(planned))]
+    gossip = detect(count, seed=0, preset=PRESETS["lan"], loss=0.0, quiet_ms=10_000)
     return [
         f"{count:,}",
+        f"{gossip.bytes:,.0f}",
+        f"{gossip.rounds:.0f}",
         f"{len(formed.encode()) / 1024:,.0f}",
+        f"{seconds:.2f}",
         f"{planned.moves_left():,}",
         f"{len(sizes):,}",
         f"{max(sizes) / 1024:,.0f}",
         f"{sum(sizes) / 1024**2:,.1f}",
-        f"{seconds:.2f}",
     ]
 
 
 def main() -> None:
-    print("| nodes | document KB | slots that move | documents | largest KB | sent to each member, MB | planning s |")
-    print("| ---: |" + " ---: |" * 6)
+    print("|", " | ".join(COLUMNS), "|")
+    print("|" + " ---: |" * len(COLUMNS))
     for count in (3, 10, 30, 100, 1_000):
         print("|", " | ".join(row(count)), "|", flush=True)
 
