@@ -36,7 +36,7 @@ class World:
         self.requests_left = 1000  # then the API server fails
         self.leaving: list[str] = []
         usage = dict.fromkeys(PODS, Resources(0, 0, 0))
-        self.state = Observation("c", 7, False, 3, PODS, [], dict.fromkeys(PODS, "eu"), usage)
+        self.state = Observation("c", 7, False, [3, {"eu": 2, "us": 5}], PODS, [], dict.fromkeys(PODS, "eu"), usage)
 
     def answer(self, method: str, path: str, body: Any) -> tuple[int, object]:
         self.requests_left -= 1
@@ -164,12 +164,13 @@ def test_a_dry_run_changes_nothing(world: World) -> None:
 
 def test_only_the_named_data_centre_counts(world: World) -> None:
     state = world.state
-    world.update(members=[*PODS, "far"], down=["far"])
-    assert "does not run these members: far" in world.run_round()
+    world.update(members=[*PODS, "far"], down=["far"], datacenters=state.datacenters | {"far": "us"})
+    assert "does not run these members: far" in world.run_round(datacenter="us")
     assert "while a member is down (far)" in world.run_round(datacenter="eu")
-    world.update(
-        down=[], datacenters=state.datacenters | {"far": "us"}, usage=state.usage | {"far": Resources(999, 0, 0)}
-    )
+    world.update(down=[], usage=state.usage | {"far": Resources(999, 0, 0)})
     assert "name one with --datacenter" in world.run_round()
-    assert "no member of the data centre asia" in world.run_round(datacenter="asia")
+    assert "has the data centres eu, us" in world.run_round(datacenter="asia")
+    world.update(copies=[3, {"eu": 4}])
+    assert "keys have 4 copies" in world.run_round(datacenter="eu")
+    world.update(copies=state.copies)
     assert world.run_round(datacenter="eu").startswith("drain kv-3")

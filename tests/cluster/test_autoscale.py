@@ -24,7 +24,7 @@ def test_the_observer_goes_on_without_its_first_node(cluster: Cluster) -> None:
     cluster.command("put", "key", "value", "--port", str(cluster.port))
     observer = Observer(NodeClient("127.0.0.1", cluster.port, Credentials()))
     state = observer.observe()
-    assert state.copies == 3 and {*state.datacenters.values()} == {"default"} and not state.usage
+    assert state.copies[0] == 3 and {*state.datacenters.values()} == {"default"} and not state.usage
     cluster.kill(1)
     until(lambda: observer.observe().down == ["n1"], "n1 to be down")
     until(lambda: sum(each.disk_bytes > 0 for each in observer.observe().usage.values()) == 2, "two measured nodes")

@@ -14,6 +14,7 @@ from typing import NamedTuple, Protocol
 from ringwise.cli.autoscaling.observer import Observation
 from ringwise.cli.autoscaling.policy import Policy
 from ringwise.cli.autoscaling.provider import Drain, Provider
+from ringwise.core.cluster.copies import copies_in, datacenter_named
 from ringwise.runtime.settings import StartError
 
 WAIT = "wait"
@@ -49,7 +50,8 @@ class Autoscaler:
 
     def check(self) -> None:
         """Raises StartError if the cluster or the provider cannot be asked, or the data centre is unclear."""
-        self._own_members(self.cluster.observe(), self.provider.inventory().nodes)
+        self._own_datacenter(self.cluster.observe())
+        self.provider.inventory()
 
     def run_round(self, now_s: float) -> Report:
         """Takes at most one step. An error is reported, and a later round tries again."""
@@ -62,7 +64,8 @@ class Autoscaler:
     def _step(self, now_s: float) -> Report:
         nodes, drain = self.provider.inventory()
         state = self.cluster.observe()
-        members = self._own_members(state, nodes)
+        datacenter = self._own_datacenter(state)
+        members = {name for name in state.members if state.datacenters[name] == datacenter}
         if state.changing:
             return self._wait(now_s, "a change of the members is under way")
         if drain is not None and _has_left(drain, state):
@@ -76,7 +79,8 @@ class Autoscaler:
             return self._wait(now_s, f"these nodes have not joined yet: {', '.join(absent)}")
 
         usage = [state.usage[name] for name in nodes if name in state.usage]
-        change, reason, load = self.policy.decide(now_s, len(nodes), usage, state.copies, state.down)
+        copies = max(copies_in(n, datacenter_named(datacenter)) for n in state.copies)
+        change, reason, load = self.policy.decide(now_s, len(nodes), usage, copies, state.down)
         if change > 0:
             if not self.dry_run:
                 self.provider.add(change)
@@ -92,17 +96,14 @@ class Autoscaler:
         self.policy.start_cool_down(now_s)
         return Report(WAIT, reason)
 
-    def _own_members(self, state: Observation, nodes: list[str]) -> set[str]:
-        """The members of the data centre. A silent member counts if the provider runs it. Raises StartError."""
+    def _own_datacenter(self, state: Observation) -> str:
+        """Raises StartError if --datacenter is wrong, or is needed and missing."""
         names = sorted({*state.datacenters.values()})
-        if self.datacenter is None:
-            if len(names) > 1:
-                raise StartError(f"the cluster has the data centres {', '.join(names)}: name one with --datacenter")
-            return {*state.members}
-        if self.datacenter not in names:
-            raise StartError(f"no member of the data centre {self.datacenter} answers, only of {', '.join(names)}")
-        silent = {*state.members} - state.datacenters.keys()
-        return {name for name, its in state.datacenters.items() if its == self.datacenter} | (silent & {*nodes})
+        if self.datacenter is None and len(names) == 1:
+            return names[0]
+        if self.datacenter is None or self.datacenter not in names:
+            raise StartError(f"the cluster has the data centres {', '.join(names)}: name one with --datacenter")
+        return self.datacenter
 
 
 def _has_left(drain: Drain, state: Observation) -> bool:

@@ -9,6 +9,7 @@ from typing import TypeAlias
 from ringwise.cli.autoscaling.policy import Resources
 from ringwise.cli.members import DECISION_TIMEOUT_S
 from ringwise.cli.node_client import CallError, NodeClient
+from ringwise.core.cluster.copies import UNNAMED, Copies, parse_copies
 
 Info: TypeAlias = dict[str, str]
 
@@ -18,15 +19,15 @@ THREADS = 32  # so that silent members do not delay the others
 
 @dataclass(frozen=True)
 class Observation:
-    """The cluster at one moment. Members have their names."""
+    """The cluster at one moment. Members appear by name."""
 
     cluster: str
     epoch: int
     changing: bool
-    copies: int  # the largest N of a bucket
+    copies: list[Copies]  # N of each bucket
     members: list[str]
     down: list[str]  # they do not answer, or gossip does not call them alive
-    datacenters: dict[str, str]  # of the members that answer
+    datacenters: dict[str, str]  # by member
     usage: dict[str, Resources]  # of the members that have answered twice in a row
 
 
@@ -60,10 +61,10 @@ class Observer:
             cluster=newest["cluster_id"],
             epoch=topology["epoch"],
             changing=bool(topology["changing"] or newest["filling_members"]),
-            copies=max(bucket["n"] for bucket in self._newest.json("RW.BUCKET", "LIST")),
+            copies=[parse_copies(str(bucket["n"])) for bucket in self._newest.json("RW.BUCKET", "LIST")],
             members=members,
             down=sorted({*members} - alive),
-            datacenters={name: info.get("datacenter", "default") for name, info in readings.items()},
+            datacenters={member["node"]: member.get("datacenter", UNNAMED) for member in topology["members"]},
             usage={name: each for name, each in usage.items() if each is not None},
         )
 
