@@ -370,6 +370,58 @@ def test_a_lock_does_not_expire_when_a_clock_is_set(step_ms: int, number: int) -
         wrong_ms = step_ms
 
 
+@pytest.mark.parametrize("number", range(3))
+def test_a_lock_does_not_expire_when_a_slow_clock_is_set_right(number: int) -> None:
+    """Seed 518 with --linearizable: the end of the lock was computed by the slow clock, and no clock is that slow any more."""
+    cluster, heard = Cluster(), Heard()
+    slow, wrong_ms = cluster.nodes[number], 4_000
+
+    def begin(node: Node) -> None:
+        node.begin(cluster.wall_ms - (wrong_ms if node is slow else 0), cluster.now_ms)
+
+    cluster.begin = begin  # type: ignore[method-assign]
+    for index, (pause_ms, holder) in enumerate(((10, b"0"), (400, b"0"), (400, b"0"), (400, b"3"))):
+        cluster.pass_time(pause_ms)
+        slow.update(b"lock", "set_if", (NX, b"", b"%d" % index, slow.wall_ms + 1_000, 0, 0), LINEARIZABLE, heard, index)
+        cluster.run()
+        assert state(heard, index) == holder
+        wrong_ms = 0
+    cluster.pass_time(61_000)
+    assert [node.now.uncertainty_ms for node in cluster.nodes] == [0, 0, 0]
+
+
+@pytest.mark.parametrize("forgets_floor", [False, True])
+def test_a_late_accept_brings_a_dropped_key_back_only_without_the_floor(forgets_floor: bool) -> None:
+    """A planted fault: the owners drop the record of a deleted key, and forget which messages are obsolete (V8)."""
+    cluster, heard = Cluster(), Heard()
+    owners = cluster.nodes[0].topology.owners[SLOT]
+    first, *others = map(cluster.by_id.__getitem__, owners)
+    first.put(KEY, OLD, LINEARIZABLE, heard, 0)
+    cluster.step(first)
+    doubled = {node.id: cluster.links[first.id, node.id].wire[:] for node in others}
+    cluster.run()
+    first.update(KEY, "delete", (), LINEARIZABLE, heard, 1)
+    cluster.run()
+    rkey = first.bucket.row_key(KEY)
+    for _ in range(2):  # the state, and then the record
+        cluster.pass_time(10)
+        dead = DeadRecord(rkey, cluster.stores[0].records[rkey][:8])
+        for node in cluster.nodes:
+            node.tombstones._local.drop([dead], node.clock.last, lambda: None)
+            cluster.step(node)
+    assert not any(store.records[rkey] for store in cluster.stores)
+    for node in others:
+        node._shared.floor *= not forgets_floor
+        cluster.links[first.id, node.id].wire += doubled[node.id]
+    cluster.run()
+    for node in others:
+        cluster.cut(first, node)
+    others[0].get(KEY, LINEARIZABLE, heard, 2)
+    for _ in range(20):
+        cluster.pass_time(10)
+    assert state(heard, 2) == (OLD if forgets_floor else None)
+
+
 def test_an_accept_does_not_take_back_a_promise_of_the_same_turn() -> None:
     """The last vote for a proposal arrives, and then another proposer asks this owner for a greater ballot."""
     cluster, heard = Cluster(), Heard()

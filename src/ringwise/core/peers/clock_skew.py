@@ -28,6 +28,7 @@ from ringwise.core.turn_clock import TurnClock
 INTERVAL_MS = 2_000.0
 ROUND_TRIP_MS_MAX = 2_000.0  # a slower answer is too inexact
 STEP_MS = 50.0  # a clock that differs from the last comparison by more was set
+SLOW_CLOCK_MS = 60_000.0  # for so long, a slow clock still counts after it was set right: longer than most locks last
 
 
 class ClockSkew:
@@ -46,6 +47,9 @@ class ClockSkew:
         # The same, as the peer has told it unasked. This is wrong if the message was delayed.
         self._announced: dict[NodeId, float] = {}
         self.own_ms = 0.0  # the same of this machine, at the last comparison
+        self._recent_clocks: dict[
+            int, float
+        ] = {}  # clocks of the last minute, as in `_clocks`, and until when they count
         self._ask_ms = 0.0
         self._reported_ms = 0.0  # the skew in the condition: small differences between measurements do not change it
 
@@ -84,8 +88,19 @@ class ClockSkew:
             took_ms, round_trips_ms = now.now_ms - message.sent_ms, self._peers.round_trips_ms
             # One slow answer says little about the distance, so the figure rises slowly.
             round_trips_ms[link.peer] = min(took_ms, (3 * round_trips_ms.get(link.peer, took_ms) + took_ms) / 4)
+            self._note_clock(message.wall_ms - message.sent_ms)  # it is at least that slow
             self._announced.pop(link.peer, None)
             self._compare()
+
+    def _note_clock(self, clock_ms: float) -> None:
+        self._recent_clocks[round(clock_ms)] = self._now.now_ms + SLOW_CLOCK_MS
+
+    def _lag_ms(self, own_ms: float) -> int:
+        """How far the slowest clock of the last minute is behind this one. A lock whose end it has computed must not end early
+        when it is set right (R7). A clock that is skewed has computed none."""
+        now_ms = self._now.now_ms
+        self._recent_clocks = {each: until_ms for each, until_ms in self._recent_clocks.items() if now_ms < until_ms}
+        return round(max((own_ms - each for each in self._recent_clocks if own_ms - each <= self._limit_ms), default=0))
 
     def _compare(self) -> None:
         now, limit_ms = self._now, self._limit_ms
@@ -93,7 +108,8 @@ class ClockSkew:
         own_ms = self.own_ms = now.machine_ms - now.now_ms
         clocks = {node: clock_ms for node, clock_ms in self._clocks.items() if node in members}
         announced = [clock_ms for node, clock_ms in self._announced.items() if node in members]
-        now.uncertainty_ms = _farthest([*clocks.values(), *announced], own_ms)
+        self._note_clock(own_ms)
+        now.uncertainty_ms = max(_farthest([*clocks.values(), *announced], own_ms), self._lag_ms(own_ms))
         behind = [node for node, clock_ms in clocks.items() if own_ms - clock_ms > limit_ms]
         ahead = [node for node, clock_ms in clocks.items() if clock_ms - own_ms > limit_ms]
         if 2 * len(behind) > len(members) or 2 * len(ahead) > len(members) or (behind and len(members) == 2):
@@ -101,7 +117,7 @@ class ClockSkew:
             skew_ms = own_ms - sorted(clocks[node] for node in others)[len(others) // 2]
             right_ms = sorted([*clocks.values(), own_ms])[(1 + len(clocks)) // 2]
             now.skewed(right_ms, skew_ms)
-            now.uncertainty_ms = _farthest([*clocks.values(), *announced], right_ms)
+            now.uncertainty_ms = max(_farthest([*clocks.values(), *announced], right_ms), self._lag_ms(right_ms))
             self._report(skew_ms, others, "this node takes no writes", severe=True)
             self._forget_far_stamps()
             return
