@@ -11,7 +11,7 @@ import pytest
 ROOT = Path(__file__).parent.parent
 PAGE = (ROOT / "docs" / "traps.md").read_text()
 # The rows of all tables of traps, without their heads.
-TABLES = PAGE.partition("## Not there yet")[0]
+TABLES = PAGE.partition("## Do the tests notice small mistakes?")[0]
 ROWS = [
     line.split(" | ") for line in TABLES.splitlines() if line.startswith("| ") and line[:6] not in ("| trap", "| --- ")
 ]

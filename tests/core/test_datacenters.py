@@ -17,7 +17,7 @@ from ringwise.core.cluster import bucket_rules, slot_moves
 from ringwise.core.cluster.bucket_rules import Settings
 from ringwise.core.cluster.copies import Copies, copies_text, parse_copies
 from ringwise.core.cluster.document import Document
-from ringwise.core.cluster.document_changes import ChangeRefused, choose_voters, join, plan_owners
+from ringwise.core.cluster.document_changes import ChangeRefused, choose_voters, form, join, plan_owners
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, EACH_QUORUM, LEVELS, LINEARIZABLE, LOCAL_ONE, LOCAL_QUORUM, QUORUM, Level
 from ringwise.core.errors import Failure, QuorumNotReached, Refused
@@ -279,6 +279,80 @@ def test_each_step_of_a_move_changes_one_owner_in_one_data_centre(n: Copies) -> 
             assert len({datacenter_of[node] for node in before ^ after}) == 1
 
 
+def with_copies(count: int, n: Copies, datacenters: tuple[str, ...] = TWO) -> Document:
+    document = bucket_rules.change(_document(count, False, datacenters), "0", Settings(n=n))
+    formed = document and form(document)
+    assert formed is not None
+    return formed
+
+
+def world_of(document: Document, patch: pytest.MonkeyPatch) -> World:
+    patch.setattr("tests.core.cluster._document", lambda *_: document)
+    return World(config=FORGETFUL)
+
+
+def test_the_first_owner_of_a_data_centre_knows_every_linearizable_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise it would soon acknowledge ordinary writes, which the register drops."""
+    world = world_of(with_copies(6, {"eu": 3}), monkeypatch)
+    new = world.us[0]
+    new.store.sync_mode = "periodic"
+    world.stores[world.nodes.index(new)].position = 1  # its disk is slow
+    world.move(*world.eu, new)
+    world.until(lambda: world.eu[0].topology.stores(new.id, SLOT))
+    world.split(new)
+    assert not world.write(world.eu[0], NEW, LINEARIZABLE)
+    world.heal()
+    assert world.write(world.eu[0], NEW, LINEARIZABLE)
+
+
+def test_a_move_ends_although_most_earlier_owners_were_removed(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = world_of(with_copies(6, {"eu": 3, "us": 2}), monkeypatch)
+    node, _, new = world.us
+    assert world.write(node, OLD, ALL)
+    world.copy(*world.eu, node, new)
+    world.switch(new, new)
+    world.split(*world.eu)
+    world.until(lambda: isinstance(world.decide(partial(node.remove_datacenters, ["eu"], True)), Document))
+    world.finish_moves(node)
+    assert world.shows(OLD, node, LINEARIZABLE)
+
+
+def test_force_needs_a_majority_of_the_remaining_members_and_no_more() -> None:
+    world = World()
+    node, _, alone = world.eu
+    world.split(*world.us)
+    world.split(alone)
+    assert "no majority" in str(world.decide(partial(alone.remove_datacenters, ["us"], True)))
+    world.until(lambda: isinstance(world.decide(partial(node.remove_datacenters, ["us"], True)), Document))
+
+
+def test_a_silent_data_centre_does_not_slow_clients_that_send_much() -> None:
+    world, heard = World(), Heard()
+    world.silent = {node.id for node in world.us}
+    for number in range(100):
+        world.eu[0].put(b"%d" % number, bytes(100_000), LOCAL_QUORUM, heard, number)
+        world.pass_time(10)
+        assert heard.outcomes[number][0] == "stored" and not world.eu[0].peers.congested()
+
+
+def test_the_rules_of_buckets_stay_possible_without_a_data_centre() -> None:
+    document = bucket_rules.change(with_copies(3, {"eu": 1, "us": 1}, THREE), "0", Settings(w="2"))
+    leaving = document and slot_moves.set_weight(document, "n2", 0.0)
+    removed = leaving and slot_moves.remove_datacenters(leaving, ["eu"])
+    assert removed is not None and (removed.replicas, removed.buckets[0].w) == (1, "all")
+
+
+def test_an_empty_node_is_no_copy_and_stays_in_its_data_centre() -> None:
+    lost = slot_moves.declare_lost(with_copies(2, 1), "n2")
+    assert lost is not None
+    with pytest.raises(ChangeRefused, match="n2 is in data centre us"):
+        join(lost, structs.replace(member_of(9, "eu"), name="n2"))
+    for document in (lost, join(lost, structs.replace(member_of(9, "us"), name=""))):
+        assert document is not None
+        with pytest.raises(ChangeRefused, match="no copy in any other data centre"):
+            slot_moves.remove_datacenters(document, ["eu"], force=True)
+
+
 def test_voters_spread_over_the_data_centres() -> None:
     members = [member_of(number, THREE[number // 7]) for number in range(21)]
     voters = choose_voters(members, [member.id for member in members[:7]])
@@ -291,6 +365,8 @@ def test_mistakes_are_refused() -> None:
         join(document, member_of(6))
     with pytest.raises(ChangeRefused, match="no member is in a data centre ue; the members are in eu, us"):
         bucket_rules.create(document, "bank", Settings(n={"ue": 3}))
+    with pytest.raises(ChangeRefused, match="create a new bucket with this level"):
+        bucket_rules.change(document, "0", Settings(r="linearizable", w="linearizable"))
     for n in ({}, {"eu": 3, "us": -1}):
         with pytest.raises(ChangeRefused, match="is 1 to 15"):
             bucket_rules.create(document, "bank", Settings(n=n))

@@ -76,7 +76,7 @@ def test_a_bucket_is_created_used_changed_and_dropped(client: Client) -> None:
         (("CREATE", "a", "N", "16"), "N, the number of copies, is 1 to 15"),
         (("SET", "0", "N", "16"), "N, the number of copies, is 1 to 15"),
         (("CREATE", "a", "W", "4"), "W = 4 is too many: a key has N = 3 owners"),
-        (("CREATE", "a", "R", "most"), "R and W are one, quorum, all, strong, a number"),
+        (("CREATE", "a", "R", "most"), "R and W are levels such as quorum, a number"),
         (("CREATE", "a", "R", "linearizable"), "or both linearizable"),
         (("CREATE", "a", "POLICY", "oldest"), "there is no policy 'oldest'"),
         (("CREATE", "a", "ENGINE", "btree"), "there is no engine 'btree'"),

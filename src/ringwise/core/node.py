@@ -114,7 +114,7 @@ class Node:
         self.clock = clock
         self.dots = dots
         self.conditions = conditions or Conditions()
-        self.peers = peers = Peers(self.id, config)
+        self.peers = peers = Peers(self.id, config, topology.distant)
         self.paxos = paxos = Paxos(self.id, topology, rng, saved_topology, peers.is_up)
         self._save_topology = save_topology
         topology.saved_epoch = topology.epoch

@@ -156,7 +156,7 @@ class TopologyRequests(NodeProtocol):
     def remove_datacenters(
         self, names: Collection[str], force: bool, done: Callable[[Document | Failure], None]
     ) -> None:
-        """Removes all members of data centres that are down for good. `force`: also if they have most of the voters (T7)."""
+        """Removes all members of data centres that are down for good. `force`: also if too few voters are left (T7)."""
         document, members = self._topology.document, self._topology.members.values()
         removed = [member for member in members if member.dc in names]
         change = partial(remove_datacenters, names=names, force=force)
@@ -165,14 +165,16 @@ class TopologyRequests(NodeProtocol):
             done(Refused(f"there is no such data centre; the members are in {labels}"))
         elif up := [member.name for member in removed if self._peers.is_up(member.id)]:
             done(Refused(f"{', '.join(up)} is up; only a data centre that is down for good is removed"))
-        elif len({*document.voters} - {member.id for member in removed}) >= document.majority():
+        elif sum(map(self._peers.is_up, document.voters)) >= document.majority():
             self._propose(change, done, done)
-        elif not force:
+        elif 2 * sum(map(self._peers.is_up, self._topology.members)) <= len(members) - len(removed):
             done(
                 Refused(
-                    "most voters are there, so the others cannot agree; if its nodes are stopped for good, use --force"
+                    "this node reaches no majority of the members that would be left: start them, or ask another one"
                 )
             )
+        elif not force:
+            done(Refused("too few voters are up to agree; if the data centre is stopped for good, use --force"))
         else:
             try:
                 imposed = self._paxos.impose(change, self._now.now_ms)

@@ -31,7 +31,7 @@ from functools import partial
 import uvloop
 from prometheus_client import CollectorRegistry
 
-from ringwise.core.cluster.copies import datacenter_named, label_of
+from ringwise.core.cluster.copies import datacenter_named
 from ringwise.core.cluster.document import LEFT, Document, Member, TopologyDamaged, TopologyTooNew
 from ringwise.core.cluster.document_changes import ChangeRefused, join
 from ringwise.core.cluster.paxos import PaxosStateDamaged, ProposalFailed
@@ -381,14 +381,10 @@ class Process:
 
     def _port_offset(self, member: NodeId) -> int:
         """With `ringwise dev`, the way to other data centres leads through cli/dev_wan.py."""
-        topology = self._node.topology
-        return 0 if topology.datacenter_of.get(member) == topology.datacenter else self._settings.wan_port_offset
+        return self._settings.wan_port_offset if member in self._node.topology.distant else 0
 
     def _update_address(self, document: Document) -> None:
         """Proposes a topology with the new address of this node, if it has one since its last start."""
-        datacenter = label_of(self._node.topology.datacenter)
-        if self._settings.datacenter not in ("", datacenter):
-            raise StartError(f"this member is in data centre {datacenter}; to move it, let it leave, and join anew")
         try:
             if join(document, self._node.member) is None:
                 return

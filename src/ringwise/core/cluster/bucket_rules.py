@@ -18,7 +18,7 @@ import re
 import msgspec
 from msgspec import structs
 
-from ringwise.core.cluster.copies import Copies, label_of, least_copies
+from ringwise.core.cluster.copies import Copies, copies_in, label_of, least_copies
 from ringwise.core.cluster.document import FORMAT_COPIES, FORMAT_OWN_SLOTS, NUMBERED_BUCKETS, BucketRules, Document
 from ringwise.core.cluster.document_changes import (
     ChangeRefused,
@@ -133,6 +133,12 @@ def change(document: Document, label: str, settings: Settings) -> Document | Non
     changed = with_settings(rules, settings)
     if changed == rules:
         return None
+    datacenters = sum(copies_in(rules.n, datacenter) > 0 for datacenter in document.datacenters)
+    is_spread = datacenters > 1 or (document.settled and len(document.datacenters) > 1)
+    if document.formed and is_spread and level_of(changed).linearizable and not level_of(rules).linearizable:
+        raise ChangeRefused(  # V10: such a bucket does not ask each data centre for its ordinary writes
+            f"bucket {label} may have writes that only one data centre knows; create a new bucket with this level"
+        )
     return with_rules(document, [changed]) if changed.n == rules.n else _with_other_copies(document, rules, changed)
 
 

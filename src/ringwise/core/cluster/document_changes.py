@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from ringwise.core.cluster.copies import label_of
 from ringwise.core.cluster.document import (
     FORMAT,
     FORMAT_CACHE,
@@ -102,6 +103,10 @@ def join(document: Document, member: Member) -> Document | None:
             document = msgspec.structs.replace(document, format=max(document.format, FORMAT_DATACENTERS))
         members.append(member)
         return change_members(document, members) if document.formed else with_planned_table(document, members)
+    if old.dc != member.dc:
+        raise ChangeRefused(
+            f"{old.name} is in data centre {label_of(old.dc)}: start it with --datacenter {label_of(old.dc)}"
+        )
     if old.id in document.lost and old is not present:
         return _replace(document, old, member)
     if old is not present and (document.formed or _address(old) != _address(member)):
@@ -111,7 +116,7 @@ def join(document: Document, member: Member) -> Document | None:
             again=document.formed,
         )
     if not document.formed:
-        members[members.index(old)] = msgspec.structs.replace(member, dc=old.dc)  # buckets may count on it
+        members[members.index(old)] = member
         return with_planned_table(document, members)
     moved = _with_labels(member, old)
     members[members.index(old)] = moved
@@ -225,7 +230,7 @@ def _with_name(document: Document, member: Member) -> Member:
     places = [
         *(other for other in members if other.id == member.id),
         *(other for other in members if document.formed and _address(other) == _address(member)),
-        *(other for other in members if other.id in document.lost),
+        *(other for other in members if other.id in document.lost and other.dc == member.dc),
     ]
     names = {other.name for other in members}
     free = (f"n{number}" for number in range(1, len(members) + 2) if f"n{number}" not in names)
@@ -234,7 +239,7 @@ def _with_name(document: Document, member: Member) -> Member:
 
 def _with_labels(member: Member, old: Member) -> Member:
     """The member with the weight and the labels that the table was planned for."""
-    return msgspec.structs.replace(member, weight=old.weight, rack=old.rack, dc=old.dc)
+    return msgspec.structs.replace(member, weight=old.weight, rack=old.rack)
 
 
 def _address(member: Member) -> tuple[str, int]:

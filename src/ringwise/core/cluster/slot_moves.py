@@ -130,9 +130,11 @@ def remove_datacenters(document: Document, names: Collection[str], *, force: boo
     def without_them(rules: BucketRules) -> BucketRules:
         if isinstance(rules.n, int):
             return rules
+        left = {member.dc for member in following.members if member.weight}
         # Nothing is left of N if the bucket was about to move to these data centres.
-        n = {name: count for name, count in rules.n.items() if name not in names}
-        return structs.replace(rules, n=n or max(rules.n.values()))
+        n = {name: count for name, count in rules.n.items() if name in left} or max(rules.n.values())
+        r, w = ("all" if each.isdigit() and int(each) > least_copies(n) else each for each in (rules.r, rules.w))
+        return structs.replace(rules, n=n, r=r, w=w)
 
     return structs.replace(following, buckets=[without_them(each) for each in document.buckets if each not in doomed])
 
@@ -159,9 +161,14 @@ def _without_members(document: Document, removed: Sequence[Member]) -> Document:
 
 
 def _without_copy(document: Document) -> list[BucketRules]:
-    """Bucket 0 and those with slots of their own, if all owners of one of their slots are removed."""
+    """Bucket 0 and those with slots of their own, if all owners of one of their slots are removed, or have lost their data."""
     former = {each.id for each in document.former}
-    orphans = {number for number, route in enumerate(document.routes) if former.issuperset(route.lists[0])}
+    empty = former.union(document.lost, document.bootstrapping)
+    orphans = {
+        number
+        for number, route in enumerate(document.routes)
+        if empty.issuperset(route.lists[0]) and former.intersection(route.lists[0])
+    }
     return [
         rules
         for rules in document.buckets

@@ -84,7 +84,9 @@ class Replicas(msgspec.Struct, frozen=True):
     def is_majority(self, nodes: Container[NodeId]) -> bool:
         """Whether the votes of these nodes are a majority."""
         if self.parts:
-            return all(part.is_majority(nodes) for part in self.parts)
+            # The first owner of a data centre is in no part while it copies, but it is about to be a majority there.
+            is_first = self.extra is not None and all(part.extra is None for part in self.parts)
+            return all(part.is_majority(nodes) for part in self.parts) and (not is_first or self.extra in nodes)
         votes = sum(owner in nodes for owner in self.serving if owner != self.partner)
         if self.partner is not None:
             votes += self.partner in nodes and self.extra in nodes
@@ -144,6 +146,7 @@ class Topology:
         self.datacenter = ""  # of that node
         self.rank = 0  # its place among the members of its data centre
         self.datacenter_of: dict[NodeId, str] = {}  # of members, and of removed ones that still are owners
+        self.distant: set[NodeId] = set()  # those of them in other data centres; changed in place
         self.spans_datacenters = False
         self.local = BySlot[PreferenceList](())  # by slot: the serving owners that local levels count
         self._scopes: dict[tuple[int, int], Replicas] = {}  # by index into `sets`, and scope
@@ -254,6 +257,8 @@ class Topology:
         self.datacenter = self.datacenter_of.get(self.me, "")
         self.rank = sum(node < self.me and name == self.datacenter for node, name in self.datacenter_of.items())
         self.spans_datacenters = len(document.datacenters) > 1
+        self.distant.clear()
+        self.distant.update(node for node, name in self.datacenter_of.items() if name != self.datacenter)
         self._scopes.clear()
         self.changed = Changes([*document.table.changed, (ALL_SLOTS - len(document.numbers), 0)])
         self.changed_max = max([epoch for _, epoch in document.table.changed])

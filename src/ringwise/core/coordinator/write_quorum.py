@@ -116,17 +116,16 @@ class WriteQuorum(NodeProtocol):
         topology = self._topology
         groups: dict[str, list[NodeId]] = {}
         for owner in owners:
-            datacenter = topology.datacenter_of.get(owner, topology.datacenter)
-            if datacenter != topology.datacenter and self._peers.is_up(owner) and not self._to_offer(batch, owner):
-                groups.setdefault(datacenter, []).append(owner)
+            if owner in topology.distant and self._peers.is_up(owner) and not self._to_offer(batch, owner):
+                groups.setdefault(topology.datacenter_of[owner], []).append(owner)
         for group in groups.values():
             if len(group) > 1 and self.relays.send(batch, group):
                 batch.pending.update(dict.fromkeys(group))
         return [owner for owner in owners if owner not in batch.pending]
 
     def send_directly(self, batch: WriteBatch, owner: NodeId) -> None:
-        """The batch has not reached this owner through a relay."""
-        if not self._peers.ask(owner, batch, self._frame(batch, owner)):
+        """The batch has not reached this owner through a relay. If it has no vote, it gets a hint: the link may be full."""
+        if owner in batch.replicas.distant or not self._peers.ask(owner, batch, self._frame(batch, owner)):
             self.lost(batch, owner)
 
     def _frame(self, batch: WriteBatch, peer: NodeId) -> bytes:

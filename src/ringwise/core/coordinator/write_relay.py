@@ -4,7 +4,7 @@
     coordinator ◀═ RelayReply ═══ relay ◀─ WriteReply ─┘
 
 The relay only carries messages. The coordinator counts each owner's acknowledgement, and keeps the hints. If an owner refuses, or
-no answer comes soon, the coordinator sends the write to this owner directly (write_quorum.py).
+no answer comes soon, the coordinator sends the write to this owner directly, now or by a hint (write_quorum.py).
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ left (R6). A suspect is up, because most suspects are only slow. A peer with a f
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from math import inf
 
 from ringwise.core.config import NodeConfig
@@ -19,7 +19,7 @@ from ringwise.core.peers.window import Window
 class Peers:
     """The other members, as a coordinator uses them."""
 
-    def __init__(self, me: NodeId, config: NodeConfig) -> None:
+    def __init__(self, me: NodeId, config: NodeConfig, distant: Container[NodeId] = ()) -> None:
         self.me = me
         self._config = config
         self._large = config.frame_bytes_large
@@ -27,6 +27,7 @@ class Peers:
         # Links that a peer dialled, and sent Paxos or gossip over. This node may be unable to dial some of these peers.
         self.incoming: dict[NodeId, Link] = {}
         self.round_trips_ms: dict[NodeId, float] = {}  # measured when clocks are compared (clock_skew.py)
+        self._distant = distant  # members in other data centres
         self.late: set[NodeId] = set()
         self.dead: frozenset[NodeId] = frozenset()  # dead or left, as gossip says
         self._unavailable: set[NodeId] = set()  # late or dead: one look-up for each group of operations
@@ -95,10 +96,17 @@ class Peers:
         self._outstanding[link.peer][request.id] = request
 
     def congested(self) -> bool:
-        """Whether so much waits for a peer that is up that the node should not read from clients that send much."""
+        """Whether so much waits for a peer that is up that the node should not read from clients that send much.
+
+        Writes to another data centre do not count: clients here do not wait for it (R10).
+        """
         high = self._config.queue_bytes_high
         peers = self._queues - self._unavailable
-        return any(window.queued_bytes >= high for peer in peers for window in self._windows[peer])
+        for peer in peers:
+            ordinary, nested = self._windows[peer]
+            if nested.queued_bytes >= high or (ordinary.queued_bytes >= high and peer not in self._distant):
+                return True
+        return False
 
     def full(self, peer: NodeId) -> bool:
         """Whether so much waits for the peer that it gets no more requests."""

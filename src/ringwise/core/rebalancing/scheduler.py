@@ -153,7 +153,8 @@ class Rebalancing(NodeProtocol):
         needed = majority if by_majority else len(earlier) - majority + 1
         epoch = self._topology.changed_max
         behind = [owner for owner in earlier if owner is not None and not self._paxos.has_document(owner, epoch)]
-        if len(earlier) - len(behind) >= needed:
+        # After the removal of a data centre, too few may be left. Then all of these have to know it.
+        if len(earlier) - len(behind) >= needed or self._topology.members.keys().isdisjoint(behind):
             return True
         question = encode(EpochReport(self._topology.saved_epoch, True))
         for owner in behind:

@@ -77,19 +77,12 @@ class NodeProtocol:
 
     def _nearest(self, nodes: Iterable[messages.NodeId]) -> list[messages.NodeId]:
         """R10: those in this node's data centre first, in their order. Then the others, by their measured round trips."""
-        topology, round_trips_ms = self._topology, self._peers.round_trips_ms
-
-        def distance_ms(node: messages.NodeId) -> float:
-            return -1.0 if topology.datacenter_of.get(node) == topology.datacenter else round_trips_ms.get(node, inf)
-
-        return sorted(nodes, key=distance_ms)
+        distant, round_trips_ms = self._topology.distant, self._peers.round_trips_ms
+        return sorted(nodes, key=lambda node: round_trips_ms.get(node, inf) if node in distant else -1.0)
 
     def _hedge_ms(self, nodes: Iterable[messages.NodeId]) -> float:
         """After this time, the answers of these nodes count as slow. The way to another data centre takes longer."""
-        topology = self._topology
-        distant = [
-            node for node in nodes if topology.datacenter_of.get(node, topology.datacenter) != topology.datacenter
-        ]
+        distant = self._topology.distant.intersection(nodes)
         return self._config.hedge_ms + max((self._peers.round_trips_ms.get(node, 0.0) for node in distant), default=0.0)
 
     def _observe(self, stamp: int) -> bool:

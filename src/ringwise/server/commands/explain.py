@@ -78,7 +78,7 @@ def _copy(
     state = records.unpack(copy.record) if copy.record else records.NOTHING
     names_of = {member: topology.members[member].name for member in topology.members}
     return {
-        "node": topology.members[copy.owner].name,
+        "node": topology.name_of(copy.owner),
         "id": copy.owner.hex(),
         "state": copy.state,
         "compared": _compared(copy.record, others) if copy.state == ANSWERED else "",

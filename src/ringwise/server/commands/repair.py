@@ -30,7 +30,7 @@ def rw_repair(call: Call) -> None:
         case [b"SLOT", _]:
             slot = slot_in(words[1])
             if node.id not in topology.owners[slot]:
-                owners = ", ".join(topology.members[owner].name for owner in topology.owners[slot])
+                owners = ", ".join(topology.name_of(owner) for owner in topology.owners[slot])
                 raise CommandError(f"ERR this node owns no copy of slot {slot}; ask one of {owners}")
             repair.begin(slot)
             call.reply(OK)
