@@ -93,7 +93,8 @@ class AcceptBatches(NodeProtocol):
         sent = new_record
         if type(new_record) is not bytes and document.format >= FORMAT_COMPARE:
             sent = register_changes.change(record, new_record) or new_record
-        if records.size_of(sent) > SMALL_BYTES:
+        size = records.size_of(sent)
+        if size > SMALL_BYTES:
             return False
         place = number, key.rkey[:BUCKET_BYTES], fast
         batch = self.open.get(place)
@@ -107,7 +108,7 @@ class AcceptBatches(NodeProtocol):
         batch.present.append(record)
         batch.records.append(new_record)
         batch.sent.append(sent)
-        batch.size += records.size_of(sent)
+        batch.size += size
         if batch.size > self._config.frame_bytes_max // 2:
             self._send(self.open.pop(place))
         return True

@@ -294,8 +294,9 @@ class Registers(NodeProtocol):
         if record is None:
             self._loader.load(key.slot, key.rkey, partial(self._begin_soon, key), partial(self._fail, key))
             return
-        operations = key.operations() if key.runs else key.waiting
-        reads = not key.changes and all(operation.name == READ_LATEST for operation in operations)
+        reads = not key.changes
+        for operation in key.operations() if key.runs else key.waiting:  # faster than `all`
+            reads = reads and operation.name == READ_LATEST
         promise = self._promised.pop(key.rkey, None) if not reads else None
         if promise is not None and promise == registers.ballots_in(record) and self._has_majority(key.slot):
             same = record if not (key.runs or key.tries) else None  # others may have changed it since

@@ -38,6 +38,10 @@ NO_BALLOT = bytes(BALLOT_BYTES)  # below all ballots
 NODE_BYTES = 6
 _ORDINARY = 1 << 63
 _NO_DIGEST = bytes(8)
+# Made once, because each operation takes these parts of a record several times.
+_FORM = slice(FORM_AT, FORM_AT + 1)
+_DIGEST = slice(COUNT_AT, PROMISED_AT)
+_BALLOTS = slice(PROMISED_AT, REGISTER_BASE_AT - 4)
 
 
 class Register(NamedTuple):
@@ -70,7 +74,7 @@ def encode(promised: bytes, accepted: bytes, state: bytes, base: bytes) -> bytes
 
 def ballots_in(record: bytes) -> bytes:
     """The promised ballot, and the accepted one behind it; b"" for an ordinary record."""
-    return record[PROMISED_AT : REGISTER_BASE_AT - 4] if is_register(record) else b""
+    return record[_BALLOTS] if record[_FORM] == b"\x08" else b""
 
 
 def ballot_of(stamp: int, proposer: bytes, *, fast: bool = False) -> bytes:
@@ -103,7 +107,7 @@ def votes_needed(ballot: bytes, owners: int) -> int:
 
 def is_register(record: bytes) -> bool:
     """Whether the key is linearizable. HOT"""
-    return record[FORM_AT : FORM_AT + 1] == b"\x08"
+    return record[_FORM] == b"\x08"
 
 
 def decode(record: bytes) -> Register:
@@ -117,7 +121,7 @@ def decode(record: bytes) -> Register:
 
 def digest_of(record: bytes) -> bytes:
     """The digest of everything in a record: in that of a linearizable key, its promise is included. Eight zeros for no record."""
-    return record[COUNT_AT:PROMISED_AT] if is_register(record) else record[:CHECKSUM_BYTES] or _NO_DIGEST
+    return record[_DIGEST] if record[_FORM] == b"\x08" else record[:CHECKSUM_BYTES] or _NO_DIGEST
 
 
 def has_promise_after(record: bytes, stamp: int) -> bool:

@@ -73,9 +73,8 @@ class RegisterAcceptor(NodeProtocol):
             self._loader.load(slot, rkey, partial(self.vote, question, then), refuse)
             return
         if ballot and not record and stamp_of(ballot) < self._shared.floor:
-            then(
-                Vote(b"", refused=messages.OBSOLETE_FRAME)
-            )  # V8: the record was dropped, and with it the promises from before
+            # V8: the record was dropped, and with it the promises from before.
+            then(Vote(b"", refused=messages.OBSOLETE_FRAME))
             return
         register = registers.decode(record)
         if ballot and ballot < register.promised:
@@ -134,7 +133,7 @@ class RegisterAcceptor(NodeProtocol):
             refused = [(position, refusal) for position in range(len(slots))]
             self._peers.post(link, encode(WriteReply(message.id, [], [], refused)))
             return
-        found = [self._store.find(*row) for row in zip(slots, rkeys, strict=True)]
+        found = list(map(self._store.find, slots, rkeys))
         present = [_NOT_IN_MEMORY if record is None else registers.digest_of(record) for record in found]
         others: set[int] = set()  # positions of records that were made from another one
         if b"".join(present) != message.digests:
