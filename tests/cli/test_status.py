@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from tests.server.fake import Connection, FakeNode
 
 from ringwise.cli.node_client import NodeClient, NodeError, Reply
-from ringwise.cli.status import ATTENTION, ClusterStatus, MemberStatus, status
+from ringwise.cli.status import ATTENTION, ChangeStatus, ClusterStatus, MemberStatus, status
 
 
 def answer(connection: Connection, arguments: tuple[str, ...]) -> Reply:
@@ -93,3 +93,8 @@ def test_members_of_one_host_stand_together(
     monkeypatch.setattr(import_module("ringwise.cli.status"), "cluster_status", lambda _node: cluster)
     lines = CliRunner().invoke(status).output.splitlines()[1:]
     assert [line.split()[:2] for line in lines] == expected
+
+
+def test_a_change_tells_its_bytes() -> None:
+    change = ChangeStatus(["n4"], [], [], [], planning=False, moves=4_000, moves_left=3_000, slot_bytes=2_000.0)
+    assert str(change) == "n4 joins: 1,000 of 4,000 slots moved (25%), about 2 MB of 8 MB"

@@ -30,6 +30,7 @@ from ringwise.runtime.http import HttpServer
 from ringwise.runtime.memory import resident_bytes
 from ringwise.runtime.server import ClientServer
 from ringwise.runtime.turn import Turn
+from ringwise.server.commands.members import moves_made
 from ringwise.server.commands.replace import under_replicated
 from ringwise.server.commands.table import TABLE
 from ringwise.storage.lsm import LsmEngine
@@ -71,6 +72,7 @@ TEXTS = {
     "ringwise_gossip_suspicions_total": "Times that a member became suspect.",
     "ringwise_gossip_deaths_total": "Times that a member was declared dead.",
     "ringwise_slot_moves_left": "Moves of slots to other members that are planned and not over yet.",
+    "ringwise_slot_moves_done": "Moves of slots that are over, of the change that is under way.",
     "ringwise_under_replicated_slots": "Slots of which fewer copies than configured are complete and reachable.",
     "ringwise_hints": "Hints that the node keeps for members that missed a write.",
     "ringwise_hints_max": "The limit on hints (--hints-max).",
@@ -196,6 +198,7 @@ class NodeMetrics(Collector):
         hints, repair, bootstrap, tombstones = node.hints, node.repair.tally, node.bootstrap, node.tombstones
         return {
             "ringwise_slot_moves_left": document.moves_left() if document is not None else 0,
+            "ringwise_slot_moves_done": moves_made(document) if document is not None else 0,
             "ringwise_under_replicated_slots": under_replicated(node),
             "ringwise_hints": hints.waiting,
             "ringwise_hints_max": node.config.hints_max,

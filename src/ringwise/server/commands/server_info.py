@@ -13,6 +13,7 @@ from ringwise.core.data.record import alarms
 from ringwise.server.arguments import integer_of
 from ringwise.server.call import Call, Command
 from ringwise.server.commands.connection import REDIS_VERSION
+from ringwise.server.commands.members import moves_made
 from ringwise.server.commands.replace import under_replicated
 from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity
 from ringwise.server.hot_keys import HotKey
@@ -367,6 +368,7 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             if topology.document
             else "",
             "slot_moves_left": topology.document.moves_left() if topology.document else 0,
+            "slot_moves_done": moves_made(topology.document) if topology.document else 0,
             "filling_members": ",".join(topology.name_of(each) for each in sorted(topology.bootstrapping)),
             "filling": int(node.bootstrap.active),
             "fill_percent": int(100 * node.bootstrap.share),
