@@ -72,7 +72,14 @@ def run(port: int, commands: Sequence[str], level: str = "quorum") -> list[Any]:
     ) as client:
         client.response_callbacks.clear()  # the answers as they come
         client.execute_command("RW.CONSISTENCY", level)
-        return [client.execute_command(*words.split(" ")) for words in commands]
+        return [_as_before(client.execute_command(*words.split(" "))) for words in commands]
+
+
+def _as_before(answer: Any) -> Any:
+    """The version before has no rule `cache_ms` in a bucket. It is left out if it has its default."""
+    if isinstance(answer, list) and "cache_ms" in answer and answer[(at := answer.index("cache_ms")) + 1] == 0:
+        del answer[at : at + 2]
+    return answer
 
 
 def has_history() -> bool:

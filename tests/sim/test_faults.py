@@ -131,8 +131,13 @@ LOADED = Scenario(memtable_bytes=20_000, cache_bytes=1_000, segment_bytes=4_000,
 
 
 def one_acknowledgement_too_few(patch: Patch) -> None:
-    needed = Level.needed_writes
-    patch.setattr(Level, "needed_writes", lambda *at: max(1, needed(*at) - 1))
+    close = WriteBatch.close
+
+    def close_with_less(self: WriteBatch) -> None:
+        close(self)
+        self.tally.need = max(1, self.need - 1)
+
+    patch.setattr(WriteBatch, "close", close_with_less)
 
 
 def repeated_answer_counted_twice(patch: Patch) -> None:

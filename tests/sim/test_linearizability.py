@@ -320,5 +320,5 @@ def test_a_wrong_reply_in_a_long_run_is_found(seed: int, kind: str) -> None:
 
 def test_an_expiry_that_each_node_judges_by_its_own_clock_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(versions, "with_agreed_expiry", lambda record, _wall_ms: record)
-    violations = (violation for seed in (2, 8, 9) for violation in run(seed, linearizable=True).violations)
+    violations = (violation for seed in (12, *range(1, 12)) for violation in run(seed, linearizable=True).violations)
     assert any("not linearizable" in violation for violation in violations)

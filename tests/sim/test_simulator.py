@@ -86,7 +86,7 @@ def test_other_seeds_are_other_histories() -> None:
 def test_a_failing_history_shows_what_happened_and_how_to_repeat_it(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr("ringwise.core.consistency.Level.needed_reads", lambda *_: 1)  # every read asks one owner
+    monkeypatch.setattr("ringwise.core.cluster.topology.Replicas.needed", lambda *_: 1)  # one owner is enough
     for seed in range(1, 25):
         failed = command.main(["--seed", str(seed)])
         output = capsys.readouterr().out
