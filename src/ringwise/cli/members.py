@@ -53,7 +53,7 @@ def leave(name: str, node: NodeClient, as_json: bool) -> None:
 @click.command()
 @click.argument("name", required=False)
 @click.option("--datacenter", multiple=True, metavar="NAME", help="All members of this data centre. May be repeated.")
-@click.option("--force", is_flag=True, help="Also if the data centre has most voters, or the only copies of a bucket.")
+@click.option("--force", is_flag=True, help="Needs no vote, and DROPS the buckets that have no copy elsewhere.")
 @at_node
 @as_json
 def remove(name: str | None, datacenter: tuple[str, ...], force: bool, node: NodeClient, as_json: bool) -> None:

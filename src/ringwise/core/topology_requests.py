@@ -174,7 +174,12 @@ class TopologyRequests(NodeProtocol):
                 )
             )
         elif not force:
-            done(Refused("too few voters are up to agree; if the data centre is stopped for good, use --force"))
+            done(
+                Refused(
+                    "too few voters are up to agree; if the data centre is stopped for good, use --force, "
+                    "which also drops the buckets that have no copy elsewhere"
+                )
+            )
         else:
             try:
                 imposed = self._paxos.impose(change, self._now.now_ms)

@@ -51,7 +51,7 @@ def plan(
         if copies:
             # If a whole data centre was removed, the list may begin with its members.
             is_mixed = previous and (len(datacenters) > 1 or max(map(len, previous)) > copies)
-            kept = _only(previous, local) if previous and is_mixed else previous
+            kept = _owners_among(previous, local) if previous and is_mixed else previous
             plans.append(_plan_datacenter(local, copies, kept, slots))
     return plans[0] if len(plans) == 1 else [sum(lists, ()) for lists in zip(*plans, strict=True)]
 
@@ -64,7 +64,7 @@ def by_datacenter(members: Iterable[Member]) -> dict[str, list[Member]]:
     return datacenters
 
 
-def _only(owners: Sequence[tuple[NodeId, ...]], members: Sequence[Member]) -> Owners:
+def _owners_among(owners: Sequence[tuple[NodeId, ...]], members: Sequence[Member]) -> Owners:
     ids = {member.id for member in members}
     lists = {nodes: tuple(node for node in nodes if node in ids) for nodes in set(owners)}
     return [lists[nodes] for nodes in owners]

@@ -102,7 +102,7 @@ def remove(document: Document, name: str, node: NodeId) -> Document | None:
         raise ChangeRefused("a node is being filled in the place of a lost one: wait for it", again=True)
     following = _without_members(document, [member])
     _check_copies(document, following.members, document.buckets)
-    if names := ", ".join(rules.label for rules in _without_copy(following)):
+    if names := ", ".join(rules.label for rules in _buckets_without_copy(following)):
         raise ChangeRefused(
             f"{name} has the last copy of keys in bucket {names}: start it again, or give these keys up: ringwise replace {name}"
         )
@@ -118,13 +118,13 @@ def remove_datacenters(document: Document, names: Collection[str], *, force: boo
     if not document.formed:
         raise ChangeRefused("the cluster holds no data yet: start all nodes on empty directories")
     following = _without_members(document, removed)
-    doomed = _without_copy(following)
-    if any(not rules.number for rules in doomed):
+    dropped = _buckets_without_copy(following)
+    if any(not rules.number for rules in dropped):
         raise ChangeRefused(
             "some keys of bucket 0 have no copy in any other data centre: start one of their owners again"
         )
-    if doomed and not force:
-        labels = ", ".join(rules.label for rules in doomed)
+    if dropped and not force:
+        labels = ", ".join(rules.label for rules in dropped)
         raise ChangeRefused(f"bucket {labels} has no copy in any other data centre; --force drops it with all its keys")
 
     def without_them(rules: BucketRules) -> BucketRules:
@@ -136,7 +136,7 @@ def remove_datacenters(document: Document, names: Collection[str], *, force: boo
         r, w = ("all" if each.isdigit() and int(each) > least_copies(n) else each for each in (rules.r, rules.w))
         return structs.replace(rules, n=n, r=r, w=w)
 
-    return structs.replace(following, buckets=[without_them(each) for each in document.buckets if each not in doomed])
+    return structs.replace(following, buckets=[without_them(each) for each in document.buckets if each not in dropped])
 
 
 def _without_members(document: Document, removed: Sequence[Member]) -> Document:
@@ -160,7 +160,7 @@ def _without_members(document: Document, removed: Sequence[Member]) -> Document:
     )
 
 
-def _without_copy(document: Document) -> list[BucketRules]:
+def _buckets_without_copy(document: Document) -> list[BucketRules]:
     """Bucket 0 and those with slots of their own, if all owners of one of their slots are removed, or have lost their data."""
     former = {each.id for each in document.former}
     empty = former.union(document.lost, document.bootstrapping)

@@ -161,14 +161,12 @@ class Topology:
             if scope == LOCAL:
                 scoped = self.part(replicas, self._local_datacenter(replicas.serving or replicas.owners))
             else:
-                scoped = msgspec.structs.replace(replicas, parts=tuple(self.parts(replicas)))
+                scoped = msgspec.structs.replace(replicas, parts=tuple(self._parts(replicas)))
             self._scopes[number, scope] = scoped
         return scoped
 
-    def parts(self, replicas: Replicas) -> list[Replicas]:
+    def _parts(self, replicas: Replicas) -> list[Replicas]:
         """The replicas in each data centre that has owners."""
-        if not self.spans_datacenters:
-            return [replicas]
         return [self.part(replicas, name) for name in sorted({self.datacenter_of[owner] for owner in replicas.owners})]
 
     def part(self, replicas: Replicas, datacenter: str) -> Replicas:

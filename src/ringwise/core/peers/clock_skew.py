@@ -47,9 +47,8 @@ class ClockSkew:
         # The same, as the peer has told it unasked. This is wrong if the message was delayed.
         self._announced: dict[NodeId, float] = {}
         self.own_ms = 0.0  # the same of this machine, at the last comparison
-        self._recent_clocks: dict[
-            int, float
-        ] = {}  # clocks of the last minute, as in `_clocks`, and until when they count
+        # Clocks of the last minute, as in `_clocks`, and until when they count.
+        self._recent_clocks: dict[int, float] = {}
         self._ask_ms = 0.0
         self._reported_ms = 0.0  # the skew in the condition: small differences between measurements do not change it
 
