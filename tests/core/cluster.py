@@ -19,7 +19,7 @@ from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.data.dots import DotSource
-from ringwise.core.data.keys import BUCKET_BYTES, key_of, position_of
+from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, key_of, position_of
 from ringwise.core.errors import Failure
 from ringwise.core.handoff.hints import BUCKET as HINTS
 from ringwise.core.hybrid_clock import HybridClock
@@ -53,6 +53,7 @@ class DictStore:
         self.live: frozenset[bytes] = frozenset()  # incarnations in force
         self.tree = MerkleTree()
         self.tree.clear()
+        self.victims: list[bytes] = []
         self.walks = 0
         self.walking: list[Callable[[], None]] = []
         self.slow_walks = False  # they wait for `walked`
@@ -71,7 +72,7 @@ class DictStore:
         else:
             assert rkey not in self.cold
             assert base is None or base == self.records.get(rkey, b"")[:8]
-        if rkey[:BUCKET_BYTES] in self.live:
+        if rkey[:BUCKET_BYTES] in self.live and not is_memory_row(rkey):
             self.tree.apply(slot, rkey, self.records.get(rkey, b"")[:8], record[:8])
         self.damaged.discard(rkey)
         self.records[rkey] = record
@@ -142,6 +143,17 @@ class DictStore:
             then(None if names is None else [(rkey, record[:8]) for rkey, record in held if accepts(record)], upto)
 
         return self.names(b"", start, end, limit, named)
+
+    memory_keys = 0
+
+    def set_memory_buckets(self, rules: object, fresh: object) -> None:
+        """This store has no limit: it evicts the `victims`."""
+
+    def victim(self) -> tuple[int, bytes, bytes] | None:
+        while self.victims:
+            if self.records.get(rkey := self.victims.pop()):
+                return slot_of_row(rkey), rkey, self.records[rkey]
+        return None
 
     def set_live_buckets(
         self, live: Collection[bytes], fresh: Collection[bytes], void: Sequence[tuple[bytes, bytes]]

@@ -61,6 +61,7 @@ from ringwise.storage.commitlog import CommitLog
 from ringwise.storage.identity import Identity
 from ringwise.storage.merkle_trees import MerkleTrees
 from ringwise.storage.purge import Purge
+from ringwise.storage.replay import Replay
 from ringwise.storage.store import Store
 
 KILLS = Scenario(faults=("crash", "crash all", "crash all after a reply", "crash while writing", "break", "partition"))
@@ -541,9 +542,9 @@ def suspected_too_briefly(patch: Patch) -> None:
 
 
 def last_entry_not_replayed(patch: Patch) -> None:
-    init, replay = Store.__init__, Store._replay
+    init, replay = Replay.__init__, Replay.apply
 
-    def skip_last(self: Store, *arguments: Any) -> None:
+    def skip_last(self: Replay, *arguments: Any) -> None:
         waiting: list[bytes] = []
 
         def delayed(chunk: bytes) -> None:
@@ -551,10 +552,10 @@ def last_entry_not_replayed(patch: Patch) -> None:
             if len(waiting) > 1:
                 replay(self, waiting.pop(0))
 
-        self._replay = delayed  # type: ignore[method-assign]
+        self.apply = delayed  # type: ignore[method-assign]
         init(self, *arguments)
 
-    patch.setattr(Store, "__init__", skip_last)
+    patch.setattr(Replay, "__init__", skip_last)
 
 
 def log_cut_below_what_is_synced(patch: Patch) -> None:

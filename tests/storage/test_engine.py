@@ -1,4 +1,4 @@
-"""RocksDB and the simulator's model engine behave the same."""
+"""RocksDB, LMDB and the simulator's model engine behave the same."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.data.keys import POSITION_BITS, BucketIncarnation, key_of, position_of, storage_key
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.engine import Engine
+from ringwise.storage.engines import Engines
 from ringwise.storage.errors import EngineDamaged, FlushFailed, ForeignDirectory, ReadFailed, UnknownFormat
 from ringwise.storage.lsm import _META_KEY, LsmEngine, _meta
 from ringwise.storage.walk import Rows
@@ -21,16 +22,21 @@ Open = Callable[[], Engine]
 END = SLOTS << POSITION_BITS
 
 
-@pytest.fixture(params=["lsm", "model"])
-def reopen(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Open]:
+@pytest.fixture(params=["lsm", "btree", "both", "model"])
+def reopen(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Open]:
     """Closes the engine, and opens it again on the same disk."""
     opened: list[Engine] = []
     medium = Medium()
 
+    def is_btree_row(rkey: bytes) -> bool:
+        return bool(request.param == "btree" or (request.param == "both" and sum(rkey[:6]) % 3))
+
+    monkeypatch.setattr("ringwise.storage.engines.is_btree_row", is_btree_row)
+
     def open_() -> Engine:
         if opened:
             opened.pop().close()
-        opened.append(LsmEngine(tmp_path / "engine", 1 << 20) if request.param == "lsm" else ModelEngine(medium))
+        opened.append(Engines(tmp_path, 1 << 20) if request.param != "model" else ModelEngine(medium))
         return opened[-1]
 
     yield open_

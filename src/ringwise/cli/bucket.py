@@ -18,6 +18,7 @@ F = TypeVar("F", bound=Callable[..., object])
 TIMEOUT_S = 15.0  # the members have to agree, which may take several attempts
 UNCHANGED = {"r": "default", "w": "default", "policy": "siblings", "ttl": 0, "cache_ms": 0, "flushes": 0}
 COLUMNS = ("bucket", "n", "r", "w", "policy", "ttl", "cache_ms", "engine", "flushes")
+MEMORY_COLUMNS = ("max_mb", "eviction", "log")
 
 
 @click.group()
@@ -28,7 +29,20 @@ def bucket() -> None:
 def _rules(command: F) -> F:
     """The options for the rules of a bucket."""
     for option in (
-        click.option("--engine", help="Where its rows are kept: lsm."),
+        click.option(
+            "--log",
+            type=click.Choice(["on", "off"]),
+            help="Engine memory. With off, a node that crashes loses what was written since its last snapshot.",
+        ),
+        click.option(
+            "--eviction", help="Engine memory: lru evicts the least recently used keys, lfu the least often used."
+        ),
+        click.option(
+            "--max-mb", type=int, metavar="MIB", help="Engine memory: the limit on each node.  [default: 256]"
+        ),
+        click.option(
+            "--engine", help="Of a new bucket: lsm; btree, for mostly reads; memory, for a cache.  [default: lsm]"
+        ),
         click.option(
             "--ttl",
             type=click.IntRange(min=0),
@@ -104,7 +118,7 @@ def set_(name: str, node: NodeClient, as_json: bool, **rules: str | int | None) 
     """Change rules of bucket NAME. If N changes, the cluster copies or deletes data."""
     arguments = _arguments(rules)
     if not arguments:
-        raise click.UsageError("give a rule to change: --n, --level, --r, --w, --policy, --ttl or --cache-ms")
+        raise click.UsageError("give a rule to change, such as --n, --level, --policy, --ttl or --max-mb")
     _print_rules(_call(node, "SET", name, *arguments), as_json)
 
 
@@ -140,5 +154,6 @@ def _print_rules(bucket: dict[str, Any], as_json: bool) -> None:
 
 
 def _print(buckets: list[dict[str, Any]]) -> None:
-    for line in aligned([COLUMNS, *([str(each[column]) for column in COLUMNS] for each in buckets)]):
+    columns = COLUMNS + (MEMORY_COLUMNS if any("max_mb" in each for each in buckets) else ())
+    for line in aligned([columns, *([str(each.get(column, "-")) for column in columns] for each in buckets)]):
         click.echo(line)

@@ -58,6 +58,7 @@ from ringwise.core.rebalancing.surplus_copies import SurplusCopies
 from ringwise.core.repair.anti_entropy import AntiEntropy
 from ringwise.core.repair.bootstrap import Bootstrap
 from ringwise.core.replica.catch_up import CatchUp
+from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.replica.replica import Replica
 from ringwise.core.replica.shared_state import SharedState, TopologyChange
@@ -135,6 +136,7 @@ class Node:
         self.bucket = self.buckets.home  # the default bucket
         self._views: dict[int, BucketView] = {}
         store.set_live_buckets(frozenset(self.buckets.live), frozenset(), self.buckets.void_ranges())
+        self.eviction = Eviction(shared)
 
         # Separate, so that the number of pings does not change other choices.
         chance = random.Random(rng.getrandbits(32))
@@ -154,7 +156,7 @@ class Node:
         self.reads = reads = ReadCoordinator(shared, forming, forwarding, registers, self.fallbacks, self.catch_up)
         self.writes = WriteCoordinator(shared, forming, forwarding, registers, reads, self.hints, self.fallbacks)
         self.relays = self.writes.quorum.relays
-        self.updates = ReadModifyWrite(shared, forming, forwarding, registers, reads, self.writes)
+        self.updates = ReadModifyWrite(shared, forming, forwarding, registers, reads, self.writes, self.hints)
         self.forward_receiver = ForwardReceiver(shared, self.writes, self.updates, registers)
         self.scans = ScanCoordinator(shared, self.reads)
         self.merging = MergeFunctions(shared, self.reads, self.writes, merger or NoMerger())
@@ -292,6 +294,8 @@ class Node:
         self._send_votes()
         self._requests.check()
         self._turn_end.run()
+        if self.eviction.has_buckets:
+            self.eviction.end_turn()
         self._barrier.end_turn()
         self._tombstones.end_turn()
         self.store.end_turn()
@@ -476,6 +480,7 @@ class Node:
         if ended or begun:
             self._views = {number: view for number, view in self._views.items() if not view.bucket.dropped}
             self.store.set_live_buckets(frozenset(buckets.live), begun, buckets.void_ranges() if ended else [])
+        self.eviction.apply_rules(begun)
         change = TopologyChange(ended, topology.changed_max != self._changed)
         self._changed = topology.changed_max
         for protocol in (self.writes, self.hints, self.reads, self.scans, self.registers):

@@ -33,7 +33,7 @@ from ringwise.runtime.turn import Turn
 from ringwise.server.commands.members import moves_made
 from ringwise.server.commands.replace import under_replicated
 from ringwise.server.commands.table import TABLE
-from ringwise.storage.lsm import LsmEngine
+from ringwise.storage.engines import Engines
 from ringwise.storage.store import Store
 
 TEXTS = {
@@ -102,7 +102,8 @@ TEXTS = {
     "ringwise_merges_total": "Values that merge functions of buckets have made from siblings.",
     "ringwise_merges_failed_total": "Calls of merge functions that failed.",
     "ringwise_dot_collisions_total": "Times that two versions had the same dot but different contents, which must never happen.",
-    "ringwise_memory_bytes": "Estimated memory by use: records not flushed yet, cached records, cached blocks of SSTables.",
+    "ringwise_memory_bytes": "Estimated memory by use: the memtable, cached records, cached blocks, and memory buckets.",
+    "ringwise_evicted_keys_total": "Keys that buckets of the engine memory have evicted on this node.",
     "ringwise_flush_pressure_ratio": "How full the memtable is. A flush is due at 1, and above 2 the node refuses writes.",
     "ringwise_disk_bytes": "Size of the files in the data directory, by kind.",
     "ringwise_disk_free_bytes": "Free space of the file system with the data directory.",
@@ -142,7 +143,7 @@ class NodeMetrics(Collector):
 
     node: Node
     store: Store
-    engine: LsmEngine
+    engine: Engines
     turn: Turn
     server: ClientServer
     http: HttpServer
@@ -231,11 +232,13 @@ class NodeMetrics(Collector):
         memory = {
             "memtable": store.memtable_bytes,
             "record_cache": store.cache_bytes,
-            "block_cache": engine.cache_bytes,
+            "block_cache": engine.lsm.cache_bytes,
+            "memory_buckets": sum(bucket.size_bytes for bucket in store.memory.buckets.values()),
         }
         disk = shutil.disk_usage(self.data_dir)
         values: dict[str, Value] = {
             "ringwise_memory_bytes": By(("use",), memory),
+            "ringwise_evicted_keys_total": self.node.eviction.evicted,
             "ringwise_flush_pressure_ratio": store.pressure,
             "ringwise_disk_bytes": By(("kind",), {"log": store.log_bytes, "tables": engine.table_bytes}),
             "ringwise_disk_free_bytes": disk.free,

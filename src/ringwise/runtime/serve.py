@@ -2,7 +2,7 @@
 
     data directory (lock, identity) ─▶ store (replays its log) ─▶ topology ─▶ node ─▶ client ports ─▶ peer port ─▶ ready
                                                                                │
-    SIGTERM ─▶ no new requests, open ones answered ─▶ links closed ─▶ threads idle ─▶ log synced ─▶ mark of a clean stop
+    SIGTERM ─▶ no new requests, open ones answered ─▶ links closed ─▶ last flush ─▶ log synced ─▶ mark of a clean stop
 
 * If the data directory belongs to a cluster, the node goes on there. Otherwise it founds a cluster, or joins that of `--join`
   (T3). With `--join` it never founds one, however long it is refused.
@@ -60,24 +60,24 @@ from ringwise.runtime.passwords import Passwords, peer_key
 from ringwise.runtime.peer_authentication import Authenticator, PasswordAuthenticator
 from ringwise.runtime.peers import Dialer, Peers
 from ringwise.runtime.server import ClientServer
-from ringwise.runtime.settings import MEBIBYTE, Settings, StartError, password_lines
+from ringwise.runtime.settings import MEBIBYTE, Settings, StartError, block_cache_mb, password_lines
 from ringwise.runtime.sockets import address_text, check_ports
 from ringwise.runtime.tls import Certificates
 from ringwise.runtime.turn import Turn
 from ringwise.runtime.worker import ThreadWorker
-from ringwise.server.clients import Clients
+from ringwise.server.clients import Clients, Usage
 from ringwise.storage.disk import OsDisk
+from ringwise.storage.engines import Engines
 from ringwise.storage.errors import DataLost, StorageError
 from ringwise.storage.identity import Identity, open_identity
-from ringwise.storage.lsm import LsmEngine
 from ringwise.storage.store import Store, StoreConfig
 
 TOPOLOGY_FILE = "topology"
-ENGINE_DIRECTORY = "engine"
 EARLY_MAX = 0.4  # a flush begins at 60 to 100% of its limits (S5)
 PRESSURE_MAX = 1.5  # above it, large values wait until flushes catch up; at 2 the store refuses writes
 JOIN_TIMEOUT_S = 12.0  # longer than a cluster needs to decide (10 s)
 JOIN_PAUSE_S = 0.3
+STOP_SLICE_MS = 50.0  # of the last flush, when no client waits any more
 SHARED_PORTS_TIMEOUT_S = 10.0  # the shared ports open then, although the node is not ready yet
 CERTIFICATE_CHECK_S = 60.0
 ADDRESS_PAUSE_MS = 1_000.0  # before this node proposes its new address again
@@ -169,7 +169,7 @@ class Process:
 
         identity.check_log()
         config = _node_config(settings)
-        engine = LsmEngine(settings.data_dir / ENGINE_DIRECTORY, open_files_max=file_limits.engine)
+        engine = Engines(settings.data_dir, block_cache_mb(settings.cache_mb) * MEBIBYTE, file_limits.engine)
         conditions = Conditions()
         self._condition_log = log.ConditionLog(conditions)
         self._store = store = Store(
@@ -234,7 +234,7 @@ class Process:
             os.getpid(),
             started_ms,
             settings.sync,
-            lambda: usage()._replace(disk_bytes=store.log_bytes + engine.table_bytes),
+            partial(self._usage, engine),
             # Only for `ringwise dev`.
             partition=peers.set_partition if settings.stop_with_stdin and not settings.shares_ports else None,
             multi=settings.multi,
@@ -311,11 +311,12 @@ class Process:
         self._turn.stop()
         await self._turn.ended()
         await self._merger.close()
+        is_flushed = await self._flush_for_stop()
         await self._worker.close()
         clean = not self._store.failed
         log_end = self._store.close() if clean else 0
         # Without the mark, the next start draws a new incarnation (V2).
-        if clean and not (self._node.loader.damaged or self._node.dots.retired):
+        if clean and is_flushed and not (self._node.loader.damaged or self._node.dots.retired):
             try:
                 self._identity.stopped(log_end, self._node.dots.next_epoch)
             except OSError as error:  # the disk is full; only the mark is lost
@@ -332,6 +333,19 @@ class Process:
                 raise Replaced(story)
             log.info("left", reason=story)
         return 0 if clean else 1
+
+    async def _flush_for_stop(self) -> bool:
+        """Flushes the memtable if the next start needs that. False if this has failed."""
+        if not self._store.needs_last_flush or self._node.replaced is not None:
+            return True
+        log.info("flushing", bytes=self._store.memtable_bytes)
+        errors: list[BaseException | None] = []
+        self._store.checkpoint(lambda: None, errors.append)
+        while not errors:
+            await asyncio.sleep(0 if self._store.background(STOP_SLICE_MS) else 0.005)
+        if errors[0] is not None:
+            log.warning("not_flushed", reason=errors[0])
+        return errors[0] is None
 
     def _refresh_certificates(self) -> None:
         if self._certificates is not None:
@@ -436,6 +450,14 @@ class Process:
                 log.info("filling")
             else:
                 log.info("filled", keys=node.bootstrap.received)
+
+    def _usage(self, engine: Engines) -> Usage:
+        buckets = self._store.memory.buckets.values()
+        return usage()._replace(
+            disk_bytes=self._store.log_bytes + engine.table_bytes,
+            evicted_keys=self._node.eviction.evicted,
+            memory_buckets=[(each.rules, len(each.entries), each.size_bytes) for each in buckets],
+        )
 
     def _is_congested(self) -> bool:
         """Whether this node gets more than its peers or its flushes can handle. It does not wait for a flush that fails:

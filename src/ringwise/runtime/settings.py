@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
@@ -87,8 +88,32 @@ def password_lines(file: Path) -> list[str]:
 
 
 def machine_memory_mb() -> int:
-    """The memory of this machine."""
-    return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") // MEBIBYTE
+    """The memory of this machine, or the limit of the container if that is less."""
+    return min([os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"), *cgroup_limits()]) // MEBIBYTE
+
+
+def cgroup_limits(root: Path = Path("/")) -> Iterator[int]:
+    """The memory limits in bytes of this process's control group, and of those above it. Only Linux has them."""
+    groups = root / "proc/self/cgroup"
+    for line in groups.read_text().splitlines() if groups.exists() else ():
+        _, controller, name = line.split(":", 2)
+        if controller in ("", "memory"):  # version 2, or version 1
+            group = Path(name.lstrip("/"))
+            for each in (group, *group.parents):
+                file = (
+                    root
+                    / "sys/fs/cgroup"
+                    / controller
+                    / each
+                    / ("memory.limit_in_bytes" if controller else "memory.max")
+                )
+                if os.access(file, os.R_OK) and (limit := file.read_text().strip()).isdigit():
+                    yield int(limit)
+
+
+def block_cache_mb(cache_mb: int) -> int:
+    """For RocksDB's filters, indexes and blocks, beside the cache of records. A filter takes 1.25 bytes a key."""
+    return max(8, cache_mb // 4)
 
 
 def default_memtable_mb() -> int:
@@ -99,4 +124,4 @@ def default_memtable_mb() -> int:
 
 def default_cache_mb() -> int:
     """A 16th of the machine, so that a trial cluster of three nodes leaves most of it free."""
-    return max(64, machine_memory_mb() // 16)
+    return max(16, machine_memory_mb() // 16)

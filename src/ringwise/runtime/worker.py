@@ -9,9 +9,8 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
-# One for the sync of the log, one for a new SSTable, two for reads: none of them waits behind the others. All spend their time in
-# system calls and in RocksDB, outside the interpreter lock.
-THREADS = 4
+# The sync of the log, a flush, two groups of reads, a walk, a compaction and a backup: none of them waits behind the others.
+THREADS = 7
 
 
 class ThreadWorker:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
+from ringwise.core.cluster.document import BucketRules
 from ringwise.core.consistency import Level
 from ringwise.server.command_queue import CommandQueue
 from ringwise.server.errors import printable
@@ -37,7 +38,9 @@ class Usage(NamedTuple):
     machine_bytes: int = 0
     user_s: float = 0.0
     system_s: float = 0.0
-    disk_bytes: int = 0  # of the commit log and the SSTables
+    disk_bytes: int = 0  # of the commit log and the engines
+    evicted_keys: int = 0
+    memory_buckets: Sequence[tuple[BucketRules, int, int]] = ()  # with their keys and bytes on this node
 
 
 class Client:

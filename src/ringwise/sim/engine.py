@@ -59,6 +59,9 @@ class ModelEngine:
     def stamp(self) -> int:
         return self._medium.stamp
 
+    def unfinished(self) -> list[tuple[bytes, bytes]]:
+        return []
+
     def get_many(self, keys: Sequence[bytes]) -> list[bytes]:
         self._check_reads()
         records = self._medium.records

@@ -10,7 +10,9 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 
+from ringwise.core.data.keys import is_memory_row
 from ringwise.core.data.record import memory_size_of
+from ringwise.core.data.register import is_register
 
 SHARDS = 256
 ENTRY_BYTES = 260  # what CPython spends on an entry: two objects' headers, the dictionary's cell and the list's node
@@ -44,9 +46,10 @@ class RecordCache:
             self._evict(shard)
 
     def insert_flushed(self, slot: int, records: Iterable[tuple[bytes, bytes]]) -> None:
-        """Records of one slot, which the engine has now. Removed ones (b"") leave the cache, because the engine knows of them."""
+        """Records of one slot, which the engine has now. Removed ones (b"") leave the cache, because the engine knows of them.
+        So do the entries of `memory` buckets, which are in memory already."""
         for rkey, record in records:
-            if record:
+            if record and (not is_memory_row(rkey) or is_register(record)):
                 self.insert(slot, rkey, record)
             else:
                 self._remove(self._shards[slot % SHARDS], rkey)

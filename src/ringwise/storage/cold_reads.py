@@ -18,11 +18,13 @@ from functools import partial
 
 from ringwise.core.data.indexed_collection import indexed_if_large
 from ringwise.core.data.keys import storage_key
-from ringwise.core.data.record import is_intact
+from ringwise.core.data.record import is_intact, memory_size_of
 from ringwise.storage.cache import RecordCache
 from ringwise.storage.engine import Engine, Worker, read_each
 
 GROUP_KEYS = 256  # the callbacks of a group take the event loop about a millisecond
+GROUP_BYTES = 16 * 1024 * 1024  # then the rest of a group waits for the next one
+READ_KEYS = 32  # in one call of the engine, so a group has at most so many records above its bytes
 GROUPS_IN_FLIGHT = 2  # the worker's other threads are for the log's sync and for flushes
 
 
@@ -70,7 +72,8 @@ class ColdReads:
         self._in_flight -= 1
         if isinstance(records, BaseException):
             raise records  # a bug: `_read` raises nothing
-        for (slot, rkey), record in zip(group, records, strict=True):
+        self._queue[:0] = group[len(records) :]
+        for (slot, rkey), record in zip(group, records, strict=False):
             if self._find(slot, rkey) is None:
                 if flushes != self.flushes:
                     self._queue.append((slot, rkey))
@@ -84,6 +87,13 @@ class ColdReads:
 
 
 def _read(engine: Engine, keys: Sequence[bytes]) -> list[bytes | None]:
-    """Records in the order of the keys; None for a damaged one."""
-    records = read_each(engine, keys, len(keys))
-    return [indexed_if_large(record) if record is not None and is_intact(record) else None for record in records]
+    """The records of the first keys, until they take GROUP_BYTES; None for a damaged one."""
+    records: list[bytes | None] = []
+    size = 0
+    for stored in read_each(engine, keys, READ_KEYS):
+        record = indexed_if_large(stored) if stored is not None and is_intact(stored) else None
+        records.append(record)
+        size += memory_size_of(record or b"")
+        if size >= GROUP_BYTES:
+            break
+    return records

@@ -117,6 +117,15 @@ class OsDisk:
         os.close(self._directory)
 
 
+def sync_path(path: Path) -> None:
+    """Makes a file durable, or the names in a directory."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
 class OsFile:
     """A file that only grows."""
 

@@ -3,19 +3,20 @@
 Only a flush of the memtable writes to it.
 
 The engine has no log of its own (S2). A flush gives it sorted records, and the position up to which they include everything
-in the commit log. Records and position become visible and durable in one step, or not at all. `LsmEngine` (RocksDB) and the
-simulator's `ModelEngine` implement this interface, and pass the same tests.
+in the commit log. Records and position become visible and durable in one step, or not at all. `Engines` (RocksDB and LMDB) and
+the simulator's `ModelEngine` implement this interface, and pass the same tests.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Protocol, TypeVar
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.storage.errors import ReadFailed
 
 T = TypeVar("T")
+Pairs = list[tuple[bytes, bytes]]  # (storage key, record)
 
 
 class Worker(Protocol):
@@ -46,6 +47,9 @@ class Engine(Protocol):
     def stamp(self) -> int:
         """The greatest stamp that the store had seen at the last flush. The clock must not fall behind it."""
 
+    def unfinished(self) -> Iterable[tuple[bytes, bytes]]:
+        """After a start: rows of the last flush that are durable, but that reads may lack. They have to be flushed again."""
+
     def get_many(self, keys: Sequence[bytes]) -> list[bytes]:
         """Records in the order of the keys, b"" where there is none. Called in a worker. Raises ReadFailed."""
 
@@ -59,7 +63,7 @@ class Engine(Protocol):
         """About how many records it has."""
 
     def scan(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-        """Up to `limit` (storage key, record) with start <= key < end, ascending."""
+        """Up to `limit` (storage key, record) with start <= key < end, ascending. Raises ReadFailed."""
 
     def rows(
         self, live: Collection[bytes], start: int, end: int, limit: int, wanted: bytes = b""

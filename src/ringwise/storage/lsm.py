@@ -7,7 +7,7 @@ key of a flush is a meta key, which sorts behind every storage key and has the c
 one edit of RocksDB's manifest, so records and position arrive together or not at all (S2).
 
 In rocksdict 0.3, `SstFileWriter.finish` and `ingest_external_file` sync correctly, but hold the interpreter lock meanwhile. So
-filters and indexes have partitions, which are built while records are written, files have a limited size, and `_sync` saves most
+filters and indexes have partitions, which are built while records are written, files have a limited size, and a sync saves most
 data before `finish`, without the lock. `get` with a list releases the lock.
 """
 
@@ -17,18 +17,18 @@ import json
 import os
 import re
 import shutil
-from bisect import bisect_right
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from itertools import islice
 from pathlib import Path
 from struct import Struct
 from typing import Any
 
 from rocksdict import (
+    AccessType,
     BlockBasedIndexType,
     BlockBasedOptions,
     Cache,
+    Checkpoint,
     CompactOptions,
     DBCompressionType,
     IngestExternalFileOptions,
@@ -40,8 +40,9 @@ from rocksdict import (
 )
 
 from ringwise.core.cluster.ring import ALL_SLOTS
-from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.errors import RecordDamaged
+from ringwise.storage.compression import DICTIONARY_BYTES
+from ringwise.storage.disk import sync_path
 from ringwise.storage.errors import (
     BlockDamaged,
     EngineDamaged,
@@ -50,11 +51,11 @@ from ringwise.storage.errors import (
     ReadFailed,
     UnknownFormat,
 )
-from ringwise.storage.walk import Rows, end_key, walk_engine
+from ringwise.storage.walk import Rows, end_key, occupied_ranges, walk_engine
 
 FORMAT = 1
 _META_KEY = b"\xffringwise"  # behind all storage keys, which begin with a slot below 0x8000
-_meta = Struct(">HQQ")  # format, log position, greatest stamp
+_meta = Struct(">HQQ")  # format, log position, greatest stamp; then `btree_position` as u64, if there is one
 _STAGING = "staging"
 _CONFIG = "rocksdict-config.json"
 _ENGINE_FILES = re.compile(
@@ -77,14 +78,17 @@ class LsmEngine:
         path: str | os.PathLike[str],
         cache_bytes: int = 128 * 1024 * 1024,
         open_files_max: int = 1024,
+        read_only: bool = False,
     ) -> None:
         """At most `open_files_max` SSTables stay open. Others are opened when they are read."""
         self._path = Path(path)
         self._staging = self._path / _STAGING
-        self._prepare_directory()
+        if not read_only:
+            self._prepare_directory()
+        access = AccessType.read_only() if read_only else AccessType.read_write()
         self._options = _options(cache_bytes)
         try:
-            self._db = Rdict(str(self._path), _options(cache_bytes, open_files_max))
+            self._db = Rdict(str(self._path), _options(cache_bytes, open_files_max), access_type=access)
         except Exception as error:  # rocksdict raises bare Exception
             raise EngineDamaged(f"the storage engine in {self._path} does not open: {error}") from error
         self._ingest_options = IngestExternalFileOptions()
@@ -94,7 +98,8 @@ class LsmEngine:
         self._is_damaged = False  # as far as reads have seen
         self._compaction = CompactOptions()
         self._compaction.set_exclusive_manual_compaction(False)
-        self._position, self._stamp = self._read_meta()
+        # `btree_position` is that of the last flush with rows for the B-tree (engines.py).
+        self._position, self._stamp, self.btree_position = self._read_meta()
         self._flushes = 0
 
     @property
@@ -104,6 +109,9 @@ class LsmEngine:
     @property
     def stamp(self) -> int:
         return self._stamp
+
+    def unfinished(self) -> list[tuple[bytes, bytes]]:
+        return []
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes]:
         with self._reading():
@@ -131,9 +139,15 @@ class LsmEngine:
         return self._number("rocksdb.block-cache-usage")
 
     def scan(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-        bounds = _up_to(end)
-        items: Iterator[tuple[Any, bytes]] = self._db.items(from_key=start, read_opt=bounds)
-        return list(islice(items, limit))
+        pairs: list[tuple[bytes, bytes]] = []
+        with self._iterate(end) as keys:
+            keys.seek(start)
+            while keys.valid():
+                pairs.append((keys.key(), keys.value()))
+                if len(pairs) >= limit:
+                    break
+                keys.next()
+        return pairs
 
     def rows(self, live: Collection[bytes], start: int, end: int, limit: int, wanted: bytes = b"") -> tuple[Rows, int]:
         with self._iterate(end_key(end)) as keys:
@@ -141,7 +155,8 @@ class LsmEngine:
 
     def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:
         try:
-            ranges = self._occupied(void, first, end)
+            with self._iterate(end.to_bytes(2, "big")) as keys:
+                ranges = occupied_ranges(keys, void, first)
         except ReadFailed:  # rows that cannot be read can still be removed
             slots = [slot.to_bytes(2, "big") for slot in range(first, end)]
             ranges = [(slot + low, slot + high) for slot in slots for low, high in void]
@@ -155,15 +170,23 @@ class LsmEngine:
             self._db.compact_range(first.to_bytes(2, "big"), end.to_bytes(2, "big"), self._compaction)
 
     def empty(self) -> bool:
-        return not self.scan(b"", _META_KEY, 1)
+        try:
+            return not self.scan(b"", _META_KEY, 1)
+        except ReadFailed:  # damaged rows are rows (S4)
+            return False
+
+    def snapshot(self, directory: Path) -> None:
+        """Makes a directory with hard links to the present SSTables. Raises FlushFailed."""
+        with _flushing():
+            Checkpoint(self._db).create_checkpoint(str(directory))
 
     def close(self) -> None:
         self._db.close()
 
-    def ingest(self, files: Sequence[Path], position: int, stamp: int) -> None:
+    def ingest(self, files: Sequence[Path], position: int, stamp: int, btree_position: int) -> None:
         """Take in the files of a flush, all in one step."""
         self._db.ingest_external_file([str(file) for file in files], self._ingest_options)
-        self._position, self._stamp = position, stamp
+        self._position, self._stamp, self.btree_position = position, stamp, btree_position
 
     def _number(self, name: str) -> int:
         return self._db.property_int_value(name) or 0
@@ -189,25 +212,6 @@ class LsmEngine:
             yield keys
             keys.status()  # raises if the iterator has ended at damage, which looks like the last key
 
-    def _occupied(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> list[tuple[bytes, bytes]]:
-        """The void ranges of storage keys that have rows, in the slots first <= slot < end."""
-        ranges: list[tuple[bytes, bytes]] = []
-        highs = [high for _, high in void]
-        with self._iterate(end.to_bytes(2, "big")) as keys:
-            keys.seek(first.to_bytes(2, "big"))
-            while void and keys.valid():
-                stored: bytes = keys.key()
-                slot, prefix = stored[:2], stored[2 : 2 + BUCKET_BYTES]
-                at = bisect_right(highs, prefix)  # the first range that ends behind the key
-                if at == len(void):
-                    keys.seek((int.from_bytes(slot, "big") + 1).to_bytes(2, "big") + void[0][0])
-                elif prefix < void[at][0]:
-                    keys.seek(slot + void[at][0])
-                else:
-                    ranges.append((slot + void[at][0], slot + void[at][1]))
-                    keys.seek(slot + void[at][1])
-        return ranges
-
     def _prepare_directory(self) -> None:
         self._path.mkdir(parents=True, exist_ok=True)
         for entry in self._path.iterdir():
@@ -222,18 +226,18 @@ class LsmEngine:
             except ValueError:
                 config.unlink()
 
-    def _read_meta(self) -> tuple[int, int]:
+    def _read_meta(self) -> tuple[int, int, int]:
         meta = self._db.get(_META_KEY)
         if meta is None:
             if not self.empty():
                 raise ForeignDirectory(f"{self._path} holds a RocksDB of another program")
-            return 0, 0
+            return 0, 0, 0
         if len(meta) < _meta.size:
             raise EngineDamaged(f"the log position in {self._path} is cut short")
         written, position, stamp = _meta.unpack_from(meta)
         if written > FORMAT:
             raise UnknownFormat(f"the storage engine in {self._path}", written, FORMAT)
-        return position, stamp
+        return position, stamp, int.from_bytes(meta[_meta.size :], "big")
 
 
 class LsmWriter:
@@ -257,13 +261,14 @@ class LsmWriter:
                 else:
                     del writer[key]
 
-    def finish(self, position: int, stamp: int) -> None:
+    def finish(self, position: int, stamp: int, btree_position: int = 0) -> None:
+        btree_position = btree_position or self._engine.btree_position
         with _flushing():
-            self._writer[_META_KEY] = _meta.pack(FORMAT, position, stamp)
+            self._writer[_META_KEY] = _meta.pack(FORMAT, position, stamp) + btree_position.to_bytes(8, "big")
             for file, writer in self._writers.items():
-                _sync(file)
+                sync_path(file)
                 writer.finish()
-            self._engine.ingest(list(self._writers), position, stamp)
+            self._engine.ingest(list(self._writers), position, stamp, btree_position)
 
     def abort(self) -> None:
         for file in self._writers:
@@ -284,15 +289,6 @@ def _flushing() -> Iterator[None]:
         yield
     except Exception as error:  # rocksdict raises bare Exception
         raise FlushFailed(str(error)) from error
-
-
-def _sync(file: Path) -> None:
-    """Save the data that are written so far, without the interpreter lock, so that `finish` has little left to sync."""
-    descriptor = os.open(file, os.O_RDONLY)
-    try:
-        os.fdatasync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def _up_to(end: bytes) -> ReadOptions:
@@ -321,6 +317,8 @@ def _options(cache_bytes: int, open_files_max: int = 0) -> Options:
     options.set_writable_file_max_buffer_size(128 * 1024)  # short writes, because they run on the event loop
     if open_files_max:  # for the database, not for a writer of SSTables
         options.set_bottommost_compression_type(DBCompressionType.zstd())
+        options.set_bottommost_compression_options(-14, 3, 0, DICTIONARY_BYTES, True)  # else RocksDB's defaults
+        options.set_bottommost_zstd_max_train_bytes(100 * DICTIONARY_BYTES, True)  # each SSTable trains its dictionary
         options.set_max_background_jobs(2)
         options.set_ratelimiter(_COMPACTION_BYTES_PER_S, 100_000, 10)
         options.set_max_open_files(open_files_max)

@@ -19,6 +19,7 @@ Invariants
   record, and the listing begins again.
 * When an incarnation ends, its rows leave the tree: the trees are emptied if they have no other rows, and else built again.
   So FLUSHDB costs nothing if one bucket is in use.
+* Rows of `memory` buckets are in listings, so that they move with their slots, but in no tree (S7).
 * A rebuild goes in the order of positions. The tree of the slot under way has the rows before `_built_upto`, and no others.
 """
 
@@ -33,7 +34,7 @@ from typing import NamedTuple, TypeAlias
 from xxhash import xxh3_64_intdigest
 
 from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END, slot_of_row
-from ringwise.core.data.keys import BUCKET_BYTES, KEY_AT, POSITION_BITS, key_of, position_of, storage_key
+from ringwise.core.data.keys import BUCKET_BYTES, KEY_AT, POSITION_BITS, is_memory_row, key_of, position_of, storage_key
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.replica.merkle_tree import HASH_SHIFT, LEAF_BITS, LEAF_SHIFT, MerkleTree, leaf_of, term
 from ringwise.core.replica.store_interface import DigestsCallback, NamesCallback
@@ -220,7 +221,7 @@ class MerkleTrees:
         for slot, rkey, base, record in zip(slots, rkeys, bases, records, strict=True):
             prefix = rkey[:BUCKET_BYTES]
             if prefix != last_prefix:
-                if prefix not in live:
+                if prefix not in live or is_memory_row(prefix):
                     continue
                 last_prefix = prefix
                 self._used.add(prefix)
@@ -333,9 +334,9 @@ class MerkleTrees:
         leaves = dict.fromkeys(numbers, 0)
         for slot, rkey, _, digest_in_tree in entries:
             leaf = leaf_of(slot, key_of(rkey))
-            if leaf in leaves:
+            if leaf in leaves and not is_memory_row(rkey):
                 leaves[leaf] ^= term(rkey, digest_in_tree)
-        self._used.update(entry.rkey[:BUCKET_BYTES] for entry in entries)
+        self._used.update(entry.rkey[:BUCKET_BYTES] for entry in entries if not is_memory_row(entry.rkey))
         for leaf, value in leaves.items():
             if self.tree.ready[leaf >> LEAF_BITS]:
                 self.mended += self.tree.set_leaf(leaf, value)
@@ -376,8 +377,9 @@ class MerkleTrees:
             self._built_upto = (slot + 1) << POSITION_BITS
             return
         for row_slot, rkey, _, digest_in_tree in entries:
-            tree.add(leaf_of(row_slot, key_of(rkey)), term(rkey, digest_in_tree))
-            self._used.add(rkey[:BUCKET_BYTES])
+            if not is_memory_row(rkey):
+                tree.add(leaf_of(row_slot, key_of(rkey)), term(rkey, digest_in_tree))
+                self._used.add(rkey[:BUCKET_BYTES])
         end = upto >> POSITION_BITS
         tree.ready[slot:end] = b"\x01" * (end - slot)
         self._built_upto = upto

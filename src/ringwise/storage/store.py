@@ -4,12 +4,10 @@
     append ─▶ commit log                                                    else on disk: load()
 
 Every operation calls `find` and `put`, so these are dictionary accesses and nothing else. `append` counts the bytes of whole
-chunks. Slow work runs in the worker, and long work in slices of `background`.
+chunks. Slow work runs in the worker, and long work in slices of `background`. A bucket of the engine `memory` has its own
+entries in place of the cache (memory.py).
 
 Invariants
-* The commit log has final states, and of collections only changes (V3). Only for these does a replay read the engine. The
-  chunks of a turn may have the states of a key in another order than they were made. So a replay replaces the state from
-  which a record was made (its base), and merges it with any other.
 * What the log has above the engine's position is also in the memtable or the frozen one, at every moment. So no appended write is
   missing after a crash (S2).
 * A slot is *complete* while memory has everything that the engine has of it. Then a key that is not in memory is absent. The
@@ -21,35 +19,35 @@ Invariants
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import compress
 from typing import TypeVar
 
+from ringwise.core.cluster.document import BucketRules
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
-from ringwise.core.data.indexed_collection import indexed_if_large, is_excerpt
-from ringwise.core.data.keys import BUCKET_BYTES, key_of, storage_key
-from ringwise.core.data.record import CHECKSUM_BYTES, Indexed, is_intact
+from ringwise.core.data.keys import BUCKET_BYTES, is_btree_row, is_memory_row, key_of
+from ringwise.core.data.record import CHECKSUM_BYTES, Indexed
 from ringwise.core.data.register import is_register
-from ringwise.core.data.register_changes import changed, is_change, is_included
-from ringwise.core.data.versions import max_stamp, merge
 from ringwise.core.handoff.hints import BUCKET as HINTS
-from ringwise.core.peers.messages import decode_chunk
 from ringwise.core.replica.merkle_tree import MerkleTree
 from ringwise.core.replica.store_interface import DigestsCallback, NamesCallback
 from ringwise.core.status_conditions import Conditions
 from ringwise.storage.cache import RecordCache
+from ringwise.storage.checkpoints import Checkpoints
 from ringwise.storage.cold_reads import ColdReads
 from ringwise.storage.commitlog import CommitLog, SyncMode
 from ringwise.storage.disk import Disk
 from ringwise.storage.engine import Engine, Worker
-from ringwise.storage.errors import BlockDamaged, ReadFailed
+from ringwise.storage.errors import WritingEnded
 from ringwise.storage.flush import Flush
+from ringwise.storage.memory import MemoryEngine
 from ringwise.storage.merkle_trees import FOLD_RUN, MerkleTrees
 from ringwise.storage.purge import Purge
 from ringwise.storage.reclaim import SpaceReclaimer
 from ringwise.storage.record_search import search
+from ringwise.storage.replay import Replay
 from ringwise.storage.walk import Walks
 
 T = TypeVar("T")
@@ -60,6 +58,10 @@ REPLAY_FACTOR = 3  # the log has at most so many times the memtable's size befor
 COLLECTIONS_FACTOR = (
     4  # changed collections take at most so many times the memtable's size; a flush writes them as a whole
 )
+REPLAY_RECORDS_MAX = 2_000_000  # and so many records: a start after a crash replays them in some seconds
+STOP_RECORDS_MAX = 50_000  # with more in the log, a clean stop flushes them, so that the next start is fast
+STOP_BYTES_MAX = 64 * MEBIBYTE
+CHECKPOINT_MS = 300_000.0  # with buckets of `btree` or `memory`, a write is flushed after so long at the latest
 FREEZE_PRESSURE = 1.5  # a flush this late waits for nothing
 RETRY_MS = 1_000.0  # after a failed flush, and on a full disk
 ROOM_BYTES = 64 * MEBIBYTE  # a segment of the log: with so much free space, a full disk counts as mended
@@ -127,11 +129,16 @@ class Store:
         self._flush: Flush | None = None
         self._flush_due = False  # so that the log can be cut, though the memtable has room
         self._flush_retry_ms = 0.0
+        self._checkpoints = Checkpoints(worker)
+        self._has_timed_flushes = False
+        self._frozen_ms = clock_ms()
         self._purge: Purge | None = None
         self._reclaimer = SpaceReclaimer(engine, worker, clock_ms, config.removed_rows // 2, self._space_kept)
 
-        self._reads = ColdReads(engine, worker, self._cache, self.find, config.cold_queue_max)
+        self._reads = ColdReads(engine, worker, self._cache, self._peek, config.cold_queue_max)
         self._walks = Walks(engine, worker, self.layers, self._has_older)
+        self.memory = MemoryEngine(worker, self._walks, self._reads, self._cache, self._peek)
+        self._memory_buckets = self.memory.buckets
         self._trees = MerkleTrees(engine, worker, self.layers, self._walks.rows, lambda: self._reads.flushes, clock_ms)
         self._written_slots, self._written_rkeys = self._trees.written_slots, self._trees.written_rkeys
         self._written_bases, self._written_records = self._trees.written_bases, self._trees.written_records
@@ -139,14 +146,21 @@ class Store:
         self._sync_due_ms = 0.0
         self._wanted = 0  # somebody waits until the log is synced up to here
         self._resume_ms = 0.0  # when a full disk is looked at again
-        self.stamp = engine.stamp  # the greatest one at the start; the clock goes on above it
-        self._log = CommitLog(disk, worker, engine.position, self._replay, self._log_failed, config.segment_bytes)
+        replay = Replay(engine, self.tables)
+        self._log = CommitLog(disk, worker, engine.position, replay.apply, self._log_failed, config.segment_bytes)
         self.recovery = self._log.recovery
+        self.stamp = replay.stamp  # the greatest one at the start; the clock goes on above it
+        self._logged_records = self._memtable_records = replay.records  # since the last freeze
+        self._memtable_bytes = replay.size_bytes + ENTRY_BYTES * replay.records
+        self._collection_bytes = replay.collection_bytes
+        self._count_memtable()
 
     # -- records
 
     def find(self, slot: int, rkey: bytes) -> bytes | None:
-        """The record; b"" if there is surely none; None if only the disk can tell (`load`)."""
+        """The record; b"" if there is surely none; None if only the disk can tell (`load`). HOT"""
+        if self._memory_buckets and (bucket := self._memory_buckets.get(rkey[:BUCKET_BYTES])):
+            bucket.use(slot, rkey)
         record = self.tables[slot].get(rkey)
         if record is None:
             return self._find_older(slot, rkey) if self._has_older else b""
@@ -167,6 +181,8 @@ class Store:
         elif not record and not rkey.startswith(HINTS.prefix):
             self._removed += 1
         table[rkey] = record
+        if self._memory_buckets and (bucket := self._memory_buckets.get(rkey[:BUCKET_BYTES])):
+            bucket.put(slot, rkey, record)
 
     def replace_many(
         self, slots: Sequence[int], rkeys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
@@ -208,6 +224,8 @@ class Store:
         self._written_rkeys += rkeys
         self._written_bases += bases
         self._written_records += records
+        if self._memory_buckets:
+            self.memory.put_many(slots, rkeys, records)
         return others
 
     def load(self, slot: int, rkey: bytes, then: Callable[[], None]) -> bool:
@@ -251,7 +269,7 @@ class Store:
     ) -> bool:
         """List (row key, checksum) of the accepted records among about `limit` rows; False if too many walks wait."""
         live = (self._live or frozenset()) - {HINTS.prefix}
-        search_page = partial(search, self.find, self._engine, self._worker, accepts, then)
+        search_page = partial(search, self._peek, self._engine, self._worker, accepts, then)
         return self._walks.rows(live, start, end, limit, wanted, search_page, removed=False)
 
     def compute(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
@@ -263,6 +281,7 @@ class Store:
     ) -> None:
         """From now on, rows of other incarnations are void. The `fresh` ones have none yet."""
         self._live = frozenset({*live, HINTS.prefix})
+        self._has_timed_flushes = any(is_btree_row(prefix) or is_memory_row(prefix) for prefix in live)
         self._trees.set_live_buckets(frozenset(live), fresh)
         for prefix in self._complete_in.keys() - self._live:
             del self._complete_in[prefix]
@@ -281,6 +300,33 @@ class Store:
                 self._space_kept,
             )
 
+    def set_memory_buckets(self, rules: Mapping[bytes, BucketRules], fresh: Collection[bytes]) -> None:
+        """The live incarnations that have the engine `memory`, with their rules."""
+        self.memory.set_buckets(rules, fresh)
+
+    @property
+    def memory_keys(self) -> int:
+        """The number of keys in `memory` buckets."""
+        return sum(len(bucket.entries) for bucket in self._memory_buckets.values())
+
+    def victim(self) -> tuple[int, bytes, bytes] | None:
+        """(slot, row key, record) that should be evicted next; None if all `memory` buckets are within their limits."""
+        for bucket in self._memory_buckets.values():
+            if victim := bucket.victim():
+                return victim
+        return None
+
+    def checkpoint(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
+        """Flushes all writes so far. Then a worker runs `job`, while no other flush begins. `then` gets its result, its
+        exception, or that of the flush."""
+        self._checkpoints.add(job, then)
+
+    @property
+    def needs_last_flush(self) -> bool:
+        """Whether a clean stop should flush, because the log lacks values or would take long to replay."""
+        is_long = self._logged_records > STOP_RECORDS_MAX or self.position - self._engine.position > STOP_BYTES_MAX
+        return is_long or self._flush is not None or bool(self._memory_buckets and self._logged_records)
+
     def layers(self) -> list[list[dict[bytes, bytes]]]:
         """The tables of memory, the newest first."""
         return [self.tables, self._frozen] if self._frozen else [self.tables]
@@ -292,7 +338,10 @@ class Store:
         for chunk in chunks:
             count = _record_count(chunk)
             self._memtable_records += count
+            self._logged_records += count
             self._memtable_bytes += len(chunk) + ENTRY_BYTES * count
+        if self.memory.unlogged:
+            chunks = list(map(self.memory.as_logged, chunks))
         return self._log.append(chunks)
 
     @property
@@ -361,8 +410,10 @@ class Store:
     def background(self, budget_ms: float) -> bool:
         """Run a slice of the background work. Returns whether there is more to do at once."""
         if self.failed and not self._log.waits_for_room:
+            self._checkpoints.fail(WritingEnded(self.failure))
             return False
         deadline_ms = self._clock_ms() + budget_ms
+        self.memory.background()
         self._trees.keep_up()
         self._trees.rebuild()
         flush = self._flush
@@ -400,11 +451,21 @@ class Store:
 
     # -- private: records
 
+    def _peek(self, slot: int, rkey: bytes) -> bytes | None:
+        """As `find`, for background work: it does not keep a key from being evicted."""
+        record = self.tables[slot].get(rkey)
+        return self._find_older(slot, rkey) if record is None else record
+
     def _find_older(self, slot: int, rkey: bytes) -> bytes | None:
         if self._frozen:
             record = self._frozen[slot].get(rkey)
             if record is not None:
                 return record
+        if self._memory_buckets and (bucket := self._memory_buckets.get(rkey[:BUCKET_BYTES])):
+            record = bucket.get(slot, rkey)
+            if record is None:  # the snapshot is still loading, or the slot has linearizable keys
+                return self._cache.get(slot, rkey) if self._has_older else b""
+            return record
         record = self._cache.get(slot, rkey)
         if record is None and (
             self._complete[slot] or self._complete_in.get(rkey[:BUCKET_BYTES], self._complete)[slot]
@@ -422,58 +483,19 @@ class Store:
         self._complete_count -= self._complete[slot]
         self._complete[slot] = 0
 
-    def _replay(self, chunk: bytes) -> None:
-        columns = decode_chunk(chunk)
-        rows = zip(columns.slots, columns.rkeys, columns.bases, columns.records, strict=True)
-        for slot, rkey, base, record in rows:
-            if is_excerpt(record):  # for other owners; this node had the record already
-                continue
-            table = self.tables[slot]
-            present = table.get(rkey)
-            if present is None and (len(base) > CHECKSUM_BYTES or is_change(record)):
-                present = self._read_now(slot, rkey)
-                if present is None:
-                    continue
-            if is_change(record):
-                state = changed(present or b"", record)
-                if state is None:  # a flush or a purge was faster than the log
-                    assert is_included(record, present or b""), "the log lacks a change of a linearizable key"
-                    continue
-            else:
-                state = merge(b"", merge(present, record) if present and present[:CHECKSUM_BYTES] != base else record)
-            if type(state) is bytes:
-                state = indexed_if_large(state)
-            if isinstance(state, Indexed) and rkey not in table:
-                self._collection_bytes += state.memory_size
-            table[rkey] = state
-            self.stamp = max(self.stamp, max_stamp(state))
-        self._memtable_records += len(columns.slots)
-        self._memtable_bytes += len(chunk) + ENTRY_BYTES * len(columns.slots)
-
-    def _read_now(self, slot: int, rkey: bytes) -> bytes | None:
-        """The stored record to which a delta in the log belongs; None if it is damaged.
-
-        A damaged record loses its delta, too. Alone, the delta would look like everything that this node has seen of the key.
-        The damaged record is later fetched from so many other owners that nothing is missing (S4). But if the disk does not
-        answer, the node must not start: the disk may answer later, and then the record would lack the delta.
-        """
-        try:
-            (record,) = self._engine.get_many([storage_key(slot, rkey)])
-        except BlockDamaged:
-            return None
-        except ReadFailed as error:
-            raise ReadFailed(
-                f"{error}; the commit log has changes of the key {key_of(rkey)!r}, which need the stored record: "
-                "try again, or replace the node from its replicas"
-            ) from error
-        return record if is_intact(record) else None
-
     # -- private: flushes and purges
 
     def _is_flush_due(self) -> bool:
+        if self._checkpoints.running:
+            return False
+        if self._checkpoints.waiting:
+            return True
         share = 1 - self._early
+        is_timed = self._has_timed_flushes and self._logged_records > 0
         due = (
             self._flush_due
+            or (is_timed and self._clock_ms() >= self._frozen_ms + CHECKPOINT_MS * share)
+            or self._logged_records >= REPLAY_RECORDS_MAX * share
             or self._collection_bytes >= COLLECTIONS_FACTOR * self._memtable_bytes_max * share
             or self._removed >= self._removed_max * share
         )
@@ -506,6 +528,8 @@ class Store:
     def _freeze(self) -> Flush:
         """Begin a flush. It includes records that are put and not yet appended in this turn; they will also be replayed."""
         self._flush_due = False
+        self._checkpoints.begin_flush()
+        self._frozen_ms, self._logged_records = self._clock_ms(), 0
         self._early = self._draw_early()
         self._trees.fold(self._trees.unfolded)  # a dirty row must be in the memtable
         self._frozen, self.tables = self.tables, _empty_tables()
@@ -518,6 +542,7 @@ class Store:
     def _flushed(self, error: BaseException | None) -> None:
         if error is not None:  # memory and log still have everything
             self._flush_retry_ms = self._clock_ms() + RETRY_MS
+            self._checkpoints.fail(error)
             self.conditions.set(
                 "flush_failed",
                 f"what is in memory cannot be flushed to disk: {error}",
@@ -527,6 +552,7 @@ class Store:
         self.conditions.clear("flush_failed")
         self._reads.flushes += 1
         self._log.cut(self._engine.position)
+        self._checkpoints.end_flush()
 
     def _purge_some(self, purge: Purge, deadline_ms: float) -> bool:
         """Returns whether memory has more void rows. The memtable is flushed before and after this, but not meanwhile."""

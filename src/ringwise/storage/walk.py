@@ -16,7 +16,7 @@ index. A worker builds it, and later pages add the new rows.
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
@@ -342,6 +342,25 @@ def walk_engine(
             keys.next()
     rows.sort()
     return cut(rows[: bisect_left(rows, (upto, b""))], upto, limit)
+
+
+def occupied_ranges(keys: KeyIterator, void: Sequence[tuple[bytes, bytes]], first: int) -> list[tuple[bytes, bytes]]:
+    """The void ranges of storage keys that have rows, from slot `first` to the end of the iterator (see `Engine.drop`)."""
+    ranges: list[tuple[bytes, bytes]] = []
+    highs = [high for _, high in void]
+    keys.seek(first.to_bytes(2, "big"))
+    while void and keys.valid():
+        stored = keys.key()
+        slot, prefix = stored[:2], stored[2 : 2 + BUCKET_BYTES]
+        at = bisect_right(highs, prefix)  # the first range that ends behind the key
+        if at == len(void):
+            keys.seek((int.from_bytes(slot, "big") + 1).to_bytes(2, "big") + void[0][0])
+        elif prefix < void[at][0]:
+            keys.seek(slot + void[at][0])
+        else:
+            ranges.append((slot + void[at][0], slot + void[at][1]))
+            keys.seek(slot + void[at][1])
+    return ranges
 
 
 def end_key(end: int) -> bytes:

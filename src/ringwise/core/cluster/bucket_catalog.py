@@ -23,7 +23,7 @@ from ringwise.core.cluster.ring import OWN_NUMBERS, OWN_NUMBERS_EACH, slot_in, s
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import LOCAL_QUORUM, QUORUM, Level
 from ringwise.core.data import versions
-from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, BucketIncarnation, position_of
+from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, MEMORY, BucketIncarnation, position_of
 from ringwise.core.data.record import Sibling
 from ringwise.core.errors import NoSuchBucket
 
@@ -133,10 +133,14 @@ class BucketCatalog:
                 if next_number < number:
                     ranges.append((BucketIncarnation(next_number, 0).prefix, BucketIncarnation(number, 0).prefix))
                 bucket = self._buckets.get(number)
-                if bucket is not None and bucket.rules.incarnation > 1:
+                if bucket is not None and bucket.rules.flushes:
                     ranges.append((BucketIncarnation(number, 0).prefix, bucket.prefix))
                 next_number = number + 1
         return ranges
+
+    def memory_rules(self) -> dict[bytes, BucketRules]:
+        """The rules of the buckets with the engine `memory`, by prefix."""
+        return {bucket.prefix: bucket.rules for bucket in self._buckets.values() if bucket.rules.engine == MEMORY}
 
     def get(self, number: int) -> Bucket | None:
         return self._buckets.get(number)

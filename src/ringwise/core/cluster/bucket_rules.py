@@ -5,7 +5,7 @@
 Numbers 0 to 15 always exist, as in Redis, so clients need no agreement before their first write. A bucket with a name has to be
 created. It gets a number that none had before, so a node that missed the end of one bucket cannot confuse it with another.
 
-The rules are N, the policy for siblings, the default R and W, and the default time to live.
+The rules are N, the policy for siblings, the default R and W, the default time to live, and the engine.
 
 N of bucket 0 is that of all buckets that have none of their own. A bucket that was created with another N has slots of its own
 (ring.py). If N changes, the owners follow by moves (slot_moves.py).
@@ -38,13 +38,16 @@ from ringwise.core.cluster.ring import (
     slots_of_bucket,
 )
 from ringwise.core.consistency import QUORUM, Level
+from ringwise.core.data.keys import ENGINES, LSM, MEMORY, first_incarnation
 from ringwise.core.errors import Failure
 
 SIBLINGS = "siblings"
 LWW = "lww"
 POLICIES = (SIBLINGS, LWW)
 MERGE = "merge:"  # a prefix: the name of the function follows (core/coordinator/merge_functions.py)
-ENGINES = ("lsm",)
+LRU, LFU = EVICTIONS = "lru", "lfu"
+MEMORY_MB_DEFAULT = 256
+MEMORY_MB_MAX = 1024 * 1024  # more is a mistake in the unit
 NAMED_MAX = 1000  # each needs some kilobytes on every node, and slows the listing of a slot down
 N_MAX = 15  # more copies would only make every write slower
 CACHE_MS_MAX = 60_000
@@ -64,6 +67,9 @@ class Settings(msgspec.Struct, frozen=True):
     ttl_s: int | None = None
     cache_ms: int | None = None
     engine: str | None = None
+    max_mb: int | None = None
+    eviction: str | None = None
+    log: bool | None = None
 
 
 def find(document: Document, label: str) -> BucketRules | None:
@@ -99,8 +105,19 @@ def create(document: Document, name: str, settings: Settings) -> Document | None
         raise ChangeRefused(
             f"{document.named:,} buckets were created so far, the most there can be; flush one instead of dropping it"
         )
-    rules = with_settings(BucketRules(number, name, document.replicas), settings)
+    rules = _new_rules(BucketRules(number, name, document.replicas), settings)
     return structs.replace(with_rules(document, [rules]), named=document.named + 1)
+
+
+def _new_rules(rules: BucketRules, settings: Settings) -> BucketRules:
+    """The rules of a new bucket: the defaults of its engine, and then the settings."""
+    engine = settings.engine if settings.engine in ENGINES else LSM
+    rules = structs.replace(rules, engine=engine, incarnation=first_incarnation(engine))
+    if (
+        engine == MEMORY
+    ):  # a write cannot replace a version that its coordinator has evicted, so siblings would be old values
+        rules = structs.replace(rules, policy=LWW, max_mb=MEMORY_MB_DEFAULT, eviction=LRU)
+    return with_settings(rules, settings)
 
 
 def _create_with_own_slots(document: Document, name: str, settings: Settings) -> Document:
@@ -112,7 +129,7 @@ def _create_with_own_slots(document: Document, name: str, settings: Settings) ->
     own = next((each for each in range(OWN_RANGES) if each not in taken and named[each] < OWN_NUMBERS_EACH), None)
     if own is None:
         raise ChangeRefused(f"{OWN_RANGES} buckets have an N of their own, the most there can be")
-    rules = with_settings(BucketRules(OWN_NUMBERS + own * OWN_NUMBERS_EACH + named[own], name), settings)
+    rules = _new_rules(BucketRules(OWN_NUMBERS + own * OWN_NUMBERS_EACH + named[own], name), settings)
     named[own] += 1
     while not named[-1]:
         named.pop()
@@ -205,7 +222,7 @@ def with_settings(rules: BucketRules, settings: Settings) -> BucketRules:
     """The rules with these settings. Raises ChangeRefused if they are not possible."""
     changes = {name: value for name, value in structs.asdict(settings).items() if value is not None}
     changed = structs.replace(rules, **changes)
-    n, engine, policy = least_copies(changed.n), changed.engine, changed.policy
+    n, policy = least_copies(changed.n), changed.policy
     if not 1 <= n <= N_MAX or (isinstance(changed.n, dict) and min(changed.n.values()) < 1):
         raise ChangeRefused(f"N, the number of copies, is 1 to {N_MAX}")
     for which, text in (("R", changed.r), ("W", changed.w)):
@@ -219,10 +236,27 @@ def with_settings(rules: BucketRules, settings: Settings) -> BucketRules:
         ) from error
     if policy not in POLICIES and not _MERGED.fullmatch(policy):
         raise ChangeRefused(f"there is no policy {policy!r}; there are {', '.join(POLICIES)}, {MERGE}NAME")
-    if engine not in ENGINES:
-        raise ChangeRefused(f"there is no engine {engine!r}; there is {', '.join(ENGINES)}")
+    _check_engine(rules, changed)
     if not 0 <= changed.ttl_s <= TTL_S_MAX:
         raise ChangeRefused(f"a time to live is 0 (for ever) to {TTL_S_MAX:,} seconds")
     if not 0 <= changed.cache_ms <= CACHE_MS_MAX:
         raise ChangeRefused(f"a read may be answered again for 0 (never) to {CACHE_MS_MAX:,} milliseconds")
     return changed
+
+
+def _check_engine(before: BucketRules, rules: BucketRules) -> None:
+    if rules.engine not in ENGINES:
+        raise ChangeRefused(f"there is no engine {rules.engine!r}; there are {', '.join(ENGINES)}")
+    if rules.engine != before.engine:
+        raise ChangeRefused(
+            f"bucket {rules.label} keeps its engine, {before.engine}: create another one with --engine {rules.engine}"
+        )
+    if rules.engine != MEMORY:
+        if rules.max_mb or rules.eviction or not rules.log:
+            raise ChangeRefused("--max-mb, --eviction and --log are for buckets with --engine memory")
+    elif not 1 <= rules.max_mb <= MEMORY_MB_MAX:
+        raise ChangeRefused(f"a bucket may have 1 to {MEMORY_MB_MAX:,} MiB of memory on each node")
+    elif rules.eviction not in EVICTIONS:
+        raise ChangeRefused(f"there is no eviction {rules.eviction!r}; there are {', '.join(EVICTIONS)}")
+    elif level_of(rules).linearizable:
+        raise ChangeRefused("linearizable keys cannot be evicted: give this bucket the engine lsm or btree")

@@ -26,7 +26,7 @@ import msgspec
 
 from ringwise.core.cluster.copies import Copies, copies_in
 from ringwise.core.cluster.ring import ALL_SLOTS, OWN_SLOTS, SLOTS
-from ringwise.core.data.keys import BucketIncarnation
+from ringwise.core.data.keys import FLUSHES_MASK, BucketIncarnation
 
 NodeId = bytes  # six random bytes: the identity of a data directory (T3)
 PreferenceList = tuple[NodeId, ...]  # the owners of a slot
@@ -40,7 +40,8 @@ FORMAT_ACCEPT_FIRST = 7  # owners compare ordinary records before they accept th
 FORMAT_COMPARE = 8  # owners know the message `CompareStates`, and changes of large linearizable collections
 FORMAT_CACHE = 8  # buckets have `cache_ms`
 FORMAT_DATACENTERS = 9  # members are in several data centres (T7), with their levels and the message `RelayWrite`
-FORMAT = 9  # the newest that this version can read
+FORMAT_ENGINES = 10  # buckets can have the engines `btree` and `memory` (S6, S7)
+FORMAT = 10  # the newest that this version can read
 NODE_ID_BYTES = 6
 PLANNED, COPYING, SWITCHED = range(3)  # the phases of a move (slot_moves.py)
 REPLACED, REMOVED, LEFT = range(3)  # how a node has ceased to be a member
@@ -88,6 +89,15 @@ class BucketRules(msgspec.Struct, array_like=True, frozen=True):
     w: str = ""
     ttl_s: int = 0  # default time to live; 0: for ever
     cache_ms: int = 0  # for so long, an owner answers reads again by itself (core/coordinator/recent_reads.py)
+    # Of the engine `memory` (S7).
+    max_mb: int = 0  # on each node
+    eviction: str = ""
+    log: bool = True  # the commit log gets the values
+
+    @property
+    def flushes(self) -> int:
+        """How often the bucket was emptied."""
+        return (self.incarnation & FLUSHES_MASK) - 1
 
     @property
     def label(self) -> str:

@@ -20,6 +20,7 @@ from ringwise.core.cluster.document import (
     FORMAT,
     FORMAT_CACHE,
     FORMAT_DATACENTERS,
+    FORMAT_ENGINES,
     FORMAT_MOVES,
     NODE_ID_BYTES,
     BucketRules,
@@ -37,13 +38,14 @@ from ringwise.core.cluster.document import (
 from ringwise.core.cluster.placement import plan
 from ringwise.core.cluster.ring import OWN_SLOTS, SLOTS, own_range
 from ringwise.core.consistency import DATACENTER_LEVELS
+from ringwise.core.data.keys import FLUSHES_MASK, LSM
 
 MEMBERS_MAX = 1024  # a document of 1,000 members has about 250 KB: frames and the state file are built for that
 FORMER_MAX = 256  # the document remembers so many former members, in 20 KB
 VOTERS_MAX = 7  # three may be down; more voters would only make every change slower
 WEIGHT_MAX = 100.0  # 25,600 virtual nodes
 NAME_CHARACTERS_MAX = 64
-INCARNATION_MAX = 0xFFFF_FFFF  # the field of a row key has four bytes: enough for a flush a second for 136 years
+INCARNATION_MAX = FLUSHES_MASK  # enough for a flush a second for 34 years
 
 
 class ChangeRefused(Exception):
@@ -142,7 +144,7 @@ def flush(document: Document, number: int) -> Document:
 
 
 def next_incarnation(rules: BucketRules) -> BucketRules:
-    if rules.incarnation >= INCARNATION_MAX:
+    if rules.flushes + 1 >= INCARNATION_MAX:
         raise ChangeRefused(f"bucket {rules.number} was flushed {INCARNATION_MAX:,} times, the most there can be")
     return msgspec.structs.replace(rules, incarnation=rules.incarnation + 1)
 
@@ -153,6 +155,8 @@ def with_rules(document: Document, changed: Sequence[BucketRules]) -> Document:
     least = FORMAT_CACHE if any(each.cache_ms for each in changed) else 0
     if any(isinstance(each.n, dict) or {each.r, each.w} & DATACENTER_LEVELS for each in changed):
         least = FORMAT_DATACENTERS
+    if any(each.engine != LSM for each in changed):
+        least = FORMAT_ENGINES
     return document.successor(format=max(document.format, least), buckets=[rules[number] for number in sorted(rules)])
 
 

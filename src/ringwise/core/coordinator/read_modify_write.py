@@ -27,6 +27,7 @@ from ringwise.core.data import versions
 from ringwise.core.data.register import is_register
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import CollectionTooLarge, Failure, NumberOverflow, OwnersChanged, UnknownOutcome
+from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.operations.change import Arguments, Change
 from ringwise.core.operations.table import names_in, run_operation
 from ringwise.core.peers.messages import ForwardedUpdate
@@ -49,6 +50,7 @@ class ReadModifyWrite(NodeProtocol):
         registers: Registers,
         reads: ReadCoordinator,
         writes: WriteCoordinator,
+        hints: HintedHandoff,
     ) -> None:
         super().__init__(shared)
         self._forming = forming
@@ -57,6 +59,7 @@ class ReadModifyWrite(NodeProtocol):
         self.now = shared.now
         self.reads = reads
         self.writes = writes
+        self._hints = hints
 
     def update(
         self,
@@ -100,6 +103,22 @@ class ReadModifyWrite(NodeProtocol):
         update = _Update(self, key, level, sink, index, bucket, operation, arguments)
         self.reads.get(key, level, update, 0, bucket, partial(names_in, operation, arguments), ordered=False, raw=True)
 
+    def read_everywhere(self, update: _Update) -> None:
+        """S7: R owners have no record, but they may only have evicted it. A DEL that ended here would leave the copy of a third
+        owner, which the next read could show. So all owners of this data centre that are up are asked."""
+        key, bucket = update._key, update._bucket
+        serving = self._topology.serving[bucket.slot_of(key)]
+        count = sum(self._peers.is_up(owner) and owner not in self._topology.distant for owner in serving)
+        about = partial(names_in, update._name, update._arguments)
+        level = Level.parse(b"r=%d,w=1" % max(1, count))
+        self.reads.get(key, level, _SecondRead(update), 0, bucket, about, ordered=False, raw=True)
+
+    def evict_elsewhere(self, key: bytes, bucket: Bucket) -> None:
+        """S7: owners that could not be asked get a hint, by which they evict their copies."""
+        for owner in self._topology.serving[bucket.slot_of(key)]:
+            if not self._peers.is_up(owner) or owner in self._topology.distant:
+                self._hints.keep(owner, [bucket.row_key(key)])
+
     def writes_further(self, key: bytes, bucket: Bucket, level: Level) -> bool:
         """Whether a write at this level needs more owners than a read, or other ones."""
         replicas = self._topology.in_scope(self._topology.owner_set[bucket.slot_of(key)], level.write_scope)
@@ -142,6 +161,7 @@ class _Update(_Phases, BatchReader):
     _name: str
     _arguments: Arguments
     _differs: bool = field(init=False, default=False)  # fewer than R owners have all of the record
+    _is_read_again: bool = field(init=False, default=False)
 
     def owners_differ(self, index: int) -> None:
         self._differs = True
@@ -156,6 +176,10 @@ class _Update(_Phases, BatchReader):
             assert isinstance(update, _Update)
             if is_register(record):  # V10
                 update._run_in_register()
+                continue
+            if not record and update._bucket.rules.max_mb and not update._is_read_again:
+                update._is_read_again = True
+                update._coordinator.read_everywhere(update)
                 continue
             update._read_record = record
             try:
@@ -196,6 +220,8 @@ class _Update(_Phases, BatchReader):
             unchanged = _Unchanged(self, record)
             self._coordinator.writes.confirm(self._key, record, level, unchanged, 0, self._bucket, names)
         else:
+            if self._is_read_again:
+                self._coordinator.evict_elsewhere(self._key, self._bucket)
             self.stored(0, record)
 
     def change(self, change: Change, sink: Sink) -> None:
@@ -214,6 +240,22 @@ class _Update(_Phases, BatchReader):
     def size(self) -> int:
         """About so many bytes does the update add."""
         return sum([len(each) + MEMBER_BYTES for each in self._arguments if type(each) is bytes])
+
+
+@dataclass(eq=False, slots=True)
+class _SecondRead(Sink):
+    """The sink of `read_everywhere`."""
+
+    _update: _Update
+
+    def owners_differ(self, index: int) -> None:
+        self._update.owners_differ(index)
+
+    def found(self, index: int, record: bytes) -> None:
+        self._update.found(index, record)
+
+    def failed(self, index: int, error: Failure) -> None:
+        self._update.found(index, b"")  # the first read had its quorum, so one more owner must not fail the request
 
 
 @dataclass(eq=False, slots=True)

@@ -25,6 +25,11 @@ POSITION_BITS = 39  # the lower bits of a position, which are from the hash; the
 _CUT_BITS = 8 * HASH_BYTES - POSITION_BITS  # the bits of hash48 that a position does not have
 KEY_BYTES_LIMIT = 0xFFFF  # of the length field; the configured limit is far below
 
+# The upper two bits of an incarnation name the bucket's engine (S6). So a row finds its engine without a topology document.
+LSM, BTREE, MEMORY = ENGINES = "lsm", "btree", "memory"
+ENGINE_SHIFT = 30
+FLUSHES_MASK = (1 << ENGINE_SHIFT) - 1
+
 KEY_AT = BUCKET_BYTES + 2  # where the key begins in a row key
 _HASH_AT = 2 + BUCKET_BYTES
 _REST_AT = _HASH_AT + HASH_BYTES
@@ -46,6 +51,21 @@ class BucketIncarnation(msgspec.Struct, frozen=True):
         if size > KEY_BYTES_LIMIT:
             raise KeyTooLong(size, KEY_BYTES_LIMIT)
         return self.prefix + size.to_bytes(2, "big") + key + row
+
+
+def first_incarnation(engine: str) -> int:
+    """The incarnation of a new bucket."""
+    return ENGINES.index(engine) << ENGINE_SHIFT | 1
+
+
+def is_btree_row(rkey: bytes) -> bool:
+    """Whether a row key, or its prefix, is of a bucket with the engine `btree`."""
+    return rkey[BUCKET_NUMBER_BYTES] >> 6 == 1
+
+
+def is_memory_row(rkey: bytes) -> bool:
+    """The same for the engine `memory`."""
+    return rkey[BUCKET_NUMBER_BYTES] >> 6 == 2
 
 
 def key_of(rkey: bytes) -> bytes:

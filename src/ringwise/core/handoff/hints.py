@@ -34,7 +34,7 @@ from ringwise.core.cluster.ring import SLOTS, slot_of, slot_of_row
 from ringwise.core.cluster.topology import Replicas
 from ringwise.core.data import record, versions
 from ringwise.core.data.collection_sync import SENT_WHOLE_MAX
-from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, BucketIncarnation
+from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, BucketIncarnation, is_memory_row
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
@@ -350,7 +350,7 @@ class HintedHandoff(NodeProtocol):
                 self._loading += 1
                 again = partial(self._loaded, hints, rkey)
                 self._loader.load(slot, rkey, again, partial(self._not_loaded, hints, rkey))
-            elif not state:
+            elif not state and not is_memory_row(rkey):  # S7: without a state, the owner evicts its old one
                 self._delete(hints, rkey)
             else:
                 offers.append((slot, rkey, b"", state))

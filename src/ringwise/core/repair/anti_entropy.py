@@ -23,6 +23,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
+from ringwise.core.data.keys import is_memory_row
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId
@@ -150,7 +151,8 @@ class PeerRepair(NodeProtocol):
 
     def keys_compared(self, differing: list[DifferingKey], _listed: int, rest: tuple[int, int] | None) -> None:
         for key in differing:
-            self.exchange.add(key)
+            if not is_memory_row(key.rkey):  # S7: owners evict different keys
+                self.exchange.add(key)
         if rest is not None:
             self._ranges.appendleft(rest)
         self._go_on()

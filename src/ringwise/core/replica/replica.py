@@ -20,7 +20,7 @@ from msgspec import structs
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data import collection_sync, deltas, versions
 from ringwise.core.data import indexed_collection as rows
-from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row
 from ringwise.core.data.record import size_of
 from ringwise.core.data.register import is_register
 from ringwise.core.errors import Failure, Overloaded
@@ -167,6 +167,12 @@ class Replica(NodeProtocol):
         higher: list[tuple[int, int]],
     ) -> bytes:
         """Stores and returns the merged state. `higher` gets the stamp of a version that hides the write (V5)."""
+        if not (local and record) and is_memory_row(rkey):
+            if local:  # S7: this node has missed a write, which the sender has evicted since
+                self._dots.retire(local)
+                self._store.put(slot, rkey, local[:8], b"")
+            if not record or deltas.is_delta(record) or rows.is_excerpt(record):
+                return b""  # a part of an evicted collection would look like all of it
         if rows.is_excerpt(record):
             record = rows.delta_from_excerpt(local, record)
             if not record:

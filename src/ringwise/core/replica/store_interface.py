@@ -5,9 +5,10 @@ Reads from memory return at once. Whatever needs the disk calls back in a later 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Protocol, TypeAlias, TypeVar
 
+from ringwise.core.cluster.document import BucketRules
 from ringwise.core.replica.merkle_tree import MerkleTree
 
 T = TypeVar("T")
@@ -119,6 +120,16 @@ class Store(Protocol):
         `fresh`: incarnations that have just begun, and have no rows yet. `void`: ranges of other prefixes (low <= prefix < high,
         ascending), whose rows are removed in the background.
         """
+
+    def set_memory_buckets(self, rules: Mapping[bytes, BucketRules], fresh: Collection[bytes]) -> None:
+        """The live incarnations that have the engine `memory`, with their rules (S7)."""
+
+    @property
+    def memory_keys(self) -> int:
+        """The number of keys in these."""
+
+    def victim(self) -> tuple[int, bytes, bytes] | None:
+        """(slot, row key, record) that should be evicted next; None if all `memory` buckets are within their limits."""
 
     def compute(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         """Runs a long job in a worker. `then` gets its result, or its exception, in a later turn."""

@@ -94,6 +94,12 @@ def _settings(options: list[bytes], document: Document) -> Settings:
                 values["ttl_s"] = integer_of(text)
             case b"CACHE_MS":
                 values["cache_ms"] = integer_of(text)
+            case b"MAX_MB":
+                values["max_mb"] = integer_of(text)
+            case b"EVICTION":
+                values["eviction"] = printable(text.lower()).removeprefix("allkeys-")  # as Redis calls them
+            case b"LOG" if text.lower() in (b"on", b"off"):
+                values["log"] = text.lower() == b"on"
             case (b"R" | b"W") as which:
                 values[which.decode().lower()] = _level(text)
             case b"LEVEL":
@@ -158,6 +164,8 @@ def _change(call: Call, change: Change, label: str | None) -> None:
 
 
 def described(rules: BucketRules) -> dict[bytes | str, Value]:
+    log = "on" if rules.log else "off"
+    of_memory: dict[bytes | str, Value] = {"max_mb": rules.max_mb, "eviction": rules.eviction, "log": log}
     return {
         "bucket": rules.label,
         "number": rules.number,
@@ -168,7 +176,8 @@ def described(rules: BucketRules) -> dict[bytes | str, Value]:
         "ttl": rules.ttl_s,
         "cache_ms": rules.cache_ms,
         "engine": rules.engine,
-        "flushes": rules.incarnation - 1,
+        "flushes": rules.flushes,
+        **(of_memory if rules.max_mb else {}),
     }
 
 

@@ -320,6 +320,10 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             **_bytes("total_system_memory", usage.machine_bytes),
             **_bytes("maxmemory", 0),
             "maxmemory_policy": "noeviction",
+            **{
+                f"bucket_{rules.label}": f"keys={keys},bytes={size},max_bytes={rules.max_mb << 20}"
+                for rules, keys, size in usage.memory_buckets
+            },
         },
         "persistence": {
             "loading": 0,
@@ -329,6 +333,7 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             "disk_bytes": usage.disk_bytes,
         },
         "stats": {
+            "evicted_keys": usage.evicted_keys,
             "total_connections_received": clients.connections_total - clients.counted_from[0],
             "total_commands_processed": clients.commands_total - clients.counted_from[1],
         },

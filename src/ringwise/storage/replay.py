@@ -1,0 +1,101 @@
+"""Fills the memtable from the commit log, when a node starts (S2).
+
+The log has final states, and of collections only changes (V3). Only for these does a replay read the engine. The chunks of a turn
+may have the states of a key in another order than they were made. So a record replaces the state from which it was made (its
+base), and is merged with any other.
+"""
+
+from __future__ import annotations
+
+from ringwise.core.data.indexed_collection import indexed_if_large, is_excerpt
+from ringwise.core.data.keys import is_memory_row, key_of, split_storage_key, storage_key
+from ringwise.core.data.record import CHECKSUM_BYTES, DOT_AT, FORM_AT, PLAIN, STAMP_AT, Indexed, is_intact
+from ringwise.core.data.register import is_register
+from ringwise.core.data.register_changes import changed, is_change, is_included
+from ringwise.core.data.versions import max_stamp, merge
+from ringwise.core.peers.messages import decode_chunk
+from ringwise.storage.engine import Engine
+from ringwise.storage.errors import BlockDamaged, ReadFailed
+
+
+class Replay:
+    """It begins with the rows of an unfinished flush (S6), which are older than the log."""
+
+    def __init__(self, engine: Engine, tables: list[dict[bytes, bytes]]) -> None:
+        self._engine = engine
+        self._tables = tables
+        self.stamp = engine.stamp  # the greatest one
+        self.records = 0
+        self.size_bytes = 0  # of these records with their keys
+        self.collection_bytes = 0  # memory of indexed collections
+        for key, record in engine.unfinished():
+            slot, rkey = split_storage_key(key)
+            self._put(slot, rkey, record)
+            self.records += 1
+            self.size_bytes += len(rkey) + len(record)
+
+    def apply(self, chunk: bytes) -> None:
+        """Replays the next chunk. Raises ReadFailed."""
+        columns, tables = decode_chunk(chunk), self._tables
+        stamp = b""
+        for slot, rkey, base, record in zip(columns.slots, columns.rkeys, columns.bases, columns.records, strict=True):
+            # Nearly all are plain values that replace their base, and a start may have millions of them.
+            if record and record[FORM_AT] == PLAIN and tables[slot].get(rkey, base)[:CHECKSUM_BYTES] == base:
+                tables[slot][rkey] = record
+                if record[STAMP_AT:DOT_AT] > stamp:
+                    stamp = record[STAMP_AT:DOT_AT]
+            elif not is_excerpt(record):  # that is for other owners; this node had the record already
+                self._merge(slot, rkey, base, record)
+        self.stamp = max(self.stamp, int.from_bytes(stamp, "big"))
+        self.records += len(columns.slots)
+        self.size_bytes += len(chunk)
+
+    def _merge(self, slot: int, rkey: bytes, base: bytes, record: bytes) -> None:
+        present = self._tables[slot].get(rkey)
+        is_delta = len(base) > CHECKSUM_BYTES
+        if present is None and (is_delta or is_change(record)):
+            present = self._read_now(slot, rkey)
+            if present is None:
+                return
+        present = present or b""
+        if is_change(record):
+            state = changed(present, record)
+            if state is None:  # a flush or a purge was faster than the log
+                assert is_included(record, present), "the log lacks a change of a linearizable key"
+                return
+        elif (
+            is_memory_row(rkey)
+            and not (is_register(present) or is_register(record))
+            and (not record or (is_delta and not present))
+        ):
+            state = b""  # S7: the key was evicted, or written without the log
+        else:
+            state = merge(b"", merge(present, record) if present and present[:CHECKSUM_BYTES] != base else record)
+        self._put(slot, rkey, state)
+
+    def _put(self, slot: int, rkey: bytes, state: bytes) -> None:
+        table = self._tables[slot]
+        if type(state) is bytes:
+            state = indexed_if_large(state)
+        if isinstance(state, Indexed) and rkey not in table:
+            self.collection_bytes += state.memory_size
+        table[rkey] = state
+        self.stamp = max(self.stamp, max_stamp(state))
+
+    def _read_now(self, slot: int, rkey: bytes) -> bytes | None:
+        """The stored record to which a delta in the log belongs; None if it is damaged.
+
+        A damaged record loses its delta, too. Alone, the delta would look like everything that this node has seen of the key.
+        The damaged record is later fetched from so many other owners that nothing is missing (S4). But if the disk does not
+        answer, the node must not start: the disk may answer later, and then the record would lack the delta.
+        """
+        try:
+            (record,) = self._engine.get_many([storage_key(slot, rkey)])
+        except BlockDamaged:
+            return None
+        except ReadFailed as error:
+            raise ReadFailed(
+                f"{error}; the commit log has changes of the key {key_of(rkey)!r}, which need the stored record: "
+                "try again, or replace the node from its replicas"
+            ) from error
+        return record if is_intact(record) else None

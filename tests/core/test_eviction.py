@@ -1,0 +1,143 @@
+"""Owners evict different keys. A read may then miss, but it shows no old value and no part of a collection (S7)."""
+
+from __future__ import annotations
+
+import random
+from functools import partial
+
+import pytest
+from tests.core.cluster import Heard
+from tests.core.moves import KEY, NEW, OLD, SLOT, Moves
+
+from ringwise.core.cluster import bucket_rules
+from ringwise.core.consistency import ALL, QUORUM, Level
+from ringwise.core.data import versions
+from ringwise.core.data.record import alarms
+from ringwise.core.node import BucketView, Node
+
+BYTES_MAX = 1 << 25
+
+
+class Cache(Moves):
+    def __init__(self) -> None:
+        super().__init__(4)
+        create = partial(bucket_rules.create, name="cache", settings=bucket_rules.Settings(engine="memory"))
+        self.nodes[0].change_buckets(create, lambda _: None)
+        self.until(lambda: all(node.select("cache") for node in self.nodes))
+        self.rkey = self.view(self.nodes[0]).bucket.row_key(KEY)
+
+    def view(self, node: Node) -> BucketView:
+        view = node.select("cache")
+        assert isinstance(view, BucketView)
+        return view
+
+    def set(self, node: Node, value: bytes) -> None:
+        self.view(node).put(KEY, value, QUORUM, heard := Heard(), 0)
+        assert self.is_acknowledged(heard)
+
+    def update(self, node: Node, operation: str, *arguments: bytes | int) -> None:
+        self.view(node).update(KEY, operation, arguments, QUORUM, heard := Heard(), 0)
+        assert self.is_acknowledged(heard), heard.outcomes
+
+    def read(self, node: Node, level: Level = ALL) -> bytes:
+        self.view(node).get(KEY, level, heard := Heard(), 0)
+        self.until(lambda: 0 in heard.outcomes)
+        _, record = heard.outcomes[0]
+        assert isinstance(record, bytes), record
+        return record
+
+    def evict(self, *nodes: Node) -> None:
+        for node in nodes:
+            self.stores[self.nodes.index(node)].victims.append(self.rkey)
+            self.step(node)
+
+    def holders(self) -> list[Node]:
+        return [node for node in self.nodes if node.store.find(SLOT, self.rkey)]
+
+
+def hash_arguments(fields: dict[bytes, bytes]) -> list[bytes | int]:
+    return [BYTES_MAX, *(word for pair in fields.items() for word in pair)]
+
+
+@pytest.mark.parametrize("is_down", [False, True])
+@pytest.mark.parametrize("last", [1, 2])
+def test_a_deletion_reaches_the_last_copy(last: int, is_down: bool) -> None:
+    cache = Cache()
+    first, holder = cache.owners[0], cache.owners[last]
+    cache.set(first, OLD)
+    cache.evict(first, cache.owners[3 - last])
+    if is_down:
+        cache.split(holder)
+    cache.update(first, "delete")
+    cache.heal()
+    cache.until(cache.is_quiescent)
+    assert versions.value_of(cache.read(holder), cache.wall_ms) is None
+
+
+def test_an_owner_that_missed_a_write_evicts_its_old_value_if_the_new_one_is_evicted() -> None:
+    cache = Cache()
+    a, b, c = cache.owners
+    cache.set(a, OLD)
+    cache.split(c)
+    cache.set(a, NEW)
+    cache.evict(a, b, *cache.others)
+    cache.heal()
+    cache.until(cache.is_quiescent)
+    assert not cache.holders()
+
+
+def test_v2_no_dot_is_issued_twice_after_an_older_copy_has_come_back() -> None:
+    cache = Cache()
+    a = cache.owners[0]
+    cache.set(a, OLD)
+    older, collisions = cache.read(a), alarms["dot_collision"]
+    cache.set(a, b"evicted")
+    cache.evict(a)
+    a.store.put(SLOT, cache.rkey, b"", older)
+    cache.set(a, NEW)
+    assert versions.value_of(cache.read(a), cache.wall_ms) == NEW and alarms["dot_collision"] == collisions
+
+
+def test_cached_keys_move_with_their_slot() -> None:
+    cache = Cache()
+    a, b, _ = cache.owners
+    cache.set(a, NEW)
+    cache.evict(b)
+    cache.move(a, b, *cache.others)
+    cache.until(cache.is_quiescent)
+    assert {a, *cache.others} <= set(cache.holders()) <= {a, b, *cache.others}
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_read_shows_the_last_value_or_nothing(seed: int) -> None:
+    cache, rng = Cache(), random.Random(seed)
+    last = None
+    for number in range(300):
+        node, action = rng.choice(cache.nodes), rng.choice(["set", "delete", "get", "get"])
+        cache.evict(*rng.sample(cache.owners, rng.randrange(3)))
+        if action == "set":
+            cache.set(node, last := b"%d" % number)
+        elif action == "delete":
+            cache.update(node, "delete")
+            last = None
+        else:
+            assert versions.value_of(cache.read(node, QUORUM), cache.wall_ms) in (last, None)
+
+
+@pytest.mark.parametrize("size", [3, 200, 1500])
+@pytest.mark.parametrize("seed", range(2))
+def test_a_read_shows_the_whole_hash_or_nothing(seed: int, size: int) -> None:
+    cache, rng = Cache(), random.Random(seed)
+    fields: dict[bytes, bytes] = {}
+    for number in range(120):
+        node = rng.choice(cache.nodes)
+        cache.evict(*rng.sample(cache.owners, rng.choice([0, 0, 1, 1, 2])))
+        if not cache.holders():
+            fields = {b"field %d" % each: b"first" for each in range(size)}
+            cache.update(node, "hash_set", *hash_arguments(fields))
+        elif rng.random() < 0.5:
+            change = {b"field %d" % rng.randrange(2 * size): b"%d" % number}
+            cache.update(node, "hash_set", *hash_arguments(change))
+            fields |= change
+        else:
+            assert dict(versions.fields(cache.read(node, QUORUM), cache.wall_ms) or {}) in (fields, {})
