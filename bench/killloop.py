@@ -1,8 +1,8 @@
-"""`kill -9` at random points of append, flush and ingest, on the real engine: `python -m bench.killloop --rounds 200`.
+"""`kill -9` at named points of flush, ingest, checkpoint, snapshot and compaction: `python -m bench.killloop --rounds 500`.
 
-A child process writes known keys through the real store, with a memtable so small that flushes and ingests never stop.
-After each append it says on a pipe what it appended. It is killed at a random moment; the next round reopens the
-directory, checks that everything said is there with its right value or a later one that was being written, and goes on.
+For each engine, a process writes known keys through the real store, to a bucket of this engine and to one of `lsm`. It flushes,
+makes snapshots and compacts all the time, and tells its parent each write that is in the log. It is killed before, within or after
+a function that the round names. The next process opens the directory and the last complete snapshot, and checks all keys.
 """
 
 from __future__ import annotations
@@ -12,178 +12,234 @@ import os
 import random
 import shutil
 import signal
-import subprocess
-import sys
 import tempfile
-import threading
+import time
+import traceback
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import closing
+from dataclasses import dataclass, field
 from functools import partial
+from itertools import count, cycle, islice, product
 from pathlib import Path
+from typing import Any
 
 from bench.threads import Worker
 
+from ringwise.core.cluster.document import BucketRules
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.dots import DotSource
-from ringwise.core.data.keys import BucketIncarnation
+from ringwise.core.data.keys import BTREE, ENGINES, LSM, MEMORY, BucketIncarnation, first_incarnation, storage_key
 from ringwise.core.data.versions import value_of
-from ringwise.core.peers.messages import encode_chunk
+from ringwise.core.peers.messages import Row, encode_rows
+from ringwise.storage import btree, commitlog
+from ringwise.storage.btree import BtreeEngine
+from ringwise.storage.cache import RecordCache
 from ringwise.storage.disk import OsDisk
-from ringwise.storage.lsm import LsmEngine
+from ringwise.storage.engines import Engines
+from ringwise.storage.lsm import LsmEngine, LsmWriter
 from ringwise.storage.store import Store, StoreConfig
 
-KEYS = 2_000
-CHUNK = 20
-CONFIG = StoreConfig(memtable_bytes=120_000, cache_bytes=200_000, segment_bytes=60_000)
-BUCKET = BucketIncarnation(0, 1)
-ROWS = [(slot_of(b"%d" % number), BUCKET.row_key(b"%d" % number)) for number in range(KEYS)]
+KEYS = 600
+CHUNK = 20  # writes in a turn
+CONFIG = StoreConfig(cache_bytes=50_000, segment_bytes=5_000)
+MOMENTS = ("before", "within", "after")
+WITHIN_S = 0.002  # the kill comes up to so long after the function has begun
+POINTS: dict[str, tuple[object, str]] = {
+    "log: append": (commitlog.CommitLog, "append"),
+    "flush: write": (LsmWriter, "add"),
+    "flush: sync": (LsmWriter, "finish"),
+    "ingest": (LsmEngine, "ingest"),
+    "flush: move to the cache": (RecordCache, "insert_flushed"),
+    "checkpoint: cut the log": (commitlog, "_remove_all"),
+    "snapshot: link": (LsmEngine, "snapshot"),
+    "compaction": (LsmEngine, "reclaim"),
+}
+BTREE_POINTS: dict[str, tuple[object, str]] = {
+    "checkpoint: journal": (Engines, "_write_journal"),
+    "checkpoint: one transaction": (BtreeEngine, "_commit"),
+    "checkpoint: all transactions": (BtreeEngine, "write"),
+    "snapshot: copy": (BtreeEngine, "snapshot"),
+}
 
 
-def open_store(disk: OsDisk) -> tuple[Store, Worker]:
-    worker = Worker()
-    return Store(disk, LsmEngine(disk.path / "engine", 1 << 20), worker, CONFIG), worker
+@dataclass
+class Logged:
+    """What the processes have told so far. Values are numbers that only grow."""
+
+    values: dict[int, int] = field(default_factory=dict)  # by the number of the key
+    at_snapshots: dict[str, dict[int, int]] = field(default_factory=dict)  # when each was asked for
+    snapshot: str = ""  # the last complete one
 
 
-def with_each(store: Store, worker: Worker, numbers: Sequence[int], then: Callable[[int, bytes], None]) -> None:
-    """Call `then` with each key's record, from memory or, later, from disk."""
-    left = len(numbers)
+class Writer:
+    """The process that is killed."""
 
-    def found(number: int) -> None:
-        nonlocal left
-        record = store.find(*ROWS[number])
-        assert record is not None, "a record could not be read"
-        left -= 1
-        then(number, record)
+    def __init__(self, directory: Path, engine: str, pipe: int, rng: random.Random) -> None:
+        self._directory, self._pipe, self._rng = directory, pipe, rng
+        buckets = [BucketIncarnation(20, first_incarnation(engine)), BucketIncarnation(21, first_incarnation(LSM))]
+        self._rows = [(slot_of(b"%d" % n), buckets[n % 4 == 0].row_key(b"%d" % n)) for n in range(KEYS)]
+        self._worker = Worker()
+        self._engines = Engines(directory / "data", 1 << 20)
+        self._store = Store(OsDisk(directory / "data"), self._engines, self._worker, CONFIG)
+        if engine == MEMORY:
+            self._store.set_memory_buckets({buckets[0].prefix: BucketRules(max_mb=1)}, ())
+        self._dots = DotSource(b"node01", rng.randbytes(4))
+        self._value = 0
 
-    for number in numbers:
-        if store.find(*ROWS[number]) is not None:
-            found(number)
-        else:
-            assert store.load(*ROWS[number], partial(found, number))
-    while left:
-        store.end_turn()
-        worker.pump(wait=True)
+    def tell(self, *words: object) -> None:
+        os.write(self._pipe, " ".join(map(str, words)).encode() + b"\n")
 
+    def check(self, logged: Logged) -> None:
+        """Each key has the value that was told last, or one of the turn that was under way."""
+        last = max(logged.values.values(), default=0)
 
-class Turn:
-    """The writes of one turn, and what will be said of them."""
+        def compare(number: int, record: bytes) -> None:
+            value, expected = _number_in(record), logged.values.get(number, 0)
+            if value != expected:
+                assert last < value <= last + CHUNK, f"key {number} has {value} in place of {expected}"
+                self.tell("wrote", number, value)
+            self._value = max(self._value, value)
 
-    def __init__(self, store: Store, dots: DotSource, rng: random.Random, value: int) -> None:
-        self.value = value
-        self.columns: tuple[list[int], list[bytes], list[bytes], list[bytes]] = ([], [], [], [])
-        self.said = b""
-        self._store = store
-        self._dots = dots
-        self._rng = rng
+        self._with_each(range(KEYS), compare)
+        if logged.snapshot:
+            with closing(Engines(self._directory / logged.snapshot, 1 << 20, read_only=True)) as snapshot:
+                records = snapshot.get_many([storage_key(*row) for row in self._rows])
+            for number, value in logged.at_snapshots[logged.snapshot].items():
+                assert _number_in(records[number]) >= value, f"the snapshot lacks {value} of key {number}"
 
-    def write(self, number: int, held: bytes) -> None:
-        self.value += 1
-        slot, rkey = ROWS[number]
-        record = self._dots.put(held, b"%d " % self.value + b"x" * self._rng.randrange(200), self.value)
-        self._store.put(slot, rkey, held[:8], record)
-        slots, rkeys, bases, records = self.columns
-        slots.append(slot)
-        rkeys.append(rkey)
-        bases.append(held[:8])
-        records.append(record)
-        self.said += b"%d %d\n" % (number, self.value)
+    def die_at(self, owner: object, name: str, moment: str) -> None:
+        function, calls, fatal_call = getattr(owner, name), count(), self._rng.randrange(2)
 
+        def watched(*arguments: Any, **options: Any) -> Any:
+            if next(calls) != fatal_call:
+                return function(*arguments, **options)
+            if moment == "within":
+                self.tell("kill")
+            if moment != "before":
+                function(*arguments, **options)
+            return os.kill(os.getpid(), signal.SIGKILL)
 
-def write(directory: Path, seed: int, value: int) -> None:
-    """The child: write for ever; say (number, value) of what is in the log, and where the flush stands."""
-    rng = random.Random(seed)
-    store, worker = open_store(OsDisk(directory))
-    dots = DotSource(b"node01", rng.randbytes(4))
-    os.write(1, b"@append\n")
-    while True:
-        turn = Turn(store, dots, rng, value)
-        with_each(store, worker, rng.sample(range(KEYS), CHUNK), turn.write)
-        value = turn.value
-        store.append([encode_chunk(*turn.columns)])
-        os.write(1, turn.said)
-        store.end_turn()
-        worker.pump()
-        store.background(rng.choice((0.05, 0.5)))
-        assert not store.failed, store.failure
-        os.write(1, b"@" + stage(store) + b"\n")
+        setattr(owner, name, watched)
 
+    def run(self) -> None:
+        """Writes until it is killed."""
+        for _ in range(100):
+            for _ in range(4):
+                self._turn()
+            name, results = f"snapshot-{self._rng.randbytes(6).hex()}", list[BaseException | None]()
+            self.tell("asked", name)
+            self._store.checkpoint(partial(self._snapshot_and_compact, name), results.append)
+            while not results:
+                self._turn()
+                self._store.background(5.0)
+                time.sleep(0.002)
+            assert results == [None], results
+        raise AssertionError("the point was never reached")
 
-def stage(store: Store) -> bytes:
-    flush = store._flush
-    if flush is None:
-        return b"append"
-    if flush._writing:
-        return b"flush"
-    return b"move" if flush._steps is not None else b"ingest"
+    def _snapshot_and_compact(self, name: str) -> None:
+        self._engines.snapshot(self._directory / name)
+        self.tell("complete", name)
+        self._engines.reclaim()
 
+    def _turn(self) -> None:
+        rows: list[Row] = []
+        written: list[int] = []
 
-def check(directory: Path, expected: dict[int, int]) -> None:
-    """Every key must hold the value said last, or one appended after all that was said."""
-    disk = OsDisk(directory)
-    store, worker = open_store(disk)
-    said_last = max(expected.values(), default=0)
+        def write(number: int, old: bytes) -> None:
+            self._value += 1
+            record = self._dots.put(old, b"%d " % self._value + b"x" * self._rng.randrange(700), self._value)
+            rows.append((*self._rows[number], old[:8], record))
+            self._store.put(*rows[-1])
+            written.extend((number, self._value))
 
-    def compare(number: int, record: bytes) -> None:
-        value = int((value_of(record, 0) or b"0").split()[0])
-        said = expected.get(number, 0)
-        if value != said and not said_last < value <= said_last + CHUNK:
-            raise SystemExit(f"key {number} holds {value} in place of {said}: {directory} is kept")
-        expected[number] = value
+        self._with_each(self._rng.sample(range(KEYS), CHUNK), write)
+        self._store.append([encode_rows(rows)])
+        self.tell("wrote", *written)
+        self._worker.pump()
 
-    with_each(store, worker, range(KEYS), compare)
-    worker.close()
-    store.close()
-    disk.close()
+    def _with_each(self, numbers: Sequence[int], then: Callable[[int, bytes], None]) -> None:
+        """Calls `then` with the record of each key, from memory or from disk."""
+        left = set(numbers)
 
+        def found(number: int) -> None:
+            record = self._store.find(*self._rows[number])
+            assert record is not None, "a record cannot be read"
+            left.remove(number)
+            then(number, record)
 
-def kill_one(directory: Path, rng: random.Random, expected: dict[int, int]) -> str:
-    """One life of the child; what it said goes into `expected`. Returns the stage it was killed in."""
-    arguments = ["--child", str(directory), str(rng.randrange(1 << 32)), str(max(expected.values(), default=0))]
-    said = b"@start\n"
-    with subprocess.Popen([sys.executable, "-m", "bench.killloop", *arguments], stdout=subprocess.PIPE) as child:
-        assert child.stdout is not None
-        if rng.random() < 0.9:  # the others are killed while they start and replay
-            said += child.stdout.readline()
-            timer = threading.Timer(rng.uniform(0.0, 0.5), child.kill)
-        else:
-            timer = threading.Timer(rng.uniform(0.1, 0.4), child.kill)
-        timer.start()
-        said += child.stdout.read()
-        timer.cancel()
-    if child.returncode != -signal.SIGKILL:
-        raise SystemExit(f"the child ended by itself, with {child.returncode}: {directory} is kept")
-    last = "start"
-    for line in said.decode().split("\n")[:-1]:  # what follows the last newline was cut off
-        if line.startswith("@"):
-            last = line[1:]
-        else:
-            number, value = line.split()
-            expected[int(number)] = int(value)
-    return last
+        for number in numbers:
+            if self._store.find(*self._rows[number]) is not None:
+                found(number)
+            else:
+                assert self._store.load(*self._rows[number], partial(found, number))
+        while left:
+            self._store.end_turn()
+            time.sleep(0.001)
+            self._worker.pump()
 
 
-def run(directory: Path, rounds: int, seed: int) -> Counter[str]:
-    """Kill and check that often; how often in which stage."""
-    rng = random.Random(seed)
-    stages: Counter[str] = Counter()
-    expected: dict[int, int] = {}
-    for _ in range(rounds):
-        stages[kill_one(directory, rng, expected)] += 1
-        check(directory, expected)
-    return stages
+def _number_in(record: bytes) -> int:
+    return int((value_of(record, 0) or b"0").split()[0])
+
+
+def kill_one(directory: Path, engine: str, point: str, moment: str, logged: Logged, rng: random.Random) -> None:
+    """One process checks the directory, writes, and is killed. This process never opens an engine, so it may fork."""
+    reading, writing = os.pipe()
+    seed = rng.random()
+    if not (child := os.fork()):
+        try:
+            btree.TRANSACTION_ROWS = 40
+            writer = Writer(directory, engine, writing, random.Random(seed))
+            writer.check(logged)
+            writer.die_at(*(POINTS | BTREE_POINTS)[point], moment)
+            writer.run()
+        except BaseException:
+            traceback.print_exc()
+        os._exit(1)
+    os.close(writing)
+    with os.fdopen(reading) as lines:
+        for line in lines:
+            match line.split():
+                case ["wrote", *words]:
+                    logged.values.update(zip(map(int, words[::2]), map(int, words[1::2]), strict=True))
+                case ["asked", name]:
+                    logged.at_snapshots[name] = dict(logged.values)
+                case ["complete", name]:
+                    logged.snapshot = name
+                case ["kill"]:
+                    time.sleep(rng.uniform(0, WITHIN_S))
+                    os.kill(child, signal.SIGKILL)
+    if os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) != -signal.SIGKILL:
+        raise SystemExit(f"{engine}: the process has ended by itself; {directory} is kept")
+    for name in logged.at_snapshots.keys() - {logged.snapshot}:
+        del logged.at_snapshots[name]
+        shutil.rmtree(directory / name, ignore_errors=True)
+
+
+def run(directory: Path, engine: str, rounds: int, seed: int) -> Counter[str]:
+    """Returns the number of kills at each point."""
+    rng, logged = random.Random(seed), Logged()
+    points = [*POINTS, *(BTREE_POINTS if engine == BTREE else ())]
+    kills = list(islice(cycle(product(reversed(MOMENTS), points)), rounds))
+    rng.shuffle(kills)
+    for moment, point in [*kills, ("before", points[0])]:  # the last one only checks
+        kill_one(directory, engine, point, moment, logged, rng)
+    return Counter(point for _, point in kills)
 
 
 def main() -> None:
-    if sys.argv[1:2] == ["--child"]:
-        write(Path(sys.argv[2]), int(sys.argv[3]), int(sys.argv[4]))
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=200)
+    parser.add_argument("--rounds", type=int, default=500, help="for each engine")
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
-    directory = Path(tempfile.mkdtemp(prefix="killloop-"))
-    stages = run(directory, options.rounds, options.seed)
-    shutil.rmtree(directory)
-    print(f"{options.rounds} kills, nothing missing, nothing wrong; killed in: {dict(stages.most_common())}")
+    for engine in ENGINES:
+        directory = Path(tempfile.mkdtemp(prefix="killloop-"))
+        kills = run(directory, engine, options.rounds, options.seed)
+        shutil.rmtree(directory)
+        print(f"{engine}: {kills.total()} kills, nothing missing, nothing wrong", flush=True)
+        for point, times in sorted(kills.items()):
+            print(f"  {times:4}  {point}", flush=True)
 
 
 if __name__ == "__main__":

@@ -43,6 +43,8 @@ def test_every_engine_keeps_its_keys_through_a_stop_and_a_crash_of_all_nodes(clu
             fill(client, b"old")
             flushed = contents(client)
     assert len(flushed) == 304
+    with connect(cluster, 1, "0") as client:
+        assert client.save() and (cluster.directory / "data/n1/btree/data.mdb").exists()
     cluster.stop()
     cluster.start()
     assert len(list(cluster.directory.glob("data/*/btree/data.mdb"))) == 3

@@ -186,7 +186,13 @@ class Process:
             conditions=conditions,
         )
         clean = identity.begin(store.position, secrets.token_bytes)
-        log.info("recovered", entries=store.recovery.entries, torn_bytes=store.recovery.torn_bytes, clean=clean)
+        log.info(
+            "recovered",
+            records=store.replayed,
+            entries=store.recovery.entries,
+            torn_bytes=store.recovery.torn_bytes,
+            clean=clean,
+        )
 
         saved_topology = disk.read(TOPOLOGY_FILE) if TOPOLOGY_FILE in disk.names() else None
         if saved_topology is None and identity.cluster:
@@ -237,6 +243,7 @@ class Process:
             partial(self._usage, engine),
             # Only for `ringwise dev`.
             partition=peers.set_partition if settings.stop_with_stdin and not settings.shares_ports else None,
+            save=partial(store.checkpoint, lambda: None),
             multi=settings.multi,
             debug=settings.debug_commands,
             passwords=self._passwords,

@@ -195,6 +195,8 @@ class Clients:
     usage: Callable[[], Usage] = Usage  # of the process, measured when it is called
     partition: Callable[[str], None] | None = None  # for RW.DEV, if it is served: "both", "in", "out", or ""
     cut_off: str = ""  # the direction that RW.DEV has cut off
+    # Flushes the memtable, and calls back with None or the error.
+    save: Callable[[Callable[[BaseException | None], None]], None] = lambda done: done(OSError("it has no files"))
     multi: bool = True  # whether MULTI is served
     debug: bool = False  # whether DEBUG is served
     passwords: Passwords | None = None  # None: clients need none

@@ -54,7 +54,7 @@ NEVER: dict[str, str] = {
     **dict.fromkeys(("dump", "migrate", "restore", "restore-asking"), _FORMAT),
     "move": "needs one order of all changes to two keys; use COPY with DB, then DEL",
     "swapdb": "needs one order of all changes to two buckets",
-    **dict.fromkeys(("bgrewriteaof", "bgsave", "lastsave", "save"), _DISK),
+    **dict.fromkeys(("bgrewriteaof", "bgsave", "lastsave"), _DISK),
     **dict.fromkeys(("latency", "slowlog"), _SLOW),
     "module": "loads compiled code into the node, which Ringwise does not do",
     "shutdown": "would let any client stop a node; send SIGTERM to its process, or `ringwise dev stop N`",

@@ -150,6 +150,7 @@ class Store:
         self._log = CommitLog(disk, worker, engine.position, replay.apply, self._log_failed, config.segment_bytes)
         self.recovery = self._log.recovery
         self.stamp = replay.stamp  # the greatest one at the start; the clock goes on above it
+        self.replayed = replay.records
         self._logged_records = self._memtable_records = replay.records  # since the last freeze
         self._memtable_bytes = replay.size_bytes + ENTRY_BYTES * replay.records
         self._collection_bytes = replay.collection_bytes

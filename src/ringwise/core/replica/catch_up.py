@@ -68,6 +68,14 @@ class MissingChanges(Request):
     forgotten = lost
 
 
+@dataclass(slots=True)
+class _Supplement:
+    record: bytes
+    checksum: bytes  # of the state that it was made from
+    used_ms: float
+    is_sent: bool = False  # up to its last page
+
+
 class CatchUp(NodeProtocol):
     """Asks for changes that this node lacks, and answers such questions of others."""
 
@@ -75,9 +83,7 @@ class CatchUp(NodeProtocol):
         super().__init__(shared)
         self._questions: dict[tuple[NodeId, bytes, bool], MissingChanges] = {}  # by peer, row key and `stored`
         self._retries: list[tuple[float, MissingChanges]] = []  # when to ask for a page that was not ready
-        self._supplements: dict[
-            tuple[bytes, bytes], tuple[bytes, float]
-        ] = {}  # by row key and question; last used when
+        self._supplements: dict[tuple[bytes, bytes], _Supplement] = {}  # by row key and question
         self._in_progress: set[tuple[bytes, bytes]] = set()  # supplements that a worker makes
 
     @property
@@ -202,8 +208,8 @@ class CatchUp(NodeProtocol):
             again = partial(self._keep, question, record, state)
             self._loader.load(slot, rkey, again, lambda _error: self.end(question, None))
             return
-        if not local and not self._topology.stores(self._peers.me, slot):
-            self.end(question, None)  # a fallback node has handed its copy over meanwhile
+        if not local and (question.local or not self._topology.stores(self._peers.me, slot)):
+            self.end(question, None)  # meanwhile, the record was evicted, or a fallback node has handed it over
             return
         try:
             self._clock.observe(versions.max_stamp(state), self._now.wall_ms)
@@ -241,12 +247,15 @@ class CatchUp(NodeProtocol):
             self._reply(link, message, b"", refusal)
             return
         key = rkey, message.asked
-        if key in self._supplements:
-            record, _ = self._supplements[key]
-            self._supplements[key] = record, self._now.now_ms
-            self._reply(link, message, record)
-            return
-        local = self._store.find(slot, rkey)
+        local, kept = self._store.find(slot, rkey), self._supplements.get(key)
+        if kept is not None:
+            # All nodes without a copy ask the same question. A later one must not get the state of an earlier time.
+            if message.start or not kept.is_sent or (local and local[:CHECKSUM_BYTES] == kept.checksum):
+                kept.used_ms = self._now.now_ms
+                kept.is_sent |= message.start + PAGE_BYTES >= len(kept.record)
+                self._reply(link, message, kept.record)
+                return
+            del self._supplements[key]
         if local is None:
             refuse = partial(self._reply, link, message, b"", messages.DAMAGED)
             self._loader.load(slot, rkey, partial(self.serve, link, message), lambda _error: refuse())
@@ -258,16 +267,16 @@ class CatchUp(NodeProtocol):
             if key not in self._in_progress:
                 self._in_progress.add(key)
                 job = partial(supplement, local, collection_sync.progress_in(message.asked))
-                self._store.compute(job, partial(self._supplement_made, key))
+                self._store.compute(job, partial(self._supplement_made, key, local[:CHECKSUM_BYTES]))
             self._reply(link, message, b"", messages.NOT_READY)
         else:
             self._reply(link, message, b"", messages.OVERLOADED)
 
-    def _supplement_made(self, key: tuple[bytes, bytes], record: bytes | BaseException) -> None:
+    def _supplement_made(self, key: tuple[bytes, bytes], checksum: bytes, record: bytes | BaseException) -> None:
         if isinstance(record, BaseException):
             raise record  # a mistake in the program
         self._in_progress.discard(key)
-        self._supplements[key] = record, self._now.now_ms
+        self._supplements[key] = _Supplement(record, checksum, self._now.now_ms)
 
     def _reply(self, link: Link, message: Fetch, record: bytes, refusal: int = 0) -> None:
         page = record[message.start : message.start + PAGE_BYTES]
@@ -281,5 +290,5 @@ class CatchUp(NodeProtocol):
             self._retries = [(at_ms, question) for at_ms, question in self._retries if at_ms > now_ms]
             for question in due:
                 self._ask_for_page(question)
-        for key in [key for key, (_, used_ms) in self._supplements.items() if used_ms + SUPPLEMENT_MS < now_ms]:
+        for key in [key for key, each in self._supplements.items() if each.used_ms + SUPPLEMENT_MS < now_ms]:
             del self._supplements[key]

@@ -167,12 +167,14 @@ class Replica(NodeProtocol):
         higher: list[tuple[int, int]],
     ) -> bytes:
         """Stores and returns the merged state. `higher` gets the stamp of a version that hides the write (V5)."""
-        if not (local and record) and is_memory_row(rkey):
-            if local:  # S7: this node has missed a write, which the sender has evicted since
-                self._dots.retire(local)
-                self._store.put(slot, rkey, local[:8], b"")
-            if not record or deltas.is_delta(record) or rows.is_excerpt(record):
-                return b""  # a part of an evicted collection would look like all of it
+        if not record and is_memory_row(rkey):  # S7: this node has missed a write, which the sender has evicted since
+            self._dots.retire(local)
+            self._store.put(slot, rkey, local[:8], b"")
+            return b""
+        if not local and is_memory_row(rkey) and (deltas.is_delta(record) or rows.is_excerpt(record)):
+            # S7: a part of an evicted collection would look like all of it.
+            self._catch_up.bring(link.peer, slot, rkey, partial(self._merge_fetched, link, slot, rkey, record))
+            return b""
         if rows.is_excerpt(record):
             record = rows.delta_from_excerpt(local, record)
             if not record:
@@ -188,6 +190,14 @@ class Replica(NodeProtocol):
         if isinstance(state, rows.IndexedCollection) and len(state.cloud) + len(state.progress.missing) > GAP_DOTS:
             self._fill_gap(link, slot, rkey)
         return state
+
+    def _merge_fetched(self, link: Link, slot: int, rkey: bytes, change: bytes, _state: bytes | None) -> None:
+        """An evicted collection may be back, but from before this change."""
+        local = self._store.find(slot, rkey)
+        if local and not (is_register(local) or self._store.failed) and rkey[:BUCKET_BYTES] in self._live:
+            state = self._merge(link, slot, rkey, local, change, 0, [])
+            if state[:8] != local[:8]:
+                self._chunks.append(messages.encode_rows([(slot, rkey, local[:8], state)]))
 
     def _fill_gap(self, link: Link, slot: int, rkey: bytes) -> None:
         """V3: asks the sender for the missing changes of a collection. If they do not come, hints and repair bring them."""

@@ -10,6 +10,7 @@ from ringwise import __version__
 from ringwise.core.cluster.copies import label_of
 from ringwise.core.cluster.document import NUMBERED_BUCKETS
 from ringwise.core.data.record import alarms
+from ringwise.core.errors import Failure
 from ringwise.server.arguments import integer_of
 from ringwise.server.call import Call, Command
 from ringwise.server.commands.connection import REDIS_VERSION
@@ -19,6 +20,18 @@ from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity
 from ringwise.server.hot_keys import HotKey
 from ringwise.server.node_interface import default_level, members_up
 from ringwise.wire.replies import OK, Simple, Value, Verbatim
+
+
+def save(call: Call) -> None:
+    """Answers when the engines of this node have all writes so far."""
+
+    def done(error: BaseException | None) -> None:
+        if error is None:
+            call.reply(OK)
+        else:
+            call.fail(Failure(f"this node cannot flush: {' '.join(str(error).split())}"))
+
+    call.client.clients.save(done)
 
 
 def command_count(call: Call) -> None:

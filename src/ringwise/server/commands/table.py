@@ -329,6 +329,8 @@ TABLE = CommandTable((
     Command("substr", 4, "readonly", ONE_KEY, string_parts.getrange, "string", "Does what GETRANGE does"),
     Command("sunion", -2, "readonly", ALL_KEYS, sets.combine, "set", "Returns the members that are in any of the sets"),
     Command("sunionstore", -3, "write denyoom", ALL_KEYS, sets.store, "set", "Stores the result of SUNION under the first key"),
+    Command("save", 1, "admin", NO_KEYS, server_info.save, "server",
+            "Flushes this node's memtable: a checkpoint of `btree`, and a snapshot of `memory`. Other clients do not wait"),
     Command("time", 1, FREE, NO_KEYS, server_info.time_, "server", "Returns the clock of this node: seconds, microseconds"),
     Command("touch", -2, "readonly fast", ALL_KEYS, strings.exists, "generic", "Returns how many of the keys exist"),
     Command("ttl", 2, "readonly fast", ONE_KEY, expiry.ttl, "generic", "Returns the time to live in seconds"),

@@ -1,0 +1,202 @@
+"""The figures of docs/storage.md: `python -m bench.engines [bloom] [stalls] [start] [sizes] [--scale 0.1]`.
+
+bloom    false positives of the Bloom filters, and the block reads that they save
+stalls   p99.9 of writes at a fixed rate, through flushes and compactions and without them
+start    seconds until the first answer of a node with 5,000,000 keys, and its memory
+sizes    bytes a key in memory and on disk: long and short keys, and values that compress
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import random
+import re
+import signal
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterable
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from statistics import median
+from unittest.mock import patch
+
+import uvloop
+from bench import openloop, servers
+from bench.generator import command, key_of
+from bench.one_node import BUCKET, OneNode, send_all
+from rocksdict import Options
+
+from ringwise.core.cluster.ring import slot_of
+from ringwise.core.data.keys import ENGINES, MEMORY, BucketIncarnation, storage_key
+from ringwise.storage import lsm
+
+STALL_RATE = 5_000  # writes a second
+STALL_SECONDS = 20
+STALL_PAIRS = 3
+
+
+def bloom(directory: Path, scale: float) -> None:
+    """RocksDB counts. The keys are in four SSTables that overlap, so each read asks four filters."""
+    keys, bucket, make_options, made = int(1_000_000 * scale), BucketIncarnation(0, 1), lsm._options, list[Options]()
+
+    def counting(*arguments: int) -> Options:
+        made.append(make_options(*arguments))
+        made[-1].enable_statistics()
+        return made[-1]
+
+    def stored(numbers: Iterable[int]) -> list[bytes]:
+        return [storage_key(slot_of(key), bucket.row_key(key)) for key in map(key_of, numbers)]
+
+    with patch.object(lsm, "_options", counting), closing(lsm.LsmEngine(directory)) as engine:
+        for part in range(4):
+            writer = engine.flush()
+            writer.add([(key, random.randbytes(100)) for key in sorted(stored(range(part, keys, 4)))])
+            writer.finish(part + 1, 0)
+        for first in range(keys, 2 * keys, 20):
+            assert not any(engine.get_many(stored(range(first, first + 20))))
+        counts = {
+            name: int(n) for name, n in re.findall(r"rocksdb\.(\S+) COUNT : (\d+)", made[-1].get_statistics() or "")
+        }
+    saved, wrong = counts["bloom.filter.useful"], counts["bloom.filter.full.positive"]
+    blocks = counts["block.cache.data.miss"] + counts["block.cache.data.hit"]
+    print(
+        f"{keys:,} absent keys: {wrong / (saved + wrong):.2%} false positives; {saved:,} block reads saved, {blocks:,} made"
+    )
+    if not 0.005 <= wrong / (saved + wrong) <= 0.015:
+        raise servers.BenchmarkError("the false positives are not between 0.5% and 1.5%")
+
+
+def stalls(directory: Path, scale: float) -> None:
+    """Latency counts from the time at which a write was due (bench/openloop.py). Only the size of the memtable differs."""
+    rng, ratios = random.Random(1), []
+    requests = [command(b"SET", key_of(number), rng.randbytes(400)) for number in range(openloop.PREPARED)]
+    for pair in range(STALL_PAIRS):
+        p999_ms = []
+        for memtable_mb in (4096, 6):
+            with closing(OneNode(directory / f"{pair}-{memtable_mb}", f"--memtable-mb={memtable_mb}")) as node:
+                node.start()
+                node.settle()
+                load = openloop.Load(requests, STALL_RATE, STALL_SECONDS * scale)
+                finished = uvloop.run(_drive(load, node.port, compacts=memtable_mb < 4096))
+                if load.failures or not finished:
+                    raise servers.BenchmarkError(f"writes have failed: {load.first_failure}")
+                node.end(signal.SIGTERM)
+            log = "".join(file.read_text() for file in node.data.glob("engine/LOG*"))
+            p50, p99, p999 = map(load.latencies.percentile_ms, (50, 99, 99.9))
+            flushes = log.count('"ingest_finished"') - (node.data.parent / "log").read_text().count(" flushing")
+            compactions = log.count('"compaction_finished"')
+            print(
+                f"{flushes:3} flushes, {compactions:3} compactions: p50 {p50} ms, p99 {p99} ms, p99.9 {p999} ms",
+                flush=True,
+            )
+            p999_ms.append(p999)
+        ratios.append(p999_ms[1] / p999_ms[0])
+    print(f"p99.9 is {median(ratios):.1f} times that without (pairs: {', '.join(f'{each:.1f}' for each in ratios)})")
+
+
+async def _drive(load: openloop.Load, port: int, compacts: bool) -> bool:
+    """RocksDB compacts after 16 flushes. So the node is asked for it, too."""
+    driver = asyncio.ensure_future(openloop.drive(load, [port]))
+    while not (await asyncio.wait([driver], timeout=STALL_SECONDS / 12))[0]:
+        if compacts:
+            await asyncio.to_thread(servers.ask, port, "RW.COMPACT")  # it is refused while the last one runs
+    return driver.result()[0]
+
+
+def start(directory: Path, scale: float) -> None:
+    """The time is from the start of the process until it has taken a write and has read the last key."""
+    keys = int(5_000_000 * scale)
+    for engine in ("lsm", "btree"):
+        with closing(OneNode(directory / engine)) as node:
+            node.start()
+            node.create(engine)
+            empty = servers.rss_bytes([node.pid])
+            send_all(node.port, BUCKET, (command(b"SET", key_of(number), b"%010d" % number) for number in range(keys)))
+            print(
+                f"{engine}: {keys:,} keys; {(servers.rss_bytes([node.pid]) - empty) / keys:.0f} bytes of memory a key, warm"
+            )
+            for name, number in (("kill -9", signal.SIGKILL), ("a clean stop", signal.SIGTERM)):
+                began = time.perf_counter()
+                node.end(number)
+                ended = time.perf_counter()
+                node.start()
+                assert send_all(node.port, BUCKET, [command(b"GET", key_of(keys - 1))]) == b"%010d" % (keys - 1)
+                took = time.perf_counter() - ended
+                records = int(re.findall(r"recovered records=(\d+)", (node.data.parent / "log").read_text())[-1])
+                print(
+                    f"  after {name} of {ended - began:.1f} s: first answer in {took:.2f} s, {records:,} records replayed"
+                )
+            memory = (servers.rss_bytes([node.pid]) - empty) / keys
+            print(
+                f"  then {memory:.1f} bytes of memory a key, and {node.engine_bytes() / keys:.0f} on disk", flush=True
+            )
+
+
+def session(rng: random.Random) -> bytes:
+    """About 300 bytes of JSON."""
+    fields = {
+        "user_id": rng.randrange(10**7),
+        "csrf_token": rng.randbytes(8).hex(),
+        "language": rng.choice(["en-GB", "de-DE", "fr-FR"]),
+        "last_seen": 1_700_000_000 + rng.randrange(10**7),
+        "user_agent": f"Mozilla/5.0 (X11; Linux x86_64) Gecko/20100101 Firefox/{rng.randrange(110, 130)}.0",
+        "cart": [{"product_id": rng.randrange(10**5), "quantity": rng.randrange(1, 4)} for _ in range(3)],
+    }
+    return json.dumps(fields).encode()
+
+
+def sizes(directory: Path, scale: float) -> None:
+    """The disk for `lsm` and `btree`, after a compaction. For `memory`, the bytes that count towards its limit."""
+    rng, keys = random.Random(1), int(30_000 * scale)
+    size = len(session(rng))
+    cases: dict[str, Callable[[], tuple[bytes, bytes]]] = {
+        "keys of 1,000 bytes": lambda: (rng.randbytes(1000), b"v"),
+        "the same with `hash_keys`": lambda: (stored_key(rng.randbytes(500).hex().encode()), b"v"),
+        "keys of 10 bytes": lambda: (rng.randbytes(10), b"v"),
+        f"random values of {size} bytes": lambda: (rng.randbytes(10), rng.randbytes(size)),
+        f"JSON of {size} bytes": lambda: (rng.randbytes(10), session(rng)),
+        f"JSON of {10 * size:,} bytes": lambda: (rng.randbytes(10), b"".join(session(rng) for _ in range(10))),
+    }
+    print("| bytes a key | lsm | btree | memory |\n| --- | --- | --- | --- |")
+    for number, (name, pair) in enumerate(cases.items()):
+        requests, figures = [command(b"SET", *pair()) for _ in range(keys)], []
+        for engine in ENGINES:
+            with closing(OneNode(directory / f"{engine}-{number}", "--key-bytes-max=1024")) as node:
+                node.start()
+                node.create(engine)
+                for part in (requests[::2], requests[1::2]):
+                    send_all(node.port, BUCKET, part)
+                    node.flush()
+                if engine == MEMORY:
+                    figures.append(int(re.findall(r",bytes=(\d+)", node.info()[f"bucket_{BUCKET}"])[0]))
+                else:
+                    node.compact()
+                    figures.append(node.engine_bytes())
+        print(f"| {name} | {' | '.join(f'{each / keys:,.0f}' for each in figures)} |", flush=True)
+
+
+PARTS = {part.__name__: part for part in (bloom, stalls, start, sizes)}
+
+
+def run(names: list[str], scale: float) -> None:
+    for name in names or PARTS:
+        with tempfile.TemporaryDirectory(prefix="engines-") as directory:
+            PARTS[name](Path(directory), scale)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("parts", nargs="*")
+    parser.add_argument("--scale", type=float, default=1.0, help="a share of the keys and the seconds")
+    options = parser.parse_args()
+    if set(options.parts) - set(PARTS):
+        parser.error(f"the parts are {', '.join(PARTS)}")
+    return servers.run_to_the_end(partial(run, options.parts, options.scale))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

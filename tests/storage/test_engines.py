@@ -1,0 +1,288 @@
+"""A store on real files behaves like a dictionary with each engine; and what is special about `btree` and `memory` (S6, S7)."""
+
+from __future__ import annotations
+
+import json
+import random
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from pathlib import Path
+
+import pytest
+from tests.storage.fakes import ManualWorker, MemoryDisk, chunk, record
+from tests.storage.test_engine import flush
+
+from ringwise.core.cluster.document import BucketRules
+from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END, slot_of
+from ringwise.core.data.keys import BucketIncarnation, first_incarnation, storage_key
+from ringwise.runtime.settings import cgroup_limits
+from ringwise.sim.engine import Medium, ModelEngine
+from ringwise.storage import compression
+from ringwise.storage.btree import BtreeEngine
+from ringwise.storage.engine import Engine, read_each
+from ringwise.storage.engines import Engines
+from ringwise.storage.errors import EngineDamaged, FlushFailed
+from ringwise.storage.memory import MemoryBucket
+from ringwise.storage.store import CHECKPOINT_MS, Store, StoreConfig
+
+LSM, BTREE = (BucketIncarnation(20, first_incarnation(engine)) for engine in ("lsm", "btree"))
+
+
+class Machine:
+    """A store with one bucket."""
+
+    def __init__(self, path: Path, engine: str, log: bool = True) -> None:
+        self.path, self.disk, self.time_ms = path, MemoryDisk(), 0.0
+        self.medium = Medium() if engine == "model" else None
+        self.bucket = BucketIncarnation(20, first_incarnation("lsm" if self.medium else engine))
+        self.rules = {self.bucket.prefix: BucketRules(max_mb=100, log=log)} if engine == "memory" else {}
+        self.open()
+
+    def open(self) -> None:
+        self.engine: Engine = ModelEngine(self.medium) if self.medium else Engines(self.path, 1 << 20)
+        self.worker = ManualWorker()
+        self.store = Store(self.disk, self.engine, self.worker, StoreConfig(cache_bytes=20_000), lambda: self.time_ms)
+        self.store.set_live_buckets({self.bucket.prefix}, (), [])
+        self.store.set_memory_buckets(self.rules, ())
+
+    def close(self) -> None:
+        self.engine.close()
+
+    def crash(self) -> None:
+        self.close()
+        self.open()
+
+    def tick(self) -> None:
+        self.store.background(1)
+        self.store.end_turn()
+        self.worker.drain()
+
+    def flush(self) -> object:
+        results: list[object] = []
+        self.store.checkpoint(lambda: "done", results.append)
+        while not results:
+            self.tick()
+        self.tick()
+        return results[0]
+
+    def get(self, key: bytes) -> bytes | None:
+        row = slot_of(key), self.bucket.row_key(key)
+        records = [self.store.find(*row)]
+        if records[0] is None:
+            self.store.load(*row, lambda: records.append(self.store.find(*row)))
+            self.store.end_turn()
+            self.worker.drain()
+        return records[-1]
+
+    def put(self, key: bytes, value: bytes | None) -> bytes:
+        slot, rkey, old = slot_of(key), self.bucket.row_key(key), self.get(key)
+        assert old is not None
+        new = b"" if value is None else record(value, old)
+        self.store.put(slot, rkey, old[:8], new)
+        self.store.append([chunk((slot, rkey, old, new))])
+        return new
+
+    def listed(self) -> list[bytes]:
+        pages: list[tuple[list[tuple[int, bytes]] | None, int]] = [([], 0)]
+        while pages[-1][1] < POSITIONS_END:
+            self.store.names(self.bucket.prefix, pages[-1][1], POSITIONS_END, 20, lambda *page: pages.append(page))
+            self.worker.drain()
+        return sorted(key for names, _ in pages for _, key in names or ())
+
+
+@pytest.fixture(params=["lsm", "btree", "memory", "model"])
+def machine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Machine]:
+    with closing(Machine(tmp_path, request.param)) as opened:
+        yield opened
+
+
+def session(number: int) -> bytes:
+    fields = {"user_id": number, "language": "en-GB", "theme": "dark", "permissions": ["read", "comment", "upload"]}
+    return json.dumps(fields | {"browser": f"Mozilla/5.0 (X11; Linux x86_64) Firefox/{number % 9}"}).encode()
+
+
+def stored(bucket: BucketIncarnation, key: bytes) -> bytes:
+    return storage_key(slot_of(key), bucket.row_key(key))
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_a_store_is_a_dictionary_through_flushes_and_crashes(machine: Machine, seed: int) -> None:
+    rng, model = random.Random(seed), dict[bytes, bytes]()
+    keys = [b"", *(b"k" * rng.choice([1, 1, 461, 462, 2000]) + b"%d" % number for number in range(150))]
+    for _ in range(25):
+        for key in rng.choices(keys, k=30):
+            value = rng.choice([None, b"", session(seed), rng.randbytes(5000), b"text " * 3000])
+            model[key] = machine.put(key, value)
+        rng.choice([machine.flush, machine.crash, machine.tick])()
+        assert all(machine.get(key) == model.get(key, b"") for key in rng.sample(keys, 50))
+        assert machine.listed() == sorted(filter(model.get, model))
+
+
+def test_a_dictionary_makes_small_records_smaller_and_they_stay_readable(machine: Machine) -> None:
+    model = {}
+    for number in range(1500):
+        model[b"%d" % number] = machine.put(b"%d" % number, session(number))
+        if number == 1100:
+            machine.tick()
+    machine.flush()
+    for bucket in machine.store.memory.buckets.values():
+        assert len(bucket.entries[-1].content) < len(model[b"1499"]) / 2
+    for _ in range(2):
+        assert {key: machine.get(key) for key in model} == model
+        machine.crash()
+
+
+def test_no_dictionary_is_kept_for_random_values() -> None:
+    assert not compression.train([record(random.Random(number).randbytes(400)) for number in range(1000)])
+
+
+@pytest.mark.parametrize("engine", ["btree", "memory"])
+def test_a_checkpoint_comes_by_itself(tmp_path: Path, engine: str) -> None:
+    with closing(Machine(tmp_path, engine)) as machine:
+        machine.put(b"k", b"v")
+        machine.tick()
+        assert not machine.engine.position
+        machine.time_ms += CHECKPOINT_MS
+        machine.tick()
+        assert machine.engine.position == machine.store.position
+
+
+# -- btree
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+@pytest.mark.parametrize("step", ["engines.sync_path", "lsm.LsmEngine.ingest", "btree.BtreeEngine._commit"])
+def test_s6_a_flush_that_fails_at_any_step_loses_nothing(tmp_path: Path, step: str, crashes: bool) -> None:
+    def fail(*_: object) -> None:
+        raise OSError(28, "no space left on device")
+
+    with closing(Machine(tmp_path, "btree")) as machine:
+        for value in (b"the first flush makes the B-tree", b"second"):
+            new = machine.put(b"k", value)
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(f"ringwise.storage.{step}", fail)
+                assert isinstance(machine.flush(), FlushFailed)
+            if crashes:
+                machine.crash()
+            machine.time_ms += 2000
+            assert machine.get(b"k") == new and machine.flush() == "done"
+            machine.crash()
+            assert machine.get(b"k") == new and not list(machine.engine.unfinished())
+
+
+def test_s4_a_flipped_bit_in_an_entry_never_looks_like_an_absent_key(tmp_path: Path) -> None:
+    records = dict(sorted((stored(BTREE, b"%d" % number), b"record %d" % number) for number in range(300)))
+    with closing(BtreeEngine(tmp_path)) as btree:
+        btree.write(records.items(), 1)
+    file, rng = tmp_path / "data.mdb", random.Random(1)
+    intact, noticed = file.read_bytes(), 0
+    for key in rng.sample(sorted(records)[:250], 60):
+        damaged = bytearray(intact)
+        damaged[intact.index(key) + rng.randrange(len(key) + 20)] ^= 1 << rng.randrange(8)
+        file.write_bytes(damaged)
+        with suppress(EngineDamaged), closing(BtreeEngine(tmp_path)) as btree:
+            results = list(read_each(btree, list(records)))  # type: ignore[arg-type]
+            assert all(result in (None, expected) for result, expected in zip(results, records.values(), strict=True))
+            noticed += None in results
+    assert noticed > 50
+
+
+def test_a_b_tree_that_is_missing_or_from_an_earlier_time_is_refused(tmp_path: Path) -> None:
+    file = tmp_path / "btree" / "data.mdb"
+    with closing(Engines(tmp_path)) as engines:
+        flush(engines, {stored(BTREE, b"k"): b"1"}, 1)
+        earlier = file.read_bytes()
+        flush(engines, {stored(BTREE, b"k"): b"2"}, 2)
+        flush(engines, {stored(LSM, b"k"): b"3"}, 3)
+    file.write_bytes(earlier)
+    with pytest.raises(EngineDamaged, match="at log position 1, but should be at 2"):
+        Engines(tmp_path)
+    file.unlink()
+    with pytest.raises(EngineDamaged, match="is missing"):
+        Engines(tmp_path)
+
+
+def test_the_b_tree_uses_the_pages_of_dropped_rows_again(tmp_path: Path) -> None:
+    sizes = []
+    with closing(Engines(tmp_path)) as engines:
+        for flushes in range(6):
+            bucket = BucketIncarnation(20, BTREE.incarnation + flushes)
+            engines.drop([(LSM.prefix, bucket.prefix)], 0, ALL_SLOTS)
+            flush(engines, {stored(bucket, b"%d" % number): session(number) for number in range(5000)}, flushes + 1)
+            assert engines.btree is not None and engines.btree.count() == 5002, "with position and one dictionary"
+            sizes.append(engines.btree.file_bytes)
+    assert sizes[-1] < 2.5 * sizes[0]
+
+
+# -- memory
+
+
+def test_s7_without_the_log_a_crash_loses_changed_keys_and_shows_no_old_value(tmp_path: Path) -> None:
+    with closing(Machine(tmp_path, "memory", log=False)) as machine:
+        kept = machine.put(b"kept", b"secret")
+        machine.put(b"changed", b"old")
+        machine.flush()
+        machine.put(b"changed", b"secret")
+        assert not any(b"secret" in data for data in machine.disk.files.values())
+        machine.crash()
+        assert (machine.get(b"kept"), machine.get(b"changed")) == (kept, b"")
+
+
+def test_s7_after_a_start_the_snapshot_is_loaded_and_no_read_needs_the_disk(tmp_path: Path) -> None:
+    with closing(Machine(tmp_path, "memory")) as machine:
+        model = {b"%d" % number: machine.put(b"%d" % number, b"v") for number in range(600)} | {b"absent": b""}
+        machine.flush()
+        machine.crash()
+        for _ in range(10):
+            machine.tick()
+        assert machine.store.memory_keys == 600
+        assert {key: machine.store.find(slot_of(key), machine.bucket.row_key(key)) for key in model} == model
+
+
+@pytest.mark.parametrize(
+    ("eviction", "others", "stays"), [("lru", 3000, False), ("lfu", 3000, True), ("lfu", 30_000, False)]
+)
+def test_s7_lfu_keeps_a_popular_key_longer_than_lru_but_not_for_ever(eviction: str, others: int, stays: bool) -> None:
+    bucket, value = (
+        MemoryBucket(BucketRules(max_mb=1, eviction=eviction), True),
+        record(random.Random(1).randbytes(3000)),
+    )
+    for _ in range(20):
+        bucket.put(0, b"popular", value)
+    for number in range(others):
+        bucket.put(0, b"%d" % number, value)
+        while victim := bucket.victim():
+            bucket.put(*victim[:2], b"")
+    assert bool(bucket.get(0, b"popular")) == stays
+    assert bucket.size_bytes == sum(entry.size for entry in bucket.entries) > 1_000_000
+
+
+# -- bounds
+
+
+def test_the_limit_of_a_container_is_the_memory_of_the_machine(tmp_path: Path) -> None:
+    files = {
+        "proc/self/cgroup": "4:memory:/old\n1:cpu:/\n0::/pod/node\n",
+        "sys/fs/cgroup/memory/memory.limit_in_bytes": "7\n",
+        "sys/fs/cgroup/pod/node/memory.max": "max\n",
+        "sys/fs/cgroup/pod/memory.max": "9\n",
+    }
+    assert not list(cgroup_limits(tmp_path))
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    assert list(cgroup_limits(tmp_path)) == [7, 9]
+
+
+def test_cold_reads_of_large_records_come_in_several_groups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ringwise.storage.cold_reads.GROUP_BYTES", 10_000)
+    machine, keys, loaded = Machine(tmp_path, "model"), [b"%d" % number for number in range(30)], list[None]()
+    for key in keys:
+        machine.put(key, bytes(1000))
+    machine.flush()
+    machine.crash()
+    for key in keys:
+        machine.store.load(slot_of(key), machine.bucket.row_key(key), lambda: loaded.append(None))
+    for expected in (10, 20, 30):
+        machine.tick()
+        assert len(loaded) == expected
