@@ -41,7 +41,6 @@ from rocksdict import (
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.errors import RecordDamaged
-from ringwise.storage.compression import DICTIONARY_BYTES
 from ringwise.storage.disk import sync_path
 from ringwise.storage.errors import (
     BlockDamaged,
@@ -316,9 +315,8 @@ def _options(cache_bytes: int, open_files_max: int = 0) -> Options:
     options.set_compression_type(DBCompressionType.lz4())
     options.set_writable_file_max_buffer_size(128 * 1024)  # short writes, because they run on the event loop
     if open_files_max:  # for the database, not for a writer of SSTables
+        # Without a dictionary: to train one, RocksDB keeps a whole SSTable in memory, and a block has many records anyway.
         options.set_bottommost_compression_type(DBCompressionType.zstd())
-        options.set_bottommost_compression_options(-14, 3, 0, DICTIONARY_BYTES, True)  # else RocksDB's defaults
-        options.set_bottommost_zstd_max_train_bytes(100 * DICTIONARY_BYTES, True)  # each SSTable trains its dictionary
         options.set_max_background_jobs(2)
         options.set_ratelimiter(_COMPACTION_BYTES_PER_S, 100_000, 10)
         options.set_max_open_files(open_files_max)
