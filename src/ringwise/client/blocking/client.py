@@ -20,6 +20,7 @@ from ringwise.client.blocking.pool import Pool
 from ringwise.client.commands import Command, Text
 from ringwise.client.errors import ContextOvertaken, RingwiseError, StillConflicting
 from ringwise.client.exchange import Exchange
+from ringwise.client.key_hashing import StoredKey, stored_key
 from ringwise.client.pipeline import MERGES_MAX, batches, merged_reply, results_by_key, single_result
 from ringwise.client.results import Reply, Sibling, Written
 from ringwise.client.routing import Routing
@@ -34,6 +35,7 @@ class Client:
     `timeout`: seconds for a whole call, tries on other nodes included. `level`: the default consistency level; None leaves
     it to the bucket, or the node. `bucket`: the name of the bucket that has the keys, or its number from 0 to 15.
     `spread_reads`: each read goes to a random member, instead of the node that gets the writes.
+    `hash_keys`: a key of more than 32 bytes is stored as its 128-bit digest. All clients of such a key need this option.
     `password`, `ssl` and the other options of a connection: see `AccessOptions`.
     """
 
@@ -46,10 +48,12 @@ class Client:
         max_connections: int = MAX_CONNECTIONS,
         bucket: str | int = 0,
         spread_reads: bool = False,
+        hash_keys: bool = False,
         **access: Unpack[AccessOptions],
     ) -> None:
         self._timeout = commands.checked_timeout(timeout)
         self._level = level
+        self._hash_keys = hash_keys
         self._access = Access(addresses, access, bucket)
         self._routing = Routing(self._access.addresses, random.Random(), spread_reads)
         self._max_connections = commands.checked_count(max_connections, "max_connections", 1)
@@ -64,6 +68,7 @@ class Client:
             max_connections=self._max_connections,
             bucket=bucket,
             spread_reads=self._routing.spread_reads,
+            hash_keys=self._hash_keys,
             **self._access.options,
         )
 
@@ -86,7 +91,7 @@ class Client:
         as the owners that are read first can tell. Two such puts at the same moment may both succeed.
         """
         options: dict[str, Any] = {"ttl": ttl, "context": context, "content_type": content_type, "flags": flags}
-        command = commands.put(key, value, level or self._level, if_current=if_current, **options)
+        command = commands.put(self._stored(key), value, level or self._level, if_current=if_current, **options)
         return self._one(command, timeout)
 
     def compare_and_set(
@@ -97,8 +102,8 @@ class Client:
         Returns whether it was written. The key is linearizable from then on (docs/locks.md).
         """
         if seen is None:
-            return self._one(commands.create(key, value, ttl), timeout)
-        command = commands.put(key, value, "linearizable", ttl=ttl, context=seen.context, if_current=True)
+            return self._one(commands.create(self._stored(key), value, ttl), timeout)
+        command = commands.put(self._stored(key), value, "linearizable", ttl=ttl, context=seen.context, if_current=True)
         try:
             self._one(command, timeout)
         except ContextOvertaken:
@@ -118,14 +123,14 @@ class Client:
         `resolve`: where there are siblings, it is called with them, and the value that it returns is written in their place.
         """
         deadline = self._deadline(timeout)
-        command = commands.get(key, level or self._level)
+        command = commands.get(self._stored(key), level or self._level)
         reply = single_result(self._run([command], deadline))
         if resolve is None or reply is None or not reply.conflict:
             return reply
         for _ in range(MERGES_MAX):
             value = commands.as_bytes(resolve(reply.siblings), "merged value")
             newest = reply.siblings[0]
-            merge = commands.merge(key, value, level or self._level, reply)
+            merge = commands.merge(self._stored(key), value, level or self._level, reply)
             written = single_result(self._run([merge], deadline))
             if written.context is not None and written.version is not None:
                 return merged_reply(newest, value, written)
@@ -138,10 +143,10 @@ class Client:
         self, key: Text, *, context: bytes | None = None, level: str | None = None, timeout: float | None = None
     ) -> Written:
         """Deletes what the read of `context` showed; without one, what a read shows now. A missing key is no error."""
-        return self._one(commands.delete(key, level or self._level, context), timeout)
+        return self._one(commands.delete(self._stored(key), level or self._level, context), timeout)
 
     def exists(self, key: Text, *, level: str | None = None, timeout: float | None = None) -> bool:
-        return self._one(commands.exists(key, level or self._level), timeout)
+        return self._one(commands.exists(self._stored(key), level or self._level), timeout)
 
     def ttl(self, key: Text, *, level: str | None = None, timeout: float | None = None) -> float | None:
         """Seconds until the newest sibling expires; None: never. Raises `KeyError` where the key does not exist."""
@@ -154,7 +159,7 @@ class Client:
         self, keys: Iterable[K], *, level: str | None = None, timeout: float | None = None
     ) -> dict[K, Reply | None]:
         """The replies by key, pipelined. Raises `PartialFailure`, with errors and results by key, where some fail."""
-        requests = {key: commands.get(key, level or self._level) for key in keys}
+        requests = {key: commands.get(self._stored(key), level or self._level) for key in keys}
         return self._many(requests, timeout)
 
     def put_many(
@@ -166,42 +171,52 @@ class Client:
         timeout: float | None = None,
     ) -> dict[K, Written]:
         """Many puts, pipelined; each succeeds or fails by itself. Raises `PartialFailure` where some fail."""
-        requests = {key: commands.put(key, value, level or self._level, ttl=ttl) for key, value in items.items()}
+        requests = {
+            key: commands.put(self._stored(key), value, level or self._level, ttl=ttl) for key, value in items.items()
+        }
         return self._many(requests, timeout)
 
     def scan(
         self, prefix: Text = b"", *, count: int = 500, level: str | None = None, timeout: float | None = None
     ) -> Iterator[bytes]:
-        """The keys that begin with `prefix`, in no order; page by page, with `timeout` for each. A node may die meanwhile."""
+        """The keys that begin with `prefix`, in no order; page by page, with `timeout` for each. A node may die meanwhile.
+
+        With `hash_keys`, long keys come as their digests, which the other calls accept, and a prefix raises ValueError.
+        """
+        if prefix and self._hash_keys:
+            raise ValueError(
+                "with hash_keys, a scan by prefix would miss all long keys; give these keys a bucket instead"
+            )
         cursor = 0
         while True:
             cursor, keys = self._one(commands.scan(cursor, prefix, count, level or self._level), timeout)
-            yield from keys
+            for key in keys:
+                yield StoredKey(key) if self._hash_keys else key
             if not cursor:
                 return
 
     def counter(self, key: Text, *, session: Text | None = None) -> Counter:
         """A number that any node adds to. Keep the handle: without a `session`, `increment_once` numbers its calls by handle."""
-        return Counter(self._one, key, self._level, session)
+        return Counter(self._one, self._stored(key), self._level, session)
 
     def lock(self, key: Text, *, ttl: float = 30.0, wait: float | None = None) -> KeyLock:
         """A lock that one client has at a time: `with kv.lock("job") as lock:`. It ends by itself after `ttl` seconds.
 
         `wait`: raises `LockTaken` after so many seconds; None: waits as long as it takes.
         """
-        return KeyLock(self._one, key, ttl, wait)
+        return KeyLock(self._one, self._stored(key), ttl, wait)
 
     def set(self, key: Text) -> Set:
         """A set that any node changes."""
-        return Set(self._one, key, self._level)
+        return Set(self._one, self._stored(key), self._level)
 
     def map(self, key: Text) -> Map:
         """A hash that any node changes, each field by itself."""
-        return Map(self._one, key, self._level)
+        return Map(self._one, self._stored(key), self._level)
 
     def leaderboard(self, key: Text) -> Leaderboard:
         """Members ranked by their scores."""
-        return Leaderboard(self._one, key, self._level)
+        return Leaderboard(self._one, self._stored(key), self._level)
 
     def close(self) -> None:
         """Closes the connections; those in use are closed when their calls end. Calls after it raise ValueError."""
@@ -214,6 +229,9 @@ class Client:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+
+    def _stored(self, key: Text) -> Text:
+        return stored_key(key) if self._hash_keys else key
 
     def _deadline(self, timeout: float | None) -> float:
         return time.monotonic() + (self._timeout if timeout is None else commands.checked_timeout(timeout))
