@@ -11,6 +11,8 @@ from tests.server.fake import Connection, FakeNode, request
 from tests.server.test_differential import RealRedis
 from tests.server.test_differential import redis as redis_fixture
 
+from ringwise.core.data import hyperloglog
+
 redis = redis_fixture
 
 HEAD_BYTES = 16
@@ -108,3 +110,19 @@ def test_an_expiry_stays_with_it(ours: Connection) -> None:
 def test_explain_tells_about_how_many(ours: Connection) -> None:
     ours.run("PFADD", "h", "x", "y")
     assert b"about 2" in ours.run("RW.EXPLAIN", "h")
+
+
+@pytest.mark.parametrize("count", [0, 1, 300, 1500, 9000])
+def test_a_string_of_redis_is_loaded_with_the_very_same_registers(redis: Path, ours: Connection, count: int) -> None:
+    elements = [b"%d" % number for number in range(count)]
+    theirs = RealRedis(redis)
+    theirs.send(request("FLUSHALL") + request("PFADD", "h", *elements), 2)
+    text = bulk_of(theirs.send(request("GET", "h"), 1))
+    theirs.close()
+    dense = hyperloglog.as_redis_dense(text)
+    assert dense is not None and hyperloglog.from_redis(dense) == hyperloglog.of_elements(elements)
+    assert hyperloglog.as_redis_dense(text[:-1]) is hyperloglog.as_redis_dense(text + b"\0") is None
+    for damaged in (dense[:-1], dense[:-1] + b"\xff"):
+        assert ours.send(request("RW.PFLOAD", "h", damaged)).startswith(b"-ERR the value is no HyperLogLog")
+    assert ours.send(request("RW.PFLOAD", "h", dense)) == b"+OK\r\n"
+    assert bulk_of(ours.send(request("GET", "h"))) == dense

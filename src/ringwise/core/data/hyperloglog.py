@@ -177,8 +177,37 @@ def covers(value: bytes, other: bytes) -> bool:
 
 
 def from_redis(dense: bytes) -> bytes:
-    """The value in a string of `as_redis`. It is dense, so it is not canonical if few registers are set."""
-    return _DENSE + dense[len(_REDIS_HEAD) :]
+    """The value in a string of `as_redis`."""
+    value = _DENSE + dense[len(_REDIS_HEAD) :]
+    registers = _registers_of(value)
+    if REGISTERS - registers.count(0) > SPARSE_MAX:
+        return value
+    return _of_runs({index: run for index, run in enumerate(registers) if run})
+
+
+def is_redis_dense(text: bytes) -> bool:
+    """Whether a string is a valid HyperLogLog in the dense encoding of Redis."""
+    packed = text[len(_REDIS_HEAD) :]
+    is_whole = text.startswith(b"HYLL\0") and len(packed) == REGISTERS * 6 // 8
+    return is_whole and max(_registers_of(_DENSE + packed)) <= RUN_BITS + 1
+
+
+def as_redis_dense(text: bytes) -> bytes | None:
+    """A HyperLogLog in either encoding of Redis, as `as_redis` shows it; None if the string is something else."""
+    if not text.startswith(b"HYLL\1"):
+        return _REDIS_HEAD + text[len(_REDIS_HEAD) :] if is_redis_dense(text) else None
+    registers = bytearray()
+    codes = iter(text[len(_REDIS_HEAD) :])
+    for code in codes:
+        if code & 0x80:  # 1vvvvvnn: n + 1 registers with the run v + 1
+            registers += bytes([(code >> 2 & 31) + 1]) * ((code & 3) + 1)
+        elif code & 0x40:  # 01nnnnnn nnnnnnnn: n + 1 empty registers; too many if the second byte is missing
+            registers += bytes(((code & 63) << 8) + next(codes, REGISTERS) + 1)
+        else:  # 00nnnnnn: n + 1 empty registers
+            registers += bytes(code + 1)
+        if len(registers) > REGISTERS:
+            return None
+    return _REDIS_HEAD + _packed(bytes(registers)) if len(registers) == REGISTERS else None
 
 
 # -- encodings

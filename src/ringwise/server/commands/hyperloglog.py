@@ -9,6 +9,7 @@ from ringwise.core.data import hyperloglog, versions
 from ringwise.core.data.hyperloglog import ESTIMATE
 from ringwise.server.arguments import check_key, check_value
 from ringwise.server.call import Call
+from ringwise.server.errors import CommandError
 from ringwise.server.gather import Gather, answer_ok, read_all_as, update, update_next
 
 
@@ -51,3 +52,11 @@ def pfmerge(call: Call) -> None:
 
     call.begin_update(list(dict.fromkeys(call.arguments[1:])))
     read_all_as(call, _estimate, call.arguments[1:], write)
+
+
+def rw_pfload(call: Call) -> None:
+    """RW.PFLOAD key value: as PFMERGE, but the source is given as the string that GET shows."""
+    _, key, dense = call.arguments
+    if not hyperloglog.is_redis_dense(dense):
+        raise CommandError("ERR the value is no HyperLogLog in the dense encoding of Redis, which GET shows")
+    update(call, key, "estimate_add", (hyperloglog.from_redis(dense),), answer_ok)

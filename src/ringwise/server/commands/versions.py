@@ -94,7 +94,7 @@ def rw_put(call: Call) -> None:
                 flags = integer_of(text)
                 if not 0 <= flags <= FLAGS_MAX:
                     raise CommandError(f"ERR flags are a number from 0 to {FLAGS_MAX}")
-            case (b"EX" | b"PX") as unit if not expiry_ms:
+            case (b"EX" | b"PX" | b"PXAT") as unit if not expiry_ms:
                 expiry_ms = expiry_of(call, unit, text)
             case _:
                 raise CommandError(SYNTAX)

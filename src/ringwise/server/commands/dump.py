@@ -1,0 +1,55 @@
+"""RW.DUMP: all that `ringwise export` and `ringwise import` need to know of a key, from one read."""
+
+from __future__ import annotations
+
+from ringwise.core.data import versions
+from ringwise.core.data.hyperloglog import ESTIMATE
+from ringwise.core.data.indexed_collection import as_indexed
+from ringwise.core.data.record import Sibling
+from ringwise.server.call import Call
+from ringwise.server.commands.string_parts import type_of
+from ringwise.server.gather import Gather, read
+from ringwise.wire.replies import Value
+
+
+def rw_dump(call: Call) -> None:
+    """Replies with the context, the visible version if the key exists, and its older siblings.
+
+    A version is [type, value, expiry in wall ms or 0, content type, flags]. The value of a collection is a list as in the reply
+    of its scan command. For an indexed collection it is null, and the client reads the members in pages.
+    """
+    read(call, _answer)
+
+
+def _answer(gather: Gather) -> None:
+    call, record = gather.call, gather.records[0]
+    bucket, wall_ms = call.node.bucket, call.node.now.wall_ms
+    reply: list[Value] = [versions.context_of(record).token(bucket.context_key(call.arguments[1]))]
+    visible = versions.visible_version(record, wall_ms)
+    if visible is not None:
+        reply.append(_visible(visible, record, wall_ms))
+        indexed = as_indexed(record)
+        if indexed is None or not indexed.is_pure:
+            reply += [_string(each) for each in bucket.visible_siblings(record, wall_ms) if each.dot != visible.dot]
+    call.answer(reply)
+
+
+def _string(version: Sibling) -> Value:
+    return ["string", version.value, version.expiry_ms, version.content_type, version.flags]
+
+
+def _visible(version: Sibling, record: bytes, wall_ms: int) -> Value:
+    if version.content_type == ESTIMATE:
+        return ["hyperloglog", version.value, version.expiry_ms, "", 0]
+    if versions.is_plain(version):
+        return _string(version)
+    kind = type_of(version)
+    return [kind, _members(kind, record, wall_ms) if as_indexed(record) is None else None, version.expiry_ms, "", 0]
+
+
+def _members(kind: str, record: bytes, wall_ms: int) -> list[Value]:
+    if kind == "set":
+        return list(versions.members(record, wall_ms) or ())
+    if kind == "hash":
+        return [part for pair in (versions.fields(record, wall_ms) or {}).items() for part in pair]
+    return [part for name, score in (versions.scores(record, wall_ms) or {}).items() for part in (name, repr(score))]
