@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from importlib import import_module
+from keyword import iskeyword
 from typing import NoReturn
 
 import click
@@ -22,6 +23,7 @@ INTERRUPTED = 130  # the code that shells give to a program that Ctrl-C has ende
 COMMANDS = {
     **{name: name for name in ("serve", "dev", "status", "ring", "bucket", "explain", "hot", "repair", "replace")},
     **dict.fromkeys(("get", "put", "delete"), "keys"),
+    **dict.fromkeys(("export", "import"), "export_import"),
     **dict.fromkeys(("certs", "password"), "certs"),
     **dict.fromkeys(("plan", "leave", "remove", "weight", "pace", "abort"), "members"),
     "autoscale": "autoscale",
@@ -35,7 +37,7 @@ class _Commands(click.Group):
     def get_command(self, ctx: click.Context, name: str) -> click.Command | None:
         if name not in COMMANDS:
             return None
-        command = getattr(import_module(f"ringwise.cli.{COMMANDS[name]}"), name)
+        command = getattr(import_module(f"ringwise.cli.{COMMANDS[name]}"), f"{name}_" if iskeyword(name) else name)
         assert isinstance(command, click.Command)
         return command
 

@@ -1,0 +1,238 @@
+"""`ringwise export` and `ringwise import`: keys go to a file of JSON Lines, and come from such a file or from a Redis."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import IO
+
+import click
+
+from ringwise.cli.node_client import NodeClient
+from ringwise.cli.node_options import at_node
+from ringwise.cli.options import FILE, as_json
+from ringwise.cli.output import json_value, print_json, readable
+from ringwise.cli.transfer import json_lines
+from ringwise.cli.transfer.cluster import Cluster, has_default_rules
+from ringwise.cli.transfer.entry import EXPIRY_TOLERANCE_MS, Rules, Source, TransferError, wall_ms
+from ringwise.cli.transfer.importer import Importer
+from ringwise.cli.transfer.journal import Journal
+from ringwise.cli.transfer.redis_source import RedisSource, milliseconds_of
+
+NEEDS_ATTENTION, KEYS_DIFFER = 3, 4  # exit codes
+LISTED_MAX = 10
+
+_level = click.option("--level", default="strong", show_default=True, help="Consistency level of reads and writes.")
+
+
+@click.command()
+@click.argument("file", default="-", type=click.Path(dir_okay=False, allow_dash=True))
+@click.option("--bucket", "only", multiple=True, metavar="BUCKET", help="Only this bucket; may be repeated.")
+@_level
+@at_node
+def export(file: str, only: tuple[str, ...], level: str, node: NodeClient) -> None:
+    """Write all buckets and keys as JSON Lines, to FILE or to stdout."""
+    cluster = Cluster(node, level)
+    rules = cluster.buckets()
+    count = 0
+    with _output(file) as output, closing(_Progress()) as progress:
+        output.write(json_lines.BEGIN)
+        for bucket in dict.fromkeys(only or rules):
+            with cluster.open(bucket) as client:
+                if not bucket.isdigit() or not has_default_rules(rules[bucket]):
+                    output.write(json_lines.bucket_line(bucket, rules[bucket]))
+                for entry in (entry for keys in client.pages() for entry in client.read(keys) if entry.versions):
+                    output.write(json_lines.key_line(bucket, entry))
+                    count += 1
+                    progress.add("exporting", 1)
+        output.write(json_lines.END)
+    click.echo(f"keys exported: {count:,}", err=True)
+
+
+@contextmanager
+def _output(file: str) -> Iterator[IO[bytes]]:
+    """A regular file gets its name only when it is complete, so an export that fails does not destroy an earlier one."""
+    path = Path(file)
+    try:
+        if file == "-" or (path.exists() and not path.is_file()):
+            with click.open_file(file, "wb") as stream:
+                yield stream
+                stream.flush()
+            return
+        path = path.resolve()
+        with tempfile.TemporaryDirectory(dir=path.parent, prefix=".ringwise-export-") as directory:
+            partial = Path(directory, path.name)
+            partial.touch(0o600)
+            with partial.open("wb") as output:
+                yield output
+                output.flush()
+                os.fsync(output.fileno())
+            partial.replace(path)
+    except BrokenPipeError:
+        raise  # as in `ringwise export | head`, which click ends without a message
+    except OSError as error:
+        raise TransferError(f"cannot write {'to stdout' if file == '-' else file}: {error.strerror}") from error
+
+
+@click.command("import")
+@click.argument("origin", metavar="SOURCE")
+@click.option("--replace", is_flag=True, help="The source also wins over keys that were changed in the cluster.")
+@click.option("--compare-only", is_flag=True, help="Change nothing; only list what differs or would be left out.")
+@click.option("--list-all", is_flag=True, help=f"List all keys that differ, not only {LISTED_MAX}.")
+@click.option(
+    "--journal",
+    "journal_path",
+    type=FILE,
+    default="ringwise-import.db",
+    show_default=True,
+    help="Remembers the keys that came from Redis, for the next run.",
+)
+@click.option("--source-tls-ca", type=FILE, help="The authority that signed the certificate of Redis.")
+@_level
+@at_node
+@as_json
+def import_(
+    origin: str,
+    replace: bool,
+    compare_only: bool,
+    list_all: bool,
+    journal_path: Path,
+    source_tls_ca: Path | None,
+    level: str,
+    node: NodeClient,
+    as_json: bool,
+) -> int:
+    """Copy keys from a running Redis or from a file, and compare.
+
+    SOURCE is redis://[[USER]:PASSWORD@]HOST[:PORT][/DB], rediss://… for TLS, a file of `ringwise export`, or - for stdin.
+    The password of Redis may also be in REDISCLI_AUTH. Run the command again to catch up with Redis.
+
+    Exit code 0: all keys are equal. 3: some are left out, or there is a warning. 4: some differ.
+    """
+    cluster = Cluster(node, level)
+    is_redis = "://" in origin
+    source: Source
+    try:
+        with ExitStack() as stack:
+            warnings = _clock_warnings("the node", lambda: milliseconds_of(node.call("TIME")))
+            if is_redis:
+                source = redis = RedisSource(origin, os.environ.get("REDISCLI_AUTH"), source_tls_ca, cluster.limits)
+                stack.callback(redis.close)
+                warnings += redis.greet() + _clock_warnings("Redis", redis.wall_ms)
+                route = f"{redis.address} to {node.info('ringwise')['cluster_id']}"
+                journal = stack.enter_context(closing(Journal(journal_path, route)))
+                buckets = _redis_buckets(redis, journal, may_be_empty=replace or compare_only)
+            else:
+                source = file = stack.enter_context(closing(json_lines.FileSource()))
+                file.load(stack.enter_context(click.open_file(origin, "rb")))
+                journal = stack.enter_context(closing(Journal()))
+                buckets = file.buckets()
+            progress = stack.enter_context(closing(_Progress(source.count())))
+            listed_max = None if list_all else LISTED_MAX
+            importer = Importer(source, journal, cluster.limits, progress.add, replace=replace, listed_max=listed_max)
+            warnings += _run(importer, cluster, buckets, compare_only)
+    except OSError as error:
+        raise TransferError(f"{journal_path if is_redis else origin}: {error.strerror}") from error
+    except sqlite3.Error as error:
+        if is_redis:
+            raise TransferError(f"--journal {journal_path}: {error}; only one import can use it at a time") from error
+        raise TransferError(f"the temporary copy of the input: {error}; TMPDIR chooses its directory") from error
+    _report(importer, warnings, as_json)
+    return KEYS_DIFFER if importer.differing.count else NEEDS_ATTENTION if importer.left_out.count or warnings else 0
+
+
+def _redis_buckets(redis: RedisSource, journal: Journal, *, may_be_empty: bool) -> dict[str, Rules]:
+    """The buckets of all databases that have keys, or had some at the last run."""
+    earlier: dict[str, Rules] = {bucket: {} for bucket in journal.buckets() if redis.only_bucket in (None, bucket)}
+    present = redis.buckets()
+    if earlier and not present and not may_be_empty:
+        raise TransferError(
+            f"Redis at {redis.address} is empty; has it lost its data? To delete all keys that came from it, add --replace"
+        )
+    return earlier | present
+
+
+def _clock_warnings(name: str, clock_ms: Callable[[], int]) -> list[str]:
+    before, theirs, after = wall_ms(), clock_ms(), wall_ms()
+    offset_ms = max(before - theirs, theirs - after)
+    if offset_ms <= EXPIRY_TOLERANCE_MS:
+        return []
+    return [
+        f"the clocks of {name} and this machine differ by {offset_ms / 1000:.0f} s, so keys may expire early or late"
+    ]
+
+
+def _run(importer: Importer, cluster: Cluster, buckets: dict[str, Rules], compare_only: bool) -> list[str]:
+    """Returns warnings about buckets."""
+    warnings = []
+    if not compare_only:
+        for bucket, rules in buckets.items():
+            if lacking := cluster.ensure_bucket(bucket, rules):
+                options = " ".join(f"--{name.replace('_', '-')} {value}" for name, value in lacking.items())
+                warnings.append(f"bucket {bucket} keeps its own rules; the file has {options}")
+        for bucket in buckets:
+            with cluster.open(bucket) as target:
+                importer.copy(target)
+    existing = cluster.buckets()
+    for bucket in buckets:
+        if bucket in existing:
+            with cluster.open(bucket) as target:
+                importer.compare(target)
+        else:
+            importer.compare_absent(bucket)
+    return warnings
+
+
+def _report(importer: Importer, warnings: list[str], as_json: bool) -> None:
+    groups = {
+        "different": importer.differing,
+        "left_out": importer.left_out,
+        "only_in_cluster": importer.only_in_cluster,
+    }
+    counts = {"written": importer.written, "deleted": importer.deleted, "equal": importer.equal}
+    counts |= {name: findings.count for name, findings in groups.items()}
+    if as_json:
+        keys = [
+            {"finding": name, "bucket": bucket, "key": json_value(key), "reason": reason}
+            for name, findings in groups.items()
+            for bucket, key, reason in findings.listed
+        ]
+        print_json({**counts, "keys": keys, "warnings": warnings})
+        return
+    for name, findings in groups.items():
+        title = name.replace("_", " ")
+        for bucket, key, reason in findings.listed:
+            click.echo(f"{title}: {readable(key)} (bucket {bucket}): {reason}")
+        if more := findings.count - len(findings.listed):
+            click.echo(f"{title}: {more:,} more; --list-all shows them")
+    for warning in warnings:
+        click.echo(f"warning: {warning}")
+    click.echo("keys: " + ", ".join(f"{count:,} {name.replace('_', ' ')}" for name, count in counts.items()))
+
+
+class _Progress:
+    """Counts keys on stderr: in one line of a terminal, or with a line every ten seconds in a log."""
+
+    def __init__(self, total: int = 0) -> None:
+        self._of = f" of about {total:,}" if total else ""
+        self._counts: Counter[str] = Counter()
+        self._erase = "\r\033[K" if sys.stderr.isatty() else ""
+        self._began = self._printed = time.monotonic()
+
+    def add(self, phase: str, count: int) -> None:
+        self._counts[phase] += count
+        now = time.monotonic()
+        if now - self._printed >= (0.2 if self._erase else 10):
+            self._printed = now
+            text = f"{phase}: {self._counts[phase]:,}{self._of} keys, {now - self._began:.0f} s"
+            click.echo(self._erase + text, nl=not self._erase, err=True)
+
+    def close(self) -> None:
+        click.echo(self._erase, nl=False, err=True)

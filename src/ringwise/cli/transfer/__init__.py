@@ -1,0 +1,1 @@
+"""Export and import: keys move between a cluster, a file of JSON Lines and a Redis (docs/moving-in.md)."""

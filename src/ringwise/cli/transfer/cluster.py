@@ -1,0 +1,239 @@
+"""The cluster as the source of an export and as the target of an import."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from typing import Any
+
+from ringwise.cli.bucket import TIMEOUT_S, UNCHANGED
+from ringwise.cli.node_client import Credentials, NodeClient, NodeError
+from ringwise.cli.transfer.entry import (
+    COLLECTIONS,
+    PAGE_KEYS,
+    PAGE_MEMBERS,
+    Entry,
+    Limits,
+    Members,
+    Rules,
+    TransferError,
+    Version,
+    Words,
+    members_of,
+)
+from ringwise.client import Client, commands
+from ringwise.client.errors import InvalidRequest, NoSuchBucket, NotAuthenticated, RingwiseError
+from ringwise.client.pipeline import BATCH_BYTES, batches
+from ringwise.core.cluster.bucket_rules import copies_decided_by
+
+PATIENCE_S = 60.0  # for a cluster that is overloaded or has lost its quorum: enough for the restart of a node
+PAUSE_S = 0.5
+
+
+class Cluster:
+    """The buckets and limits of a cluster. Raises CallError or TransferError."""
+
+    def __init__(self, node: NodeClient, level: str) -> None:
+        self._node = node
+        self._level = level
+        self._buckets = {each["bucket"]: each for each in node.json("RW.BUCKET", "LIST", timeout_s=TIMEOUT_S)}
+        self._addresses = [f"[{node.host}]:{node.port}", *node.json("RW.MEMBERS", timeout_s=TIMEOUT_S)]
+        settings = node.json("CONFIG", "GET", "rw.*", timeout_s=TIMEOUT_S)
+        self.limits = Limits(*(int(settings[f"rw.{noun}-bytes-max"]) for noun in ("key", "value", "collection")))
+
+    def buckets(self) -> dict[str, Rules]:
+        """The rules by bucket. A bucket that follows the N of bucket 0 has no rule `n`, and so fits any cluster."""
+        return {label: _rules_of(description) for label, description in self._buckets.items()}
+
+    def open(self, bucket: str) -> BucketClient:
+        if bucket not in self._buckets:
+            raise TransferError(f"there is no bucket {bucket!r}; `ringwise bucket list` shows all")
+        return BucketClient(self._addresses, self._node.credentials, self._buckets[bucket], self._level)
+
+    def ensure_bucket(self, bucket: str, rules: Rules) -> Rules:
+        """Creates a bucket, or gives an unused numbered one these rules. Returns the rules that the bucket lacks then."""
+        present = self._buckets.get(bucket, {})
+        lacking = {name: value for name, value in rules.items() if present.get(name) != value}
+        if present and not (lacking and self._is_unused(bucket)):
+            return lacking
+        words = [word for name, value in lacking.items() for word in (name, str(value))]
+        try:
+            action = "SET" if present else "CREATE"
+            self._buckets[bucket] = self._node.json("RW.BUCKET", action, bucket, *words, timeout_s=TIMEOUT_S)
+        except NodeError as error:
+            advice = "create the bucket with other rules, or change them in the file; no key was imported"
+            raise TransferError(f"bucket {bucket}: {error}; {advice}") from error
+        return {}
+
+    def _is_unused(self, bucket: str) -> bool:
+        if not bucket.isdigit() or not has_default_rules(_rules_of(self._buckets[bucket])):
+            return False
+        with self.open(bucket) as client:
+            return not any(client.pages())
+
+
+def has_default_rules(rules: Rules) -> bool:
+    return all(UNCHANGED.get(name, value) == value for name, value in rules.items())
+
+
+def _rules_of(description: dict[str, Any]) -> Rules:
+    others = {"bucket", "number", "flushes"} | (set() if copies_decided_by(description["number"]) else {"n"})
+    return {name: value for name, value in description.items() if name not in others}
+
+
+class BucketClient(Client):
+    """Reads and writes whole entries, through another node if one fails. All methods raise TransferError."""
+
+    def __init__(self, addresses: list[str], credentials: Credentials, description: dict[str, Any], level: str) -> None:
+        super().__init__(
+            addresses,
+            timeout=PATIENCE_S / 2,
+            level=None if description["w"] == "linearizable" else level,
+            bucket=description["bucket"],
+            password=credentials.password,
+            ssl=credentials.tls or False,
+        )
+        self.label: str = description["bucket"]
+        self.incarnation = f"{description['number']}.{description['flushes']}"
+        self._has_ttl = bool(description["ttl"])
+
+    def pages(self) -> Iterator[list[bytes]]:
+        """All keys that exist throughout the iteration, each once."""
+        cursor = b""
+        while cursor != b"0":
+            cursor, keys = self._checked(*self._ask([(b"SCAN", cursor or b"0", b"COUNT", b"%d" % PAGE_KEYS)]))
+            yield keys
+
+    def read(self, keys: list[bytes]) -> Iterator[Entry]:
+        """An entry for each key, in order. A large collection is read only when its turn comes."""
+        for key, reply in zip(keys, self._ask([(b"RW.DUMP", key) for key in keys]), strict=True):
+            while (entry := self._entry(key, *self._checked(reply))) is None:
+                (reply,) = self._ask([(b"RW.DUMP", key)])
+            yield entry
+
+    def _entry(self, key: bytes, context: bytes, *dumped: list[Any]) -> Entry | None:
+        """None if a collection was deleted or replaced while its pages were read."""
+        versions = []
+        for type_name, value, expiry_ms, content_type, flags in dumped:
+            kind = type_name.decode()
+            if kind in COLLECTIONS:
+                value = self._members(key, kind) if value is None else members_of(kind, value)
+                if not value:
+                    return None
+            versions.append(Version(kind, value, expiry_ms, content_type.decode(), flags))
+        return Entry(key, versions, context)
+
+    def _members(self, key: bytes, kind: str) -> Members:
+        members: Members = {}
+        cursor = b""
+        while cursor != b"0":
+            (reply,) = self._ask([(COLLECTIONS[kind].scan, key, cursor or b"0", b"COUNT", b"%d" % PAGE_MEMBERS)])
+            if isinstance(reply, InvalidRequest) and str(reply).startswith("WRONGTYPE"):
+                return {}
+            cursor, page = self._checked(reply)
+            members |= members_of(kind, page)
+        return members
+
+    def write(self, changes: list[tuple[Entry, Entry]]) -> dict[bytes, str]:
+        """Turns the first entry of each pair, which `read` has returned, into the second one.
+
+        Returns the keys that the cluster has refused, with its reasons. These keys are deleted, so that no half of a value stays.
+        """
+        plans = {new.key: self._commands(old, new) for old, new in changes}
+        refusals: dict[bytes, str] = {}
+        # One command for each key at a time, so that a command that is sent again cannot overtake the next one.
+        while step := {key: words for key, plan in plans.items() if (words := next(plan, None))}:
+            for key, reply in zip(step, self._ask(list(step.values())), strict=True):
+                if isinstance(reply, InvalidRequest):
+                    refusals[key] = str(reply).removeprefix("ERR ")
+                    del plans[key]
+        for reply in self._ask([(b"DEL", key) for key in refusals]):
+            self._checked(reply)
+        return refusals
+
+    def _commands(self, old: Entry, new: Entry) -> Iterator[Words]:
+        key = new.key
+        delete = (b"RW.DEL", key, b"CONTEXT", old.context)
+        if not new.versions:
+            yield delete
+            return
+        visible = new.versions[0]
+        if visible.type == "string":
+            for version in reversed(new.versions):  # writes with the same context become siblings
+                assert isinstance(version.value, bytes)
+                labels = (b"TYPE", version.content_type.encode(), b"FLAGS", b"%d" % version.flags)
+                expiry = (b"PXAT", b"%d" % version.expiry_ms) if version.expiry_ms else ()
+                yield (b"RW.PUT", key, version.value, b"CONTEXT", old.context, *labels, *expiry)
+        else:
+            members = _reusable_members(old, visible.type)
+            if old.versions and not members:
+                yield delete
+            if isinstance(visible.value, bytes):
+                yield (b"RW.PFLOAD", key, visible.value)
+            else:
+                yield from _member_commands(key, visible.type, members, visible.value)
+            if visible.expiry_ms:
+                yield (b"PEXPIREAT", key, b"%d" % visible.expiry_ms)
+        if self._has_ttl and not visible.expiry_ms:
+            yield (b"PERSIST", key)
+
+    def _ask(self, requests: list[Words]) -> list[Any]:
+        """The reply to each request, or its InvalidRequest. All requests here do no harm if they are applied twice."""
+        prepared = [
+            commands.request(words, self._level, True, lambda reply: reply, idempotent=True) for words in requests
+        ]
+        replies: list[Any] = []
+        for batch in batches(prepared):
+            deadline = time.monotonic() + PATIENCE_S
+            outcomes = self._run(batch, self._deadline(None)).outcomes
+            while failed := [at for at, outcome in enumerate(outcomes) if self._is_transient(outcome)]:
+                if time.monotonic() > deadline:
+                    raise TransferError(f"{outcomes[failed[0]]}; see `ringwise status`, then run this command again")
+                time.sleep(PAUSE_S)
+                again = self._run([batch[at] for at in failed], self._deadline(None)).outcomes
+                for at, outcome in zip(failed, again, strict=True):
+                    outcomes[at] = outcome
+            replies += outcomes
+        return replies
+
+    def _is_transient(self, outcome: object) -> bool:
+        """Whether this is an error that a later attempt may not meet. Raises errors that concern the whole bucket."""
+        if isinstance(outcome, NoSuchBucket | NotAuthenticated):
+            self._checked(outcome)
+        return isinstance(outcome, RingwiseError) and not isinstance(outcome, InvalidRequest)
+
+    def _checked(self, reply: Any) -> Any:
+        if isinstance(reply, RingwiseError):
+            raise TransferError(f"bucket {self.label}: {reply}")
+        return reply
+
+
+def _reusable_members(old: Entry, kind: str) -> Members:
+    """The members that need not be written again. A collection with an expiry has none: it could expire during the write."""
+    match old.versions:
+        case [Version(type=old_kind, value=dict(members), expiry_ms=0)] if old_kind == kind:
+            return members
+    return {}
+
+
+def _member_commands(key: bytes, kind: str, old: Members, new: Members) -> Iterator[Words]:
+    yield from _in_parts((COLLECTIONS[kind].remove, key), ((name,) for name in old if name not in new))
+    added = (
+        (name,) if kind == "set" else (name, value) if kind == "hash" else (value, name)
+        for name, value in new.items()
+        if old.get(name) != value
+    )
+    yield from _in_parts((COLLECTIONS[kind].add, key), added)
+
+
+def _in_parts(head: Words, members: Iterator[Words]) -> Iterator[Words]:
+    words: list[bytes] = []
+    size_bytes = 0
+    for member in members:
+        words += member
+        size_bytes += sum(map(len, member))
+        if len(words) >= PAGE_MEMBERS * len(member) or size_bytes >= BATCH_BYTES:
+            yield (*head, *words)
+            words, size_bytes = [], 0
+    if words:
+        yield (*head, *words)

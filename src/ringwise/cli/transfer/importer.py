@@ -1,0 +1,153 @@
+"""Copies the keys of a source into the cluster, and compares the two.
+
+Each key has three states: in the source, in the cluster, and in the journal, which says how the last run left the key.
+
+    cluster = source     nothing is written
+    cluster = journal    only the source has changed: the key is written or deleted
+    otherwise            a conflict: somebody else has changed the key in the cluster. It stays, unless `replace` is set
+
+Invariant: a key that neither the source nor the journal has is never changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field
+from itertools import chain
+
+from ringwise.cli.transfer.cluster import BucketClient
+from ringwise.cli.transfer.entry import ABSENT, Entry, Fingerprint, Limits, Source
+from ringwise.cli.transfer.journal import WRITING, Journal
+
+BATCH_BYTES = 4 * 1024 * 1024  # of values that wait in memory, beside the last one
+
+
+@dataclass
+class Findings:
+    """Counts keys, and keeps the first `listed_max` as (bucket, key, reason); None: all."""
+
+    listed_max: int | None
+    count: int = 0
+    listed: list[tuple[str, bytes, str]] = field(default_factory=list)
+
+    def add(self, bucket: str, key: bytes, reason: str) -> None:
+        self.count += 1
+        if self.listed_max is None or self.count <= self.listed_max:
+            self.listed.append((bucket, key, reason))
+
+
+class Importer:
+    """One run. `progress` gets the name of a phase, and how many more keys it has done."""
+
+    def __init__(
+        self,
+        source: Source,
+        journal: Journal,
+        limits: Limits,
+        progress: Callable[[str, int], None],
+        *,
+        replace: bool,
+        listed_max: int | None,
+    ) -> None:
+        self._source = source
+        self._journal = journal
+        self._limits = limits
+        self._progress = progress
+        self._replace = replace
+        self._refusals: dict[tuple[str, bytes], str] = {}  # of the cluster, by bucket and key
+        self.written = self.deleted = self.equal = 0
+        self.left_out = Findings(None)
+        self.differing = Findings(listed_max)
+        self.only_in_cluster = Findings(listed_max)
+
+    def copy(self, target: BucketClient) -> None:
+        """Brings one bucket up to date."""
+        self._journal.select(target.label, target.incarnation)
+        deleted = (self._source.missing(target.label, keys) for keys in self._journal.pages())
+        for batch in self._batches(target.label, chain(deleted, self._source.pages(target.label))):
+            changes: list[tuple[Entry, Entry]] = []
+            results: dict[bytes, Fingerprint] = {}
+            for old, new in self._pairs(target, batch):
+                present, wanted, last = old.fingerprint(), new.fingerprint(), self._journal.get(new.key)
+                if present == wanted or (old.versions and new.versions and present.matches(wanted)):
+                    if present != last:
+                        results[new.key] = present
+                # A key that is left out has no value to replace somebody else's with.
+                elif _is_ours(present, last) or (self._replace and (new.versions or last != ABSENT)):
+                    changes.append((old, new))
+                    results[new.key] = wanted
+            self._journal.update({new.key: WRITING for _, new in changes})
+            refusals = target.write(changes)
+            self._journal.update(results | dict.fromkeys(refusals, ABSENT))
+            self._refusals |= {(target.label, key): reason for key, reason in refusals.items()}
+            self.written += sum(bool(new.versions) and new.key not in refusals for _, new in changes)
+            self.deleted += sum(not new.versions for _, new in changes)
+            self._progress("copying", len(batch))
+
+    def compare(self, target: BucketClient) -> None:
+        """Reads one bucket again on both sides, and notes each key that is not equal."""
+        bucket = target.label
+        self._journal.select(bucket, target.incarnation)
+        for batch in self._comparable(bucket):
+            for old, new in self._pairs(target, batch):
+                self._compare_key(bucket, old, new)
+        for keys in target.pages():
+            imported = []
+            for key in self._source.missing(bucket, keys):
+                if self._journal.get(key) == ABSENT:
+                    self.only_in_cluster.add(bucket, key, "it stays")
+                else:
+                    imported.append(key)
+            for old in target.read(imported):
+                self._compare_key(bucket, old, Entry(old.key))
+            self._progress("comparing", 0)
+
+    def compare_absent(self, bucket: str) -> None:
+        """As `compare`, for a bucket that the cluster does not have."""
+        for entry in chain.from_iterable(self._comparable(bucket)):
+            self.differing.add(bucket, entry.key, "the cluster has no such bucket; the next import creates it")
+
+    def _comparable(self, bucket: str) -> Iterator[list[Entry]]:
+        """The entries of the source that the cluster should have. The others are noted as left out."""
+        for batch in self._batches(bucket, self._source.pages(bucket)):
+            for entry in batch:
+                if entry.refusal:
+                    self.left_out.add(bucket, entry.key, entry.refusal)
+            yield [entry for entry in batch if entry.versions]
+            self._progress("comparing", len(batch))
+
+    def _compare_key(self, bucket: str, old: Entry, new: Entry) -> None:
+        present = old.fingerprint()
+        if present.matches(new.fingerprint()):
+            self.equal += bool(new.versions)
+            return
+        if len(new.versions) > 1 and old.versions[:1] == new.versions[:1]:
+            reason = "the cluster has its newest value, but not the same siblings"
+        elif _is_ours(present, self._journal.get(new.key)):
+            reason = "the source is ahead; the next import catches up"
+        else:
+            reason = "it was written, deleted or evicted in the cluster; --replace overrides that"
+        self.differing.add(bucket, new.key, reason)
+
+    def _batches(self, bucket: str, pages: Iterable[list[bytes]]) -> Iterator[list[Entry]]:
+        for keys in pages:
+            batch: list[Entry] = []
+            size_bytes = 0
+            for entry in self._source.read(bucket, keys):
+                refusal = self._refusals.get((bucket, entry.key))
+                batch.append(Entry(entry.key, refusal=refusal) if refusal else self._limits.checked(entry))
+                size_bytes += entry.size_bytes()
+                if size_bytes >= BATCH_BYTES:
+                    yield batch
+                    batch, size_bytes = [], 0
+            yield batch
+
+    def _pairs(self, target: BucketClient, batch: list[Entry]) -> Iterator[tuple[Entry, Entry]]:
+        """(in the cluster, in the source) for each key that the cluster can have."""
+        possible = [entry for entry in batch if 0 < len(entry.key) <= self._limits.key_bytes]
+        return zip(target.read([entry.key for entry in possible]), possible, strict=True)
+
+
+def _is_ours(present: Fingerprint, last: Fingerprint) -> bool:
+    """Whether a key in the cluster is as the import has left it."""
+    return present == ABSENT if last == ABSENT else last == WRITING or present.matches(last)

@@ -1,0 +1,197 @@
+"""The file of `ringwise export`: JSON Lines, with a line for each bucket and for each key (docs/moving-in.md#the-file)."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterable, Iterator
+from math import isinf
+from typing import Annotated, Any, Literal, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from ringwise.cli.output import json_value
+from ringwise.cli.transfer.entry import PAGE_KEYS, Entry, Members, Rules, TransferError, Version, score_text, wall_ms
+from ringwise.client.commands import FLAGS_MAX
+from ringwise.core.cluster.bucket_rules import is_name
+from ringwise.core.cluster.document import NUMBERED_BUCKETS
+from ringwise.core.data.hyperloglog import as_redis_dense
+
+FORMAT = 1
+BEGIN = b'{"export":"begin","format":%d}\n' % FORMAT
+END = b'{"export":"end"}\n'
+BAD_LINES_MAX = 10  # that an error names
+_NUMBERED = {str(number) for number in range(NUMBERED_BUCKETS)}
+
+
+class _Object(msgspec.Struct, forbid_unknown_fields=True):
+    """A misspelled field is an error, or a key could lose its expiry unnoticed."""
+
+
+class _Binary(_Object):
+    base64: bytes
+
+
+_Text: TypeAlias = str | _Binary
+
+
+class _Sibling(_Object, kw_only=True):
+    value: Any
+    expires_at_ms: Annotated[int, Meta(ge=0, le=2**63 - 1)] = 0
+    content_type: Annotated[str, Meta(pattern=r"^[ -~]{0,255}\Z")] = ""
+    flags: Annotated[int, Meta(ge=0, le=FLAGS_MAX)] = 0
+
+
+class _KeyLine(_Sibling):
+    key: _Text
+    bucket: str = "0"
+    type: Literal["string", "hyperloglog", "set", "hash", "zset"] = "string"
+    siblings: tuple[_Sibling, ...] = ()
+
+
+class _BucketLine(_Object):
+    bucket: str
+    rules: Rules
+
+
+def bucket_line(bucket: str, rules: Rules) -> bytes:
+    return msgspec.json.encode(_BucketLine(bucket, rules)) + b"\n"
+
+
+def key_line(bucket: str, entry: Entry) -> bytes:
+    """The line of a key that exists."""
+    visible, *siblings = entry.versions
+    line = {"bucket": bucket, "key": json_value(entry.key), "type": visible.type, **_fields_of(visible)}
+    if siblings:
+        line["siblings"] = [_fields_of(sibling) for sibling in siblings]
+    return msgspec.json.encode(line) + b"\n"
+
+
+def _fields_of(version: Version) -> dict[str, object]:
+    value: object
+    if isinstance(version.value, bytes):
+        value = version.value
+    elif version.type == "set":
+        value = sorted(version.value)
+    elif version.type == "hash":
+        value = sorted(map(list, version.value.items()))
+    else:  # JSON has no infinity
+        value = [[name, text if isinf(float(text)) else float(text)] for name, text in sorted(version.value.items())]
+    optional = {"expires_at_ms": version.expiry_ms, "content_type": version.content_type, "flags": version.flags}
+    return {"value": json_value(value), **{name: each for name, each in optional.items() if each}}
+
+
+class FileSource:
+    """A `Source`. It keeps the lines in a temporary SQLite file, because a pipe can be read only once."""
+
+    def __init__(self) -> None:
+        self._database = sqlite3.connect("")
+        self._database.execute("CREATE TABLE lines (bucket, key, line, PRIMARY KEY (bucket, key))")
+        self._buckets: dict[str, Rules] = {}
+        self._open_exports = 0
+
+    def close(self) -> None:
+        self._database.close()
+
+    def load(self, lines: Iterable[bytes]) -> None:
+        """Reads and checks all lines. Raises TransferError with the numbers of the first bad ones."""
+        problems: list[str] = []
+        number = 0
+        for number, line in enumerate(lines, 1):
+            try:
+                if line.strip():
+                    self._add(line)
+            except (ValueError, RecursionError, msgspec.DecodeError) as error:
+                problems.append(f"line {number}: {error}")
+                if len(problems) == BAD_LINES_MAX:
+                    problems.append("the rest was not read")
+                    break
+        else:
+            if not number:  # as behind an export that could not begin
+                problems.append("the input is empty")
+            elif self._open_exports > 0:
+                problems.append(f"the export is cut off after line {number}: it lacks {END.decode().strip()}")
+        if problems:
+            raise TransferError(f"nothing was imported: {'; '.join(problems)}")
+
+    def _add(self, line: bytes) -> None:
+        match fields := msgspec.json.decode(line):
+            case {"export": "begin", "format": number}:
+                if number != FORMAT:
+                    raise ValueError(f"the file has format {number}, and this version of Ringwise reads {FORMAT}")
+                self._open_exports += 1
+            case {"export": "end"}:
+                self._open_exports -= 1
+            case {"rules": _}:
+                bucket = msgspec.convert(fields, _BucketLine)
+                self._rules_of(bucket.bucket).update(bucket.rules)
+            case _:
+                parsed = msgspec.convert(fields, _KeyLine)
+                self._rules_of(parsed.bucket)
+                row = (parsed.bucket, _entry_of(parsed).key, line)
+                if not self._database.execute("INSERT OR IGNORE INTO lines VALUES (?, ?, ?)", row).rowcount:
+                    raise ValueError("an earlier line has the same key")
+
+    def _rules_of(self, bucket: str) -> Rules:
+        if bucket not in _NUMBERED and not is_name(bucket):
+            raise ValueError(f"a bucket is a number below {NUMBERED_BUCKETS} or a name in lower case, not {bucket!r}")
+        return self._buckets.setdefault(bucket, {})
+
+    def buckets(self) -> dict[str, Rules]:
+        return self._buckets
+
+    def count(self) -> int:
+        return int(self._database.execute("SELECT count(*) FROM lines").fetchone()[0])
+
+    def pages(self, bucket: str) -> Iterator[list[bytes]]:
+        cursor = self._database.execute("SELECT key FROM lines WHERE bucket = ?", (bucket,))
+        while rows := cursor.fetchmany(PAGE_KEYS):
+            yield [key for (key,) in rows]
+
+    def read(self, bucket: str, keys: list[bytes]) -> Iterator[Entry]:
+        for key in keys:
+            row = self._database.execute(
+                "SELECT line FROM lines WHERE bucket = ? AND key = ?", (bucket, key)
+            ).fetchone()
+            yield _entry_of(msgspec.json.decode(row[0], type=_KeyLine)) if row else Entry(key)
+
+    def missing(self, bucket: str, keys: list[bytes]) -> list[bytes]:
+        query = "SELECT 1 FROM lines WHERE bucket = ? AND key = ?"
+        return [key for key in keys if not self._database.execute(query, (bucket, key)).fetchone()]
+
+
+def _entry_of(line: _KeyLine) -> Entry:
+    """The entry without expired versions. If the newest one has expired, the key is absent (V6). Raises ValueError."""
+    if line.type != "string" and (line.content_type or line.flags):
+        raise ValueError("only a string has a content type and flags")
+    versions = [_version_of(line.type, line), *(_version_of("string", sibling) for sibling in line.siblings)]
+    live = [version for version in versions if not 0 < version.expiry_ms <= wall_ms()]
+    return Entry(_bytes_of(line.key), live if live and live[0] is versions[0] else [])
+
+
+def _version_of(kind: str, fields: _Sibling) -> Version:
+    try:
+        return Version(kind, _value_of(kind, fields.value), fields.expires_at_ms, fields.content_type, fields.flags)
+    except (ValueError, msgspec.ValidationError) as error:
+        raise ValueError(f"the value is no {kind}: {error}") from error
+
+
+def _value_of(kind: str, value: object) -> bytes | Members:
+    if kind in ("string", "hyperloglog"):
+        text = _bytes_of(msgspec.convert(value, _Text))
+        checked = text if kind == "string" else as_redis_dense(text)
+        if checked is None:
+            raise ValueError("it is not in the encoding of Redis")
+        return checked
+    if value == []:
+        raise ValueError("it has no members")
+    if kind == "set":
+        return {_bytes_of(name): b"" for name in msgspec.convert(value, list[_Text])}
+    if kind == "hash":
+        return {_bytes_of(name): _bytes_of(each) for name, each in msgspec.convert(value, list[tuple[_Text, _Text]])}
+    scores = msgspec.convert(value, list[tuple[_Text, float | Literal["inf", "-inf"]]])
+    return {_bytes_of(name): score_text(float(score)) for name, score in scores}
+
+
+def _bytes_of(text: _Text) -> bytes:
+    return text.encode() if isinstance(text, str) else text.base64
