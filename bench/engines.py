@@ -30,6 +30,7 @@ from bench.generator import command, key_of
 from bench.one_node import BUCKET, OneNode, send_all
 from rocksdict import Options
 
+from ringwise.client.key_hashing import stored_key
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.keys import ENGINES, MEMORY, BucketIncarnation, storage_key
 from ringwise.storage import lsm
