@@ -53,6 +53,7 @@ class IdleNode:
         self.relays: Any = None
         self.liveness: Any = None
         self.bootstrap: Any = None
+        self.restore: Any = None
         self.tombstones: Any = None
         self.merging: Any = None
         self.key_estimate: Any = None

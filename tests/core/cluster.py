@@ -20,7 +20,7 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, key_of, position_of
-from ringwise.core.errors import Failure
+from ringwise.core.errors import Failure, RecordDamaged
 from ringwise.core.handoff.hints import BUCKET as HINTS
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.node import Node
@@ -167,7 +167,7 @@ class DictStore:
         def run() -> None:
             try:
                 result: T | BaseException = job()
-            except OSError as error:
+            except (OSError, RecordDamaged) as error:
                 result = error
             then(result)
 

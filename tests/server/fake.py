@@ -167,6 +167,7 @@ class FakeNode:
         self.relays: Any = NoRelays()
         self.sloppy = False  # a stand-in counts for whatever is asked
         self.bootstrap: Any = NoFilling()
+        self.restore: Any = None
         self.tombstones: Any = NoReaping()
         self.delay = delay
         self.waiting: list[Callable[[], None]] = []

@@ -88,6 +88,12 @@ class UnknownOutcome(Failure):
         self.acknowledged = acknowledged
 
 
+class Busy(Refused):
+    """The node cannot take a step of a backup, a restore or a compaction yet."""
+
+    code = "TRYAGAIN"
+
+
 class Overloaded(Refused):
     """A queue is full. An immediate refusal is better than a growing latency."""
 

@@ -61,6 +61,7 @@ from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.replica.replica import Replica
+from ringwise.core.replica.restore import RestoreReceiver
 from ringwise.core.replica.shared_state import SharedState, TopologyChange
 from ringwise.core.replica.store_interface import Store
 from ringwise.core.sink import Sink
@@ -148,6 +149,7 @@ class Node:
         self.catch_up = CatchUp(shared)
         self.acceptor = RegisterAcceptor(shared)
         self.replica = Replica(shared, self.catch_up, self.hints, self.acceptor)
+        self.restore = RestoreReceiver(shared)
         self._relay = Relay(shared, self.replica)
 
         self._forming = forming = Forming(paxos, config, self.now)
@@ -261,6 +263,10 @@ class Node:
     ) -> None:
         """A read-modify-write, by its name in `OPERATIONS` (core/operations/table.py)."""
         self.updates.update(key, operation, arguments, level, sink, index, bucket)
+
+    def keep_records(self, keep: bool) -> None:
+        """S8: while `keep` is set, this node deletes no tombstone, and no copy that it has for other nodes."""
+        self._shared.keeps_records = keep
 
     # -- turns
 
@@ -486,6 +492,7 @@ class Node:
         for protocol in (self.writes, self.hints, self.reads, self.scans, self.registers):
             protocol.apply_topology(change)
         self._serve_home()
+        self.restore.update_condition()
         if topology.formed:
             self._forming.resume()
 

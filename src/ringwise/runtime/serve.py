@@ -53,6 +53,7 @@ from ringwise.runtime.files import FileLimits, divide_files, raise_file_limit
 from ringwise.runtime.gossip import GossipSocket
 from ringwise.runtime.http import LIMITS, HttpServer
 from ringwise.runtime.hugepages import HugePages
+from ringwise.runtime.jobs import NodeJobs
 from ringwise.runtime.memory import tune_garbage_collector, usage
 from ringwise.runtime.merging import Merger
 from ringwise.runtime.metrics import NodeMetrics
@@ -69,10 +70,9 @@ from ringwise.server.clients import Clients, Usage
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines import Engines
 from ringwise.storage.errors import DataLost, StorageError
-from ringwise.storage.identity import Identity, open_identity
+from ringwise.storage.identity import TOPOLOGY_FILE, Identity, open_identity
 from ringwise.storage.store import Store, StoreConfig
 
-TOPOLOGY_FILE = "topology"
 EARLY_MAX = 0.4  # a flush begins at 60 to 100% of its limits (S5)
 PRESSURE_MAX = 1.5  # above it, large values wait until flushes catch up; at 2 the store refuses writes
 JOIN_TIMEOUT_S = 12.0  # longer than a cluster needs to decide (10 s)
@@ -235,6 +235,8 @@ class Process:
         cipher = DatagramCipher(identity.node) if authenticator is not None else None
         self._peers = peers = Peers(loop, node, turn, rng, authenticator, cipher, self._port_offset)
         self._gossip = GossipSocket(loop, node.liveness, turn, lambda: peers.partition, cipher, self._port_offset)
+        job_worker = ThreadWorker(loop, enter_turn, _fail, threads=1)
+        self._jobs = NodeJobs(node, store, engine, settings.data_dir, job_worker, enter_turn)
         clients = Clients(
             settings.port,
             os.getpid(),
@@ -247,6 +249,7 @@ class Process:
             multi=settings.multi,
             debug=settings.debug_commands,
             passwords=self._passwords,
+            jobs=self._jobs,
             connections_max=file_limits.clients,
         )
         self._server = server = ClientServer(loop, turn, node, clients, self._is_congested, tls)
@@ -315,6 +318,7 @@ class Process:
         self._huge_pages.stop()
         if self._passwords is not None:
             await self._passwords.close()
+        await self._jobs.close()
         self._turn.stop()
         await self._turn.ended()
         await self._merger.close()

@@ -7,14 +7,14 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
-from ringwise.core.cluster.document import BucketRules
+from ringwise.core.cluster.document import BucketRules, Document
 from ringwise.core.consistency import Level
 from ringwise.server.command_queue import CommandQueue
 from ringwise.server.errors import printable
 from ringwise.server.hot_keys import HotKeys
 from ringwise.server.node_interface import Node, default_level
 from ringwise.server.reply_cache import ReplyCache
-from ringwise.wire.replies import NULL
+from ringwise.wire.replies import NULL, Value
 
 # Writes that WAIT can account for; a connection that has sent more between two WAITs gets the lower bound.
 WRITTEN_MAX = 64
@@ -28,6 +28,36 @@ class Passwords(Protocol):
     def check(self, user: bytes, password: bytes, address: str, done: Callable[[str], None]) -> None:
         """Calls `done`, now or in a later turn, with the error reply, or "" if user and password are right."""
         ...
+
+
+@dataclass
+class Job:
+    """The state of a long job, for RW.JOB."""
+
+    id: str
+    kind: str
+    running: bool = True
+    slot: int = 0  # those before it are done
+    error: str = ""
+    result: dict[bytes | str, Value] = field(default_factory=dict)
+
+
+class Jobs(Protocol):
+    """Starts long jobs on the files of the node (runtime/jobs.py). Each method raises Busy while a job runs."""
+
+    last: Job | None
+
+    def hold(self, backup: str, document: Document) -> None:
+        """The node deletes no record until its snapshot for this backup (S8)."""
+
+    def back_up(self, backup: str, directory: str) -> Job:
+        """Saves a snapshot, and verifies it. Raises Refused if the hold has ended."""
+
+    def verify(self, document: Document) -> Job:
+        """Flushes the memtable, and computes the root of the Merkle tree from the disk."""
+
+    def compact(self) -> Job:
+        """Gives back the space of overwritten and removed records."""
 
 
 class Usage(NamedTuple):
@@ -200,6 +230,7 @@ class Clients:
     multi: bool = True  # whether MULTI is served
     debug: bool = False  # whether DEBUG is served
     passwords: Passwords | None = None  # None: clients need none
+    jobs: Jobs | None = None  # None in the simulator
     unauthenticated: dict[int, Client] = field(default_factory=dict)  # by connection number, the oldest first
     connections_max: int = (
         10_000  # further clients are refused; it follows from the node's limit of files (runtime/files.py)

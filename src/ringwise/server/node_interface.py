@@ -25,6 +25,7 @@ from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.repair.anti_entropy import AntiEntropy
 from ringwise.core.repair.bootstrap import Bootstrap
+from ringwise.core.replica.restore import RestoreReceiver
 from ringwise.core.sink import Sink
 from ringwise.core.status_conditions import Conditions
 from ringwise.core.tombstones.collector import TombstoneCollector
@@ -51,6 +52,7 @@ class Node(Protocol):
     fallbacks: Fallbacks
     relays: RelaySender
     liveness: Liveness
+    restore: RestoreReceiver
     bootstrap: Bootstrap
     tombstones: TombstoneCollector
     merging: MergeFunctions

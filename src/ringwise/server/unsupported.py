@@ -18,7 +18,7 @@ _REPLICATION = (
     "belongs to replication from a primary; here every node is a replica and `ringwise status` shows the cluster"
 )
 _FORMAT = "uses Redis's own format for values; read the value, and write it with an ordinary command"
-_DISK = "is not needed: each node syncs its commit log as `--sync` says"
+_DISK = "is not needed: each node syncs its commit log as `--sync` says, and `ringwise backup` saves the data"
 _SLOW = "needs a list of slow commands, which the node does not keep; `/metrics` shows how long commands take"
 _BLOCKING = "waits for a change that may happen on another node; poll instead"
 _GEO = "searches by place, which Ringwise does not do"

@@ -205,7 +205,11 @@ class BtreeEngine:
     def _check_size(self, read_only: bool) -> None:
         """A read behind the end of a mapped file kills the process, while a page of zeros is an error like any other."""
         file = self._path / DATA_FILE
-        if file.stat().st_size < self.file_bytes and not read_only:
+        if file.stat().st_size < self.file_bytes:
+            if read_only:
+                raise EngineDamaged(
+                    f"{file} is cut short; if only free pages are missing, a start of its node mends that"
+                )
             os.truncate(file, self.file_bytes)
 
     def _read_meta(self) -> None:

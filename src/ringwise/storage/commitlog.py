@@ -66,7 +66,7 @@ class CommitLog:
         self.failed: BaseException | None = None
         self._unwritten: list[bytes] | None = None  # chunks that wait for room on the disk
         names = segments_of(disk)
-        self.recovery, self._segments = _recover(disk, names, flushed, replay)
+        self.recovery, self._segments = read_log(disk, names, flushed, replay, repair=True)
         self.position = self.synced = self.recovery.end
         self._number = int(names[-1][len(_PREFIX) : -len(_SUFFIX)]) if names else 0
         self._full_files: list[File] = []  # of full segments that are not synced yet
@@ -219,10 +219,10 @@ def segments_of(disk: Disk) -> list[str]:
     return [name for name in disk.names() if name.startswith(_PREFIX) and name.endswith(_SUFFIX)]
 
 
-def _recover(
-    disk: Disk, names: list[str], flushed: int, replay: Callable[[bytes], None]
+def read_log(
+    disk: Disk, names: list[str], flushed: int, replay: Callable[[bytes], object], *, repair: bool
 ) -> tuple[Recovery, list[tuple[str, int]]]:
-    """Replay the log, and cut off a torn end. Returns also the segments that are left, as (name, first position)."""
+    """Replay the log, and with `repair` cut off a torn end. Returns also the remaining segments, as (name, first position)."""
     sizes: dict[str, int] = {}
     starts: dict[str, int] = {}  # position of the first entry, by file
     valid_sizes: dict[str, int] = {}  # up to the end of the last valid entry, by file
@@ -246,6 +246,10 @@ def _recover(
                 replayed += 1
             starts.setdefault(name, entry.position)
             end, valid_sizes[name] = entry.end, entry.end_offset
+    torn_bytes = sum(sizes.values()) - sum(valid_sizes.values())
+    result = Recovery(replayed, max(end, flushed), torn_bytes), list(starts.items())
+    if not repair:
+        return result
     for name in reversed(names):  # from the end, so that a crash meanwhile leaves a torn end and no gap
         valid_size = valid_sizes.get(name, 0)
         if not valid_size and name != names[-1]:  # one file always stays: it tells an empty log from a lost one
@@ -256,8 +260,7 @@ def _recover(
         file = disk.open_append(name)
         file.sync()
         file.close()
-    torn_bytes = sum(sizes.values()) - sum(valid_sizes.values())
-    return Recovery(replayed, max(end, flushed), torn_bytes), list(starts.items())
+    return result
 
 
 def _sync_all(files: Sequence[File]) -> None:

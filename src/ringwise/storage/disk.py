@@ -48,12 +48,16 @@ class Disk(Protocol):
 class OsDisk:
     """The files of one directory, which is locked against other processes."""
 
-    def __init__(self, path: str | os.PathLike[str]) -> None:
+    def __init__(self, path: str | os.PathLike[str], *, read_only: bool = False) -> None:
+        """With `read_only`, the caller only reads, and no file is created or removed here."""
         self.path = Path(path)
+        lock, flags = self.path / _LOCK, os.O_RDWR | os.O_CREAT
+        if read_only:  # without a lock file, no node runs here
+            lock, flags = lock if lock.exists() else self.path, os.O_RDONLY
         try:
             self.path.mkdir(parents=True, exist_ok=True)
             self._directory = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY)
-            self._lock = os.open(self.path / _LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+            self._lock = os.open(lock, flags | os.O_CLOEXEC, 0o644)
         except OSError as error:
             raise DirectoryUnusable(str(self.path), error.strerror or str(error)) from error
         try:
@@ -62,7 +66,7 @@ class OsDisk:
             os.close(self._lock)
             os.close(self._directory)
             raise DirectoryInUse(str(self.path)) from error
-        for leftover in self.path.glob("*" + _TEMPORARY):  # of a `replace` that a crash cut short
+        for leftover in () if read_only else self.path.glob("*" + _TEMPORARY):  # of a `replace` that a crash cut short
             leftover.unlink()
 
     def open_append(self, name: str) -> OsFile:

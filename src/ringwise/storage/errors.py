@@ -43,6 +43,10 @@ class UnknownFormat(StorageError):
         super().__init__(text)
 
 
+class BackupUnusable(StorageError):
+    """A backup cannot be written to a directory, or is damaged (S8)."""
+
+
 class DataLost(StorageError):
     """Part of this node's data is missing or damaged. Other nodes have copies; `ringwise serve` says how to get them."""
 

@@ -29,6 +29,7 @@ FORMAT = 2  # 1 had collections in the general form of records
 NODE_BYTES = 6
 INCARNATION_BYTES = 4
 
+TOPOLOGY_FILE = "topology"
 _FILE = "identity"
 _ORIGINAL = "original"  # the fingerprint of the identity file that a clean stop wrote
 
@@ -98,11 +99,16 @@ class Identity:
         if self._content.incarnation and not segments_of(self._disk):
             raise LogMissing("the commit log (files commit-*.log) is missing, and with it the last writes")
 
-    def begin(self, log_end: int, rng_bytes: Callable[[int], bytes]) -> bool:
-        """Begin a run. Returns whether it is proven complete, so that the incarnation goes on. Raises LogMissing."""
+    def check_log_end(self, log_end: int) -> None:
+        """Raises LogMissing if the log is shorter than at the last clean stop."""
         content = self._content
         if content.clean is not None and log_end < content.clean:
             raise LogMissing(f"the commit log ends at position {log_end}; at the last stop that was {content.clean}")
+
+    def begin(self, log_end: int, rng_bytes: Callable[[int], bytes]) -> bool:
+        """Begin a run. Returns whether it is proven complete, so that the incarnation goes on. Raises LogMissing."""
+        content = self._content
+        self.check_log_end(log_end)
         complete = content.clean == log_end and self._is_original()
         if not complete:
             content.incarnation = rng_bytes(INCARNATION_BYTES).hex()
@@ -152,6 +158,11 @@ def open_identity(disk: Disk, name: str, rng_bytes: Callable[[int], bytes]) -> I
         identity = Identity(disk, _Content(FORMAT, rng_bytes(NODE_BYTES).hex(), name))
         identity.save()
         return identity
+    return read_identity(disk, name)
+
+
+def read_identity(disk: Disk, name: str = "") -> Identity:
+    """As `open_identity`, but it writes nothing. Raises OSError, too, if there is no identity."""
     data = disk.read(_FILE)
     try:
         written = msgspec.json.decode(data, type=_Format).format

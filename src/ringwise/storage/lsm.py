@@ -18,9 +18,10 @@ import os
 import re
 import shutil
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from struct import Struct
+from tempfile import TemporaryDirectory
 from typing import Any
 
 from rocksdict import (
@@ -86,9 +87,12 @@ class LsmEngine:
             self._prepare_directory()
         access = AccessType.read_only() if read_only else AccessType.read_write()
         self._options = _options(cache_bytes)
+        self._links = ExitStack()
+        directory = self._links.enter_context(_links_to(self._path)) if read_only else str(self._path)
         try:
-            self._db = Rdict(str(self._path), _options(cache_bytes, open_files_max), access_type=access)
+            self._db = Rdict(directory, _options(cache_bytes, open_files_max), access_type=access)
         except Exception as error:  # rocksdict raises bare Exception
+            self._links.close()
             raise EngineDamaged(f"the storage engine in {self._path} does not open: {error}") from error
         self._ingest_options = IngestExternalFileOptions()
         self._ingest_options.set_move_files(True)
@@ -181,6 +185,7 @@ class LsmEngine:
 
     def close(self) -> None:
         self._db.close()
+        self._links.close()
 
     def ingest(self, files: Sequence[Path], position: int, stamp: int, btree_position: int) -> None:
         """Take in the files of a flush, all in one step."""
@@ -288,6 +293,16 @@ def _flushing() -> Iterator[None]:
         yield
     except Exception as error:  # rocksdict raises bare Exception
         raise FlushFailed(str(error)) from error
+
+
+@contextmanager
+def _links_to(path: Path) -> Iterator[str]:
+    """A directory with links to the files of an engine. rocksdict writes its config even where it should only read."""
+    with TemporaryDirectory(prefix="ringwise-") as directory:
+        for file in path.absolute().glob("*"):
+            if file.name != _CONFIG:
+                Path(directory, file.name).symlink_to(file)
+        yield directory
 
 
 def _up_to(end: bytes) -> ReadOptions:

@@ -194,6 +194,7 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
     own_named: list[int] = []
     # While N changes: the number of each bucket with an N of its own, and this N before, to which `abort` returns.
     settled_copies: list[tuple[int, Copies]] = []
+    restoring: str = ""  # the backup from which this cluster is being filled (restoring.py); since format 10
 
     def encode(self) -> bytes:
         return _encoder.encode(self)

@@ -45,6 +45,7 @@ from ringwise.core.cluster.paxos_messages import (
     Rejected,
     Vote,
 )
+from ringwise.core.cluster.restoring import check_restoring
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.errors import OlderMembers
 
@@ -300,6 +301,7 @@ class Paxos:
                 proposal.sent = b""
                 try:
                     changed = proposal.change(document)
+                    check_restoring(document, changed or document)
                     if changed is not None and (older := self.topology.older_members(changed, changed.format)):
                         raise ChangeRefused(str(OlderMembers(older)), again=True)
                 except ChangeRefused as refusal:
@@ -490,15 +492,7 @@ class Paxos:
         return changed
 
     def _restore(self, saved: bytes) -> None:
-        body = saved[8:]
-        if xxh3_64_digest(body) != saved[:8]:
-            raise PaxosStateDamaged("the saved topology fails its checksum")
-        try:
-            if (saved_format := _head_decoder.decode(body).format) > FORMAT:
-                raise TopologyTooNew(saved_format)
-            state = _decoder.decode(body)
-        except msgspec.MsgspecError as error:
-            raise PaxosStateDamaged(f"the saved topology cannot be read: {error}") from error
+        state = _decode_state(saved)
         self._round, self._promised = state.round, state.promised
         self._accepted, self._accepted_document = state.accepted, state.accepted_document
         self._document = state.document
@@ -511,3 +505,21 @@ class Paxos:
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(_Saved)
 _head_decoder = msgspec.msgpack.Decoder(_Head)
+
+
+def saved_document(saved: bytes) -> Document | None:
+    """The document in the bytes of `Paxos.state`. Raises PaxosStateDamaged, TopologyDamaged and TopologyTooNew."""
+    document = _decode_state(saved).document
+    return Document.decode(document) if document else None
+
+
+def _decode_state(saved: bytes) -> _Saved:
+    body = saved[8:]
+    if xxh3_64_digest(body) != saved[:8]:
+        raise PaxosStateDamaged("the saved topology fails its checksum")
+    try:
+        if (saved_format := _head_decoder.decode(body).format) > FORMAT:
+            raise TopologyTooNew(saved_format)
+        return _decoder.decode(body)
+    except msgspec.MsgspecError as error:
+        raise PaxosStateDamaged(f"the saved topology cannot be read: {error}") from error

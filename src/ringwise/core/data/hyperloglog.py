@@ -213,6 +213,14 @@ def as_redis_dense(text: bytes) -> bytes | None:
 # -- encodings
 
 
+def is_valid(value: bytes) -> bool:
+    """Whether the bytes are a value in one of the two encodings."""
+    if value[:1] == _DENSE:
+        return len(value) == 1 + REGISTERS * 6 // 8
+    is_sparse = value[:1] == _SPARSE and len(value) % _entries.size == 1
+    return is_sparse and all(index < REGISTERS and run < 64 for index, run in _runs_of(value).items())
+
+
 def _of_runs(runs: dict[int, int]) -> bytes:
     if len(runs) > SPARSE_MAX:
         return _DENSE + _packed(_spread(runs))

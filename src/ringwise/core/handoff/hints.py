@@ -254,7 +254,7 @@ class HintedHandoff(NodeProtocol):
         The index must have all hints. Until then, the rows of the hints stay: without them, a restart would keep the copy for
         ever. A full disk takes no deletion, so the copies wait for room.
         """
-        if not self.ready or self._store.failed:
+        if not self.ready or self._store.failed or self._shared.keeps_records:
             return
         unneeded, self.unneeded = self.unneeded, {}
         for rkey, targets in unneeded.items():
@@ -307,7 +307,7 @@ class HintedHandoff(NodeProtocol):
             self._list(self._load_from << POSITION_BITS, end)
         if self._void:
             self._delete_void()
-        if not self.waiting:
+        if not self.waiting or self._shared.keeps_records:  # S8: copies would pile up, to be deleted in one turn
             return
         senders = max(1, len(self._topology.members) - 1)
         earned = self._config.hint_bytes_per_s / senders * passed_ms / 1000

@@ -47,6 +47,7 @@ class SharedState:
         self.now = TurnClock(self.config.max_clock_offset_ms // 2)
         self.chunks: list[bytes] = []  # the turn's entries for the commit log, which gets them before anything is sent
         self.loader = RecordLoader(self.store, self.dots, self.config, self.conditions, self.rng, self.chunks)
+        self.keeps_records = False  # S8: a backup waits for this node's snapshot, so no record is deleted
         self.floor = 0  # V8: frames with a lower stamp are refused, because all members have given them up
 
 

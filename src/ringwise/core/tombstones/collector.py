@@ -211,7 +211,7 @@ class TombstoneCollector(NodeProtocol):
         topology, me = self._topology, self._peers.me
         away = [node for node in topology.members if node != me and not self._peers.is_up(node)]
         waits_for = sorted(away or topology.bootstrapping)
-        if waits_for or self._store.failed or self._store.overloaded:
+        if waits_for or self._store.failed or self._store.overloaded or self._shared.keeps_records:
             self.waits_for = waits_for
             self._next = {}  # the search finds them again
             self._not_before_ms = self._now.now_ms + PAUSE_MS

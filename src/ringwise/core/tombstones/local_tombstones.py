@@ -153,6 +153,9 @@ class LocalTombstones(NodeProtocol):
         self._look_up(Lookup(records, partial(self._drop, stamp, then), confirmed=True))
 
     def _drop(self, stamp: int, then: Callable[[], None], lookup: Lookup) -> None:
+        if self._shared.keeps_records:  # S8: the first owner keeps them, too, and finds them again
+            then()
+            return
         rows: list[Row] = []
         cold: list[DeadRecord] = []
         members: dict[bytes, list[bytes]] = {}
@@ -215,7 +218,8 @@ class LocalTombstones(NodeProtocol):
             return
 
         def dropped() -> None:
-            self._peers.post(link, encode(DropReply(message.id, messages.NOT_WRITING if self._store.failed else 0)))
+            kept = self._store.failed or self._shared.keeps_records
+            self._peers.post(link, encode(DropReply(message.id, messages.NOT_WRITING if kept else 0)))
 
         self.drop(_records_in(message), message.stamp, dropped)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from ringwise.server import transaction
 from ringwise.server.call import Call, Command, CommandTable, with_subcommands
 from ringwise.server.commands import (
+    backup,
     buckets,
     cluster,
     connection,
@@ -264,12 +265,16 @@ TABLE = CommandTable((
     Command("rw.at", -3, "write movablekeys", NO_KEYS, connection.rw_at, "ringwise",
             "Runs one command at a consistency level: level command [argument …]",
             find_keys=_inner_keys),
+    Command("rw.backup", -2, "admin", NO_KEYS, backup.rw_backup, "ringwise",
+            "Runs a step of `ringwise backup`: TOPOLOGY | HOLD name epoch | SNAPSHOT name directory"),
     Command("rw.bucket", -2, "admin", NO_KEYS, buckets.rw_bucket, "ringwise",
             "Manages buckets: LIST | SHOW name | CREATE name … | SET name [N n] [R r] [W w] [POLICY p] [TTL s] [CACHE_MS ms] "
             "[ENGINE e] [MAX_MB n] [EVICTION e] [LOG on/off] [HOME datacenter] | "
             "DROP name"),
     Command("rw.cas", -4, "write denyoom fast", ONE_KEY, versions.rw_cas, "ringwise",
             "Sets a key if it has this version (RW.GET tells it), and returns the new version: key version value [EX s | PX ms]"),
+    Command("rw.compact", 1, "admin", NO_KEYS, backup.rw_compact, "ringwise",
+            "Begins to give back unused disk space of this node, and returns the id of the job"),
     Command("rw.consistency", -1, "fast", NO_KEYS, connection.rw_consistency, "ringwise",
             "Shows or sets the consistency level of this connection"),
     Command("rw.del", -2, "write", ONE_KEY, versions.rw_del, "ringwise",
@@ -287,6 +292,8 @@ TABLE = CommandTable((
     Command("rw.incr", 7, "write denyoom", ONE_KEY, counters.rw_incr, "ringwise",
             "Adds to a number. If the same command is sent again, it adds nothing: key amount SESSION name SEQ n. "
             "The client numbers the increments of a session from 1 on"),
+    Command("rw.job", 2, "admin", NO_KEYS, backup.rw_job, "ringwise",
+            "Shows the progress or the result of a backup, a verification or a compaction: id"),
     Command("rw.members", -1, ABOUT, NO_KEYS, members.rw_members, "ringwise",
             "Returns host:port of every member, or changes the members: STATUS | PLAN [ADD n] [LEAVE name] [WEIGHT name w] | "
             "LEAVE name | REMOVE name | REMOVE-DATACENTERS names [FORCE] | WEIGHT name w | PACE keys | ABORT"),
@@ -299,6 +306,8 @@ TABLE = CommandTable((
             "Compares the copies of this node with those of its peers, and repairs both: [SLOT n | STATUS]"),
     Command("rw.replace", -1, "admin", NO_KEYS, replace.rw_replace, "ringwise",
             "Declares the data of a member lost, so that an empty node takes its place: [NAME | STATUS]"),
+    Command("rw.restore", -3, "admin", NO_KEYS, backup.rw_restore, "ringwise",
+            "Runs a step of `ringwise restore`: BEGIN name buckets | LOAD name offset size bytes | VERIFY name | END name"),
     Command("sadd", -3, "write denyoom fast", ONE_KEY, sets.sadd, "set", "Adds members, and returns how many are new"),
     Command("scard", 2, "readonly fast", ONE_KEY, sets.scard, "set", "Returns the number of members"),
     Command("scan", -2, "readonly", NO_KEYS, keyspace.scan, "generic",

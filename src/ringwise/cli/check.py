@@ -1,0 +1,42 @@
+"""`ringwise check`: looks for damage in the directory of a stopped node, or in a backup. Exit code 3 means that it found some."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import click
+
+from ringwise.cli.jobs import progress
+from ringwise.cli.options import as_json
+from ringwise.cli.output import aligned, print_json
+from ringwise.cli.status import ATTENTION
+from ringwise.core.cluster.document import TopologyTooNew
+from ringwise.runtime.files import raise_file_limit
+from ringwise.storage.check import check_directory
+from ringwise.storage.errors import BackupUnusable, DirectoryInUse, StorageError
+
+
+@click.command()
+@click.argument("directory", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@as_json
+def check(directory: Path, as_json: bool) -> None:
+    """Look for damage in the data directory of a stopped node, or in a backup. Changes nothing."""
+    raise_file_limit()
+    try:
+        with progress("reading") as show:
+            findings = check_directory(directory, show)
+    except DirectoryInUse as error:
+        raise click.ClickException(f"a node runs on {directory}: stop it first") from error
+    except BackupUnusable as error:
+        raise click.ClickException(f"{error}, and is not the data directory of a node") from error
+    except (StorageError, OSError, TopologyTooNew) as error:
+        raise click.ClickException(str(error)) from error
+    remedies = dict.fromkeys(each.remedy for each in findings if each.remedy)
+    if as_json:
+        print_json({"intact": not remedies, "findings": findings})
+    else:
+        lines = aligned([(each.part, "DAMAGED" if each.remedy else "ok", each.text) for each in findings])
+        click.echo("\n".join([*lines, *(f"remedy: {remedy}" for remedy in remedies)]))
+    if remedies:
+        sys.exit(ATTENTION)

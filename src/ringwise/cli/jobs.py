@@ -1,0 +1,114 @@
+"""What `ringwise backup`, `restore`, `check` and `compact` share: progress, and long jobs on members (runtime/jobs.py)."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from typing import Any, TypeVar
+
+import click
+
+from ringwise.cli.node_client import CallError, NodeClient, NodeError
+from ringwise.core.cluster.document import Document, Member, TopologyTooNew
+from ringwise.core.cluster.ring import SLOTS
+
+T = TypeVar("T")
+
+POLL_S = 0.1
+TIMEOUT_S = 30.0
+BUSY_S = 120.0  # for a flush, or for the job of a run that was interrupted
+LINE_EVERY_S = 10.0  # in a log file
+THREADS = 32  # members are asked at the same time, so that silent ones do not delay the others
+
+
+@contextmanager
+def progress(task: str) -> Iterator[Callable[[int], None]]:
+    """Shows on stderr how far a pass over the slots has come. The block calls the function with its present slot."""
+    live = sys.stderr.isatty()
+    shown_s = time.monotonic()
+
+    def show(slot: int) -> None:
+        nonlocal shown_s
+        if time.monotonic() - shown_s >= (POLL_S if live else LINE_EVERY_S):
+            shown_s = time.monotonic()
+            text = f"{task}: {min(99, 100 * slot // SLOTS)}%"
+            click.echo(f"\r{text}\033[K" if live else text, nl=not live, err=True)
+
+    try:
+        yield show
+    finally:
+        if live:
+            click.echo("\r\033[K", nl=False, err=True)
+
+
+def document_in(reply: object) -> Document:
+    """The topology document in a node's reply. Raises ClickException."""
+    assert isinstance(reply, bytes)
+    try:
+        return Document.decode(reply)
+    except TopologyTooNew as error:
+        raise click.ClickException(str(error)) from error
+
+
+def clients_of(document: Document, node: NodeClient) -> dict[Member, NodeClient]:
+    """A client for each member, at a port that it shares with no other one."""
+    former = {each.id for each in document.former}
+    members = sorted((each for each in document.members if each.id not in former), key=lambda each: each.name)
+    return {each: NodeClient(each.host, each.cluster_port or each.port, node.credentials) for each in members}
+
+
+def patiently(request: Callable[[], T]) -> T:
+    """Repeats a request while the node answers TRYAGAIN, for at most BUSY_S. Raises CallError."""
+    deadline_s = time.monotonic() + BUSY_S
+    while True:
+        try:
+            return request()
+        except NodeError as error:
+            if not error.reason.startswith("TRYAGAIN") or time.monotonic() > deadline_s:
+                raise
+        time.sleep(POLL_S)
+
+
+def ask_all(clients: dict[Member, NodeClient], failures: dict[Member, str], *command: str) -> dict[Member, Any]:
+    """The replies of the members that have not failed. If one fails now, `failures` gets the reason."""
+
+    def ask(client: NodeClient) -> Any:
+        return patiently(lambda: client.json(*command, timeout_s=TIMEOUT_S))
+
+    with ThreadPoolExecutor(THREADS) as pool:
+        requests = {member: pool.submit(ask, client) for member, client in clients.items() if member not in failures}
+    replies = {}
+    for member, request in requests.items():
+        try:
+            replies[member] = request.result()
+        except CallError as error:
+            failures[member] = error.reason
+    return replies
+
+
+def run_jobs(
+    clients: dict[Member, NodeClient], failures: dict[Member, str], task: str, *command: str
+) -> dict[Member, dict[str, Any]]:
+    """As `ask_all`, for a command that starts a job. Waits for the jobs, and returns their results."""
+    results = {}
+    for member, job in ask_all(clients, failures, *command).items():
+        try:
+            with progress(f"{task} {member.name}") as show:
+                while (state := clients[member].json("RW.JOB", job, timeout_s=TIMEOUT_S))["running"]:
+                    show(state["slot"])
+                    time.sleep(POLL_S)
+            results[member] = state["result"]
+        except CallError as error:
+            failures[member] = error.reason
+    return results
+
+
+def failure_text(failures: dict[Member, str]) -> str:
+    """Each reason once, with the members that have it."""
+    names: dict[str, list[str]] = {}
+    for member, reason in failures.items():
+        names.setdefault(reason.removeprefix("ERR "), []).append(member.name)
+    return ". ".join(f"{', '.join(members)}: {reason}" for reason, members in names.items())

@@ -1,0 +1,141 @@
+"""`ringwise restore`: fills a new cluster from a backup (S8).
+
+verify the snapshots ─▶ BEGIN ─▶ merge the copies of each key, LOAD it into all owners ─▶ VERIFY their disks ─▶ END
+"""
+
+from __future__ import annotations
+
+from concurrent.futures import Future, ThreadPoolExecutor
+from pathlib import Path
+
+import click
+import msgspec
+from xxhash import xxh32_hexdigest
+
+from ringwise.cli.backup import risk_text
+from ringwise.cli.jobs import THREADS, TIMEOUT_S, clients_of, document_in, failure_text, patiently, progress, run_jobs
+from ringwise.cli.node_client import CallError, NodeClient
+from ringwise.cli.node_options import at_node
+from ringwise.cli.options import as_json
+from ringwise.cli.output import print_json
+from ringwise.core.cluster.copies import copies_text
+from ringwise.core.cluster.document import Document, Member, TopologyTooNew
+from ringwise.core.cluster.restoring import SavedBuckets
+from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.record import CHECKSUM_BYTES
+from ringwise.core.replica.merkle_tree import term
+from ringwise.core.replica.restore import BATCH_ROWS_MAX
+from ringwise.runtime.files import raise_file_limit
+from ringwise.storage.backup import Backup, Snapshot, prefixes_of, snapshots_in
+from ringwise.storage.check import BACKUP_REMEDY
+from ringwise.storage.errors import StorageError
+
+PIECE_BYTES = 1024 * 1024  # every node accepts an argument of this size
+AGAIN = "The cluster takes no writes until you run this command again"
+
+
+@click.command()
+@click.argument("directory", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@click.option("--partial", is_flag=True, help="Go on although the snapshots of some members are missing.")
+@at_node
+@as_json
+def restore(directory: Path, partial: bool, node: NodeClient, as_json: bool) -> None:
+    """Fill a new cluster of any size from a backup on this machine: DIR itself, or the newest one in it."""
+    raise_file_limit()
+    node.call("PING", timeout_s=TIMEOUT_S)  # before the verification, which may take long
+    backup = _verified(directory, partial)
+    # Other snapshots give other records, which a second run must not mix with those of the first.
+    name = f"{backup.name}-{xxh32_hexdigest(b''.join(sorted(backup.snapshots)))}"
+    saved = backup.document
+    buckets = msgspec.msgpack.encode(SavedBuckets(saved.buckets, saved.named, saved.own_named))
+    document = document_in(node.call("RW.RESTORE", "BEGIN", name, buckets, timeout_s=TIMEOUT_S))
+    for before, rules in zip(saved.buckets, document.buckets, strict=True):
+        if before.n != rules.n:
+            click.echo(f"bucket {rules.label}: N is {copies_text(rules.n)}, and was {copies_text(before.n)}", err=True)
+    try:
+        records = _load(backup, name, document, clients_of(document, node))
+    except (CallError, StorageError) as error:
+        raise click.ClickException(f"{error}. {AGAIN}") from error
+    node.call("RW.RESTORE", "END", name, timeout_s=TIMEOUT_S)
+    if as_json:
+        print_json({"backup": backup.name, "records": records, "missing": backup.missing})
+    else:
+        click.echo(f"restored {records:,} records of backup {backup.name}; each node's hash tree equals the backup's")
+
+
+def _verified(directory: Path, partial: bool) -> Backup:
+    try:
+        backup = Backup([Snapshot(path) for path in snapshots_in(directory)])
+        if backup.missing:
+            risk = risk_text(backup.document, backup.snapshots)
+            text = f"backup {backup.name} lacks the snapshot of {', '.join(backup.missing)}. {risk}"
+            if not partial:
+                raise click.ClickException(f"{text}. Copy what is missing, name an earlier backup, or say --partial")
+            click.echo(text, err=True)
+        for snapshot in backup.snapshots.values():
+            with progress(f"verifying {snapshot.path.name}") as show:
+                snapshot.verify(show)
+    except StorageError as error:
+        raise click.ClickException(f"{error}. Nothing was restored: {BACKUP_REMEDY}") from error
+    except (OSError, TopologyTooNew) as error:
+        raise click.ClickException(str(error)) from error
+    return backup
+
+
+def _load(backup: Backup, name: str, document: Document, clients: dict[Member, NodeClient]) -> int:
+    """Returns the number of records, when the disks of all owners have them."""
+    owners, hashed = document.owners(), prefixes_of(document, caches=False)
+    count = 0
+    with ThreadPoolExecutor(THREADS) as pool, progress("restoring") as show:
+        senders = {member.id: _Sender(client, name, pool) for member, client in clients.items()}
+        for slot, rkey, record in backup.records():
+            count += 1
+            part = term(rkey, record[:CHECKSUM_BYTES]) if rkey[:BUCKET_BYTES] in hashed else 0
+            for owner in owners[slot]:
+                senders[owner].add(rkey, record, part)
+            show(slot)
+        for sender in senders.values():
+            sender.send()
+            sender.wait()
+    failures: dict[Member, str] = {}
+    for member, result in run_jobs(clients, failures, "verifying", "RW.RESTORE", "VERIFY", name).items():
+        if int(result["root"], 16) != senders[member.id].root:
+            failures[member] = "its records differ from those of the backup; has it restarted?"
+    if failures:
+        raise click.ClickException(f"{failure_text(failures)}. {AGAIN}")
+    return count
+
+
+class _Sender:
+    """The records for one member. The member checks one batch while the next one is filled."""
+
+    def __init__(self, client: NodeClient, name: str, pool: ThreadPoolExecutor) -> None:
+        self.root = 0  # that its Merkle tree must have in the end
+        self._client = client
+        self._name = name
+        self._pool = pool
+        self._rows: list[tuple[bytes, bytes]] = []
+        self._bytes = 0
+        self._request: Future[None] | None = None
+
+    def add(self, rkey: bytes, record: bytes, hash_term: int) -> None:
+        if len(self._rows) == BATCH_ROWS_MAX or self._bytes + len(record) > PIECE_BYTES:
+            self.send()
+        self.root ^= hash_term
+        self._rows.append((rkey, record))
+        self._bytes += len(rkey) + len(record)
+
+    def send(self) -> None:
+        batch, self._rows, self._bytes = msgspec.msgpack.encode(self._rows), [], 0
+        self.wait()
+        self._request = self._pool.submit(patiently, lambda: self._send_pieces(batch))
+
+    def wait(self) -> None:
+        """Raises the CallError of the last batch."""
+        if self._request is not None:
+            self._request.result()
+
+    def _send_pieces(self, batch: bytes) -> None:
+        for at in range(0, len(batch), PIECE_BYTES):
+            piece = batch[at : at + PIECE_BYTES]
+            self._client.call("RW.RESTORE", "LOAD", self._name, str(at), str(len(batch)), piece, timeout_s=TIMEOUT_S)

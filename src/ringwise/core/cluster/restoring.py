@@ -1,0 +1,109 @@
+"""The topology of a cluster that is restored from a backup (S8).
+
+    forming ── begin_restore ──▶ restoring, with the buckets of the backup ── end_restore ──▶ formed
+
+A restore is a way to form a cluster (T3). So until its end, no client writes, and no protocol repairs or deletes records.
+"""
+
+from __future__ import annotations
+
+import msgspec
+from msgspec import structs
+
+from ringwise.core.cluster.bucket_rules import Settings, copies_decided_by, is_name, with_settings
+from ringwise.core.cluster.document import FORMAT, NUMBERED_BUCKETS, BucketRules, Document
+from ringwise.core.cluster.document_changes import ChangeRefused, make_table, with_planned_table
+from ringwise.core.cluster.ring import OWN_NUMBERS, OWN_NUMBERS_EACH, OWN_RANGES, OWN_SLOTS, SLOTS, own_range
+from ringwise.core.data.keys import ENGINES, first_incarnation
+
+
+class SavedBuckets(msgspec.Struct, frozen=True):
+    """The fields of a backup's topology document that the new cluster takes over."""
+
+    buckets: list[BucketRules]
+    named: int
+    own_named: list[int]
+
+
+def begin_restore(document: Document, backup: str, saved: SavedBuckets, members_expected: int) -> Document | None:
+    """Gives a new cluster the buckets of a backup, with their numbers and incarnations, so that all row keys stay the same.
+
+    None if this restore has begun before. Raises ChangeRefused.
+    """
+    if document.restoring == backup:
+        return None
+    if document.restoring:
+        raise ChangeRefused(f"this cluster has a part of backup {document.restoring}: restore that, or start a new one")
+    was_flushed = any(rules.incarnation != 1 for rules in document.buckets)
+    if document.formed or document.named or document.own_named or was_flushed:
+        raise ChangeRefused("this cluster was written to, or has buckets: start a new one, on empty directories")
+    if len(document.members) < members_expected:
+        raise ChangeRefused(f"{len(document.members)} of {members_expected} expected members are there: wait for all")
+    _check_numbers(saved)
+    slots = SLOTS + OWN_SLOTS * len(saved.own_named)
+    unplanned = structs.replace(
+        document,
+        format=FORMAT,  # the records may have any form that this version knows
+        restoring=backup,
+        buckets=[_fitted(document, rules) for rules in saved.buckets],
+        named=saved.named,
+        own_named=saved.own_named,
+        table=make_table(document.members, [()] * slots, [0] * slots),
+    )
+    return with_planned_table(unplanned, document.members)
+
+
+def end_restore(document: Document, backup: str) -> Document | None:
+    """Opens the cluster to clients. None if it is open. Raises ChangeRefused."""
+    if document.formed:
+        return None
+    if document.restoring != backup:
+        raise ChangeRefused(f"the restore of backup {backup} has not begun")
+    return document.successor(restoring="", formed=True)
+
+
+def check_restoring(document: Document, changed: Document) -> None:
+    """Raises ChangeRefused if a change would disturb a restore. Owners of a forming cluster change without their data."""
+
+    def essentials(each: Document) -> object:
+        return each.formed, each.table, each.buckets, [member.id for member in each.members]
+
+    if document.restoring and changed.restoring and essentials(document) != essentials(changed):
+        raise ChangeRefused(f"the restore of backup {document.restoring} is not finished", again=True)
+
+
+def _fitted(document: Document, rules: BucketRules) -> BucketRules:
+    """The rules with the N of the new cluster. A bucket keeps an N of its own, unless this names a missing data centre."""
+    is_possible = isinstance(rules.n, int) or rules.n.keys() <= document.datacenters
+    n = rules.n if copies_decided_by(rules.number) and is_possible else document.replicas
+    try:
+        return with_settings(rules, Settings(n=n))
+    except ChangeRefused as refusal:
+        raise ChangeRefused(f"bucket {rules.label} does not fit this cluster: {refusal.reason}") from refusal
+
+
+def _check_numbers(saved: SavedBuckets) -> None:
+    """A client sends the buckets, and every node will rely on them."""
+
+    def is_valid(rules: BucketRules) -> bool:
+        own = own_range(rules.number)
+        if own is None:
+            was_issued = rules.number < NUMBERED_BUCKETS + saved.named
+        else:
+            was_issued = own < len(saved.own_named) and rules.number % OWN_NUMBERS_EACH < saved.own_named[own]
+        has_name = is_name(rules.name) if rules.number >= NUMBERED_BUCKETS else not rules.name
+        has_engine = rules.engine in ENGINES and rules.incarnation == first_incarnation(rules.engine) + rules.flushes
+        return was_issued and has_name and has_engine and rules.flushes >= 0
+
+    numbers = [rules.number for rules in saved.buckets]
+    ranges = [own for own in map(own_range, numbers) if own is not None]
+    if not (
+        numbers == sorted({0, *map(abs, numbers)})
+        and len({rules.label for rules in saved.buckets}) == len(numbers)
+        and len(set(ranges)) == len(ranges)
+        and 0 <= saved.named <= OWN_NUMBERS - NUMBERED_BUCKETS
+        and len(saved.own_named) <= OWN_RANGES
+        and all(0 <= count <= OWN_NUMBERS_EACH for count in saved.own_named)
+        and all(map(is_valid, saved.buckets))
+    ):
+        raise ChangeRefused("the buckets have impossible names or numbers, so they are not those of a backup")

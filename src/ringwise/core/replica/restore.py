@@ -1,0 +1,125 @@
+"""An owner's part in a restore (S8): it checks and stores the records that `ringwise restore` sends.
+
+    pieces of a batch ─▶ a worker checks each record ─▶ memtable and commit log
+
+Only a cluster that is being restored takes such records. Nothing else writes to it, and a second run sends the same records
+again. So a record replaces the present one, and nothing is merged.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Annotated, NamedTuple
+
+import msgspec
+
+from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.data.indexed_collection import indexed_if_large
+from ringwise.core.data.keys import BUCKET_BYTES, KEY_AT
+from ringwise.core.data.record import CHECKSUM_BYTES
+from ringwise.core.data.validation import check_record
+from ringwise.core.errors import Failure, Overloaded, RecordDamaged, Refused
+from ringwise.core.peers.messages import Row, encode_rows
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+
+BATCH_ROWS_MAX = 1_000  # a millisecond or two of the event loop
+BATCH_BYTES_MAX = 64 * 1024 * 1024  # as a frame, so that the largest collection fits
+
+_decoder = msgspec.msgpack.Decoder(Annotated[list[tuple[bytes, bytes]], msgspec.Meta(max_length=BATCH_ROWS_MAX)])
+
+
+class _Batch(NamedTuple):
+    rows: list[tuple[int, bytes, bytes]]  # slot, row key, and the record in the form for the memtable
+    chunks: list[bytes]
+    stamp: int  # the greatest one
+
+
+class RestoreReceiver(NodeProtocol):
+    """Takes one batch at a time. A batch is a list of (row key, record) in msgpack."""
+
+    def __init__(self, shared: SharedState) -> None:
+        super().__init__(shared)
+        self._pieces = bytearray()
+        self._checking = False
+        self.update_condition()
+
+    @property
+    def backup(self) -> str:
+        """The backup that is being restored, or ""."""
+        return self._topology.document.restoring if self._topology.document is not None else ""
+
+    def update_condition(self) -> None:
+        """Tells operators whether the present document is that of a restore."""
+        if self.backup:
+            self._conditions.set(
+                "restoring",
+                f"the restore of backup {self.backup} is not finished, so keys may be missing, and writes are refused",
+                "wait for 'ringwise restore'; if it was interrupted, run it again",
+                severe=True,
+            )
+        else:
+            self._conditions.clear("restoring")
+
+    def load(self, backup: str, offset: int, size: int, piece: bytes, done: Callable[[Failure | None], None]) -> None:
+        """Takes the bytes from `offset` on of a batch of `size` bytes. After the last piece, stores all rows or none."""
+        if not offset:
+            self._pieces.clear()
+        if refusal := self._refusal(backup):
+            done(refusal)
+        elif size > BATCH_BYTES_MAX:
+            done(Refused(f"a batch has at most {BATCH_BYTES_MAX} bytes"))
+        elif offset != len(self._pieces) or offset + len(piece) > size:
+            done(Refused("this piece does not continue the batch; run only one 'ringwise restore' at a time"))
+        else:
+            self._pieces += piece
+            if len(self._pieces) < size:
+                done(None)
+                return
+            data, self._pieces, self._checking = self._pieces, bytearray(), True
+            self._store.compute(partial(_checked, data), partial(self._store_batch, backup, done))
+
+    def _refusal(self, backup: str) -> Failure | None:
+        if not backup or backup != self.backup:
+            return Refused("this node takes records only while 'ringwise restore' fills its new cluster")
+        if self._store.failed:
+            return Refused(self._store.failure)
+        if self._store.overloaded or self._checking:
+            return Overloaded("restore", 1)
+        return None
+
+    def _store_batch(self, backup: str, done: Callable[[Failure | None], None], batch: _Batch | BaseException) -> None:
+        self._checking = False
+        if isinstance(batch, BaseException):
+            done(Refused(f"the batch is malformed: {batch}"))
+            return
+        refusal = self._refusal(backup) or self._misfit(batch)
+        if refusal is None:
+            for slot, rkey, record in batch.rows:
+                present = self._store.find(slot, rkey)
+                self._store.put(slot, rkey, None if present is None else present[:CHECKSUM_BYTES], record)
+            self._chunks += batch.chunks
+        done(refusal)
+
+    def _misfit(self, batch: _Batch) -> Failure | None:
+        for slot, rkey, _ in batch.rows:
+            if rkey[:BUCKET_BYTES] not in self._live or not self._topology.stores(self._peers.me, slot):
+                return Refused("a key is of another bucket than those of the backup, or of another owner")
+        if not self._observe(batch.stamp):
+            return Refused("the backup has time stamps from the future of this node: set its clock, or wait")
+        return None
+
+
+def _checked(data: bytearray) -> _Batch:
+    """Raises RecordDamaged and msgspec.DecodeError."""
+    rows: list[tuple[int, bytes, bytes]] = []
+    by_bucket: dict[bytes, list[Row]] = {}  # a chunk has rows of one incarnation (T5)
+    stamp = 0
+    for rkey, record in _decoder.decode(data):
+        if len(rkey) != KEY_AT + int.from_bytes(rkey[BUCKET_BYTES:KEY_AT], "big"):
+            raise RecordDamaged("its row key has a wrong length")
+        stamp = max(stamp, check_record(record))
+        slot = slot_of_row(rkey)
+        rows.append((slot, rkey, indexed_if_large(record)))
+        by_bucket.setdefault(rkey[:BUCKET_BYTES], []).append((slot, rkey, b"", record))
+    return _Batch(rows, [encode_rows(each) for each in by_bucket.values()], stamp)

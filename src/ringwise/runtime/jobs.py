@@ -1,0 +1,167 @@
+"""The long jobs that an operator asks a node for: a backup, the verification of a restore (S8), and a compaction.
+
+A node runs one job at a time. A job has a thread of its own, and works in short steps, so that the node can stop at any time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+from typing import TypeVar
+
+from ringwise.core.cluster.document import Document
+from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.errors import Busy, Failure, Refused
+from ringwise.core.node import Node
+from ringwise.runtime import log
+from ringwise.runtime.worker import ThreadWorker
+from ringwise.server.clients import Job
+from ringwise.storage.backup import Manifest, begin_snapshot, finish_snapshot, prefixes_of
+from ringwise.storage.engines import Engines
+from ringwise.storage.errors import DataLost, StorageError
+from ringwise.storage.store import Store
+from ringwise.storage.verification import Verification
+
+T = TypeVar("T")
+
+HOLD_S = 60.0  # for the command to reach all members. If it has died, the node deletes records again
+# A clean stop waits for a step. Smaller steps would rewrite the SSTables at their borders again and again.
+COMPACTION_STEP_BYTES = 256 * 1024 * 1024
+PAGE_PAUSE_S = 0.004  # while a backup is verified: at most 64,000 records a second, a quarter of a core
+
+
+class NodeJobs:
+    """`Jobs` of server/clients.py."""
+
+    def __init__(
+        self,
+        node: Node,
+        store: Store,
+        engine: Engines,
+        data_dir: Path,
+        worker: ThreadWorker,
+        enter_turn: Callable[[], None],
+    ) -> None:
+        self.last: Job | None = None
+        self._node = node
+        self._store = store
+        self._engine = engine
+        self._data_dir = data_dir
+        self._worker = worker
+        self._enter_turn = enter_turn
+        self._task: asyncio.Task[None] | None = None
+        self._hold: tuple[str, Document, asyncio.TimerHandle] | None = None
+
+    def hold(self, backup: str, document: Document) -> None:
+        self._check_idle()
+        self._release()
+        self._hold = backup, document, asyncio.get_running_loop().call_later(HOLD_S, self._release)
+        self._node.keep_records(True)
+
+    def back_up(self, backup: str, directory: str) -> Job:
+        if self._hold is None or self._hold[0] != backup:
+            raise Refused(f"this node has restarted, has waited {HOLD_S:.0f} s, or has begun another backup: try again")
+        _, document, timer = self._hold
+        job = self._start("backup", partial(self._back_up, backup, document, Path(directory)))
+        timer.cancel()
+        return job
+
+    def verify(self, document: Document) -> Job:
+        return self._start("verification", partial(self._verify, document))
+
+    def compact(self) -> Job:
+        return self._start("compaction", self._compact)
+
+    async def close(self) -> None:
+        """Gives up the job, and waits for its present step."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+        await self._worker.close()
+
+    def _check_idle(self) -> None:
+        if self.last is not None and self.last.running:
+            raise Busy(f"this node runs a {self.last.kind}; try again when that has ended")
+
+    def _release(self) -> None:
+        if self._hold is not None:
+            self._hold[2].cancel()
+        self._hold = None
+        self._node.keep_records(False)
+
+    def _start(self, kind: str, work: Callable[[Job], Awaitable[None]]) -> Job:
+        self._check_idle()
+        job = self.last = Job(secrets.token_hex(8), kind)
+
+        async def run() -> None:
+            try:
+                await work(job)
+                log.info(f"{kind}_done")
+            except (StorageError, OSError, Failure) as error:
+                job.error = str(error)
+                log.warning(f"{kind}_failed", reason=error)
+            except Exception as error:  # rocksdict raises bare Exception. A job changes no record, so the node goes on
+                job.error = repr(error)
+                log.error(f"{kind}_failed", error)
+            job.running = False
+
+        self._task = asyncio.create_task(run())
+        return job
+
+    async def _back_up(self, backup: str, document: Document, directory: Path, job: Job) -> None:
+        node = self._node
+        try:
+            begin = partial(begin_snapshot, directory, backup, node.name, node.id, self._data_dir)
+            snapshot, previous = await self._run(begin)
+            await self._run(partial(self._engine.snapshot, snapshot, previous), after_flush=True)
+        finally:
+            self._release()
+        if node.topology.epoch != document.epoch:
+            raise Refused("buckets, members or owners have changed during the snapshots: try again")
+        engine = await self._run(partial(Engines, snapshot, read_only=True))
+        verification = Verification(engine)
+        try:
+            await self._read_all(job, verification, PAGE_PAUSE_S)
+        finally:
+            await self._run(engine.close)
+        manifest = Manifest(backup, node.id, document.encode(), verification.records, verification.root)
+        size, new = await self._run(partial(finish_snapshot, snapshot, manifest, previous))
+        job.result = {"records": verification.records, "bytes": size, "new_bytes": new}
+
+    async def _verify(self, document: Document, job: Job) -> None:
+        await self._run(lambda: None, after_flush=True)
+        verification = Verification(self._engine, prefixes_of(document, caches=False))
+        await self._read_all(job, verification, 0.0)
+        job.result = {"records": verification.records, "root": f"{verification.root:016x}"}
+
+    async def _compact(self, job: Job) -> None:
+        before = await self._run(lambda: self._engine.table_bytes, after_flush=True)
+        slots = max(1, ALL_SLOTS // (1 + before // COMPACTION_STEP_BYTES))
+        for first in range(0, ALL_SLOTS, slots):
+            job.slot = first
+            await self._run(partial(self._engine.reclaim, first, min(ALL_SLOTS, first + slots)))
+        job.result = {"bytes_before": before, "bytes": self._engine.table_bytes}
+
+    async def _read_all(self, job: Job, verification: Verification, pause_s: float) -> None:
+        pages = verification.pages()
+        while await self._run(lambda: next(pages, None)) is not None:
+            if verification.damage:
+                raise DataLost(f"{verification.damage[0]}; stop this node, and run 'ringwise check' on its directory")
+            job.slot = verification.slot
+            await asyncio.sleep(pause_s)
+
+    async def _run(self, work: Callable[[], T], *, after_flush: bool = False) -> T:
+        """Runs `work` in a thread. `after_flush`: when the engines have all writes so far, and before the next flush."""
+        results: asyncio.Queue[T | BaseException] = asyncio.Queue()
+        if after_flush:
+            self._enter_turn()
+            self._store.checkpoint(work, results.put_nowait)
+        else:
+            self._worker.submit(work, results.put_nowait)
+        result = await results.get()
+        if isinstance(result, BaseException):
+            raise result
+        return result

@@ -1,0 +1,98 @@
+"""RW.BACKUP, RW.RESTORE, RW.COMPACT and RW.JOB: the steps that `ringwise backup`, `restore` and `compact` ask a node for (S8)."""
+
+from __future__ import annotations
+
+import re
+from functools import partial
+
+import msgspec
+
+from ringwise.core.cluster.document import Document
+from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore
+from ringwise.core.errors import Busy, Failure, NotReady, Refused
+from ringwise.server.arguments import integer_of
+from ringwise.server.call import Call
+from ringwise.server.clients import Jobs
+from ringwise.server.errors import SYNTAX, CommandError
+from ringwise.wire.replies import OK
+
+
+def rw_backup(call: Call) -> None:
+    document = _document(call)
+    match call.arguments[1].upper(), call.arguments[2:]:
+        case b"TOPOLOGY", []:
+            call.answer(document.encode())
+        case b"HOLD", [name, epoch]:
+            if document.restoring:
+                raise Refused(f"the restore of backup {document.restoring} is not finished")
+            if document.epoch != integer_of(epoch):
+                raise Refused("buckets, members or owners have just changed, or this node is cut off: try again")
+            _jobs(call).hold(_name(name), document)
+            call.reply(OK)
+        case b"SNAPSHOT", [name, directory]:
+            call.answer(_jobs(call).back_up(_name(name), directory.decode("utf-8", "replace")).id)
+        case _:
+            raise CommandError(SYNTAX)
+
+
+def rw_restore(call: Call) -> None:
+    def done(result: Document | Failure | None) -> None:
+        if isinstance(result, Failure):
+            call.fail(result)
+        elif result is None:
+            call.reply(OK)
+        else:
+            call.answer(result.encode())
+
+    node, document, name = call.node, _document(call), _name(call.arguments[2])
+    match call.arguments[1].upper(), call.arguments[3:]:
+        case b"BEGIN", [buckets]:
+            try:
+                saved = msgspec.msgpack.decode(buckets, type=SavedBuckets)
+            except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+                raise Refused("these are not the buckets of a backup; use 'ringwise restore'") from error
+            expected = node.config.members_expected
+            node.change_buckets(partial(begin_restore, backup=name, saved=saved, members_expected=expected), done)
+        case b"LOAD" | b"VERIFY", _ if not (document.formed or document.restoring):
+            raise Busy("this node has not heard of a restore yet")
+        case b"LOAD", [offset, size, piece]:
+            node.restore.load(name, integer_of(offset), integer_of(size), piece, done)
+        case b"VERIFY", []:
+            call.answer(_jobs(call).verify(document).id)
+        case b"END", []:
+            node.change_buckets(partial(end_restore, backup=name), done)
+        case _:
+            raise CommandError(SYNTAX)
+
+
+def rw_compact(call: Call) -> None:
+    call.answer(_jobs(call).compact().id)
+
+
+def rw_job(call: Call) -> None:
+    job = _jobs(call).last
+    if job is None or job.id.encode() != call.arguments[1]:
+        raise Refused("this node does not know the job: it has restarted, or has begun another one; try again")
+    if job.error:
+        raise Failure(" ".join(job.error.split()))
+    call.answer({"running": int(job.running), "slot": job.slot, "result": {**job.result}})
+
+
+def _document(call: Call) -> Document:
+    document = call.node.topology.document
+    if document is None:
+        raise NotReady
+    return document
+
+
+def _jobs(call: Call) -> Jobs:
+    jobs = call.client.clients.jobs
+    if jobs is None:
+        raise Refused("this node has no files")
+    return jobs
+
+
+def _name(text: bytes) -> str:
+    if not re.fullmatch(rb"[0-9a-z.-]{1,64}", text):
+        raise Refused("the name of a backup has 1 to 64 of a-z, 0-9, '.' and '-'")
+    return text.decode()

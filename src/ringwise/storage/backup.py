@@ -1,0 +1,212 @@
+"""The files of a backup, and how the copies in them become one record for each key (S8).
+
+    DIR/20261225-040618.123/n1-8f3a…/manifest       one backup, named by its time in UTC, with a snapshot of each node
+                                     engine/ …      the files of the engines
+                            n2-77c0….unfinished/    not verified yet, so it counts for nothing
+
+A snapshot shares files with the node and with other backups, by hard links. These files never change, so each backup is complete
+by itself, and any one can be removed.
+"""
+
+from __future__ import annotations
+
+import heapq
+import re
+import shutil
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import closing
+from functools import reduce
+from itertools import groupby
+from operator import itemgetter
+from pathlib import Path
+
+import msgspec
+
+from ringwise.core.cluster.document import Document, NodeId, TopologyDamaged
+from ringwise.core.cluster.topology import Replicas, Topology
+from ringwise.core.consistency import EACH
+from ringwise.core.data import register, versions
+from ringwise.core.data.keys import BUCKET_BYTES, MEMORY, BucketIncarnation
+from ringwise.core.data.record import CHECKSUM_BYTES, encoded, with_checksum
+from ringwise.storage.disk import sync_path
+from ringwise.storage.engines import Engines
+from ringwise.storage.errors import BackupUnusable, UnknownFormat
+from ringwise.storage.verification import StoredRow, Verification
+
+FORMAT = 1
+MANIFEST = "manifest"
+UNFINISHED = ".unfinished"
+BACKUP_NAME = re.compile(r"[0-9]{8}-[0-9]{6}\.[0-9]{3}")
+
+
+class Manifest(msgspec.Struct, frozen=True):
+    """Describes the snapshot of one node."""
+
+    backup: str
+    node: NodeId
+    document: bytes  # the topology
+    records: int
+    root: int  # of the Merkle tree over all rows
+    format: int = FORMAT
+
+
+def prefixes_of(document: Document, *, caches: bool = True) -> set[bytes]:
+    """With these bytes, the row keys of the buckets begin. `caches`: also those of buckets that evict keys."""
+    buckets = [rules for rules in document.all_buckets() if caches or rules.engine != MEMORY]
+    return {BucketIncarnation(rules.number, rules.incarnation).prefix for rules in buckets}
+
+
+def slots_at_risk(document: Document, present: Collection[NodeId]) -> int:
+    """In how many slots the other members are a majority of a data centre's owners, which may be alone with a write."""
+    topology = Topology()
+    topology.install(document)
+    absent = topology.members.keys() - present
+    scopes = [topology.in_scope(number, EACH) for number in range(len(topology.sets))]
+    at_risk = [any(part.is_majority(absent) for part in scope.parts or [scope]) for scope in scopes]
+    return sum(at_risk[number] for number in topology.owner_set[: topology.slots])
+
+
+# -- writing
+
+
+def begin_snapshot(directory: Path, backup: str, name: str, node: NodeId, data: Path) -> tuple[Path, Path | None]:
+    """Creates the directory of a node's snapshot. Returns it, and the node's last finished snapshot if there is one.
+
+    A client has chosen `directory`. So it must exist, and have nothing but backups. Raises BackupUnusable and OSError.
+    """
+    if not BACKUP_NAME.fullmatch(backup):
+        raise BackupUnusable("the name of a backup is a time, such as 20261225-040618.123")
+    if not (directory.is_absolute() and directory.is_dir()):
+        raise BackupUnusable(f"there is no directory {directory} on this node's machine: create it")
+    if directory.resolve().is_relative_to(data.resolve()):
+        raise BackupUnusable(f"{directory} is in the data directory: name a directory beside it")
+    backups = sorted(entry for entry in directory.iterdir() if entry.name != "lost+found")
+    if any(entry.is_symlink() or not BACKUP_NAME.fullmatch(entry.name) for entry in backups):
+        raise BackupUnusable(f"{directory} has other files than backups: name an empty directory")
+    if directory.stat().st_dev != data.stat().st_dev:
+        raise BackupUnusable(f"hard links need the file system of {data}: back up there, then copy the backup")
+    own = f"{re.sub(r'[^A-Za-z0-9_-]', '_', name)}-{node.hex()}"
+    if (directory / backup / own).exists():
+        raise BackupUnusable(f"there is a backup {backup} already: run the command again")
+    for leftover in directory.glob(f"*/{own}{UNFINISHED}"):
+        shutil.rmtree(leftover)
+    (directory / backup).mkdir(exist_ok=True)
+    snapshot = directory / backup / (own + UNFINISHED)
+    snapshot.mkdir(mode=0o700)
+    return snapshot, max(directory.glob(f"*/{own}"), default=None)
+
+
+def finish_snapshot(snapshot: Path, manifest: Manifest, previous: Path | None) -> tuple[int, int]:
+    """Makes a verified snapshot count, durably. Returns its bytes, and those that `previous` lacks. Raises OSError."""
+    (snapshot / MANIFEST).write_bytes(with_checksum(msgspec.msgpack.encode(manifest)))
+    for path in (*snapshot.rglob("*"), snapshot):
+        sync_path(path)
+    sizes, shared = _sizes(snapshot), _sizes(previous) if previous is not None else {}
+    snapshot.rename(snapshot.with_suffix(""))
+    sync_path(snapshot.parent)
+    sync_path(snapshot.parent.parent)
+    return sum(sizes.values()), sum(size for inode, size in sizes.items() if inode not in shared)
+
+
+def _sizes(directory: Path) -> dict[int, int]:
+    """Of its files, by inode."""
+    return {status.st_ino: status.st_size for status in map(Path.stat, filter(Path.is_file, directory.rglob("*")))}
+
+
+# -- reading
+
+
+class Snapshot:
+    """The part of a backup that one node has made."""
+
+    def __init__(self, path: Path) -> None:
+        """Raises StorageError and TopologyTooNew."""
+        self.path = path
+        try:
+            data = (path / MANIFEST).read_bytes()
+            if with_checksum(data[CHECKSUM_BYTES:]) != data:
+                raise BackupUnusable(f"{path / MANIFEST} fails its checksum")
+            self.manifest = msgspec.msgpack.decode(data[CHECKSUM_BYTES:], type=Manifest)
+            if self.manifest.format != FORMAT:
+                raise UnknownFormat(f"the backup in {path}", self.manifest.format, FORMAT)
+            self.document = Document.decode(self.manifest.document)
+        except (OSError, msgspec.MsgspecError, TopologyDamaged) as error:
+            raise BackupUnusable(f"{path / MANIFEST} cannot be read: {error}") from error
+
+    def rows(self) -> Iterator[StoredRow]:
+        """All rows in ascending order. Raises StorageError at damage; if rows are missing, only at the end."""
+        with closing(Engines(self.path, read_only=True)) as engine:
+            verification = Verification(engine)
+            for page in verification.pages():
+                if verification.damage:
+                    raise BackupUnusable(f"{self.path} is damaged: {verification.damage[0]}")
+                yield from page
+        if (verification.records, verification.root) != (self.manifest.records, self.manifest.root):
+            raise BackupUnusable(
+                f"{self.path} is damaged: its {verification.records:,} records are not the "
+                f"{self.manifest.records:,} that were saved"
+            )
+
+    def verify(self, progress: Callable[[int], None]) -> None:
+        """Reads all rows, and calls `progress` with each slot. Raises StorageError."""
+        for slot, _ in groupby(self.rows(), itemgetter(1)):
+            progress(slot)
+
+
+def snapshots_in(path: Path) -> list[Path]:
+    """The finished snapshots of the backup in `path`, or of the newest one if it has several backups. Raises BackupUnusable."""
+    path = max((entry for entry in path.iterdir() if BACKUP_NAME.fullmatch(entry.name)), default=path)
+    snapshots = sorted(entry for entry in path.iterdir() if re.fullmatch(r".*-[0-9a-f]{12}", entry.name))
+    if not snapshots:
+        raise BackupUnusable(f"{path} has no finished backup")
+    return snapshots
+
+
+class Backup:
+    """The snapshots of one backup."""
+
+    def __init__(self, snapshots: list[Snapshot]) -> None:
+        """Raises BackupUnusable if they do not belong together."""
+        self.snapshots = {each.manifest.node: each for each in snapshots}
+        self.name, self.document = snapshots[0].manifest.backup, snapshots[0].document
+        for each in snapshots:
+            if (each.manifest.backup, each.document) != (self.name, self.document):
+                raise BackupUnusable(f"{snapshots[0].path} and {each.path} are parts of different backups")
+        self._topology = Topology()
+        self._topology.install(self.document)
+        self.missing = [member.name for member in self._topology.members.values() if member.id not in self.snapshots]
+
+    def records(self) -> Iterator[tuple[int, bytes, bytes]]:
+        """(slot, row key, record) of each key, by slot. Hints and flushed rows are left out. Raises StorageError."""
+        live, topology = prefixes_of(self.document), self._topology
+
+        def rows_of(node: NodeId) -> Iterator[tuple[bytes, int, bytes, NodeId, bytes]]:
+            for key, slot, rkey, record in self.snapshots[node].rows():
+                if rkey[:BUCKET_BYTES] in live:
+                    yield key, slot, rkey, node, record
+
+        for (slot, rkey), rows in groupby(heapq.merge(*map(rows_of, self.snapshots)), itemgetter(1, 2)):
+            copies = {node: record for _, _, _, node, record in rows}
+            if record := merge_copies(copies, topology.sets[topology.owner_set[slot]], self.snapshots):
+                yield slot, rkey, record
+
+
+def merge_copies(copies: Mapping[NodeId, bytes], replicas: Replicas, present: Collection[NodeId]) -> bytes:
+    """The record that has every acknowledged write in the copies of a key. `present`: the nodes that have a snapshot."""
+    if not any(map(register.is_register, copies.values())):
+        return encoded(reduce(versions.merge, dict.fromkeys(copies.values())))
+    # As a proposer after its prepare (R7). `versions.merge` is the rule of an owner, which keeps its promises.
+    registers = {node: register.decode(record) for node, record in copies.items()}
+    owners = replicas.writers if replicas.gives_up else replicas.owners
+    voters = [node for node in owners if node in present and node != replicas.filling]
+
+    def may_last(ballot: bytes) -> bool:
+        if not register.is_fast(ballot):
+            return ballot != register.NO_BALLOT
+        against = sum(node not in registers or registers[node].accepted != ballot for node in voters)
+        return len(owners) - against >= register.votes_needed(ballot, len(owners))
+
+    lasting = [each for each in registers.values() if may_last(each.accepted)]
+    if lasting:
+        return max(lasting, key=lambda each: (each.accepted, each.promised)).encode()
+    return encoded(reduce(versions.merge, (each.ordinary for each in registers.values())))

@@ -1,0 +1,86 @@
+"""Reads every record of an engine, to find damage and to compute the roots of its Merkle trees from the disk (S8).
+
+`ringwise backup`, `restore` and `check` all verify data in this way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator
+from functools import reduce
+from operator import xor
+
+from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of, split_storage_key
+from ringwise.core.data.record import CHECKSUM_BYTES, is_intact
+from ringwise.core.errors import RecordDamaged
+from ringwise.core.replica.merkle_tree import term
+from ringwise.storage.engine import Engine
+from ringwise.storage.errors import ReadFailed
+
+PAGE_ROWS_MAX = 256  # a millisecond, during which a thread may keep the interpreter lock from the event loop
+PAGE_BYTES = 1024 * 1024
+DAMAGE_MAX = 20  # more places tell an operator nothing new
+_END = ALL_SLOTS.to_bytes(2, "big")
+
+StoredRow = tuple[bytes, int, bytes, bytes]  # storage key, slot, row key, record
+
+
+class Verification:
+    """One pass over an engine. The attributes describe the rows so far."""
+
+    def __init__(self, engine: Engine, buckets: Container[bytes] | None = None) -> None:
+        """`buckets`: the prefixes of the row keys that count; None: all."""
+        self.records = 0
+        self.roots = [0] * ALL_SLOTS
+        self.damage: list[str] = []
+        self._engine = engine
+        self._buckets = buckets
+        self._start = b""
+        self._limit = 1
+
+    @property
+    def slot(self) -> int:
+        """The slots before this one are done."""
+        return int.from_bytes(self._start[:2], "big")
+
+    @property
+    def root(self) -> int:
+        """The hash over all slots."""
+        return reduce(xor, self.roots)
+
+    def pages(self) -> Iterator[list[StoredRow]]:
+        """The intact rows in ascending order. Damaged ones are named in `damage`."""
+        while self._start < _END:
+            try:
+                page = self._engine.scan(self._start, _END, self._limit)
+            except ReadFailed as error:
+                if self._limit == 1:  # else the damage may be behind rows that can be read
+                    self._note(str(error))
+                    self._start = (self.slot + 1).to_bytes(2, "big")
+                self._limit = 1
+                yield []
+                continue
+            self._start = max(self._start, page[-1][0]) + b"\0" if page else _END
+            is_large = sum(len(record) for _, record in page) > PAGE_BYTES
+            self._limit = max(1, self._limit // 2) if is_large else min(PAGE_ROWS_MAX, 2 * self._limit)
+            yield list(self._intact(page))
+
+    def _intact(self, page: list[tuple[bytes, bytes]]) -> Iterator[StoredRow]:
+        for key, record in page:
+            try:
+                slot, rkey = split_storage_key(key)
+            except RecordDamaged:
+                slot, rkey = ALL_SLOTS, b""
+            if slot >= ALL_SLOTS:
+                self._note(f"the storage key {key[:64].hex()} is damaged")
+            elif not record or not is_intact(record):
+                number = int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big")
+                self._note(f"the record of key {key_of(rkey)!r} in bucket number {number} fails its checksum")
+            elif self._buckets is None or rkey[:BUCKET_BYTES] in self._buckets:
+                self.records += 1
+                self.roots[slot] ^= term(rkey, record[:CHECKSUM_BYTES])
+                yield key, slot, rkey, record
+
+    def _note(self, damage: str) -> None:
+        if damage not in self.damage and len(self.damage) < DAMAGE_MAX:
+            self.damage.append(damage)
