@@ -104,7 +104,7 @@ class IdleNode:
     def remove(self, name: str, done: object) -> None:
         raise NotImplementedError
 
-    def remove_datacenters(self, names: object, force: bool, done: object) -> None:
+    def remove_datacenters(self, names: object, force: bool, done: object, drop: object = ()) -> None:
         raise NotImplementedError
 
     def abort(self, done: object) -> None:

@@ -64,6 +64,11 @@ class World(Moves):
         view.put(KEY, NEW, view.bucket.level or view.bucket.default, heard, 0)
         return self.is_acknowledged(heard)
 
+    def remove_eu(self) -> None:
+        self.heal()
+        self.split(*self.eu)
+        self.until(lambda: isinstance(self.decide(partial(self.us[0].remove_datacenters, ["eu"], True)), Document))
+
     def finish_moves(self, node: Node) -> None:
         for _ in range(2_000):
             self.pass_time(100)
@@ -255,15 +260,61 @@ def test_a_lost_data_centre_is_removed(lost: str) -> None:
     for _ in range(20):
         world.pass_time(100)
     refusal = world.decide(partial(node.remove_datacenters, [lost], False))
-    assert isinstance(refusal, Refused) and "--force" in str(refusal)
+    assert isinstance(refusal, Refused) and ("--force" in str(refusal)) == (lost == "eu")
+    forced = partial(node.remove_datacenters, [lost], True)
+    assert "add --drop-bucket far" in str(world.decide(forced))
+    assert "1 is no bucket that loses" in str(world.decide(partial(forced, drop=["far", "1"])))
     assert not any(each.tombstones.collected for each in world.nodes)
-    assert isinstance(world.decide(partial(node.remove_datacenters, [lost], True)), Document)
+    assert isinstance(world.decide(partial(forced, drop=["far"])), Document)
     world.finish_moves(node)
     assert node.bucket.default is QUORUM and node.select("far") is None
     world.until(lambda: any(each.tombstones.collected for each in (node, *others)))
     world.heal()
     world.until(lambda: all(each.replaced for each in gone))
     assert world.shows(OLD, node, ALL)
+
+
+@pytest.mark.parametrize("datacenters", [TWO, THREE], ids=len)
+@pytest.mark.parametrize("level", [QUORUM, LINEARIZABLE], ids=lambda level: level.name)
+def test_a_write_that_few_survivors_have_outlives_the_removal(level: Level, datacenters: tuple[str, ...]) -> None:
+    world = World(3 * len(datacenters), FORGETFUL, datacenters)
+    assert world.write(world.eu[0], OLD, level)
+    few = world.us[: len(datacenters) - 1]
+    world.split(*world.eu, *few)
+    assert world.write(world.eu[0], NEW, level)
+    world.remove_eu()
+    world.finish_moves(world.us[2])
+    world.split(*few)
+    assert world.shows(NEW, world.us[2], level)
+
+
+def test_a_lock_with_a_fast_ballot_outlives_the_removal() -> None:
+    """Five of six votes are enough for it, but two of three are not."""
+    world = World(config=FORGETFUL)
+    world.silent = {world.us[2].id}
+    assert world.write(world.eu[0], NEW, LINEARIZABLE)
+    world.split(world.us[2])
+    world.silent.clear()
+    world.remove_eu()
+    world.finish_moves(world.us[2])
+    world.split(world.us[0])
+    assert world.shows(NEW, world.us[2], LINEARIZABLE)
+
+
+def test_the_removal_waits_for_a_survivor_that_is_down() -> None:
+    world = World(config=FORGETFUL)
+    node, _, holder = world.us
+    assert world.write(node, OLD, LINEARIZABLE)
+    world.split(*world.eu, holder)
+    assert world.write(holder, NEW, LINEARIZABLE)
+    world.split(holder)
+    world.until(lambda: isinstance(world.decide(partial(node.remove_datacenters, ["eu"], True)), Document))
+    world.until(lambda: f"start {holder.name} again" in str(node.conditions.all()))
+    assert not world.write(node, b"a second holder", LINEARIZABLE)
+    world.heal()
+    world.split(*world.eu)
+    world.finish_moves(node)
+    assert world.shows(NEW, node, LINEARIZABLE) and not node.conditions.all()
 
 
 @pytest.mark.parametrize("n", [2, {"eu": 4, "us": 1}, {"us": 2}])
@@ -350,7 +401,7 @@ def test_an_empty_node_is_no_copy_and_stays_in_its_data_centre() -> None:
     for document in (lost, join(lost, structs.replace(member_of(9, "us"), name=""))):
         assert document is not None
         with pytest.raises(ChangeRefused, match="no copy in any other data centre"):
-            slot_moves.remove_datacenters(document, ["eu"], force=True)
+            slot_moves.remove_datacenters(document, ["eu"], ["0"])
 
 
 def test_voters_spread_over_the_data_centres() -> None:

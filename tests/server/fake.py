@@ -288,7 +288,7 @@ class FakeNode:
         node = next(member.id for member in self.topology.members.values() if member.name == name)
         self._decide(lambda document: remove(document, name, node), done)
 
-    def remove_datacenters(self, names: object, force: bool, done: object) -> None:
+    def remove_datacenters(self, names: object, force: bool, done: object, drop: object = ()) -> None:
         raise NotImplementedError
 
     def abort(self, done: Callable[[Document | Failure], None]) -> None:

@@ -53,21 +53,31 @@ def leave(name: str, node: NodeClient, as_json: bool) -> None:
 @click.command()
 @click.argument("name", required=False)
 @click.option("--datacenter", multiple=True, metavar="NAME", help="All members of this data centre. May be repeated.")
-@click.option("--force", is_flag=True, help="Needs no vote, and DROPS the buckets that have no copy elsewhere.")
+@click.option("--force", is_flag=True, help="Needs no vote, if too few voters are left.")
+@click.option("--drop-bucket", multiple=True, metavar="NAME", help="Drops this bucket, which has no copy elsewhere.")
 @at_node
 @as_json
-def remove(name: str | None, datacenter: tuple[str, ...], force: bool, node: NodeClient, as_json: bool) -> None:
+def remove(
+    name: str | None,
+    datacenter: tuple[str, ...],
+    force: bool,
+    drop_bucket: tuple[str, ...],
+    node: NodeClient,
+    as_json: bool,
+) -> None:
     """Remove member NAME, which is down and will not come back. The others copy its slots from one another.
 
     What was acknowledged by fewer than a majority may be lost with it.
     """
     if datacenter and name is None:
         labels = ",".join(datacenter)
-        text = f"the nodes in {labels} are no members any more; {WATCH}"
-        _change(node, as_json, text, "REMOVE-DATACENTERS", labels, *(["FORCE"] if force else []))
+        dropped = "".join(f"bucket {label} is dropped\n" for label in drop_bucket)
+        text = f"{dropped}the nodes in {labels} are no members any more; {WATCH}"
+        options = (["FORCE"] if force else []) + (["DROP", *drop_bucket] if drop_bucket else [])
+        _change(node, as_json, text, "REMOVE-DATACENTERS", labels, *options)
         return
-    if name is None or datacenter or force:
-        raise click.UsageError("name one member, or give --datacenter; --force is for data centres")
+    if name is None or datacenter or force or drop_bucket:
+        raise click.UsageError("name one member, or give --datacenter; --force and --drop-bucket are for data centres")
     _change(node, as_json, f"{name} is no member any more, and the others copy its slots; {WATCH}", "REMOVE", name)
 
 

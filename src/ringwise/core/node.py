@@ -337,9 +337,9 @@ class Node:
         self._apply_topology()
         self.repair.tick()
         self.bootstrap.tick()
+        self.given_up.tick()  # first, so that `is_done` is about the present topology
         self.rebalancing.tick()
         self.surplus_copies.tick()
-        self.given_up.tick()
         self.tombstones.tick()
         if alarms["dot_collision"]:
             self.conditions.set(

@@ -154,12 +154,19 @@ class TopologyRequests(NodeProtocol):
             self._propose(lambda newest: remove(newest, name, member.id), done, done)
 
     def remove_datacenters(
-        self, names: Collection[str], force: bool, done: Callable[[Document | Failure], None]
+        self,
+        names: Collection[str],
+        force: bool,
+        done: Callable[[Document | Failure], None],
+        drop: Collection[str] = (),
     ) -> None:
-        """Removes all members of data centres that are down for good. `force`: also if too few voters are left (T7)."""
+        """Removes all members of data centres that are down for good.
+
+        `force`: also if too few voters are left (T7). `drop`: the buckets that have keys without a copy elsewhere.
+        """
         document, members = self._topology.document, self._topology.members.values()
         removed = [member for member in members if member.dc in names]
-        change = partial(remove_datacenters, names=names, force=force)
+        change = partial(remove_datacenters, names=names, drop=drop)
         if document is None or {member.dc for member in removed} != set(names):
             labels = ", ".join(sorted({label_of(member.dc) for member in members}))
             done(Refused(f"there is no such data centre; the members are in {labels}"))
@@ -174,12 +181,7 @@ class TopologyRequests(NodeProtocol):
                 )
             )
         elif not force:
-            done(
-                Refused(
-                    "too few voters are up to agree; if the data centre is stopped for good, use --force, "
-                    "which also drops the buckets that have no copy elsewhere"
-                )
-            )
+            done(Refused("too few voters are up to agree; if the data centre is stopped for good, use --force"))
         else:
             try:
                 imposed = self._paxos.impose(change, self._now.now_ms)

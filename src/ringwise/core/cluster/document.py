@@ -195,6 +195,8 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
     # While N changes: the number of each bucket with an N of its own, and this N before, to which `abort` returns.
     settled_copies: list[tuple[int, Copies]] = []
     restoring: str = ""  # the backup from which this cluster is being filled (restoring.py); since format 10
+    # After the removal of a data centre: the owners that may have writes which too few of the others have (T7).
+    survivors: list[NodeId] = []
 
     def encode(self) -> bytes:
         return _encoder.encode(self)
@@ -236,6 +238,12 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
     @cached_property
     def datacenters(self) -> set[str]:
         return {member.dc for member in self.members}
+
+    @property
+    def waits_for_survivors(self) -> list[Member]:
+        """Those of `survivors` that are still members."""
+        waiting = set(self.survivors).difference(each.id for each in self.former)
+        return [member for member in self.members if member.id in waiting]
 
     def copies(self, n: Copies) -> int:
         """How many copies this N means in all data centres together."""

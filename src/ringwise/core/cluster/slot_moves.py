@@ -24,6 +24,9 @@ If N becomes smaller, C leaves, and nobody takes its place:
 C has no vote when it has switched. A majority of three and one of two always have an owner in common, so each such step by
 itself loses nothing. The conditions are for the steps that follow.
 
+If a data centre is removed, several owners leave at once, and cannot hand anything over. So they stay in the lists until each
+surviving owner has brought the others all that it has (T7).
+
 The functions are pure, as those of document_changes.py. A member with weight 0 leaves: the next plan gives it no slots.
 """
 
@@ -109,8 +112,11 @@ def remove(document: Document, name: str, node: NodeId) -> Document | None:
     return following
 
 
-def remove_datacenters(document: Document, names: Collection[str], *, force: bool = False) -> Document | None:
-    """Removes all members of data centres that will not come back (T7). `force`: drops buckets that have no copy elsewhere."""
+def remove_datacenters(document: Document, names: Collection[str], drop: Collection[str] = ()) -> Document | None:
+    """Removes all members of data centres that will not come back (T7).
+
+    `drop` must name exactly the buckets that have keys without a copy elsewhere. Otherwise it raises ChangeRefused.
+    """
     former = {each.id for each in document.former}
     removed = [member for member in document.members if member.dc in names and member.id not in former]
     if not removed:
@@ -123,9 +129,15 @@ def remove_datacenters(document: Document, names: Collection[str], *, force: boo
         raise ChangeRefused(
             "some keys of bucket 0 have no copy in any other data centre: start one of their owners again"
         )
-    if dropped and not force:
-        labels = ", ".join(rules.label for rules in dropped)
-        raise ChangeRefused(f"bucket {labels} has no copy in any other data centre; --force drops it with all its keys")
+    labels = [rules.label for rules in dropped]
+    if others := ", ".join(label for label in drop if label not in labels):
+        raise ChangeRefused(f"{others} is no bucket that loses its last copy: leave out this --drop-bucket")
+    if set(labels) != set(drop):
+        options = " ".join(f"--drop-bucket {label}" for label in labels)
+        raise ChangeRefused(
+            f"bucket {', '.join(labels)} has keys without a copy in any other data centre; "
+            f"to give up all keys of such buckets, add {options}"
+        )
 
     def without_them(rules: BucketRules) -> BucketRules:
         if isinstance(rules.n, int):
@@ -149,6 +161,11 @@ def _without_members(document: Document, removed: Sequence[Member]) -> Document:
     for member in removed:
         draft.cancel(member.id, is_removed=True)
         draft.touch(member.id)
+    gone = {each.id for each in former}
+    left = [each for each in members if each.id not in gone]
+    survivors = set(document.survivors)
+    if document.waits_for_survivors or not {each.dc for each in removed} <= {each.dc for each in left}:
+        survivors.update(draft.owners_beside(ids))
     return change_members(
         document,
         members,
@@ -156,8 +173,14 @@ def _without_members(document: Document, removed: Sequence[Member]) -> Document:
         voters=choose_voters([each for each in members if each.weight], document.voters),
         lost=[each for each in document.lost if each not in ids],
         bootstrapping=[each for each in document.bootstrapping if each not in ids],
+        survivors=[each.id for each in left if each.id in survivors],
         table=draft.table(members),
     )
+
+
+def end_sharing(document: Document, node: NodeId) -> Document:
+    """The other surviving owners have all that this one had when a data centre was removed (T7)."""
+    return document.successor(survivors=[each.id for each in document.waits_for_survivors if each.id != node])
 
 
 def _buckets_without_copy(document: Document) -> list[BucketRules]:
@@ -231,7 +254,7 @@ def plan_moves(document: Document, owners: Sequence[PreferenceList]) -> Document
     """Plans the moves that lead to these owners."""
     draft = _Draft(document)
     draft.plan(owners)
-    planned = draft.document(unplanned=False)
+    planned = draft.document(unplanned=False, survivors=[])
     return structs.replace(planned, planned_moves=planned.moves_left())
 
 
@@ -361,6 +384,10 @@ class _Draft:
 
     def owns(self, node: NodeId) -> bool:
         return any(node in lists[0] for lists, _ in self._used)
+
+    def owners_beside(self, nodes: set[NodeId]) -> set[NodeId]:
+        """All nodes that store a slot together with one of these."""
+        return {node for lists, _ in self._used if nodes.intersection(lists[0]) for owners in lists for node in owners}
 
     def change(self, change: Callable[[Route], Route]) -> bool:
         """Gives each slot the route that `change` makes of its present one. Returns whether any slot has other replicas now."""

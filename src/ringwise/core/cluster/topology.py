@@ -47,6 +47,7 @@ class Replicas(msgspec.Struct, frozen=True):
     datacenter: str | None = None  # if all of the above are only the nodes of this data centre
     distant: PreferenceList = ()  # then those of the others: they get the writes, and have no vote
     parts: tuple[Replicas, ...] = ()  # those of each data centre, if each needs a majority of its own
+    removed: PreferenceList = ()  # owners that are gone, while the survivors of a data centre share their records (T7)
     writers: PreferenceList = ()  # all that get the writes
     special: bool = False  # whether some acknowledgements are no votes of their own
 
@@ -82,15 +83,17 @@ class Replicas(msgspec.Struct, frozen=True):
         return self.extra is not None and self.arriving is None
 
     def is_majority(self, nodes: Container[NodeId]) -> bool:
-        """Whether the votes of these nodes are a majority."""
+        """Whether the votes of these nodes are a majority. If no majority has survived a removal, all survivors are one: they
+        have an owner in common with each earlier majority of which anything is left (T7)."""
         if self.parts:
             # The first owner of a data centre is in no part while it copies, but it is about to be a majority there.
             is_first = self.extra is not None and all(part.extra is None for part in self.parts)
-            return all(part.is_majority(nodes) for part in self.parts) and (not is_first or self.extra in nodes)
+            if not all(part.is_majority(nodes) for part in self.parts) or (is_first and self.extra not in nodes):
+                return False
         votes = sum(owner in nodes for owner in self.serving if owner != self.partner)
         if self.partner is not None:
             votes += self.partner in nodes and self.extra in nodes
-        return votes > len(self.owners) // 2
+        return votes > len(self.owners) // 2 or votes == len(self.owners) - len(self.removed)
 
     def has_vote(self, node: NodeId) -> bool:
         """Whether its acknowledgement counts, alone or with that of its partner."""
@@ -180,6 +183,7 @@ class Topology:
             replicas.filling if replicas.filling in here else None,
             datacenter,
             tuple(node for node in replicas.writers if node not in here),
+            removed=tuple(node for node in replicas.removed if node in here),
         )
 
     def _local_datacenter(self, owners: PreferenceList) -> str:
@@ -287,7 +291,9 @@ class Topology:
     def _replicas(self, owners: PreferenceList) -> Replicas:
         owners = tuple(sorted(owners))
         filling = next((owner for owner in owners if owner in self.bootstrapping), None)
-        return Replicas(owners, self._serving(owners), filling=filling)
+        is_sharing = self.document is not None and self.document.survivors
+        removed = tuple(owner for owner in owners if owner in self.former) if is_sharing else ()
+        return Replicas(owners, self._serving(owners), filling=filling, removed=removed)
 
     def _kind(self, route: Route) -> tuple[PreferenceList, Replicas]:
         """The preference list and the replicas of a slot with this route."""

@@ -6,6 +6,8 @@
 
 With this copy, a write could lose its majority. So the next owner may go only after that. Meanwhile this node still gets all
 writes. So it can be an owner again at any time.
+
+The owners of a removed data centre cannot do this for their slots. So each surviving owner does it in their place (T7).
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ from collections.abc import Callable
 from itertools import compress
 
 from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.slot_moves import is_to_plan
 from ringwise.core.cluster.topology import Replicas
 from ringwise.core.data.register import is_register
 from ringwise.core.handoff.hints import HintedHandoff
@@ -24,7 +27,7 @@ from ringwise.core.sink import NullSink, Sink
 
 
 class GivenUpSlots(CopySearch):
-    """Searches the slots that this node gives up."""
+    """Searches the slots that this node gives up, or that it has in common with a removed data centre."""
 
     def __init__(self, shared: SharedState, hints: HintedHandoff, settle: Callable[[bytes, Sink], None]) -> None:
         """`settle` lets a majority accept the newest state of a linearizable key."""
@@ -40,7 +43,9 @@ class GivenUpSlots(CopySearch):
     @property
     def present(self) -> list[Replicas]:
         """The nodes that store these slots."""
-        me = self._peers.me
+        me, document = self._peers.me, self._topology.document
+        if document is not None and me in document.survivors and is_to_plan(document):
+            return [each for each in self._topology.sets if each.removed and me in each.serving and each.serving[1:]]
         return [replicas for replicas in self._topology.sets if replicas.gives_up and replicas.extra == me]
 
     def tick(self) -> None:
@@ -68,20 +73,26 @@ class GivenUpSlots(CopySearch):
     def _is_left(self, rkey: bytes) -> bool:
         return rkey not in self._brought or bool(self._hints.hints_of(rkey))
 
+    def _others(self, replicas: Replicas) -> list[NodeId]:
+        """The owners that need the records of this node."""
+        return [owner for owner in replicas.owners if owner != self._peers.me and owner not in replicas.removed]
+
     def _owners(self, replicas: Replicas) -> list[NodeId]:
         up = self._peers.up(replicas.serving)
-        if len(up) == len(replicas.owners):
+        down = [owner for owner in self._others(replicas) if owner not in up]
+        if not down:
             self._conditions.clear("slots_wait")
             return up
-        names = ", ".join(self._topology.name_of(owner) for owner in replicas.owners if owner not in up)
-        text = f"N becomes smaller, and this node keeps its copies until {names} has all data"
-        self._conditions.set("slots_wait", text, f"start {names} again, or run 'ringwise abort'")
+        names = ", ".join(map(self._topology.name_of, down))
+        text = f"slots get fewer owners, and this node waits until {names} has all their data"
+        remedy = "replace" if replicas.removed else "abort"
+        self._conditions.set("slots_wait", text, f"start {names} again, or run 'ringwise {remedy}'")
         return []
 
     def _is_same(self, owner: NodeId, rkey: bytes) -> None:
         had_by = self._had_by.setdefault(rkey, set())
         had_by.add(owner)
-        if had_by.issuperset(self._topology.owners[slot_of_row(rkey)]):
+        if had_by.issuperset(self._others(self._topology.sets[self._topology.owner_set[slot_of_row(rkey)]])):
             self._brought.add(rkey)
 
     def _differs(self, rkey: bytes, theirs: bytes) -> None:
@@ -104,7 +115,7 @@ class GivenUpSlots(CopySearch):
     def _unreadable(self) -> bool:
         self._conditions.set(
             "slots_wait",
-            "N becomes smaller, and this node cannot read some of the copies that it gives up",
+            "slots get fewer owners, and this node cannot read some of the copies that the others need",
             "run 'ringwise abort', then check the disk; if it is bad, run 'ringwise replace' for this node",
         )
         return False

@@ -4,6 +4,7 @@
         them ─▶ enough members know that the newcomer answers reads ─▶ the earlier owner is out ─▶ the next slots
 
     N becomes smaller ─▶ one owner of each slot gives up its vote ─▶ the others have all that it has ─▶ it is out ─▶ the next one
+    a data centre was removed ─▶ each surviving owner brings the others all that it has ─▶ only then the plan
     a member that leaves has handed over all slots, hints and copies ─▶ it is out
 
 All progress is in the topology document, and each step is proposed again until it is decided.
@@ -24,6 +25,7 @@ from ringwise.core.cluster.slot_moves import (
     end_copying,
     end_giving_up,
     end_moves,
+    end_sharing,
     give_up,
     gives_up,
     is_to_plan,
@@ -73,6 +75,7 @@ class Rebalancing(NodeProtocol):
         ):
             return
         self._next_ms = self._now.now_ms + PAUSE_MS
+        self._report_survivors(document)
         if document.settled and document.epoch != self._epoch:
             pause_ms = self._config.step_pause_ms * self._rng.uniform(1, 2)  # nodes rarely propose at the same time
             self._epoch, self._rest_ms = document.epoch, self._now.now_ms + pause_ms
@@ -84,6 +87,9 @@ class Rebalancing(NodeProtocol):
             self._propose(document, lambda: change(document, me))
         elif not document.settled:
             return
+        elif is_to_plan(document) and document.waits_for_survivors:
+            if me in document.survivors and (self._given_up.is_done or not self._given_up.present):
+                self._propose(document, lambda: end_sharing(document, me))
         elif is_to_plan(document):
             if next(filter(self._peers.is_up, self._topology.members), None) == me and self._can_plan(document):
                 self._propose(document, partial(_plan, document))
@@ -104,6 +110,14 @@ class Rebalancing(NodeProtocol):
         ):
             self._leaves_since = self._topology.changed_max
             self._when_quiescent(partial(self._depart, self._leaves_since))
+
+    def _report_survivors(self, document: Document) -> None:
+        waiting = document.waits_for_survivors if document.survivors else []
+        if names := ", ".join(member.name for member in waiting if not self._peers.is_up(member.id)):
+            text = f"the removal of a data centre waits for {names}, which may have the last copy of a write"
+            self._conditions.set("removal_waits", text, f"start {names} again, or run 'ringwise replace'")
+        else:
+            self._conditions.clear("removal_waits")
 
     def _can_plan(self, document: Document) -> bool:
         """An empty node may come in the place of a lost one, and would not copy slots that move meanwhile."""

@@ -4,7 +4,7 @@ RW.MEMBERS
 RW.MEMBERS STATUS                                     the slots of each member, and how far a change is
 RW.MEMBERS PLAN [ADD n] [LEAVE name] [WEIGHT name w]  what a change would move; LEAVE and WEIGHT may be repeated
 RW.MEMBERS LEAVE name | REMOVE name | WEIGHT name w | ABORT
-RW.MEMBERS REMOVE-DATACENTERS name,… [FORCE]
+RW.MEMBERS REMOVE-DATACENTERS name,… [FORCE] [DROP bucket …]
 """
 
 from __future__ import annotations
@@ -42,9 +42,8 @@ def rw_members(call: Call) -> None:
             _change(call, partial(node.set_weight, printable(name), 0.0))
         case [b"REMOVE"], [name]:
             _change(call, partial(node.remove, printable(name)))
-        case [b"REMOVE-DATACENTERS"], [labels, *force] if [word.upper() for word in force] in ([], [b"FORCE"]):
-            names = [datacenter_named(printable(label)) for label in labels.split(b",")]
-            _change(call, partial(node.remove_datacenters, names, bool(force)))
+        case [b"REMOVE-DATACENTERS"], [labels, *options]:
+            _remove_datacenters(call, labels, options)
         case [b"WEIGHT"], [name, weight]:
             _change(call, partial(node.set_weight, printable(name), _weight_of(weight)))
         case [b"PACE"], [keys_per_s]:
@@ -53,6 +52,15 @@ def rw_members(call: Call) -> None:
             _change(call, node.abort)
         case _:
             raise CommandError(SYNTAX)
+
+
+def _remove_datacenters(call: Call, labels: bytes, options: list[bytes]) -> None:
+    force = bool(options) and options[0].upper() == b"FORCE"
+    rest = options[1:] if force else options
+    if rest and (rest[0].upper() != b"DROP" or len(rest) == 1):
+        raise CommandError(SYNTAX)
+    names = [datacenter_named(printable(label)) for label in labels.split(b",")]
+    _change(call, partial(call.node.remove_datacenters, names, force, drop=list(map(printable, rest[1:]))))
 
 
 def _change(call: Call, change: Callable[[Callable[[Document | Failure], None]], None]) -> None:
