@@ -295,3 +295,15 @@ def test_spread_reads_avoid_a_failed_node_and_leave_the_writes_where_they_are() 
         write.begin(0.0)
         assert write.address == NODES[0]
     assert readers == set(NODES[:2])
+
+
+def test_spread_reads_stay_in_the_data_centre_that_gets_the_writes() -> None:
+    routing = Routing(["alias:1"], random.Random(1), spread_reads=True)
+    routing.learn(["eu:1", "eu:2", "us:1"])
+    routing.learn_datacenters(("alias", 1), [["eu:1"], ["us:1"]])
+    routing.learn_datacenters(("us", 1), [["us:1"], ["eu:1", "eu:2"]])
+    near = {("alias", 1), ("eu", 1), ("eu", 2)}
+    assert {routing.pick(0, set(), True) for _ in range(50)} == near
+    assert routing.pick(0, near, True) == ("us", 1)
+    routing.answered(("us", 1))
+    assert {routing.pick(0, set(), True) for _ in range(50)} == {("us", 1)}

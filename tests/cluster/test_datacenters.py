@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -28,6 +29,9 @@ def test_clients_need_only_their_own_data_centre(tmp_path: Path) -> None:
             assert {node.port for node in routed.get_nodes()} == {us + 3000 + number for number in range(3)}
             plain.set("first", 1)
             assert (plain.wait(1, 0), plain.wait(5, 0)) == (1, 5)
+            with Client([f"127.0.0.1:{us}"], spread_reads=True) as client, cluster.client(1) as far:
+                assert all(client.get("first") for _ in range(600))
+                assert "first" not in str(far.execute_command("RW.HOT"))
             cluster.kill(1, 2, 3)
             for number in range(50):
                 routed.hset(f"hash:{number}", "field", "value")
@@ -39,5 +43,7 @@ def test_clients_need_only_their_own_data_centre(tmp_path: Path) -> None:
             assert client.counter("visits").increment(2) == 2
         assert "ringwise remove --datacenter eu" in cluster.command("status", "--port", str(us), code=3)
         cluster.command("ring", "--port", str(us))
+        explained = cluster.command("explain", "first", "--port", str(us))
+        assert re.search(r"GET at local_quorum: .?1", explained) and "GET at quorum: refused" in explained
     finally:
         cluster.abandon()

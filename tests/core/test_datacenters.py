@@ -19,7 +19,17 @@ from ringwise.core.cluster.copies import Copies, copies_text, parse_copies
 from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import ChangeRefused, choose_voters, form, join, plan_owners
 from ringwise.core.config import NodeConfig
-from ringwise.core.consistency import ALL, EACH_QUORUM, LEVELS, LINEARIZABLE, LOCAL_ONE, LOCAL_QUORUM, QUORUM, Level
+from ringwise.core.consistency import (
+    ALL,
+    EACH_QUORUM,
+    LEVELS,
+    LINEARIZABLE,
+    LOCAL_ONE,
+    LOCAL_QUORUM,
+    LOCAL_STRONG,
+    QUORUM,
+    Level,
+)
 from ringwise.core.errors import Failure, QuorumNotReached, Refused
 from ringwise.core.node import Node
 
@@ -366,6 +376,36 @@ def test_a_move_ends_although_most_earlier_owners_were_removed(monkeypatch: pyte
     world.until(lambda: isinstance(world.decide(partial(node.remove_datacenters, ["eu"], True)), Document))
     world.finish_moves(node)
     assert world.shows(OLD, node, LINEARIZABLE)
+
+
+def test_a_node_without_copies_nearby_goes_on_in_another_data_centre(monkeypatch: pytest.MonkeyPatch) -> None:
+    document = with_copies(6, {"eu": 2, "us": 2}, THREE)
+    monkeypatch.setattr("tests.core.cluster._document", lambda *_: document)
+    world, heard, pages = World(6, FORGETFUL, THREE), Heard(), list[object]()
+    node = world.nodes_in("asia")[0]
+    node.put(KEY, OLD, LOCAL_QUORUM, heard, 0)
+    world.step(node)
+    world.split(*world.eu)
+    assert not world.is_acknowledged(heard), "eu may have applied it, and us cannot know"
+    assert world.write(node, NEW, LOCAL_QUORUM) and world.shows(NEW, node, LOCAL_QUORUM)
+    node.scan(0, 10, LOCAL_QUORUM, pages.append)
+    world.until(lambda: bool(pages))
+    assert not isinstance(pages[0], Failure)
+    assert not world.write(node, NEW, LOCAL_STRONG)
+
+
+@pytest.mark.parametrize(("datacenters", "near", "outcome"), [(THREE, 0, True), (THREE, 1, False), (TWO, 0, False)])
+def test_a_damaged_record_is_fetched_if_no_majority_is_missing(
+    datacenters: tuple[str, ...], near: int, outcome: bool
+) -> None:
+    """Three owners are down: `near` of them beside the damaged one, and the others in eu."""
+    world = World(3 * len(datacenters), FORGETFUL, datacenters)
+    node, fetched = world.us[2], list[bool]()
+    world.split(*world.eu[near:], *world.us[:near])
+    lost = (lambda: fetched.append(True), lambda _: fetched.append(False))
+    node.loader._fetch(SLOT, node.bucket.row_key(KEY), lost)
+    world.until(lambda: bool(fetched))
+    assert fetched == [outcome]
 
 
 def test_force_needs_a_majority_of_the_remaining_members_and_no_more() -> None:

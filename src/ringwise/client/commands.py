@@ -182,6 +182,10 @@ def members() -> Command[list[str]]:
     return request((b"RW.MEMBERS",), None, False, read_members)
 
 
+def datacenters() -> Command[list[list[str]]]:
+    return request((b"RW.MEMBERS", b"DATACENTERS"), None, False, lambda reply: list(map(read_members, reply)))
+
+
 def glob_escaped(literal: bytes) -> bytes:
     """A pattern that matches just these bytes."""
     return _SPECIAL.sub(rb"\\\g<0>", literal)

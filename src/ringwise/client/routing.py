@@ -2,13 +2,14 @@
 
 A client stays with one node until that fails, then goes to the next; a node that failed is asked again after a pause that
 doubles with each failure, with jitter, so that a thousand clients do not come back at once. With `spread_reads`, each read goes
-to a random node. Writes stay with one node, since successive writes through different nodes can become siblings.
+to a random node in the data centre of that one. Writes stay with one node,
+since successive writes through different nodes can become siblings.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable, Set
+from collections.abc import Iterable, Sequence, Set
 from dataclasses import dataclass
 
 PAUSE_S = 0.25  # after the first failure: a restart takes longer, a lost packet does not
@@ -52,6 +53,7 @@ class Routing:
         self._current = self._given[0]
         self._rng = rng
         self.spread_reads = spread_reads
+        self._neighbours: dict[Address, set[Address]] = {}  # of each node: the members in its data centre
         self._members_due = 0.0
 
     @property
@@ -69,7 +71,9 @@ class Routing:
             return None
         ready = [address for address in untried if states[address].retry_at <= now]
         if spread and ready:
-            return self._rng.choice(ready)
+            # Another data centre is slower, and may lack the last writes of this client.
+            near = self._neighbours.get(current, ready)
+            return self._rng.choice([address for address in ready if address in near or address == current] or ready)
         return ready[0] if ready else min(untried, key=lambda address: states[address].retry_at)
 
     def failed(self, address: Address, now: float) -> None:
@@ -104,3 +108,13 @@ class Routing:
         if named:
             order = dict.fromkeys([*self._given, *named])
             self._states = {address: self._states.get(address) or _State() for address in order}
+
+    def learn_datacenters(self, asked: Address, groups: Sequence[Iterable[str]]) -> None:
+        """The members by data centre. The first group is that of the node that was asked, which may have another name there."""
+        datacenters = [set(map(parse_address, group)) for group in groups]
+        neighbours = {address: members for members in datacenters for address in members}
+        for address in self._given:  # such as a host name: it stays with its earlier neighbours
+            earlier = self._neighbours.get(address, set())
+            for members in datacenters[:1] if address == asked else filter(earlier.intersection, datacenters):
+                neighbours.setdefault(address, members)
+        self._neighbours = neighbours

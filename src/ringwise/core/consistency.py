@@ -21,6 +21,7 @@ If R + W > N, every read meets every acknowledged write. If W + W > N, a later `
 """
 
 import re
+from functools import lru_cache
 
 import msgspec
 
@@ -95,6 +96,10 @@ class Level(msgspec.Struct, frozen=True):
         sloppy = reads.sloppy and writes.sloppy
         return cls(reads.r, writes.w, reads.repair, name, sloppy, False, reads.read_scope, writes.write_scope)
 
+    @property
+    def counts_by_datacenter(self) -> bool:
+        return self.read_scope != EVERYWHERE or self.write_scope != EVERYWHERE
+
     def needed_reads(self, n: int) -> int:
         return needed(self.r, n)
 
@@ -107,6 +112,8 @@ class Level(msgspec.Struct, frozen=True):
         if asked > n:
             raise ImpossibleLevel(self.name, asked, n)
 
+
+level_named = lru_cache(maxsize=256)(Level.parse)  # for the names in messages, which come with each operation
 
 ONE = Level(r=1, w=1, repair=False, name="one", sloppy=True)
 QUORUM = Level(r=MAJORITY, w=MAJORITY, repair=False, name="quorum", sloppy=True)
@@ -123,4 +130,4 @@ LEVELS = {
     level.name.encode(): level
     for level in (ONE, QUORUM, ALL, STRONG, LINEARIZABLE, LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG, EACH_QUORUM)
 }
-DATACENTER_LEVELS = frozenset(level.name for level in LEVELS.values() if level.read_scope != EVERYWHERE)
+DATACENTER_LEVELS = frozenset(level.name for level in LEVELS.values() if level.counts_by_datacenter)

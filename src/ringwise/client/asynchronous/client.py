@@ -22,7 +22,7 @@ from ringwise.client.exchange import Exchange
 from ringwise.client.key_hashing import StoredKey, stored_key
 from ringwise.client.pipeline import MERGES_MAX, batches, merged_reply, results_by_key, single_result
 from ringwise.client.results import Reply, Sibling, Written
-from ringwise.client.routing import Routing
+from ringwise.client.routing import Address, Routing
 
 T = TypeVar("T")
 K = TypeVar("K", str, bytes)
@@ -33,7 +33,7 @@ class AsyncClient:
 
     `timeout`: seconds for a whole call, tries on other nodes included. `level`: the default consistency level; None leaves
     it to the bucket, or the node. `bucket`: the name of the bucket that has the keys, or its number from 0 to 15.
-    `spread_reads`: each read goes to a random member, instead of the node that gets the writes.
+    `spread_reads`: each read goes to a random member in the data centre of the node that gets the writes.
     `hash_keys`: a key of more than 32 bytes is stored as its 128-bit digest. All clients of such a key need this option.
     `password`, `ssl` and the other options of a connection: see `AccessOptions`.
     """
@@ -265,7 +265,7 @@ class AsyncClient:
         try:
             connection = await pool.acquire(address, deadline, exchange.connect_deadline)
             await self._greet(connection, deadline)
-            await self._learn_members(connection, deadline)
+            await self._learn_members(address, connection, deadline)
             connection.sent = False
             prepared = True
             replies = await connection.exchange(exchange.payload(), len(exchange.pending), deadline)
@@ -299,7 +299,7 @@ class AsyncClient:
                     raise outcome
             connection.greeted = True
 
-    async def _learn_members(self, connection: Connection, deadline: float) -> None:
+    async def _learn_members(self, address: Address, connection: Connection, deadline: float) -> None:
         """Asks now and then, before a request, for the addresses of all nodes."""
         if self._routing.wants_members(time.monotonic()):
             command = commands.members()
@@ -307,3 +307,9 @@ class AsyncClient:
             outcome = command.outcome(reply)
             if not isinstance(outcome, RingwiseError):
                 self._routing.learn(outcome)
+            if self._routing.spread_reads:
+                grouped = commands.datacenters()
+                (reply,) = await connection.exchange(grouped.wire, 1, deadline)
+                groups = grouped.outcome(reply)
+                if not isinstance(groups, RingwiseError):  # an earlier version has no data centres
+                    self._routing.learn_datacenters(address, groups)

@@ -23,7 +23,7 @@ from ringwise.client.exchange import Exchange
 from ringwise.client.key_hashing import StoredKey, stored_key
 from ringwise.client.pipeline import MERGES_MAX, batches, merged_reply, results_by_key, single_result
 from ringwise.client.results import Reply, Sibling, Written
-from ringwise.client.routing import Routing
+from ringwise.client.routing import Address, Routing
 
 T = TypeVar("T")
 K = TypeVar("K", str, bytes)
@@ -34,7 +34,7 @@ class Client:
 
     `timeout`: seconds for a whole call, tries on other nodes included. `level`: the default consistency level; None leaves
     it to the bucket, or the node. `bucket`: the name of the bucket that has the keys, or its number from 0 to 15.
-    `spread_reads`: each read goes to a random member, instead of the node that gets the writes.
+    `spread_reads`: each read goes to a random member in the data centre of the node that gets the writes.
     `hash_keys`: a key of more than 32 bytes is stored as its 128-bit digest. All clients of such a key need this option.
     `password`, `ssl` and the other options of a connection: see `AccessOptions`.
     """
@@ -266,7 +266,7 @@ class Client:
         try:
             connection = pool.acquire(address, deadline, exchange.connect_deadline)
             self._greet(connection, deadline)
-            self._learn_members(connection, deadline)
+            self._learn_members(address, connection, deadline)
             connection.sent = False
             prepared = True
             replies = connection.exchange(exchange.payload(), len(exchange.pending), deadline)
@@ -300,7 +300,7 @@ class Client:
                     raise outcome
             connection.greeted = True
 
-    def _learn_members(self, connection: Connection, deadline: float) -> None:
+    def _learn_members(self, address: Address, connection: Connection, deadline: float) -> None:
         """Asks now and then, before a request, for the addresses of all nodes."""
         if self._routing.wants_members(time.monotonic()):
             command = commands.members()
@@ -308,3 +308,9 @@ class Client:
             outcome = command.outcome(reply)
             if not isinstance(outcome, RingwiseError):
                 self._routing.learn(outcome)
+            if self._routing.spread_reads:
+                grouped = commands.datacenters()
+                (reply,) = connection.exchange(grouped.wire, 1, deadline)
+                groups = grouped.outcome(reply)
+                if not isinstance(groups, RingwiseError):  # an earlier version has no data centres
+                    self._routing.learn_datacenters(address, groups)

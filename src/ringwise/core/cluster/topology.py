@@ -168,6 +168,13 @@ class Topology:
             self._scopes[number, scope] = scoped
         return scoped
 
+    def reachable(self, number: int, scope: int, is_up: Callable[[NodeId], bool]) -> Replicas:
+        """As `in_scope`, for sloppy levels: a node without owners nearby skips data centres in which no owner is up (R10)."""
+        replicas = self.in_scope(number, scope)
+        if replicas.datacenter in (None, self.datacenter) or any(map(is_up, replicas.serving)):
+            return replicas
+        return next((part for part in self._parts(self.sets[number]) if any(map(is_up, part.serving))), replicas)
+
     def _parts(self, replicas: Replicas) -> list[Replicas]:
         """The replicas in each data centre that has owners."""
         return [self.part(replicas, name) for name in sorted({self.datacenter_of[owner] for owner in replicas.owners})]

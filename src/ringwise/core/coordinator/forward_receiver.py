@@ -12,7 +12,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from functools import partial
 
-from ringwise.core.consistency import Level
+from ringwise.core.consistency import level_named
 from ringwise.core.coordinator.forwarding import is_repeatable
 from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.coordinator.read_modify_write import ReadModifyWrite
@@ -98,7 +98,6 @@ class ForwardReceiver(NodeProtocol):
         self._updates = updates
         self._registers = registers
         self.replies: list[_Outcomes] = []  # for the end of the turn
-        self._levels: dict[bytes, Level] = {}
         self._senders: dict[bytes, _Sender] = {}
         self._paused_until_ms = 0.0
 
@@ -121,7 +120,7 @@ class ForwardReceiver(NodeProtocol):
         is_given_up = message.stamp < self._shared.floor
         outcomes = _Outcomes(self, link, message.id)
         for position, operation in enumerate(message.operations):
-            key, level, bucket = operation.key, self._level(operation.level), self._buckets.get(operation.bucket)
+            key, level, bucket = operation.key, level_named(operation.level), self._buckets.get(operation.bucket)
             if bucket is None:
                 outcomes.failed(position, NoSuchBucket(str(operation.bucket)))
             elif self._peers.me not in self._topology.serving[bucket.slot_of(key)]:
@@ -160,12 +159,6 @@ class ForwardReceiver(NodeProtocol):
         is_late = bool(sender.ages_ms) and age_ms - min(sender.ages_ms) > self._config.request_timeout_ms
         sender.ages_ms.append(age_ms)
         return is_late or self._now.now_ms < self._paused_until_ms
-
-    def _level(self, name: bytes) -> Level:
-        level = self._levels.get(name)
-        if level is None:
-            level = self._levels[name] = Level.parse(name)
-        return level
 
     def send_replies(self) -> None:
         """End of the turn: tells the senders the outcomes, in frames of limited size (B3)."""

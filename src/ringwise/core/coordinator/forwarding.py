@@ -9,7 +9,7 @@ silent past its deadline, another owner gets the plain SETs and deletes, with th
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeAlias
@@ -18,7 +18,7 @@ from msgspec import structs
 
 from ringwise.core.cluster.document import FORMAT_DATACENTERS
 from ringwise.core.cluster.ring import slot_in
-from ringwise.core.consistency import LINEARIZABLE, LOCAL, Level
+from ringwise.core.consistency import LINEARIZABLE, LOCAL, level_named
 from ringwise.core.errors import (
     ClockSkewed,
     Failure,
@@ -183,26 +183,32 @@ class Forwarding(NodeProtocol):
                 new_queue.extend(waiting)
                 return
 
-    def _owners_up(self, operation: Operation, slot: int) -> list[NodeId]:
-        """The owners that may coordinate the operation, the best first."""
+    def _owners_up(self, operation: Operation, slot: int, first_owner: NodeId | None) -> list[NodeId]:
+        """The owners that may coordinate the operation, the best first. `first_owner` had it before."""
         topology = self._topology
+        owners: Sequence[NodeId] = topology.serving[slot]
         if topology.spans_datacenters:
-            level = Level.parse(operation.level)
-            if LOCAL in (level.read_scope, level.write_scope):  # R10: it would mean other owners in another data centre
-                return self._peers.up(topology.local[slot])
-            if not level.linearizable:
-                return self._nearest(self._peers.up(topology.serving[slot]))
-        return self._peers.up(topology.serving[slot])
+            level = level_named(operation.level)
+            if LOCAL not in (level.read_scope, level.write_scope):
+                owners = owners if level.linearizable else self._nearest(owners)
+            elif first_owner is not None and operation.again:  # R1: only there, a read shows what the first one did
+                datacenter = topology.datacenter_of.get(first_owner)
+                owners = [owner for owner in owners if topology.datacenter_of[owner] == datacenter]
+            else:  # R10: the level would mean other owners in another data centre
+                owners = topology.local[slot]
+                if level.sloppy and not any(map(self._peers.is_up, owners)):
+                    owners = topology.reachable(topology.owner_set[slot], LOCAL, self._peers.is_up).serving
+        return [owner for owner in self._peers.up(owners) if owner != first_owner]
 
     def _add(self, operation: Operation, slot: int, sink: Sink, index: int, first_owner: NodeId | None) -> None:
         is_second = first_owner is not None
-        if b"_" in operation.level:  # T6: such as `local_quorum`, which the version before does not know
+        if level_named(operation.level).counts_by_datacenter:  # T6: the version before does not know such levels
             try:
                 self._topology.check_format(FORMAT_DATACENTERS)
             except Failure as error:
                 sink.failed(index, error)
                 return
-        owners = [owner for owner in self._owners_up(operation, slot) if owner != first_owner]
+        owners = self._owners_up(operation, slot, first_owner)
         if not owners:
             sink.failed(index, _refusal(is_second))
             return
@@ -247,7 +253,7 @@ class Forwarding(NodeProtocol):
         for position in sorted(batch.unanswered):
             operation, sink, index = batch.operations[position], batch.sinks[position], batch.indexes[position]
             slot = slot_in(operation.bucket, operation.key)
-            if batch.is_second or not {*self._owners_up(operation, slot)} - {batch.owner}:
+            if batch.is_second or not self._owners_up(operation, slot, batch.owner):
                 sink.failed(index, _refusal(batch.is_second))
             else:
                 self._add(operation, slot, sink, index, batch.owner)

@@ -9,9 +9,13 @@ from __future__ import annotations
 from functools import partial
 from typing import Protocol
 
+from msgspec import structs
+
 from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.document import PreferenceList
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.cluster.ring import slot_of
+from ringwise.core.cluster.topology import Replicas
 from ringwise.core.consistency import MAJORITY, Level
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.linearizable_keys import Registers
@@ -142,6 +146,8 @@ class ReadCoordinator(NodeProtocol):
         if not topology.formed:
             code = -1 - len(self.open)  # a batch for one read: if a write comes now, later reads wait behind it
         replicas = topology.in_scope(owner_set, level.read_scope)
+        if replicas.distant and level.sloppy:
+            replicas = topology.reachable(owner_set, level.read_scope, self._peers.is_up)
         serving = replicas.serving
         level.check(len(replicas.owners) + len(replicas.distant))
         if bucket is not None:
@@ -186,7 +192,12 @@ class ReadCoordinator(NodeProtocol):
             # The fewest owners that may have acknowledged a write: a majority in one data centre, or two (R10).
             local = self._topology.part(replicas, self._topology.datacenter)
             fewest = min(replicas.needed(MAJORITY), max(2, local.needed(MAJORITY)))
-            batch = ReadBatch(replicas, copies - fewest + 1, owned=False)
+            need = copies - fewest + 1
+            # While a data centre is down, the others do, if they meet each majority in which this node may have counted.
+            up = tuple(self._peers.up(replicas.serving))
+            if len(up) < need and all(_meet_each_majority(up, each) for each in (replicas, local)):
+                replicas, need = structs.replace(replicas, serving=up), len(up)
+            batch = ReadBatch(replicas, need, owned=False)
             batch.slots, batch.rkeys, batch.records = [record.slot], [record.rkey], [b""]
             batch.sinks, batch.indexes = [record], [0]
             self.quorum.send(batch)
@@ -206,6 +217,10 @@ class ReadCoordinator(NodeProtocol):
                 elif not batch.id or batch.tally.close(i):
                     key, sink, index = key_of(batch.rkeys[i]), batch.sinks[i], batch.indexes[i]
                     self.get(key, batch.level, sink, index, batch.bucket, ordered=False, raw=i in batch.raw)
+
+
+def _meet_each_majority(nodes: PreferenceList, replicas: Replicas) -> bool:
+    return sum(owner not in nodes for owner in replicas.owners) < replicas.needed(MAJORITY)
 
 
 def _is_concerned(batch: ReadBatch, change: TopologyChange) -> bool:

@@ -151,6 +151,8 @@ class ScanCoordinator(NodeProtocol):
             for number in sorted(set(topology.owner_set[first:last])) if len(topology.sets) > 1 else [0]:
                 page.level.check(len(topology.sets[number].owners))
                 replicas = topology.in_scope(number, page.level.read_scope)
+                if page.level.sloppy:
+                    replicas = topology.reachable(number, page.level.read_scope, self._peers.is_up)
                 if not page.first_only or self._me in replicas.serving:
                     needs += [(part.serving, part.needed(page.level.r)) for part in replicas.parts or (replicas,)]
         except Failure as error:

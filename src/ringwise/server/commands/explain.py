@@ -14,7 +14,7 @@ from itertools import combinations
 
 from ringwise.core.cluster.bucket_catalog import context_key
 from ringwise.core.cluster.topology import Topology
-from ringwise.core.consistency import ALL, ONE, QUORUM, STRONG
+from ringwise.core.consistency import ALL, LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG, ONE, QUORUM, STRONG
 from ringwise.core.coordinator.explain import ANSWERED, Copy, Explanation
 from ringwise.core.data import hyperloglog, versions
 from ringwise.core.data import record as records
@@ -30,6 +30,7 @@ from ringwise.server.clock_text import Names
 from ringwise.wire.replies import Value
 
 LEVELS = (ONE, QUORUM, STRONG, ALL)
+LOCAL_LEVELS = (LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG)
 
 
 def rw_explain(call: Call) -> None:
@@ -63,7 +64,7 @@ def _as_reply(explanation: Explanation, topology: Topology, wall_ms: int, bucket
         "siblings": [_sibling(sibling, names, wall_ms) for sibling in versions.siblings(merged, wall_ms)]
         if merged
         else [],
-        "reads": {level.name: _reads(owned, level.needed_reads(len(explanation.copies)), wall_ms) for level in LEVELS},
+        "reads": _reads_by_level(explanation, topology, wall_ms),
         "context": (versions.context_of(merged) if merged else Context()).token(context_key(bucket, explanation.key)),
     }
 
@@ -133,6 +134,22 @@ def _sibling(sibling: Sibling, names: Names, wall_ms: int) -> Value:
         "type": content_type,
         "flags": sibling.flags,
     }
+
+
+def _reads_by_level(explanation: Explanation, topology: Topology, wall_ms: int) -> Value:
+    """Local levels are those of a client of this node."""
+    answered = {copy.owner: copy.record for copy in explanation.copies if copy.state == ANSWERED}
+    reads: dict[str, Value] = {}
+    number = topology.owner_set[explanation.slot]
+    for level in LOCAL_LEVELS if topology.spans_datacenters else ():
+        local = topology.in_scope(number, level.read_scope)
+        if level.sloppy:
+            local = topology.reachable(number, level.read_scope, answered.__contains__)
+        owned = [answered[owner] for owner in local.serving if owner in answered]
+        reads[level.name] = _reads(owned, local.needed(level.r), wall_ms)
+    for level in LEVELS:
+        reads[level.name] = _reads(list(answered.values()), level.needed_reads(len(explanation.copies)), wall_ms)
+    return reads
 
 
 def _reads(owned: list[bytes], need: int, wall_ms: int) -> Value:

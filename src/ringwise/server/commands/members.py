@@ -4,6 +4,7 @@ RW.MEMBERS
 RW.MEMBERS STATUS                                     the slots of each member, and how far a change is
 RW.MEMBERS PLAN [ADD n] [LEAVE name] [WEIGHT name w]  what a change would move; LEAVE and WEIGHT may be repeated
 RW.MEMBERS LEAVE name | REMOVE name | WEIGHT name w | ABORT
+RW.MEMBERS DATACENTERS
 RW.MEMBERS REMOVE-DATACENTERS name,… [FORCE] [DROP bucket …]
 """
 
@@ -31,9 +32,9 @@ def rw_members(call: Call) -> None:
     check_in_cluster(node.topology)
     match [word.upper() for word in words[:1]], words[1:]:
         case [], []:
-            # Clients try them in this order, so those in this data centre come first.
-            members = sorted(node.topology.members.values(), key=lambda member: member.dc != node.topology.datacenter)
-            call.answer([f"{member.host}:{member.port}" for member in members])
+            call.answer([address for addresses in _addresses(node) for address in addresses])
+        case [b"DATACENTERS"], []:
+            call.answer([*_addresses(node)])
         case [b"STATUS"], []:
             node.key_estimate.update(lambda: call.answer(_status(node)))
         case [b"PLAN"], options:
@@ -52,6 +53,14 @@ def rw_members(call: Call) -> None:
             _change(call, node.abort)
         case _:
             raise CommandError(SYNTAX)
+
+
+def _addresses(node: Node) -> list[list[Value]]:
+    """Those of the members, by data centre. Clients try them in this order, so the data centre of this node comes first."""
+    addresses: dict[str, list[Value]] = {node.topology.datacenter: []}
+    for member in node.topology.members.values():
+        addresses.setdefault(member.dc, []).append(f"{member.host}:{member.port}")
+    return list(addresses.values())
 
 
 def _remove_datacenters(call: Call, labels: bytes, options: list[bytes]) -> None:

@@ -159,7 +159,7 @@ def why_not_ready(operations: Operations) -> str | None:
         return f"{len(topology.members)} of {expected} expected members have joined"
     up = members_up(node)
     for number in set(topology.owner_set[:SLOTS]):  # a bucket with fewer copies may lack some, and the others work
-        replicas = topology.in_scope(number, LOCAL)
+        replicas = topology.reachable(number, LOCAL, up.__contains__)
         reachable, copies = len(up.intersection(replicas.serving)), len(replicas.owners)
         if reachable <= copies // 2:
             return f"of the {copies} owners of some keys {reachable} can be reached, no majority"
