@@ -21,5 +21,13 @@ def test_reads_of_a_hot_key_reach_all_nodes_and_each_reports_it(cluster: Cluster
             with urlopen(f"http://127.0.0.1:{cluster.port + 999 + node}/metrics") as page:
                 (share,) = re.findall(rb"^ringwise_hottest_key_share_ratio (.*)", page.read(), re.MULTILINE)
             assert float(share) > 0.3
+    with cluster.client(1) as redis:
+        pipeline = redis.pipeline(transaction=False)
+        for _ in range(10_000):
+            pipeline.get("celebrity")
+        pipeline.execute()
+        assert redis.info("ringwise")["hot_key0"]["key"] == "celebrity"
+    with urlopen(f"http://127.0.0.1:{cluster.port + 1000}/metrics") as page:
+        assert b'ringwise_hot_key_share_ratio{bucket="0",key="celebrity",kind="reads"}' in page.read()
     hottest = json.loads(cluster.command("hot", "--json", "--port", str(cluster.port)))[0]
     assert (hottest["key"], hottest["kind"]) == ("celebrity", "reads")

@@ -56,3 +56,13 @@ def test_memory_is_bounded() -> None:
     for number in range(10 * KEYS_MAX):
         keys.add(use(number), 1, 0)
     assert len(keys._window.counts) <= 2 * KEYS_MAX
+
+
+def test_only_hot_keys_are_named_and_their_names_have_no_separators() -> None:
+    keys = HotKeys()
+    keys.add(Use("0", b"a:b,=\r\n\xff%", True), 16, WINDOW_MS)
+    assert not keys.most_used(1, WINDOW_MS)[0].is_named
+    keys.add(Use("0", b"a:b,=\r\n\xff%", True), 10_000, WINDOW_MS)
+    keys.add(Use("0", b"warm", True), 200, WINDOW_MS)
+    named = [hot.use.labels for hot in keys.most_used(5, WINDOW_MS) if hot.is_named]
+    assert named == [("0", "a:b%2C%3D%0D%0A%FF%25", "writes")]

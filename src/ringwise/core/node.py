@@ -262,6 +262,8 @@ class Node:
         bucket: Bucket | None = None,
     ) -> None:
         """A read-modify-write, by its name in `OPERATIONS` (core/operations/table.py)."""
+        if (bucket or self.bucket).rules.cache_ms:
+            self.view(bucket or self.bucket).recent.forget(key)
         self.updates.update(key, operation, arguments, level, sink, index, bucket)
 
     def keep_records(self, keep: bool) -> None:
@@ -499,7 +501,7 @@ class Node:
     def _serve_home(self) -> None:
         """Binds the operations on the default bucket. They need no view unless the bucket has special rules."""
         home = self.bucket
-        self.put = self.view(home).put if home.rules.ttl_s else self.writes.put
+        self.put = self.view(home).put if home.rules.ttl_s or home.rules.cache_ms else self.writes.put
         self.get = self.view(home).get if home.merge or home.rules.cache_ms else self.reads.get
 
 
@@ -513,13 +515,15 @@ class BucketView:
     def __init__(self, node: Node, bucket: Bucket) -> None:
         self._node = node
         self.bucket = bucket
-        self._recent = RecentReads(node.reads, node.store, node.topology, node.id, node.now, bucket)
+        self.recent = RecentReads(node.reads, node.store, node.topology, node.id, node.now, bucket)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._node, name)
 
     def put(self, key: bytes, value: bytes, level: Level, sink: Sink, index: int) -> None:
         """A plain SET."""
+        if self.bucket.rules.cache_ms:
+            self.recent.forget(key)
         if self.bucket.rules.ttl_s:
             self.write(key, Write(value=value), level, sink, index)
         else:
@@ -529,12 +533,14 @@ class BucketView:
         if self.bucket.merge:
             self._node.merging.get(key, level, sink, index, self.bucket)
         elif self.bucket.rules.cache_ms:
-            self._recent.get(key, level, sink, index, about)
+            self.recent.get(key, level, sink, index, about)
         else:
             self._node.reads.get(key, level, sink, index, self.bucket, about)
 
     def write(self, key: bytes, write: Write, level: Level, sink: Sink, index: int) -> None:
         """A write with context, content type, flags or expiry. With `if_current` it is an update: the sink gets `updated`."""
+        if self.bucket.rules.cache_ms:
+            self.recent.forget(key)
         ttl_s = self.bucket.rules.ttl_s
         if ttl_s and not (write.expiry_ms or write.tombstone):
             write = structs.replace(write, expiry_ms=self._node.wall_ms + 1000 * ttl_s)

@@ -28,6 +28,10 @@ class Sink(Protocol):
         """The record that a read finds is merged: fewer owners than answered have all of it. This comes before the outcome."""
         return
 
+    def found_linearizable(self, index: int) -> None:
+        """The key of a read turns out to be linearizable (V10). On a node that is no owner, this comes before the outcome."""
+        return
+
     def stored(self, index: int, record: bytes) -> None:
         """A write has reached its level. `record` is the state that its coordinator has made."""
         raise AssertionError("nothing was written for this sink")
@@ -78,6 +82,10 @@ class FanOut(Sink):
     def owners_differ(self, _index: int) -> None:
         for sink, index, _ in self._sinks:
             sink.owners_differ(index)
+
+    def found_linearizable(self, _index: int) -> None:
+        for sink, index, _ in self._sinks:
+            sink.found_linearizable(index)
 
     def stored(self, _index: int, _record: bytes) -> None:
         for sink, index, record in self._sinks:

@@ -1,8 +1,8 @@
 """The metrics of a node, for `GET /metrics`.
 
 They are read from the counters of the node when Prometheus asks, so requests pay nothing for them. Names follow Prometheus's
-conventions: base units, and `_total` for counters. No label has values that users choose, such as keys or buckets, because each
-value is a time series. docs/metrics.md has the same texts.
+conventions: base units, and `_total` for counters. Each value of a label is a time series. So no label has values that users
+choose, except for a few hot keys. docs/metrics.md has the same texts.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from ringwise.runtime.turn import Turn
 from ringwise.server.commands.members import moves_made
 from ringwise.server.commands.replace import under_replicated
 from ringwise.server.commands.table import TABLE
+from ringwise.server.hot_keys import NAMED_MAX
 from ringwise.storage.engines import Engines
 from ringwise.storage.store import Store
 
@@ -51,6 +52,9 @@ TEXTS = {
     ),
     "ringwise_hottest_key_share_ratio": (
         "How many of the last commands used the same key, from 0 to 1. `ringwise hot` names the key."
+    ),
+    "ringwise_hot_key_share_ratio": (
+        "The same for up to five keys, each with at least 5% of the commands and 100 a second. Keys are percent-encoded."
     ),
     "ringwise_errors_total": "Error replies to Redis commands, by the first word of the error.",
     "ringwise_http_requests_total": "HTTP requests that were answered, by status.",
@@ -131,7 +135,7 @@ class By(NamedTuple):
     """One value for each value of a label, or of several labels."""
 
     labels: tuple[str, ...]
-    values: Mapping[str, float] | Mapping[tuple[str, str], float]
+    values: Mapping[str, float] | Mapping[tuple[str, str], float] | Mapping[tuple[str, str, str], float]
 
 
 Value: TypeAlias = float | By
@@ -164,7 +168,7 @@ class NodeMetrics(Collector):
         document = node.topology.document
         cluster = document.cluster.hex() if document is not None else ""
         conditions = {(each.name, "severe" if each.severe else "warning"): 1 for each in node.conditions.all()}
-        hottest = clients.hot_keys.most_used(1, node.now.wall_ms)
+        hottest = clients.hot_keys.most_used(NAMED_MAX, node.now.wall_ms)
         return {
             "ringwise_build_info": By(("version", "python_version"), {(__version__, platform.python_version()): 1}),
             "ringwise_node_info": By(("node", "cluster"), {(node.name, cluster): 1}),
@@ -172,6 +176,9 @@ class NodeMetrics(Collector):
             "ringwise_condition": By(("name", "severity"), conditions),
             "ringwise_commands_total": By(("family",), _NO_COMMANDS | clients.commands_by_family()),
             "ringwise_hottest_key_share_ratio": max((each.share for each in hottest), default=0.0),
+            "ringwise_hot_key_share_ratio": By(
+                ("bucket", "key", "kind"), {each.use.labels: each.share for each in hottest if each.is_named}
+            ),
             "ringwise_errors_total": By(("code",), _NO_ERRORS | clients.errors),
             "ringwise_http_requests_total": By(
                 ("status",), {str(status): count for status, count in http.answers.items()}

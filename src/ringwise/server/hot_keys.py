@@ -9,9 +9,14 @@ from __future__ import annotations
 
 from collections import Counter
 from typing import NamedTuple
+from urllib.parse import quote
 
 WINDOW_MS = 10_000  # counts are at least so old, and at most twice
 KEYS_MAX = 512
+# INFO and the metrics name only keys that are really hot, because each name is a time series.
+NAMED_MAX = 5
+NAMED_SHARE_MIN = 0.05
+NAMED_PER_SECOND_MIN = 100.0
 
 
 class Use(NamedTuple):
@@ -21,6 +26,15 @@ class Use(NamedTuple):
     key: bytes
     writes: bool
 
+    @property
+    def kind(self) -> str:
+        return "writes" if self.writes else "reads"
+
+    @property
+    def labels(self) -> tuple[str, str, str]:
+        """Bucket, key and kind as text. The key is percent-encoded, so it has no separator, and no two keys look alike."""
+        return self.bucket, quote(self.key, safe=":/{}@"), self.kind
+
 
 class HotKey(NamedTuple):
     """How much a key is used."""
@@ -28,6 +42,11 @@ class HotKey(NamedTuple):
     use: Use
     per_second: float
     share: float  # of all commands
+
+    @property
+    def is_named(self) -> bool:
+        """Whether it is hot enough for INFO and the metrics."""
+        return self.share >= NAMED_SHARE_MIN and self.per_second >= NAMED_PER_SECOND_MIN
 
 
 class _Window:

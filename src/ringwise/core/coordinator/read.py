@@ -116,6 +116,8 @@ class ReadCoordinator(NodeProtocol):
                 self._loader.load(slot, rkey, again, partial(sink.failed, index))
                 return
             if local_record[8:9] == b"\x08" and not raw:  # `is_register`, written out
+                if not batch.owned:
+                    sink.found_linearizable(index)
                 self._registers.read(key, sink, index, bucket, ordered=ordered)
                 return
             if batch.need == 1 and batch.owned and not batch.repair:

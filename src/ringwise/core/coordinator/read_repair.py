@@ -64,6 +64,7 @@ class ReadRepair(NodeProtocol):
         for other in others:
             record = merge(record, other)
         if is_register(record) and not (batch.level is None or position in batch.raw):  # V10
+            sink.found_linearizable(index)
             self._registers.read(key_of(rkey), sink, index, batch.bucket, ordered=False)
             return
         names = batch.names(position)

@@ -5,12 +5,16 @@
 
 So a reader may miss a write of another node for that long. It sees the writes of its own node at once, because these change the
 record. The levels `strong`, `all` and `linearizable` always ask.
+
+A node that is no owner keeps the record that it has read, and forgets it when one of its clients writes the key.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import NodeId
@@ -18,7 +22,7 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.read import ReadCoordinator
 from ringwise.core.coordinator.read_batch import About
-from ringwise.core.data.record import CHECKSUM_BYTES
+from ringwise.core.data.record import CHECKSUM_BYTES, size_of
 from ringwise.core.data.register import is_register
 from ringwise.core.errors import Failure
 from ringwise.core.replica.store_interface import Store
@@ -26,6 +30,22 @@ from ringwise.core.sink import Sink
 from ringwise.core.turn_clock import TurnClock
 
 KEYS_MAX = 10_000  # of one bucket
+COPIES_MAX = 256  # records of other owners, in one bucket
+COPY_BYTES_MAX = 64 * 1024  # so they take 16 MiB at most
+
+
+@dataclass(eq=False, slots=True)
+class _Copy:
+    """What a node that is no owner has read. It is made when the read begins, so that a write meanwhile can discard it."""
+
+    level: Level
+    epoch: int  # a flush or a move ends it
+    until_ms: float
+    record: bytes | None = None
+
+    def keep(self, record: bytes) -> None:
+        if size_of(record) <= COPY_BYTES_MAX:
+            self.record = record
 
 
 class RecentReads:
@@ -40,9 +60,9 @@ class RecentReads:
         self._me = me
         self._now = now
         self._bucket = bucket
-        self._agreed: OrderedDict[bytes, tuple[bytes, float]] = (
-            OrderedDict()
-        )  # by key: a checksum, and until when it holds
+        # By key: a checksum, and until when it holds.
+        self._agreed: OrderedDict[bytes, tuple[bytes, float]] = OrderedDict()
+        self._copies: OrderedDict[bytes, _Copy] = OrderedDict()
 
     def get(self, key: bytes, level: Level, sink: Sink, index: int, about: About | None = None) -> None:
         """As `ReadCoordinator.get`."""
@@ -56,9 +76,32 @@ class RecentReads:
             if record is not None and record[:CHECKSUM_BYTES] == agreed[0]:
                 sink.found(index, record)
                 return
-        self._reads.get(key, level, _Noted(self, key, sink, self._now.now_ms), index, bucket, about)
+        if self._me in self._topology.serving[bucket.slot_of(key)]:
+            sink = _Noted(sink, partial(self._note, key, self._now.now_ms))
+        else:
+            copy = self._copy(key, level)
+            if copy.record is not None:
+                sink.found(index, copy.record)
+                return
+            if about is None:  # otherwise the record may lack members
+                sink = _Noted(sink, copy.keep)
+        self._reads.get(key, level, sink, index, bucket, about)
 
-    def note(self, key: bytes, record: bytes, began_ms: float) -> None:
+    def forget(self, key: bytes) -> None:
+        """A client of this node writes the key. Later reads wait for that write (B1)."""
+        self._copies.pop(key, None)
+
+    def _copy(self, key: bytes, level: Level) -> _Copy:
+        """The copy that holds now, or a new one without a record."""
+        copy, epoch, now_ms = self._copies.pop(key, None), self._topology.epoch, self._now.now_ms
+        if copy is None or now_ms >= copy.until_ms or (copy.level, copy.epoch) != (level, epoch):
+            copy = _Copy(level, epoch, now_ms + self._bucket.rules.cache_ms)
+        self._copies[key] = copy
+        if len(self._copies) > COPIES_MAX:
+            self._copies.popitem(last=False)
+        return copy
+
+    def _note(self, key: bytes, began_ms: float, record: bytes) -> None:
         """Enough owners had this record when the read began."""
         local_record = self._record(key)
         if (
@@ -83,16 +126,18 @@ class RecentReads:
 class _Noted(Sink):
     """Notes what a read has found."""
 
-    _recent: RecentReads
-    _key: bytes
     _sink: Sink
-    _began_ms: float
+    _note: Callable[[bytes], None] | None
+
+    def found_linearizable(self, index: int) -> None:
+        self._note = None
 
     def fallback_counted(self, index: int) -> None:
         self._sink.fallback_counted(index)
 
     def found(self, index: int, record: bytes) -> None:
-        self._recent.note(self._key, record, self._began_ms)
+        if self._note is not None:
+            self._note(record)
         self._sink.found(index, record)
 
     def failed(self, index: int, error: Failure) -> None:

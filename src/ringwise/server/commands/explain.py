@@ -139,7 +139,7 @@ def _sibling(sibling: Sibling, names: Names, wall_ms: int) -> Value:
 def _reads_by_level(explanation: Explanation, topology: Topology, wall_ms: int) -> Value:
     """Local levels are those of a client of this node."""
     answered = {copy.owner: copy.record for copy in explanation.copies if copy.state == ANSWERED}
-    reads: dict[str, Value] = {}
+    reads: dict[bytes | str, Value] = {}
     number = topology.owner_set[explanation.slot]
     for level in LOCAL_LEVELS if topology.spans_datacenters else ():
         local = topology.in_scope(number, level.read_scope)

@@ -16,7 +16,7 @@ def rw_hot(call: Call) -> None:
         {
             "bucket": hot.use.bucket,
             "key": hot.use.key,
-            "kind": "writes" if hot.use.writes else "reads",
+            "kind": hot.use.kind,
             "per_second": Double(round(hot.per_second, 1)),
             "share": Double(round(hot.share, 4)),
         }

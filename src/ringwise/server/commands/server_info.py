@@ -17,7 +17,7 @@ from ringwise.server.commands.connection import REDIS_VERSION
 from ringwise.server.commands.members import moves_made
 from ringwise.server.commands.replace import under_replicated
 from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity
-from ringwise.server.hot_keys import HotKey
+from ringwise.server.hot_keys import NAMED_MAX
 from ringwise.server.node_interface import default_level, members_up
 from ringwise.wire.replies import OK, Simple, Value, Verbatim
 
@@ -296,8 +296,14 @@ def _keyspace(call: Call) -> dict[str, object]:
     }
 
 
-def _hottest(call: Call) -> HotKey | None:
-    return next(iter(call.client.clients.hot_keys.most_used(1, call.node.now.wall_ms)), None)
+def _hot_keys(call: Call) -> dict[str, object]:
+    hottest = call.client.clients.hot_keys.most_used(NAMED_MAX, call.node.now.wall_ms)
+    fields: dict[str, object] = {"hottest_key_percent": f"{100 * hottest[0].share:.1f}" if hottest else "0.0"}
+    for rank, hot in enumerate(hottest):
+        if hot.is_named:
+            bucket, key, kind = hot.use.labels
+            fields[f"hot_key{rank}"] = f"bucket={bucket},key={key},kind={kind},percent={100 * hot.share:.1f}"
+    return fields
 
 
 def _sections(call: Call) -> dict[str, dict[str, object]]:
@@ -365,7 +371,7 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             "cut_off": int(bool(clients.cut_off)),  # by RW.DEV PARTITION
             "cut_off_direction": clients.cut_off,
             "default_level": default_level(node).name,
-            "hottest_key_percent": f"{100 * hottest.share:.1f}" if (hottest := _hottest(call)) else "0.0",
+            **_hot_keys(call),
             "hints_waiting": node.hints.waiting,
             "hints_kept": node.hints.kept,
             "hints_handed_over": node.hints.handed_over,

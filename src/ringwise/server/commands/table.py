@@ -295,7 +295,8 @@ TABLE = CommandTable((
     Command("rw.job", 2, "admin", NO_KEYS, backup.rw_job, "ringwise",
             "Shows the progress or the result of a backup, a verification or a compaction: id"),
     Command("rw.members", -1, ABOUT, NO_KEYS, members.rw_members, "ringwise",
-            "Returns host:port of every member (grouped with DATACENTERS), or changes the members: STATUS | PLAN [ADD n] [LEAVE name] [WEIGHT name w] | "
+            "Returns host:port of every member (grouped with DATACENTERS), or changes the members: "
+            "STATUS | PLAN [ADD n] [LEAVE name] [WEIGHT name w] | "
             "LEAVE name | REMOVE name | REMOVE-DATACENTERS names [FORCE] [DROP bucket …] | WEIGHT name w | PACE keys | ABORT"),
     Command("rw.pfload", 3, "write denyoom", ONE_KEY, hyperloglog.rw_pfload, "ringwise",
             "Does what PFMERGE does, with a HyperLogLog as GET shows it: key value"),
