@@ -327,6 +327,25 @@ def test_the_removal_waits_for_a_survivor_that_is_down() -> None:
     assert world.shows(NEW, node, LINEARIZABLE) and not node.conditions.all()
 
 
+def test_the_removal_ends_if_a_lost_survivor_is_replaced() -> None:
+    world = World(8, FORGETFUL)
+    node, holder, lost, _ = world.us
+    world.split(*world.eu, holder)
+    assert world.write(holder, NEW, QUORUM)
+    world.heal()
+    world.split(*world.eu, lost)
+    world.until(lambda: isinstance(world.decide(partial(node.remove_datacenters, ["eu"], True)), Document))
+    node.replace(lost.name, lambda _: None)
+    world.until(lambda: bool(node.topology.document and node.topology.document.lost))
+    number = world.nodes.index(lost)
+    new = world.start_empty(number, structs.replace(member_of(9, "us"), name=lost.name))
+    world.stores[number].sync_mode = "off"
+    world.split(*world.eu)
+    world.ask_to_join(new, node)
+    world.finish_moves(node)
+    assert {node, new} <= world.holders(NEW)
+
+
 @pytest.mark.parametrize("n", [2, {"eu": 4, "us": 1}, {"us": 2}])
 def test_each_step_of_a_move_changes_one_owner_in_one_data_centre(n: Copies) -> None:
     document = bucket_rules.change(_document(8, True, TWO), "0", Settings(n=n))

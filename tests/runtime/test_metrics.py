@@ -24,6 +24,7 @@ from ringwise.core.data.record import alarms
 from ringwise.runtime.files import divide_files
 from ringwise.runtime.serve import Process
 from ringwise.runtime.settings import Settings
+from ringwise.server.hot_keys import Use
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.identity import open_identity
 
@@ -35,7 +36,7 @@ needs_promtool = pytest.mark.skipif(PROMTOOL is None, reason="needs promtool, of
 
 @pytest.fixture(scope="module")
 def scraped(tmp_path_factory: pytest.TempPathFactory) -> str:
-    """The metrics after some commands, one of them wrong, and with two conditions."""
+    """The metrics after some commands, one of them wrong, and with a hot key and two conditions."""
     alarms.clear()  # of other tests: they count for a process
     return uvloop.run(_scrape(tmp_path_factory.mktemp("node")))
 
@@ -55,6 +56,7 @@ async def _scrape(directory: Path) -> str:
         for command in commands:
             writer.write(request(*command))
             await reader.readline()
+        process._server.clients.hot_keys.add(Use("0", b"k", False), 100_000, process._node.wall_ms)
         process._node.conditions.set("log_failed", "the commit log cannot be written", "make room", severe=True)
         process._node.conditions.set("clock_ahead", "the clock is ahead", "set it")
         writer.close()

@@ -45,7 +45,11 @@ def relay_acknowledges_for_the_others(patch: Patch) -> None:
 
 
 def local_write_is_forwarded_to_any_data_centre(patch: Patch) -> None:
-    patch.setattr(Forwarding, "_owners_up", lambda self, _, slot: self._peers.up(self._topology.serving[slot]))
+    patch.setattr(
+        Forwarding,
+        "_owners_up",
+        lambda self, _, slot, first: [each for each in self._peers.up(self._topology.serving[slot]) if each != first],
+    )
 
 
 def no_hint_if_the_relay_fails(patch: Patch) -> None:

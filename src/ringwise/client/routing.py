@@ -2,8 +2,8 @@
 
 A client stays with one node until that fails, then goes to the next; a node that failed is asked again after a pause that
 doubles with each failure, with jitter, so that a thousand clients do not come back at once. With `spread_reads`, each read goes
-to a random node in the data centre of that one. Writes stay with one node,
-since successive writes through different nodes can become siblings.
+to a random node in the data centre of that node. Writes stay with one node, since successive writes through different
+nodes can become siblings.
 """
 
 from __future__ import annotations

@@ -54,7 +54,7 @@ TEXTS = {
         "How many of the last commands used the same key, from 0 to 1. `ringwise hot` names the key."
     ),
     "ringwise_hot_key_share_ratio": (
-        "The same for up to five keys, each with at least 5% of the commands and 100 a second. Keys are percent-encoded."
+        "The share of up to five keys, each with at least 5% of the commands and 100 a second. Keys are percent-encoded."
     ),
     "ringwise_errors_total": "Error replies to Redis commands, by the first word of the error.",
     "ringwise_http_requests_total": "HTTP requests that were answered, by status.",
