@@ -90,3 +90,7 @@ def test_a_cache_keeps_its_limit_and_its_used_keys_and_repair_brings_nothing_bac
         assert usage() == before
         assert client.get("page:0:0") is None and client.get("page:59:0") is not None
         assert not client.set("lock", "yours", nx=True)
+        assert client.set("too large", rng.randbytes(1_048_500))
+        assert client.get("page:59:0") is not None
+        assert client.hset("in parts", mapping={number: rng.randbytes(900) for number in range(1100)}) == 1100
+        assert client.hlen("in parts") == 0

@@ -70,6 +70,7 @@ def test_a_deletion_reaches_the_last_copy(last: int, is_down: bool) -> None:
         cache.split(holder)
     cache.update(first, "delete")
     cache.heal()
+    cache.read(holder, QUORUM)  # before the hint arrives
     cache.until(cache.is_quiescent)
     assert versions.value_of(cache.read(holder), cache.wall_ms) is None
 
@@ -96,6 +97,27 @@ def test_v2_no_dot_is_issued_twice_after_an_older_copy_has_come_back() -> None:
     a.store.put(SLOT, cache.rkey, b"", older)
     cache.set(a, NEW)
     assert versions.value_of(cache.read(a), cache.wall_ms) == NEW and alarms["dot_collision"] == collisions
+
+
+def test_a_set_replaces_what_its_coordinator_has_evicted() -> None:
+    cache = Cache()
+    a = cache.owners[0]
+    cache.update(a, "hash_set", *hash_arguments({b"field": OLD}))
+    for value in (OLD, NEW):
+        cache.evict(a)
+        cache.set(a, value)
+    assert OLD not in cache.read(a)
+
+
+def test_many_evicted_collections_are_fetched_one_after_another() -> None:
+    cache = Cache()
+    a, arguments = cache.owners[0], tuple(hash_arguments({b"%d" % each: bytes(500) for each in range(100)}))
+    for key in [b"{k}%d" % number for number in range(24)]:
+        cache.rkey = cache.view(a).bucket.row_key(key)
+        for _ in range(2):
+            cache.view(a).update(key, "hash_set", arguments, QUORUM, heard := Heard(), 0)
+            assert cache.is_acknowledged(heard)
+            cache.evict(a)
 
 
 def test_cached_keys_move_with_their_slot() -> None:

@@ -158,7 +158,7 @@ class Node:
         self.reads = reads = ReadCoordinator(shared, forming, forwarding, registers, self.fallbacks, self.catch_up)
         self.writes = WriteCoordinator(shared, forming, forwarding, registers, reads, self.hints, self.fallbacks)
         self.relays = self.writes.quorum.relays
-        self.updates = ReadModifyWrite(shared, forming, forwarding, registers, reads, self.writes, self.hints)
+        self.updates = ReadModifyWrite(shared, forming, forwarding, registers, reads, self.writes)
         self.forward_receiver = ForwardReceiver(shared, self.writes, self.updates, registers)
         self.scans = ScanCoordinator(shared, self.reads)
         self.merging = MergeFunctions(shared, self.reads, self.writes, merger or NoMerger())

@@ -47,6 +47,7 @@ class MembersChange:
     answer: Callable[[int], None] | None = None
     _start: int = 0
     _total: int = 0
+    _is_evicted: bool = False  # between two parts
 
     def run(self) -> None:
         call, key = self.call, self.call.arguments[1]
@@ -72,9 +73,17 @@ class MembersChange:
             fail(gather)
 
     def _changed(self, gather: Gather) -> None:
+        if self._start and not gather.records[0] and self.call.node.bucket.rules.max_mb:
+            self._is_evicted = True
         self._total += self.count(before(gather, self.view) or {}, self._part())
         self._start += MEMBERS_AT_ONCE * self.step
         if self._start < len(self.members):
             self._change_part()
+        elif self._is_evicted:  # S7: the last parts would look like the whole collection
+            call = self.call
+            call.node.update(call.arguments[1], "delete", (), call.level, Gather(call, 1, self._end, self._failed), 0)
         else:
-            (self.answer or self.call.answer)(self._total)
+            self._end(gather)
+
+    def _end(self, _gather: Gather) -> None:
+        (self.answer or self.call.answer)(self._total)

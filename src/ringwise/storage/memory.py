@@ -5,9 +5,9 @@
 
 So a snapshot costs only what has changed since the last one, and scans, moves and backups need nothing of their own.
 
-As in Redis, the victim is the worst of some random entries. `lru` ranks them by their last use. `lfu` ranks them by the number
-of uses, on top of the rank of the last victim, so that keys which were popular once do not stay for ever (Arlitt et al. 2000,
-LFU with dynamic aging).
+As in Redis, the victim is the worst of some random entries. `lru` takes the one with the earliest last use. `lfu` spares the
+half that was used last, so that new keys get a chance. It ranks the others by their number of uses, on top of the rank of the
+last victim, so that keys which were popular once do not stay for ever (Arlitt et al. 2000, LFU with dynamic aging).
 
 A linearizable key must not be evicted, because its record has votes (R7). It is no entry here, but an ordinary row of the store.
 """
@@ -40,7 +40,7 @@ CANDIDATES = 10  # for one eviction; Redis's `maxmemory-samples` for "very close
 LOAD_ROWS = 256  # in a tick after a start: two milliseconds
 FREE_ENTRIES = 2000  # of an emptied bucket, in a tick: a millisecond
 
-_rank_of = attrgetter("rank")
+_rank_of, _last_use_of = attrgetter("rank"), attrgetter("last_use")
 
 
 class _Entry(msgspec.Struct, gc=False):
@@ -50,6 +50,7 @@ class _Entry(msgspec.Struct, gc=False):
     content: bytes = b""  # the compressed record, or an indexed collection
     size: int = 0
     uses: int = 0
+    last_use: int = 0
     rank: int = 0
 
 
@@ -64,6 +65,7 @@ class MemoryBucket:
         self.has_other_rows = bytearray(ALL_SLOTS)  # by slot: linearizable or damaged ones, which are no entries
         self.entries: list[_Entry] = []
         self._shards: list[dict[bytes, _Entry]] = [{} for _ in range(SHARDS)]  # small ones grow without a pause
+        self._too_large: dict[bytes, _Entry] = {}  # they go first, or each would empty the bucket
         self._uses = 0
         self._victim_rank = 0
         self._rng = random.Random(0)
@@ -81,7 +83,7 @@ class MemoryBucket:
         if entry is not None:
             self._uses += 1
             entry.uses += 1
-            entry.rank = self._victim_rank + entry.uses if self.rules.eviction == LFU else self._uses
+            entry.last_use, entry.rank = self._uses, self._victim_rank + entry.uses
 
     def put(self, slot: int, rkey: bytes, record: bytes) -> None:
         """b"" removes the key."""
@@ -99,10 +101,13 @@ class MemoryBucket:
         size = len(rkey) + memory_size_of(entry.content) + ENTRY_BYTES
         self.size_bytes += size - entry.size
         entry.size = size
+        if size > self.rules.max_mb << 20:
+            self._too_large[rkey] = entry
         self.use(slot, rkey)
 
     def remove(self, entry: _Entry) -> None:
         del self._shards[entry.slot % SHARDS][entry.rkey]
+        self._too_large.pop(entry.rkey, None)
         self.size_bytes -= entry.size
         last = self.entries.pop()
         if last is not entry:
@@ -113,8 +118,12 @@ class MemoryBucket:
         """(slot, row key, record) of the next entry to evict; None if the bucket is within its limit."""
         if self.size_bytes <= self.rules.max_mb << 20:
             return None
-        entry = min(self._rng.choices(self.entries, k=CANDIDATES), key=_rank_of)
-        self._victim_rank = entry.rank
+        if self._too_large:
+            _, entry = self._too_large.popitem()
+        else:
+            candidates = sorted(self._rng.choices(self.entries, k=CANDIDATES), key=_last_use_of)
+            entry = min(candidates[: CANDIDATES // 2], key=_rank_of) if self.rules.eviction == LFU else candidates[0]
+            self._victim_rank = entry.rank
         return entry.slot, entry.rkey, self._record(entry)
 
     def _record(self, entry: _Entry) -> bytes:

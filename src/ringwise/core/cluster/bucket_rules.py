@@ -113,9 +113,7 @@ def _new_rules(rules: BucketRules, settings: Settings) -> BucketRules:
     """The rules of a new bucket: the defaults of its engine, and then the settings."""
     engine = settings.engine if settings.engine in ENGINES else LSM
     rules = structs.replace(rules, engine=engine, incarnation=first_incarnation(engine))
-    if (
-        engine == MEMORY
-    ):  # a write cannot replace a version that its coordinator has evicted, so siblings would be old values
+    if engine == MEMORY:
         rules = structs.replace(rules, policy=LWW, max_mb=MEMORY_MB_DEFAULT, eviction=LRU)
     return with_settings(rules, settings)
 
@@ -258,5 +256,7 @@ def _check_engine(before: BucketRules, rules: BucketRules) -> None:
         raise ChangeRefused(f"a bucket may have 1 to {MEMORY_MB_MAX:,} MiB of memory on each node")
     elif rules.eviction not in EVICTIONS:
         raise ChangeRefused(f"there is no eviction {rules.eviction!r}; there are {', '.join(EVICTIONS)}")
+    elif rules.policy != LWW:
+        raise ChangeRefused("a bucket that evicts keys cannot tell siblings from old values, so its policy is lww")
     elif level_of(rules).linearizable:
         raise ChangeRefused("linearizable keys cannot be evicted: give this bucket the engine lsm or btree")

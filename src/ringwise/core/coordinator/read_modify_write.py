@@ -27,8 +27,8 @@ from ringwise.core.data import versions
 from ringwise.core.data.register import is_register
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import CollectionTooLarge, Failure, NumberOverflow, OwnersChanged, UnknownOutcome
-from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.operations.change import Arguments, Change
+from ringwise.core.operations.strings import DELETE
 from ringwise.core.operations.table import names_in, run_operation
 from ringwise.core.peers.messages import ForwardedUpdate
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
@@ -50,7 +50,6 @@ class ReadModifyWrite(NodeProtocol):
         registers: Registers,
         reads: ReadCoordinator,
         writes: WriteCoordinator,
-        hints: HintedHandoff,
     ) -> None:
         super().__init__(shared)
         self._forming = forming
@@ -59,7 +58,6 @@ class ReadModifyWrite(NodeProtocol):
         self.now = shared.now
         self.reads = reads
         self.writes = writes
-        self._hints = hints
 
     def update(
         self,
@@ -103,21 +101,11 @@ class ReadModifyWrite(NodeProtocol):
         update = _Update(self, key, level, sink, index, bucket, operation, arguments)
         self.reads.get(key, level, update, 0, bucket, partial(names_in, operation, arguments), ordered=False, raw=True)
 
-    def read_everywhere(self, update: _Update) -> None:
-        """S7: R owners have no record, but they may only have evicted it. A DEL that ended here would leave the copy of a third
-        owner, which the next read could show. So all owners of this data centre that are up are asked."""
-        key, bucket = update._key, update._bucket
+    def near_owners(self, key: bytes, bucket: Bucket) -> tuple[int, bool]:
+        """How many owners of the key are up in this data centre, and whether these are all its owners."""
         serving = self._topology.serving[bucket.slot_of(key)]
         count = sum(self._peers.is_up(owner) and owner not in self._topology.distant for owner in serving)
-        about = partial(names_in, update._name, update._arguments)
-        level = Level.parse(b"r=%d,w=1" % max(1, count))
-        self.reads.get(key, level, _SecondRead(update), 0, bucket, about, ordered=False, raw=True)
-
-    def evict_elsewhere(self, key: bytes, bucket: Bucket) -> None:
-        """S7: owners that could not be asked get a hint, by which they evict their copies."""
-        for owner in self._topology.serving[bucket.slot_of(key)]:
-            if not self._peers.is_up(owner) or owner in self._topology.distant:
-                self._hints.keep(owner, [bucket.row_key(key)])
+        return count, count == len(serving)
 
     def writes_further(self, key: bytes, bucket: Bucket, level: Level) -> bool:
         """Whether a write at this level needs more owners than a read, or other ones."""
@@ -162,6 +150,7 @@ class _Update(_Phases, BatchReader):
     _arguments: Arguments
     _differs: bool = field(init=False, default=False)  # fewer than R owners have all of the record
     _is_read_again: bool = field(init=False, default=False)
+    all_answered: bool = field(init=False, default=True)  # the second read, if there was one
 
     def owners_differ(self, index: int) -> None:
         self._differs = True
@@ -178,8 +167,7 @@ class _Update(_Phases, BatchReader):
                 update._run_in_register()
                 continue
             if not record and update._bucket.rules.max_mb and not update._is_read_again:
-                update._is_read_again = True
-                update._coordinator.read_everywhere(update)
+                update._read_again()
                 continue
             update._read_record = record
             try:
@@ -206,6 +194,16 @@ class _Update(_Phases, BatchReader):
         else:
             self._sink.failed(self._index, error)
 
+    def _read_again(self) -> None:
+        """S7: R owners have no record, but they may only have evicted it. A DEL that ended here would leave the copy of a third
+        owner, which the next read could show."""
+        self._is_read_again = True
+        count, self.all_answered = self._coordinator.near_owners(self._key, self._bucket)
+        level, about = Level.parse(b"r=%d,w=1" % max(1, count)), partial(names_in, self._name, self._arguments)
+        self._coordinator.reads.get(
+            self._key, level, _SecondRead(self), 0, self._bucket, about, ordered=False, raw=True
+        )
+
     def _write(self, write: Write) -> None:
         if write.context is None:
             write = structs.replace(write, context=versions.context_of(self._read_record))
@@ -219,9 +217,9 @@ class _Update(_Phases, BatchReader):
             names = names_in(self._name, self._arguments)
             unchanged = _Unchanged(self, record)
             self._coordinator.writes.confirm(self._key, record, level, unchanged, 0, self._bucket, names)
+        elif not (record or self.all_answered):  # S7: the tombstone replaces the copy that another owner may have
+            self._coordinator.writes.write(self._key, DELETE, level, _Unchanged(self, record), 0, self._bucket)
         else:
-            if self._is_read_again:
-                self._coordinator.evict_elsewhere(self._key, self._bucket)
             self.stored(0, record)
 
     def change(self, change: Change, sink: Sink) -> None:
@@ -244,7 +242,7 @@ class _Update(_Phases, BatchReader):
 
 @dataclass(eq=False, slots=True)
 class _SecondRead(Sink):
-    """The sink of `read_everywhere`."""
+    """The sink of `_Update._read_again`."""
 
     _update: _Update
 
@@ -255,6 +253,7 @@ class _SecondRead(Sink):
         self._update.found(index, record)
 
     def failed(self, index: int, error: Failure) -> None:
+        self._update.all_answered = False
         self._update.found(index, b"")  # the first read had its quorum, so one more owner must not fail the request
 
 

@@ -263,7 +263,7 @@ class CatchUp(NodeProtocol):
             self._reply(link, message, b"")
         elif not isinstance(local, rows.IndexedCollection):
             self._reply(link, message, local)
-        elif key in self._in_progress or len(self._in_progress) + len(self._supplements) < SUPPLEMENTS_MAX:
+        elif key in self._in_progress or self._make_room():
             if key not in self._in_progress:
                 self._in_progress.add(key)
                 job = partial(supplement, local, collection_sync.progress_in(message.asked))
@@ -271,6 +271,15 @@ class CatchUp(NodeProtocol):
             self._reply(link, message, b"", messages.NOT_READY)
         else:
             self._reply(link, message, b"", messages.OVERLOADED)
+
+    def _make_room(self) -> bool:
+        """Whether one more supplement may be made. One that was sent to its end gives way."""
+        if len(self._in_progress) + len(self._supplements) < SUPPLEMENTS_MAX:
+            return True
+        sent = [(each.used_ms, key) for key, each in self._supplements.items() if each.is_sent]
+        if sent:
+            del self._supplements[min(sent)[1]]
+        return bool(sent)
 
     def _supplement_made(self, key: tuple[bytes, bytes], checksum: bytes, record: bytes | BaseException) -> None:
         if isinstance(record, BaseException):

@@ -180,6 +180,9 @@ class Replica(NodeProtocol):
             if not record:
                 return local
         state = versions.merge(local, record)
+        if state != record and is_memory_row(rkey) and _overwrites(record, local):
+            self._dots.retire(local)  # S7: the writer had evicted the key, so its context lacks these versions
+            state = record
         stamp = versions.shadowing_stamp(state, record) if state != record else 0
         if state != local:
             self._store.put(slot, rkey, local[:8], state)
@@ -349,6 +352,14 @@ class Replica(NodeProtocol):
             for late_read in self._late_reads.values():
                 self._reply_in_frames(*late_read)
             self._late_reads = {}
+
+
+def _overwrites(record: bytes, local: bytes) -> bool:
+    """Whether `record` is a whole state, with a SET or DEL that came after everything in `local`."""
+    if deltas.is_delta(record) or is_register(record):
+        return False
+    newest = versions.newest(record)
+    return newest is not None and newest.stamp > versions.max_stamp(local)
 
 
 def _reason(error: Failure | None) -> int:
