@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 
 from ringwise.runtime.settings import CLIENT_PORT, CLUSTER_PORT, HTTP_PORT, PEER_PORT, StartError
+from ringwise.wire.frame import MALFORMED
 
 FORMAT = 1
 NODES_MAX = 100
@@ -85,7 +86,7 @@ class Layout:
             return cls(directory, state)
         except OSError as error:
             raise StartError(f"{directory}: {error.strerror}") from error
-        except msgspec.MsgspecError as error:
+        except MALFORMED as error:
             raise StartError(f"{directory / 'dev.json'} is damaged: {error}") from error
         if state.format > FORMAT:
             raise StartError(f"{directory} was written by a newer version (format {state.format}, known: {FORMAT})")

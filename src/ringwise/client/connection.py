@@ -33,8 +33,11 @@ class ConnectionState:
         """Reads replies; True with the last one. Raises HiredisError, or ConnectionAbortedError for more than was asked for."""
         replies, reader = self.replies, self._reader
         reader.feed(data)
-        while (reply := reader.gets()) is not False:
-            replies.append(reply)
+        try:
+            while (reply := reader.gets()) is not False:
+                replies.append(reply)
+        except (TypeError, MemoryError) as error:  # a list as the key of a map, or an absurd length
+            raise hiredis.ProtocolError(f"invalid reply: {error!r}") from error
         if len(replies) < self._expected:
             return False
         if len(replies) > self._expected or reader.has_data():

@@ -18,7 +18,7 @@ from functools import partial
 
 from ringwise.core.data.indexed_collection import indexed_if_large
 from ringwise.core.data.keys import storage_key
-from ringwise.core.data.record import is_intact, memory_size_of
+from ringwise.core.data.record import UNDECODABLE, is_intact, memory_size_of
 from ringwise.storage.cache import RecordCache
 from ringwise.storage.engine import Engine, Worker, read_each
 
@@ -91,9 +91,17 @@ def _read(engine: Engine, keys: Sequence[bytes]) -> list[bytes | None]:
     records: list[bytes | None] = []
     size = 0
     for stored in read_each(engine, keys, READ_KEYS):
-        record = indexed_if_large(stored) if stored is not None and is_intact(stored) else None
+        record = checked(stored)
         records.append(record)
         size += memory_size_of(record or b"")
         if size >= GROUP_BYTES:
             break
     return records
+
+
+def checked(record: bytes | None) -> bytes | None:
+    """A record from the engine in the form in which the store keeps it; None if it is damaged."""
+    try:
+        return indexed_if_large(record) if record is not None and is_intact(record) else None
+    except UNDECODABLE:
+        return None

@@ -17,6 +17,8 @@ T = TypeVar("T")
 
 _HEADER = struct.Struct(">II")
 FRAME_BYTES_MAX = 64 * 1024 * 1024  # no node sends so much, so the sender is no node, or has a bug
+# What a decoder of msgspec raises for bad bytes: its own errors, and those for invalid UTF-8 and for deep nesting.
+MALFORMED = (msgspec.MsgspecError, UnicodeError, RecursionError)
 
 
 class FrameDamaged(Exception):
@@ -29,7 +31,7 @@ def frame(body: bytes) -> bytes:
 
 
 class FrameReader(Generic[T]):
-    """Cuts a stream of bytes into messages. `decode` raises msgspec.MsgspecError for an invalid body."""
+    """Cuts a stream of bytes into messages. `decode` raises one of MALFORMED for an invalid body."""
 
     def __init__(self, decode: Callable[[memoryview], T], frame_bytes_max: int = FRAME_BYTES_MAX) -> None:
         self._decode = decode
@@ -62,7 +64,7 @@ class FrameReader(Generic[T]):
                 raise FrameDamaged("the checksum of a frame does not match")
             try:
                 messages.append(self._decode(body))
-            except msgspec.MsgspecError as error:
+            except MALFORMED as error:
                 raise FrameDamaged(f"invalid message: {error}") from error
             start = end
         self._parts = [buffer[start:]] if start < size else []

@@ -33,11 +33,13 @@ _HEADER_BYTES_MAX = 32  # enough for a type byte and a 64-bit number
 ARGUMENT_OVERHEAD_BYTES = 48  # memory of an argument, beside its bytes
 _NUMBER = re.compile(rb"-?[1-9][0-9]{0,18}|0")
 _ANY_BELOW_0 = -(10**19)  # Redis reads a negative number of arguments as 0
-# Headers with seven or more digits, for which hiredis would allocate at once. (One pattern for all types takes four times as
-# long, because only the search for a fixed first byte is fast.)
-_HUGE_ARRAY = re.compile(rb"\*[0-9]{7}").search
-_HUGE_PUSH = re.compile(rb">[0-9]{7}").search
-_HUGE_SET = re.compile(rb"~[0-9]{7}").search
+# Headers with five or more digits. hiredis would allocate at once, and for up to 1,024 nested ones. (One pattern for all types
+# takes four times as long, because only the search for a fixed first byte is fast.)
+_HUGE_ARRAY = re.compile(rb"\*[0-9]{5}").search
+_HUGE_PUSH = re.compile(rb">[0-9]{5}").search
+_HUGE_SET = re.compile(rb"~[0-9]{5}").search
+_HUGE_ATTRIBUTE = re.compile(rb"\|[0-9]{5}").search
+_PUSH, _SET, _ATTRIBUTE = b">~|"
 
 SKIPPED_FACTOR = 3  # a request with so many times the allowed bytes is not even skipped, but ends the connection
 REDIS_BULK_BYTES_MAX = 512 * 1024 * 1024  # the limit of Redis, which clients may rely on
@@ -105,9 +107,10 @@ class RequestParser:
         """The requests in `data`, which begins with a new one. Measured by bench/session.py."""
         if (
             data.find(b"\r", 1, 8) < 0  # an inline command, or more than six digits in the first header
-            or (data.find(b"*", 1) >= 0 and _HUGE_ARRAY(data))
-            or (data.find(b">") >= 0 and _HUGE_PUSH(data))
-            or (data.find(b"~") >= 0 and _HUGE_SET(data))
+            or (data.find(b"*", 1) >= 0 and _HUGE_ARRAY(data, 1))
+            or (_PUSH in data and _HUGE_PUSH(data))
+            or (_SET in data and _HUGE_SET(data))
+            or (_ATTRIBUTE in data and _HUGE_ATTRIBUTE(data))
             or len(data) > self._bytes_max
         ):
             return self._parse_slowly(data)

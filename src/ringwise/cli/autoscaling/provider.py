@@ -7,6 +7,7 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from ringwise.runtime.settings import StartError
+from ringwise.wire.frame import MALFORMED
 
 
 class Drain(msgspec.Struct, frozen=True):
@@ -21,7 +22,7 @@ def decode_drain(text: str, place: str) -> Drain | None:
     """None for an empty text. Raises StartError, which names the `place` of the text."""
     try:
         return msgspec.json.decode(text, type=Drain) if text else None
-    except msgspec.MsgspecError as error:
+    except MALFORMED as error:
         raise StartError(f"{place} is damaged, so delete it: {error}") from error
 
 

@@ -27,6 +27,7 @@ import msgspec
 from ringwise.core.cluster.copies import Copies, copies_in
 from ringwise.core.cluster.ring import ALL_SLOTS, OWN_SLOTS, SLOTS
 from ringwise.core.data.keys import FLUSHES_MASK, BucketIncarnation
+from ringwise.wire.frame import MALFORMED
 
 NodeId = bytes  # six random bytes: the identity of a data directory (T3)
 PreferenceList = tuple[NodeId, ...]  # the owners of a slot
@@ -209,7 +210,7 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
             if document_format > FORMAT:
                 raise TopologyTooNew(document_format)
             document = _decoder.decode(data)
-        except msgspec.MsgspecError as error:
+        except MALFORMED as error:
             raise TopologyDamaged(f"not a topology document: {error}") from error
         table = document.table
         has_all_slots = len(document.numbers) in range(SLOTS, ALL_SLOTS + 1, OWN_SLOTS)
@@ -222,8 +223,10 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
             raise TopologyDamaged("the topology's table does not name an epoch for each slot")
         if any(len(route.lists) < 2 or max(route.lists) >= len(table.lists) for route in table.routes):
             raise TopologyDamaged("the topology's table does not name the lists of each route")
-        if not {*document.lost, *document.bootstrapping} <= {member.id for member in document.members}:
-            raise TopologyDamaged("the topology calls a node lost, or bootstrapping, that is no member")
+        if not {*document.lost, *document.bootstrapping, *document.voters} <= {
+            member.id for member in document.members
+        }:
+            raise TopologyDamaged("the topology calls a node lost, bootstrapping or a voter that is no member")
         return document
 
     def successor(self, **changes: Any) -> Document:
@@ -333,7 +336,7 @@ def epoch_of(data: bytes) -> int:
     """The epoch of an encoded document. Raises TopologyDamaged."""
     try:
         return _head_decoder.decode(data).epoch
-    except msgspec.MsgspecError as error:
+    except MALFORMED as error:
         raise TopologyDamaged(f"not a topology document: {error}") from error
 
 

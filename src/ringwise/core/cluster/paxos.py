@@ -48,6 +48,7 @@ from ringwise.core.cluster.paxos_messages import (
 from ringwise.core.cluster.restoring import check_restoring
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.errors import OlderMembers
+from ringwise.wire.frame import MALFORMED
 
 FORMAT = 1
 PROPOSALS_MAX = 64  # waiting changes; the voters decide on one at a time, and operators are not that fast
@@ -521,5 +522,5 @@ def _decode_state(saved: bytes) -> _Saved:
         if (saved_format := _head_decoder.decode(body).format) > FORMAT:
             raise TopologyTooNew(saved_format)
         return _decoder.decode(body)
-    except msgspec.MsgspecError as error:
+    except MALFORMED as error:
         raise PaxosStateDamaged(f"the saved topology cannot be read: {error}") from error

@@ -124,7 +124,7 @@ class _Stub(msgspec.Struct, array_like=True, frozen=True):
     cloud: list[Dot]
     missing: list[Dot]
     last: Dot
-    stamp: int
+    stamp: records.Natural
     text: bytes
 
 

@@ -42,7 +42,8 @@ INTEGER_MAX = 2**63 - 1
 FRACTION_DIGITS = 17  # as Redis rounds
 _FLOAT_MAX = Decimal("1e308")
 _LEAST = Decimal(1).scaleb(-FRACTION_DIGITS)
-_DECIMAL = re.compile(rb"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]{1,4})?")
+# `++` gives no digits back. Otherwise, a long run of digits before a letter takes quadratic time.
+_DECIMAL = re.compile(rb"[+-]?([0-9]++\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]{1,4})?")
 _TEXT_BYTES_MAX = 512
 _BASE_TAG_BYTES = 1 + entries.size
 _CUT_TAG_BYTES = 1 + 8
@@ -203,7 +204,7 @@ def number_of(text: bytes) -> Number:
 
 def decimal_of(text: bytes) -> Decimal:
     """A decimal number; raises NotANumber for any other text, and for infinity."""
-    if not _DECIMAL.fullmatch(text) or len(text) > _TEXT_BYTES_MAX:
+    if len(text) > _TEXT_BYTES_MAX or not _DECIMAL.fullmatch(text):
         raise NotANumber(real=True)
     number = _exact.create_decimal(text.decode())
     if not number.is_finite() or abs(number) > _FLOAT_MAX:

@@ -28,6 +28,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
 from operator import attrgetter
 from struct import Struct
+from struct import error as struct_error
 from typing import Annotated, Any
 
 import msgspec
@@ -35,6 +36,7 @@ from msgspec import Meta
 from xxhash import xxh3_64_digest, xxh3_64_intdigest
 
 from ringwise.core.errors import RecordDamaged
+from ringwise.wire.frame import MALFORMED
 
 CHECKSUM_BYTES = 8
 UNKNOWN = bytes(CHECKSUM_BYTES)  # in the place of a checksum: the receiver has to merge
@@ -71,6 +73,9 @@ BALLOT_BYTES = 18
 PROMISED_AT = ROWS_BODY_AT
 ACCEPTED_AT = PROMISED_AT + BALLOT_BYTES
 REGISTER_BASE_AT = ACCEPTED_AT + BALLOT_BYTES + 4  # behind its length
+
+# What the code that reads a record raises if the checksum is right, and the content is not.
+UNDECODABLE = (*MALFORMED, RecordDamaged, IndexError, struct_error)
 
 entries = Struct(">16sI")
 
@@ -323,7 +328,7 @@ def decode(record: bytes) -> Record:
         state = unpack(record)
         has_missing = record[FORM_AT] == ROWS and record.startswith(WITH_MISSING, ROWS_BODY_AT)
         missing = decode_rows(record)[1] if has_missing else ()
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except MALFORMED as error:
         raise RecordDamaged(f"its shape is wrong ({error})") from error
     if record[FORM_AT] in (DELTA, EXCERPT):  # parts of a state, which have no canonical form
         return state

@@ -28,8 +28,9 @@ RANK, SCORE, LEX = b"RANK", b"SCORE", b"LEX"
 Ranked: TypeAlias = Sequence[ScoredMember]  # in order
 
 _INTEGER = re.compile(rb"-?[1-9][0-9]{0,18}|0")
-_FINITE = re.compile(rb"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?")
-_HEX = re.compile(rb"[+-]?0[xX]([0-9a-fA-F]+\.?[0-9a-fA-F]*|\.[0-9a-fA-F]+)([pP][+-]?[0-9]+)?")
+# `++` gives no digits back. Otherwise, a long run of digits before a letter takes quadratic time.
+_FINITE = re.compile(rb"[+-]?([0-9]++\.?[0-9]*+|\.[0-9]++)([eE][+-]?[0-9]++)?")
+_HEX = re.compile(rb"[+-]?0[xX]([0-9a-fA-F]++\.?[0-9a-fA-F]*+|\.[0-9a-fA-F]++)([pP][+-]?[0-9]++)?")
 _INFINITY = re.compile(rb"[+-]?inf(inity)?", re.IGNORECASE)
 _TEXT_BYTES_MAX = 512
 _SPACE = b" \t\n\v\f\r"

@@ -21,6 +21,7 @@ from msgspec import Meta
 
 from ringwise.core.cluster.document import NODE_ID_BYTES, NodeId
 from ringwise.core.cluster.document_changes import MEMBERS_MAX
+from ringwise.wire.frame import MALFORMED
 
 VERSION = 1
 DATAGRAM_BYTES_MAX = 1_400  # below the 1,500 of Ethernet, with room for tunnels
@@ -121,7 +122,7 @@ def decode(payload: bytes) -> Packet:
         raise BadPacket(f"{len(payload)} bytes that do not begin with version {VERSION}")
     try:
         packet = _decoder.decode(memoryview(payload)[1:])
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+    except MALFORMED as error:
         raise BadPacket(f"no packet: {error}") from error
     if packet.me.state not in (State.ALIVE, State.LEFT) or not is_valid(packet.me):
         raise BadPacket("a sender is alive or leaves, and has an address")
