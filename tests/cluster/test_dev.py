@@ -40,7 +40,7 @@ def test_a_member_that_ends_at_the_start_does_not_keep_the_others_down(cluster: 
     identity.write_bytes(b"{}")
     cluster.start()
     until(lambda: "n2 (pid" in cluster.said(), "the supervisor to name n2")
-    assert "the file identity of the data directory is not from Ringwise" in cluster.said()
+    assert "the file identity is damaged" in cluster.said()
     with cluster.client(1) as client:
         assert client.set("k", "v")
     with pytest.raises(RedisError), cluster.client(2) as client:

@@ -85,6 +85,7 @@ def test_a_crash_before_the_name_is_written_down(machines: Machines) -> None:
     topology = identity.with_name("topology")
     assert json.loads(identity.read_text())["name"] == "n2"
     forgotten = {**json.loads(identity.read_text()), "name": "", "cluster": ""}
+    del forgotten["checksum"], forgotten["durable"]
 
     identity.write_text(json.dumps(forgotten))  # the document was stored, the name was not
     machines.join(1)

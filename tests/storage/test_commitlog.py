@@ -307,3 +307,14 @@ def test_whole_segments_below_the_flushed_position_are_removed() -> None:
     worker.drain()
     assert disk.names()[0] == "commit-0000000004.log"
     assert len(open_log(disk, ends[3])[2]) == 4
+
+
+@pytest.mark.parametrize(("position", "synced"), [(0, 0), (HEADER_BYTES + 3, 0), (9_000, 9_000)])
+def test_an_entry_in_the_value_of_a_torn_write_is_ignored(position: int, synced: int) -> None:
+    disk = MemoryDisk()
+    log, _, _ = open_log(disk)
+    end = log.append([b"one"])
+    log.append([header(b"forged", position, synced) + b"forged, and more"])
+    del disk.files["commit-0000000001.log"][-1]
+    log, _, replayed = open_log(disk)
+    assert replayed == [b"one"] and log.position == end

@@ -154,3 +154,30 @@ def test_another_name_program_or_format_is_refused() -> None:
     disk.replace("holiday.jpg", b"PNG")
     with pytest.raises(ForeignDirectory, match=r"holds holiday\.jpg"):
         identity_of(disk)
+
+
+@pytest.mark.parametrize("idle_starts", [0, 1, 3])
+def test_the_newest_segment_with_writes_is_missed_after_a_crash(idle_starts: int) -> None:
+    disk = MemoryDisk()
+
+    def start() -> CommitLog:
+        run, worker = identity_of(disk), ManualWorker()
+        run.check_log()
+        log = CommitLog(disk, worker, 0, lambda _: None, lambda _: None, 1_000)
+        worker.drain()
+        run.begin(log.position, draw)
+        return log
+
+    start().append([b"one"])
+    start().append([b"two"])
+    for _ in range(idle_starts):
+        start()
+    disk.remove(max(name for name in segments_of(disk) if disk.files[name]))
+    with pytest.raises(LogMissing):
+        start()
+
+
+def test_the_identity_of_an_earlier_version_has_no_checksum() -> None:
+    disk = MemoryDisk()
+    disk.replace("identity", b'{"format": 2, "node": "010203040506", "name": "n1", "clean": 7}')
+    assert identity_of(disk).node == bytes(range(1, 7))

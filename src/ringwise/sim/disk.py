@@ -93,6 +93,16 @@ class TornDisk:
         self._life += 1
         self.crash_at_append = 0
 
+    def lose_blocks(self, block_bytes: int) -> None:
+        """Call it before `power_lost`: the disk wrote unsynced blocks in any order, so some of them have zeros or noise."""
+        rng = self._rng
+        for _, content in sorted(self._files.items()):
+            share = rng.random() ** 2
+            for block in range(content.synced - content.synced % block_bytes, len(content.bytes), block_bytes):
+                start, end = max(block, content.synced), min(block + block_bytes, len(content.bytes))
+                if rng.random() < share:
+                    content.bytes[start:end] = bytes(end - start) if rng.random() < 0.5 else rng.randbytes(end - start)
+
     def power_lost(self) -> None:
         """Of the unsynced bytes of each file, a prefix is left, and perhaps noise behind it."""
         self.process_died()

@@ -13,26 +13,28 @@ Invariants
   unless it found no room. Then the log keeps the chunks, and `resume` appends them before anything newer.
 * `synced` covers only what a finished sync covers: the position at which that sync *began*.
 * Only whole segments are removed, the oldest first, and only below the position that the engine holds.
+* The two newest files are never removed. The last writes are in the older one of them, so a start notices its loss.
 * Only `append` touches a file on the event loop. A worker creates, syncs and removes segments.
 """
 
 from __future__ import annotations
 
 import errno
+import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Literal, NamedTuple
 
+from ringwise.core.data.record import UNDECODABLE
 from ringwise.storage.disk import Disk, File
 from ringwise.storage.engine import Worker
 from ringwise.storage.entries import HEADER_BYTES, header, read_entries
-from ringwise.storage.errors import LogDamaged, WritingEnded
+from ringwise.storage.errors import LogDamaged, LogMissing, WritingEnded
 
 SyncMode = Literal["periodic", "batch", "off"]
 
-_PREFIX = "commit-"
-_SUFFIX = ".log"
+_SEGMENT = re.compile(r"commit-([0-9]{10})\.log")
 # The disk is full, or a quota or the limit of the file size is reached. This loses no data, and it can end.
 _NO_ROOM = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG}
 _NO_FILE = {*_NO_ROOM, errno.EMFILE, errno.ENFILE}
@@ -68,7 +70,7 @@ class CommitLog:
         names = segments_of(disk)
         self.recovery, self._segments = read_log(disk, names, flushed, replay, repair=True)
         self.position = self.synced = self.recovery.end
-        self._number = int(names[-1][len(_PREFIX) : -len(_SUFFIX)]) if names else 0
+        self._number = _number_of(names[-1]) if names else 0
         self._full_files: list[File] = []  # of full segments that are not synced yet
         self.syncing = False
         self._closed = False
@@ -134,7 +136,8 @@ class CommitLog:
     def cut(self, flushed: int) -> None:
         """Remove the segments below the position that the engine holds."""
         names = []
-        while len(self._segments) > 1 and self._segments[1][1] <= flushed:
+        kept = 1 if self._next is not None else 2  # the two newest files stay
+        while len(self._segments) > kept and self._segments[1][1] <= flushed:
             names.append(self._segments.pop(0)[0])
         if names:
             self._worker.submit(partial(_remove_all, self._disk, names), self._remove_done)
@@ -171,7 +174,7 @@ class CommitLog:
         return True
 
     def _create_segment(self) -> tuple[str, File]:
-        name = f"{_PREFIX}{self._number + 1:010d}{_SUFFIX}"
+        name = _name_of(self._number + 1)
         return name, self._disk.open_append(name)
 
     def _begin_segment(self) -> None:
@@ -216,7 +219,25 @@ class CommitLog:
 
 def segments_of(disk: Disk) -> list[str]:
     """The names of the log's files, the oldest first."""
-    return [name for name in disk.names() if name.startswith(_PREFIX) and name.endswith(_SUFFIX)]
+    return [name for name in disk.names() if _SEGMENT.fullmatch(name)]
+
+
+def check_segments(disk: Disk) -> None:
+    """Raises LogMissing if a log that was open before has lost its newest writes. The replay finds other gaps."""
+    names = segments_of(disk)
+    if not names:
+        raise LogMissing("the commit log (files commit-*.log) is missing, and with it the last writes")
+    previous = _number_of(names[-1]) - 1
+    if previous and _name_of(previous) not in names:
+        raise LogMissing(f"commit log file {_name_of(previous)} is missing, and with it the last writes")
+
+
+def _name_of(number: int) -> str:
+    return f"commit-{number:010d}.log"
+
+
+def _number_of(name: str) -> int:
+    return int(_SEGMENT.sub(r"\1", name))
 
 
 def read_log(
@@ -233,6 +254,8 @@ def read_log(
         data = disk.read(name)
         sizes[name] = len(data)
         for entry in read_entries(data, name):
+            if name not in starts and entry.offset and entry.position - entry.offset < end:
+                continue  # segments do not overlap, so this is a client's value inside the torn first entry
             if gap is None and entry.position > flushed and entry.position != max(end, flushed):
                 gap = (name, valid_sizes.get(name, 0), max(end, flushed))
             if gap is not None:
@@ -242,7 +265,10 @@ def read_log(
             if entry.end > flushed:
                 if entry.position < flushed:  # impossible, because a flush ends between two entries
                     raise LogDamaged(name, entry.offset, entry.position)
-                replay(entry.payload)
+                try:
+                    replay(entry.payload)
+                except UNDECODABLE as error:
+                    raise LogDamaged(name, entry.offset, entry.position) from error
                 replayed += 1
             starts.setdefault(name, entry.position)
             end, valid_sizes[name] = entry.end, entry.end_offset
@@ -252,7 +278,7 @@ def read_log(
         return result
     for name in reversed(names):  # from the end, so that a crash meanwhile leaves a torn end and no gap
         valid_size = valid_sizes.get(name, 0)
-        if not valid_size and name != names[-1]:  # one file always stays: it tells an empty log from a lost one
+        if not valid_size and name not in names[-2:]:  # they tell an empty log from a lost one
             disk.remove(name)
         elif valid_size < sizes[name]:
             disk.truncate(name, valid_size)

@@ -52,14 +52,23 @@ def header(payload: bytes, position: int, synced: int) -> bytes:
 
 def read_entries(data: bytes, name: str) -> Iterator[Entry]:
     """The valid entries of a segment, in order. Bytes between or behind them are skipped. Raises UnknownFormat."""
-    if data.startswith(MARK[:3]) and data[3:4] > MARK[3:]:
+    # If the entry is valid with our mark, a bit of the mark has flipped.
+    if data.startswith(MARK[:3]) and MARK[3:] < data[3:4] <= b"9" and not _entry_at(MARK + data[4:], 0):
         raise UnknownFormat(f"commit log file {name}", data[3] - ord("0"), MARK[3] - ord("0"))
     offset = 0
+    start: int | None = None  # position of the segment
+    is_behind_gap = False
     while offset >= 0:
         entry = _entry_at(data, offset)
-        if entry is None:
+        # A client's value inside a torn entry can look like an entry, but its position does not fit its place.
+        if entry is None or (
+            is_behind_gap and (entry.position < offset or start not in (None, entry.position - offset))
+        ):
+            is_behind_gap = True
             offset = data.find(MARK, offset + 1)
         else:
+            if not offset:
+                start = entry.position
             yield entry
             offset = entry.end_offset
 

@@ -17,13 +17,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
 
 import msgspec
+from xxhash import xxh3_64_hexdigest
 
-from ringwise.storage.commitlog import segments_of
+from ringwise.core.data.record import UNDECODABLE
+from ringwise.storage.commitlog import check_segments, segments_of
 from ringwise.storage.disk import Disk
-from ringwise.storage.errors import ForeignDirectory, LogMissing, UnknownFormat
+from ringwise.storage.errors import DataLost, ForeignDirectory, LogMissing, UnknownFormat
 
 FORMAT = 2  # 1 had collections in the general form of records
 NODE_BYTES = 6
@@ -32,6 +34,10 @@ INCARNATION_BYTES = 4
 TOPOLOGY_FILE = "topology"
 _FILE = "identity"
 _ORIGINAL = "original"  # the fingerprint of the identity file that a clean stop wrote
+_CHECKSUM = b',"checksum":"%b"}'  # the last field
+_Hex = Annotated[str, msgspec.Meta(pattern=r"\A([0-9a-f]{2})*\Z")]
+# Earlier versions wrote only these fields, and no checksum.
+_UNCHECKED_FIELDS = {"format", "node", "name", "cluster", "incarnation", "next_epoch", "clean", "former"}
 
 
 class _Format(msgspec.Struct):
@@ -41,13 +47,14 @@ class _Format(msgspec.Struct):
 class _Content(_Format):
     """The file. It is JSON, so that an operator can read it."""
 
-    node: str
+    node: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{12}\Z")]
     name: str
-    cluster: str = ""
-    incarnation: str = ""
+    cluster: _Hex = ""
+    incarnation: _Hex = ""
     next_epoch: int = 1
     clean: int | None = None  # the end of the commit log at a clean stop
     former: bool = False  # it is no member of its cluster any more
+    durable: int = 0  # the end of the commit log at the last start
 
 
 class Summary(NamedTuple):
@@ -60,7 +67,7 @@ def summary_of(directory: Path) -> Summary:
     """Whose directory this is, also while a node runs on it. Nobody's, if it has no identity that can be read."""
     try:
         content = msgspec.json.decode((directory / _FILE).read_bytes(), type=_Content)
-    except (OSError, msgspec.MsgspecError):  # a node that starts there says what is wrong
+    except (OSError, *UNDECODABLE):  # a node that starts there says what is wrong
         return Summary("", False, False)
     return Summary(content.name, bool(content.cluster) and not content.former, content.former)
 
@@ -95,20 +102,23 @@ class Identity:
         return self._content.next_epoch
 
     def check_log(self) -> None:
-        """Raises LogMissing if an earlier run had a log, and there is none. Call it before the log opens, and creates one."""
-        if self._content.incarnation and not segments_of(self._disk):
-            raise LogMissing("the commit log (files commit-*.log) is missing, and with it the last writes")
+        """Raises LogMissing if files of an earlier run's log are missing. Call it before the log opens, and creates new ones."""
+        if self._content.incarnation:
+            check_segments(self._disk)
 
     def check_log_end(self, log_end: int) -> None:
-        """Raises LogMissing if the log is shorter than at the last clean stop."""
+        """Raises LogMissing if the log is shorter than at the last start or clean stop."""
         content = self._content
         if content.clean is not None and log_end < content.clean:
             raise LogMissing(f"the commit log ends at position {log_end}; at the last stop that was {content.clean}")
+        if log_end < content.durable:
+            raise LogMissing(f"the commit log ends at position {log_end}; at the last start that was {content.durable}")
 
     def begin(self, log_end: int, rng_bytes: Callable[[int], bytes]) -> bool:
         """Begin a run. Returns whether it is proven complete, so that the incarnation goes on. Raises LogMissing."""
         content = self._content
         self.check_log_end(log_end)
+        content.durable = log_end
         complete = content.clean == log_end and self._is_original()
         if not complete:
             content.incarnation = rng_bytes(INCARNATION_BYTES).hex()
@@ -137,20 +147,27 @@ class Identity:
         self._disk.replace(_ORIGINAL, self._disk.fingerprint(_FILE))
 
     def save(self) -> None:
-        self._disk.replace(_FILE, msgspec.json.encode(self._content))
+        self._disk.replace(_FILE, with_checksum(msgspec.json.encode(self._content)))
 
     def _is_original(self) -> bool:
         """Whether a clean stop wrote this very file. A restored copy lacks the dots of later runs, though its log is whole."""
         return _ORIGINAL in self._disk.names() and self._disk.read(_ORIGINAL) == self._disk.fingerprint(_FILE)
 
 
+def with_checksum(fields: bytes) -> bytes:
+    """A JSON object with one more field. Without it, a flipped bit could make this directory another node."""
+    return fields[:-1] + _CHECKSUM % xxh3_64_hexdigest(fields).encode()
+
+
 def open_identity(disk: Disk, name: str, rng_bytes: Callable[[int], bytes]) -> Identity:
     """The identity of the directory. An empty directory gets a new one. An empty `name` accepts any node.
 
-    Raises ForeignDirectory and UnknownFormat.
+    Raises DataLost, ForeignDirectory and UnknownFormat.
     """
     names = disk.names()
     if _FILE not in names:
+        if segments_of(disk):
+            raise DataLost(f"the file {_FILE} is missing")
         if names:
             raise ForeignDirectory(
                 f"the data directory holds {names[0]}, but no identity of a node: it belongs to another program"
@@ -169,8 +186,13 @@ def read_identity(disk: Disk, name: str = "") -> Identity:
         if written != FORMAT:
             raise UnknownFormat("the data directory", written, FORMAT)
         content = msgspec.json.decode(data, type=_Content)
-    except msgspec.DecodeError as error:
+        is_unchecked = msgspec.json.decode(data).keys() <= _UNCHECKED_FIELDS
+    except UNDECODABLE as error:
+        if segments_of(disk):
+            raise DataLost(f"the file {_FILE} is damaged ({error})") from error
         raise ForeignDirectory(f"the file {_FILE} of the data directory is not from Ringwise: {error}") from error
+    if not is_unchecked and data != with_checksum(data.rpartition(b",")[0] + b"}"):
+        raise DataLost(f"the file {_FILE} is damaged (its checksum does not match)")
     if name and content.name not in ("", name):
         raise ForeignDirectory(f"the data directory belongs to node {content.name}, not to {name}")
     return Identity(disk, content)

@@ -1,0 +1,47 @@
+"""The short form of bench/power_cuts.py, and the proof that it finds faults."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+import textwrap
+from typing import Any
+
+import pytest
+from bench import power_cuts
+
+from ringwise.storage import commitlog, entries
+from ringwise.storage.commitlog import CommitLog, SyncMode
+from ringwise.storage.store import Store
+
+# The sync mode, a function, a part of its source, and the replacement.
+FAULTS: dict[str, tuple[SyncMode, Any, str, str, str]] = {
+    "a sync covers later writes": ("batch", CommitLog, "_sync_done", "= position", "= self.position"),
+    "a full segment is not synced": ("batch", CommitLog, "sync", "[*full_files, self._file]", "[self._file]"),
+    "the log is cut too far": ("batch", CommitLog, "cut", "[1][1] <= flushed", "[0][1] <= flushed"),
+    "a start does not sync": ("batch", commitlog, "_recover", "file.sync()", "pass"),
+    "a lost block counts as damage": ("batch", commitlog, "_recover", "entry.synced > gap[2]", "name == gap[0]"),
+    "checksums are not compared": ("batch", entries, "_entry_at", "if checksum.digest()", "if False and b''"),
+    "syncs are rare": ("periodic", Store, "end_turn", "SYNC_EVERY_MS", "3_000"),
+    "nobody waits for a slow sync": ("periodic", Store, "end_turn", "= now_ms >= self._sync_due_ms", "= False"),
+}
+
+
+@pytest.mark.parametrize("mode", power_cuts.MODES)
+def test_s3_power_cuts_lose_no_more_than_the_sync_mode_allows(mode: SyncMode) -> None:
+    counts = power_cuts.run(mode, 80)
+    assert counts["cuts"] == 80 and counts["torn ends"] and counts["flushes"]
+    assert bool(counts["acknowledged writes lost"]) == (mode == "periodic")
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_a_planted_fault_is_found(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    mode, owner, name, right, wrong = FAULTS[fault]
+    function = getattr(owner, name)
+    source = textwrap.dedent(inspect.getsource(function))
+    assert right in source
+    names = dict(vars(sys.modules[function.__module__]))
+    exec(source.replace(right, wrong), names)
+    monkeypatch.setattr(owner, name, names[name])
+    with pytest.raises(power_cuts.Violation):
+        power_cuts.run(mode, 1_000)
