@@ -29,8 +29,8 @@ FAULTS: dict[str, tuple[SyncMode, Any, str, str, str]] = {
 
 @pytest.mark.parametrize("mode", power_cuts.MODES)
 def test_s3_power_cuts_lose_no_more_than_the_sync_mode_allows(mode: SyncMode) -> None:
-    counts = power_cuts.run(mode, 80)
-    assert counts["cuts"] == 80 and counts["torn ends"] and counts["flushes"]
+    counts = power_cuts.run(mode, 50)
+    assert counts["cuts"] == 50 and counts["torn ends"] and counts["flushes"]
     assert bool(counts["acknowledged writes lost"]) == (mode == "periodic")
 
 

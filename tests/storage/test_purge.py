@@ -69,6 +69,21 @@ def test_a_purge_removes_void_rows_and_no_others(machine: Machine) -> None:
     assert not machine.purging
 
 
+def test_a_flush_without_room_does_not_hold_up_the_purge(machine: Machine) -> None:
+    machine.write(OLD, 5_000)
+    machine.work()
+    machine.engine.fail_flushes = True
+    machine.write(OLD, 5_000, b"newer")
+    machine.write(LIVE, 10)
+    machine.work()
+    assert machine.store.flush_fails
+    machine.store.set_live_buckets([LIVE.prefix], [], VOID)
+    for _ in range(300):
+        machine.store.background(100.0)
+        machine.worker.drain()
+    assert machine.stored() == {LIVE.prefix}
+
+
 def test_a_new_incarnation_knows_absent_keys(machine: Machine) -> None:
     machine.write(OLD, 5_000)
     machine.work()

@@ -15,6 +15,7 @@
 from __future__ import annotations
 
 import asyncio
+import faulthandler
 import ipaddress
 import os
 import random
@@ -49,6 +50,7 @@ from ringwise.core.peers.messages import NodeId
 from ringwise.core.status_conditions import Conditions
 from ringwise.runtime import log
 from ringwise.runtime.datagram_encryption import DatagramCipher
+from ringwise.runtime.disk_faults import DiskWatch, check_engine_files, start_error
 from ringwise.runtime.files import FileLimits, divide_files, raise_file_limit
 from ringwise.runtime.gossip import GossipSocket
 from ringwise.runtime.http import LIMITS, HttpServer
@@ -97,12 +99,12 @@ def run(settings: Settings) -> int:
     """Runs the node until it is stopped; returns the exit code. Raises StartError if it cannot start."""
     file_limits = divide_files(raise_file_limit())
     sys.setswitchinterval(SWITCH_INTERVAL_S)
+    # If the mapped file of LMDB cannot be read, the system ends the process. The log then says where that happened.
+    faulthandler.enable(all_threads=False)
     try:
         return uvloop.run(_main(settings, file_limits))
-    except (StorageError, TopologyTooNew, TopologyDamaged, PaxosStateDamaged) as error:
-        raise StartError(str(error)) from error
-    except OSError as error:
-        raise StartError(f"{error}; if the disk of {settings.data_dir} is full, free some space") from error
+    except (StorageError, OSError, TopologyTooNew, TopologyDamaged, PaxosStateDamaged) as error:
+        raise start_error(error, settings.data_dir, settings.name) from error
 
 
 async def _main(settings: Settings, file_limits: FileLimits) -> int:
@@ -120,13 +122,7 @@ async def _main(settings: Settings, file_limits: FileLimits) -> int:
     settings = replace(settings, name=identity.name or settings.name)
     name = settings.name or identity.node.hex()
     log.set_up(name)
-    try:
-        process = Process(loop, settings, file_limits, disk, identity, stop)
-    except DataLost as error:
-        raise StartError(
-            f"{error}: bring it back to {settings.data_dir}, or have {name} filled from the other nodes' copies: ask one of them "
-            f"for 'ringwise replace {name}', then start {name} on an empty directory with --join"
-        ) from error
+    process = Process(loop, settings, file_limits, disk, identity, stop)
     try:
         await process.start()
         tune_garbage_collector()
@@ -168,9 +164,12 @@ class Process:
         self._worker = ThreadWorker(loop, enter_turn, _fail)
 
         identity.check_log()
+        if identity.incarnation:
+            check_engine_files(settings.data_dir)
         config = _node_config(settings)
         engine = Engines(settings.data_dir, block_cache_mb(settings.cache_mb) * MEBIBYTE, file_limits.engine)
         conditions = Conditions()
+        self._disk_watch = DiskWatch(disk, self._worker, conditions)
         self._condition_log = log.ConditionLog(conditions)
         self._store = store = Store(
             disk,
@@ -196,7 +195,7 @@ class Process:
 
         saved_topology = disk.read(TOPOLOGY_FILE) if TOPOLOGY_FILE in disk.names() else None
         if saved_topology is None and identity.cluster:
-            raise StartError(f"{settings.data_dir} belongs to a cluster, but its file {TOPOLOGY_FILE} is missing")
+            raise DataLost(f"{settings.data_dir} belongs to a cluster, but its file {TOPOLOGY_FILE} is missing")
         rng = random.Random(secrets.randbits(128))
         started_ms = time.time_ns() // 1_000_000
         self._node = node = Node(
@@ -268,6 +267,7 @@ class Process:
         self._turn.enter()
         self._turn.start()
         self._huge_pages.start()
+        self._disk_watch.check()
         self._refresh_certificates()
         if not settings.shares_ports:
             await self._server.listen(settings.host, settings.port)
@@ -316,6 +316,7 @@ class Process:
         await self._peers.close()
         self._gossip.close()
         self._huge_pages.stop()
+        self._disk_watch.stop()
         if self._passwords is not None:
             await self._passwords.close()
         await self._jobs.close()

@@ -14,13 +14,17 @@
 from __future__ import annotations
 
 import fcntl
+import math
 import os
+import time
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Protocol
 
 from ringwise.storage.errors import DirectoryInUse, DirectoryUnusable
+
+SLOW_SYNC_S = 3.0
 
 _LOCK = "lock"
 _TEMPORARY = ".tmp"
@@ -54,6 +58,7 @@ class OsDisk:
         lock, flags = self.path / _LOCK, os.O_RDWR | os.O_CREAT
         if read_only:  # without a lock file, no node runs here
             lock, flags = lock if lock.exists() else self.path, os.O_RDONLY
+        self.syncs = SyncTimes()
         try:
             self.path.mkdir(parents=True, exist_ok=True)
             self._directory = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY)
@@ -71,7 +76,7 @@ class OsDisk:
 
     def open_append(self, name: str) -> OsFile:
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
-        file = OsFile(os.open(self.path / name, flags, 0o644))
+        file = OsFile(os.open(self.path / name, flags, 0o644), self.syncs)
         os.fsync(self._directory)
         return file
 
@@ -99,7 +104,7 @@ class OsDisk:
     def replace(self, name: str, data: bytes) -> None:
         temporary = self.path / (name + _TEMPORARY)
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
-        with closing(OsFile(os.open(temporary, flags, 0o644))) as file:
+        with closing(OsFile(os.open(temporary, flags, 0o644), self.syncs)) as file:
             file.append([data])
             file.sync()
         temporary.rename(self.path / name)
@@ -130,13 +135,35 @@ def sync_path(path: Path) -> None:
         os.close(descriptor)
 
 
+class SyncTimes:
+    """Syncs files in any thread, and notices if that takes more than SLOW_SYNC_S."""
+
+    def __init__(self) -> None:
+        self._slow_from_s: dict[int, float] = {}  # of the syncs under way, by descriptor
+        self._slow_until_s = -math.inf
+
+    def sync(self, descriptor: int) -> None:
+        self._slow_from_s[descriptor] = time.monotonic() + SLOW_SYNC_S
+        try:
+            os.fdatasync(descriptor)
+        finally:
+            if time.monotonic() > self._slow_from_s.pop(descriptor):
+                self._slow_until_s = time.monotonic()
+
+    def was_slow_since(self, since_s: float) -> bool:
+        """Whether a slow sync is under way, or has ended after this time of the monotonic clock."""
+        first_s = min(self._slow_from_s.copy().values(), default=math.inf)
+        return first_s < time.monotonic() or self._slow_until_s > since_s
+
+
 class OsFile:
     """A file that only grows."""
 
-    __slots__ = ("_descriptor",)
+    __slots__ = ("_descriptor", "_syncs")
 
-    def __init__(self, descriptor: int) -> None:
+    def __init__(self, descriptor: int, syncs: SyncTimes) -> None:
         self._descriptor = descriptor
+        self._syncs = syncs
 
     def append(self, parts: Sequence[bytes]) -> None:
         if len(parts) > _PARTS_MAX:
@@ -151,7 +178,7 @@ class OsFile:
         os.ftruncate(self._descriptor, size)
 
     def sync(self) -> None:
-        os.fdatasync(self._descriptor)
+        self._syncs.sync(self._descriptor)
 
     def close(self) -> None:
         os.close(self._descriptor)

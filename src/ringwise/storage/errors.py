@@ -75,6 +75,11 @@ class WritingEnded(StorageError, LogFailed):
 class FlushFailed(StorageError):
     """The engine could not write an SSTable: the disk is full or broken, or too many files are open."""
 
+    @property
+    def is_damage(self) -> bool:
+        """Whether RocksDB or LMDB has met a damaged block, so that another try fails, too."""
+        return any(word in str(self) for word in ("Corruption", "MDB_CORRUPTED", "MDB_PAGE_NOTFOUND"))
+
 
 class ReadFailed(StorageError):
     """The engine could not read a record: a block is damaged, or the disk does not answer."""

@@ -170,7 +170,10 @@ class LsmEngine:
     def reclaim(self, first: int = 0, end: int = ALL_SLOTS) -> None:
         self._db.flush()
         if not self._is_damaged:  # a compaction that meets damage would end all writing, so this space stays in use
+            errors = self._number("rocksdb.background-errors")  # `compact_range` reports none
             self._db.compact_range(first.to_bytes(2, "big"), end.to_bytes(2, "big"), self._compaction)
+            if self._number("rocksdb.background-errors") > errors:
+                raise FlushFailed(f"a compaction has failed; {self._path / 'LOG'} has the reason")
 
     def empty(self) -> bool:
         try:
@@ -184,7 +187,9 @@ class LsmEngine:
             Checkpoint(self._db).create_checkpoint(str(directory))
 
     def close(self) -> None:
-        self._db.close()
+        """Raises FlushFailed if a compaction has ended all writing."""
+        with _flushing():
+            self._db.close()
         self._links.close()
 
     def ingest(self, files: Sequence[Path], position: int, stamp: int, btree_position: int) -> None:
@@ -231,8 +236,11 @@ class LsmEngine:
                 config.unlink()
 
     def _read_meta(self) -> tuple[int, int, int]:
-        meta = self._db.get(_META_KEY)
-        if meta is None:
+        try:
+            (meta,) = self.get_many([_META_KEY])
+        except ReadFailed as error:
+            raise EngineDamaged(f"the log position cannot be read: {error}") from error
+        if not meta:
             if not self.empty():
                 raise ForeignDirectory(f"{self._path} holds a RocksDB of another program")
             return 0, 0, 0

@@ -44,7 +44,7 @@ class Purge:
 
     def __init__(
         self,
-        tables: Callable[[], Tables],
+        layers: Callable[[], list[Tables]],
         cache: RecordCache,
         engine: Engine,
         worker: Worker,
@@ -53,7 +53,7 @@ class Purge:
         on_failed: Callable[[BaseException], None],
     ) -> None:
         self._void = void
-        self._tables = tables
+        self._layers = layers
         self._cache = cache
         self._engine = engine
         self._worker = worker
@@ -98,7 +98,12 @@ class Purge:
             self._dropped_ranges += dropped_ranges or 0
 
     def _purge_memory(self) -> Iterator[None]:
-        tables, is_void = self._tables(), _void_test(self._void)
+        is_void = _void_test(self._void)
+        for tables in self._layers():
+            yield from self._purge_tables(tables, is_void)
+        yield from self._cache.drop(is_void)
+
+    def _purge_tables(self, tables: Tables, is_void: Callable[[bytes], bool]) -> Iterator[None]:
         for slot, table in enumerate(tables):
             if table:
                 rkeys = list(table)
@@ -110,4 +115,3 @@ class Purge:
                     tables[slot] = {}  # an emptied dictionary keeps its memory
             elif not slot % EMPTY_SLOTS_AT_ONCE:
                 yield
-        yield from self._cache.drop(is_void)

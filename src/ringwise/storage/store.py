@@ -40,7 +40,7 @@ from ringwise.storage.cold_reads import ColdReads
 from ringwise.storage.commitlog import CommitLog, SyncMode
 from ringwise.storage.disk import Disk
 from ringwise.storage.engine import Engine, Worker
-from ringwise.storage.errors import WritingEnded
+from ringwise.storage.errors import FlushFailed, WritingEnded
 from ringwise.storage.flush import Flush
 from ringwise.storage.memory import MemoryEngine
 from ringwise.storage.merkle_trees import FOLD_RUN, MerkleTrees
@@ -292,7 +292,7 @@ class Store:
                 del self._complete_in[next(iter(self._complete_in))]
         if void:
             self._purge = Purge(
-                lambda: self.tables,
+                self.layers,
                 self._cache,
                 self._engine,
                 self._worker,
@@ -429,6 +429,8 @@ class Store:
                 return True
             flush = self._freeze()
         if flush.failed:
+            if self._purge is not None and self._purge_some(self._purge, deadline_ms):  # it may make the room
+                return True
             if self._clock_ms() < self._flush_retry_ms:
                 return False
             flush.retry()
@@ -547,7 +549,10 @@ class Store:
             self.conditions.set(
                 "flush_failed",
                 f"what is in memory cannot be flushed to disk: {error}",
-                "free some space, mend the disk, or raise 'ulimit -n'; it is tried again. Writes are refused once memory is full",
+                "a file is damaged: run 'ringwise replace' for this node, before its memory is full and it refuses writes"
+                if isinstance(error, FlushFailed) and error.is_damage
+                else "free some space, mend the disk, or raise 'ulimit -n'; it is tried again. "
+                "Writes are refused once memory is full",
             )
             return
         self.conditions.clear("flush_failed")

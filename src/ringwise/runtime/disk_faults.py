@@ -1,0 +1,120 @@
+"""What a process does about faults of its disk, beside what the store does (docs/disk-faults.md)."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import time
+from functools import partial
+from pathlib import Path
+
+from ringwise.core.cluster.document import TopologyDamaged
+from ringwise.core.cluster.paxos import PaxosStateDamaged
+from ringwise.core.status_conditions import Conditions
+from ringwise.runtime.settings import MEBIBYTE, StartError
+from ringwise.storage.disk import SLOW_SYNC_S, OsDisk
+from ringwise.storage.engine import Worker
+from ringwise.storage.engines import BTREE_DIRECTORY, LSM_DIRECTORY
+from ringwise.storage.errors import DataLost, EngineDamaged
+from ringwise.storage.identity import summary_of
+from ringwise.storage.store import ROOM_BYTES
+
+CHECK_S = 1.0
+SLOW_SHOWN_S = 10.0  # after the end of a slow sync: the node may not have answered during it
+RESERVE_FILE = "reserve.tmp"  # a start removes files with this ending, and so has room for its own
+RESERVE_BYTES = 8 * MEBIBYTE
+
+# With these errors, the files are intact. RocksDB and LMDB give only the text of an error, and not its number.
+_REMEDIES = {
+    errno.ENOSPC: "free some space on the disk of {}",
+    errno.EDQUOT: "free some space on the disk of {}, or raise the quota",
+    errno.EROFS: "check the file system of {} (dmesg, fsck), and mount it for writing",
+    errno.EACCES: "run the node as the owner of its files, or give them to this user: chown -R USER {}",
+    errno.EMFILE: "raise 'ulimit -n'",
+    errno.EAGAIN: "{} is in use by another process; each node needs a directory of its own",
+}
+
+
+def start_error(error: Exception, directory: Path, name: str) -> StartError:
+    """An error of the data directory with its remedy. `name` is that of --name, or empty."""
+    for number, remedy in _REMEDIES.items():
+        if os.strerror(number) in str(error):
+            return StartError(f"{error}: {remedy.format(directory)}")
+    if not isinstance(error, DataLost | TopologyDamaged | PaxosStateDamaged):
+        return StartError(f"{error}: check the disk of {directory}" if isinstance(error, OSError) else str(error))
+    name = name or summary_of(directory).name or "NAME"
+    return StartError(
+        f"{error}: bring it back to {directory}, or have {name} filled from the other nodes' copies: ask one of them "
+        f"for 'ringwise replace {name}', then start {name} on an empty directory with --join"
+    )
+
+
+def check_engine_files(directory: Path) -> None:
+    """For a directory on which a node has run. Raises EngineDamaged and PermissionError.
+
+    RocksDB would make an empty database in the place of a missing one, and it opens most SSTables only when they are read.
+    """
+    for file in (*directory.glob(f"{LSM_DIRECTORY}/*"), *directory.glob(f"{BTREE_DIRECTORY}/*")):
+        if not os.access(file, os.R_OK):
+            raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(file))
+    for path in (directory / LSM_DIRECTORY, directory / LSM_DIRECTORY / "CURRENT"):
+        if not path.exists():
+            raise EngineDamaged(f"{path} is missing, and with it all flushed records")
+
+
+class DiskWatch:
+    """Names a slow disk, and keeps a reserve of space.
+
+    To delete data needs some room: FLUSHALL saves the topology, and writes range tombstones. So the reserve is given up when
+    the disk is full. A log that has failed does not use it, because it waits for much more room.
+    """
+
+    def __init__(self, disk: OsDisk, worker: Worker, conditions: Conditions) -> None:
+        self._disk = disk
+        self._worker = worker
+        self._conditions = conditions
+        self._has_reserve = False
+        self._working = False
+        self._timer: asyncio.TimerHandle | None = None
+
+    def check(self) -> None:
+        """Checks now, and then every second until `stop`."""
+        self._timer = asyncio.get_running_loop().call_later(CHECK_S, self.check)
+        if self._disk.syncs.was_slow_since(time.monotonic() - SLOW_SHOWN_S):
+            self._conditions.set(
+                "disk_slow",
+                f"the disk needs more than {SLOW_SYNC_S:.0f} seconds for a sync, and this node's writes wait for it",
+                "look for other load on the disk (iostat), for a limit of the volume, and for errors (dmesg)",
+            )
+        else:
+            self._conditions.clear("disk_slow")
+        is_wanted = not any(each.name in ("log_failed", "topology_unsaved") for each in self._conditions.all())
+        if is_wanted != self._has_reserve and not self._working:
+            self._working = True
+            self._worker.submit(partial(self._set_reserve, is_wanted), self._reserve_set)
+
+    def stop(self) -> None:
+        """The reserve stays, because the disk may be full at the next start."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _set_reserve(self, is_wanted: bool) -> bool:
+        """Returns whether there is one now."""
+        file = self._disk.path / RESERVE_FILE
+        if not is_wanted or self._disk.free_bytes() < ROOM_BYTES:
+            file.unlink(missing_ok=True)
+            return False
+        with file.open("wb") as stream:
+            if hasattr(os, "posix_fallocate"):  # not on macOS
+                os.posix_fallocate(stream.fileno(), 0, RESERVE_BYTES)
+            else:
+                stream.write(bytes(RESERVE_BYTES))
+        return True
+
+    def _reserve_set(self, result: bool | BaseException) -> None:
+        self._working = False
+        if isinstance(result, bool):
+            self._has_reserve = result
+        elif not isinstance(result, OSError):  # the next check tries again; the commit log names a broken disk
+            raise result
