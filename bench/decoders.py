@@ -1,0 +1,627 @@
+"""The table of all decoders of bytes from a disk or a wire, for bench/fuzz.py.
+
+To add one, write a function that returns a `Decoder`, and name the modules that it covers. tests/test_fuzz.py fails if a module
+decodes bytes and is not named here. TLS and the framing of HTTP are left to OpenSSL and aiohttp.
+"""
+
+from __future__ import annotations
+
+import base64
+import random
+import re
+import tempfile
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any, get_args
+
+import hiredis
+import msgspec
+from lmdb.verify import VerifyError, verify
+from msgspec import inspect
+from xxhash import xxh3_64_digest, xxh32_digest, xxh32_intdigest
+
+from ringwise.cli.autoscaling.provider import Drain, decode_drain
+from ringwise.cli.dev_layout import ClusterState, Layout
+from ringwise.client import connection
+from ringwise.core.cluster.copies import parse_copies
+from ringwise.core.cluster.document import Document, Member, TopologyDamaged, TopologyTooNew, epoch_of
+from ringwise.core.cluster.document_changes import first_document, form, join
+from ringwise.core.cluster.paxos import Paxos, PaxosStateDamaged
+from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.cluster.topology import Topology
+from ringwise.core.config import NodeConfig
+from ringwise.core.consistency import Level
+from ringwise.core.data import collection_sync, deltas, indexed_collection, register, register_changes, versions
+from ringwise.core.data import record as records
+from ringwise.core.data.causal_context import Context, Progress
+from ringwise.core.data.collection_supplement import merge_supplement, supplement
+from ringwise.core.data.counter import number_of
+from ringwise.core.data.keys import ENGINE_SHIFT, ENGINES, BucketIncarnation, split_storage_key, storage_key
+from ringwise.core.data.or_map import entry_of, score_bytes
+from ringwise.core.data.record import Delta, Record, Sibling
+from ringwise.core.data.sorted_ranges import score_of
+from ringwise.core.errors import BadContext, NotANumber, RecordDamaged, UnknownLevel
+from ringwise.core.gossip import packets
+from ringwise.core.peers import messages
+from ringwise.core.repair.hash_responder import unpack_slots
+from ringwise.runtime.datagram_encryption import DatagramCipher
+from ringwise.runtime.peer_authentication import NotAMember, PasswordAuthenticator
+from ringwise.runtime.settings import StartError
+from ringwise.server.glob import matcher
+from ringwise.server.http import login, parse, values
+from ringwise.server.http.message import JSON, Refusal, Request
+from ringwise.sim.disk import TornDisk
+from ringwise.sim.engine import Medium, ModelEngine
+from ringwise.storage import btree, cold_reads, compression, engines, entries, identity
+from ringwise.storage.commitlog import CommitLog
+from ringwise.storage.engine import read_each
+from ringwise.storage.errors import StorageError
+from ringwise.storage.store import Store
+from ringwise.wire.frame import FrameDamaged, FrameReader, frame
+from ringwise.wire.resp import PureParser, RequestParser
+
+
+@dataclass(frozen=True)
+class Decoder:
+    samples: Sequence[bytes]  # valid inputs
+    decode: Callable[[bytes], Any]
+    errors: tuple[type[Exception], ...] = ()  # with which it refuses an input
+    has_checksum: bool = False  # so a mutation is refused, or gives the value of a sample
+    repair: Callable[[bytes], bytes] | None = None  # makes the checksum of a mutation right
+    is_right: Callable[[bytes, Any], bool] = lambda _data, _value: True  # judges each value
+    is_file: bool = False  # of an engine, which refuses any file whose bytes have moved
+    cost: int = 1  # it gets so many times fewer inputs
+
+
+class Dropped(Exception):
+    """For decoders that refuse an input without an exception, or wait for more bytes."""
+
+
+DECODERS: dict[str, Callable[[], Decoder]] = {}
+MODULES: set[str] = set()  # in src/ringwise
+
+
+def covers(*modules: str) -> Callable[[Callable[[], Decoder]], Callable[[], Decoder]]:
+    MODULES.update(modules)
+    return lambda build: DECODERS.setdefault(build.__name__, build)
+
+
+# -- valid inputs
+
+ACTOR, OTHER_ACTOR = b"a" * 16, b"b" * 16
+RKEY = BucketIncarnation(0, 1).row_key(b"key")
+BALLOT = register.ballot_of(7, b"p" * 10)
+MEMBERS = [Member(f"n{i}", bytes([i]) * 6, "127.0.0.1", 9379 + i, 7379 + i, 8379 + i) for i in (1, 2, 3)]
+SEGMENT = "commit-0000000001.log"
+# The parts of a message are decoded while the node handles it. These errors close the link (runtime/peers.py).
+IN_MESSAGE = records.UNDECODABLE
+
+
+def _version(counter: int, value: bytes, content_type: str = "") -> Sibling:
+    return Sibling(ACTOR, counter, 1_000 + counter, 0, 0, content_type, False, value)
+
+
+def _state(content_type: str, *parts: bytes) -> Record:
+    siblings = [_version(counter, value, content_type) for counter, value in enumerate(parts, 1)]
+    return Record([(ACTOR, len(parts)), (OTHER_ACTOR, 2)], [], siblings)
+
+
+def _collection() -> indexed_collection.IndexedCollection:
+    collection = indexed_collection.index_state(_state("\0s", b"ann", b"bob", b"eve" * 2_000))
+    assert collection is not None
+    return collection
+
+
+DELTA = deltas.encode_delta(Delta([b"ann"], [(ACTOR, 1)], [_version(4, b"joe", "\0s")]))
+STATES = [
+    records.encode(_state("", b"value")),
+    records.encode(_state("text/plain", b"one", b"two")),
+    records.encode(_state("\0s", b"ann", b"bob")),
+    records.encode(_state("\0h", entry_of(b"field", b"value"))),
+    records.encode(_state("\0z", entry_of(b"ann", score_bytes(1.5)))),
+]
+RECORDS = [*STATES, register.encode(BALLOT, BALLOT, STATES[0], b"")]
+CHUNKS = [messages.encode_chunk([7], [RKEY], [b""], [each]) for each in RECORDS]
+
+
+def _example(kind: inspect.Type) -> Any:
+    """A value of a type. So a new message gets its sample without a change here."""
+    match kind:
+        case inspect.StructType() | inspect.NamedTupleType():
+            return kind.cls(*(_example(each.type) for each in kind.fields))
+        case inspect.ListType(item_type=inspect.UnionType() as union):
+            return [_example(each) for each in union.types]
+        case inspect.ListType():
+            return [_example(kind.item_type)]
+        case inspect.TupleType():
+            return tuple(map(_example, kind.item_types))
+        case inspect.UnionType():
+            return _example(kind.types[0])
+        case inspect.EnumType():
+            return next(iter(kind.cls))
+        case inspect.BytesType():
+            return b"b" * (kind.min_length or 6)
+    simple = {"IntType": 3, "FloatType": 1.5, "StrType": "text", "BoolType": True, "NoneType": None}
+    return simple[type(kind).__name__]
+
+
+def _examples(union: Any) -> list[Any]:
+    return [_example(inspect.type_info(each)) for each in get_args(union)]
+
+
+def _present(value: Any) -> Any:
+    if not value:
+        raise Dropped
+    return value
+
+
+def _text(data: bytes) -> str:
+    """As aiohttp gives paths and headers."""
+    return data.decode("utf-8", "surrogateescape")
+
+
+def _repair_checksum(data: bytes) -> bytes:
+    return records.with_checksum(data[8:])
+
+
+def _repair_record(data: bytes) -> bytes:
+    if register.is_register(data):
+        content = register.decode(data)
+        return content._replace(state=_repair_checksum(content.state)).encode()
+    if data[8:9] == bytes([records.ROWS]):
+        return data[:9] + xxh3_64_digest(data[:8] + data[17:]) + data[17:]
+    return _repair_checksum(data)
+
+
+def _disk_with(name: str, data: bytes) -> TornDisk:
+    disk = TornDisk(random.Random(0))
+    disk.replace(name, data)
+    return disk
+
+
+class _IdleWorker:
+    def submit(self, work: object, done: object) -> None:
+        """A start needs no result of a worker."""
+
+
+# -- files
+
+
+@covers("storage/entries.py", "storage/commitlog.py")
+def log_segment() -> Decoder:
+    segment = b""
+    for each in CHUNKS:
+        segment += entries.header(each, len(segment), len(segment)) + each
+
+    def decode(data: bytes) -> list[bytes]:
+        chunks: list[bytes] = []
+        CommitLog(_disk_with(SEGMENT, data), _IdleWorker(), 0, chunks.append, print, 1 << 20)
+        return chunks
+
+    def is_right(data: bytes, chunks: list[bytes]) -> bool:
+        """A damaged end looks like a torn one. But damage before an intact last entry must not pass."""
+        is_end_intact = len(data) == len(segment) and data.endswith(segment[-entries.HEADER_BYTES - len(CHUNKS[-1]) :])
+        return chunks == (CHUNKS if is_end_intact else CHUNKS[: len(chunks)])
+
+    return Decoder([segment], decode, (StorageError,), is_right=is_right)
+
+
+@covers("storage/replay.py")
+def log_replay() -> Decoder:
+    def entry(payload: bytes) -> bytes:
+        return entries.header(payload, 0, 0) + payload
+
+    def decode(data: bytes) -> Any:
+        return _present(Store(_disk_with(SEGMENT, data), ModelEngine(Medium()), _IdleWorker()).find(7, RKEY))
+
+    with_delta = messages.encode_chunk([7, 7], [RKEY, RKEY], [b"", STATES[2][:8] + b"\1"], [STATES[2], DELTA])
+    samples = [entry(each) for each in (*CHUNKS, with_delta)]
+    errors = (StorageError, Dropped)
+    return Decoder(samples, decode, errors, True, lambda data: entry(data[entries.HEADER_BYTES :]), cost=20)
+
+
+@covers("storage/identity.py")
+def identity_file() -> Decoder:
+    disk, draw = TornDisk(random.Random(0)), random.Random(0).randbytes
+    original = identity.open_identity(disk, "n1", draw)
+    original.begin(100, draw)
+    original.joined(b"c" * 16, "n1")
+    original.stopped(700, 9)
+
+    def decode(data: bytes) -> object:
+        node = identity.open_identity(_disk_with("identity", data), "", draw)
+        return node.node, node.name, node.cluster, node.incarnation, node.next_epoch
+
+    def repair(data: bytes) -> bytes:
+        return identity.with_checksum(data.rpartition(b",")[0] + b"}")
+
+    return Decoder([disk.read("identity")], decode, (StorageError,), True, repair, lambda _, node: len(node[0]) == 6)
+
+
+@covers("core/cluster/paxos.py")
+def topology_file() -> Decoder:
+    def restore(data: bytes | None) -> Paxos:
+        return Paxos(MEMBERS[0].id, Topology(), random.Random(0), data)
+
+    paxos = restore(None)
+    paxos.create_cluster(MEMBERS[0], b"c" * 16, 3)
+    errors = (PaxosStateDamaged, TopologyDamaged, TopologyTooNew)
+    return Decoder([paxos.state()], lambda data: restore(data).state(), errors, True, _repair_checksum, cost=4)
+
+
+@covers("core/data/keys.py")
+def stored_key() -> Decoder:
+    samples = [storage_key(7, RKEY)]
+    return Decoder(samples, split_storage_key, (RecordDamaged,), is_right=lambda data, row: storage_key(*row) == data)
+
+
+@covers("cli/dev_layout.py")
+def dev_layout() -> Decoder:
+    def decode(data: bytes) -> object:
+        with tempfile.TemporaryDirectory() as directory:
+            Path(directory, "dev.json").write_bytes(data)
+            return Layout.open(Path(directory), None, None)
+
+    return Decoder(
+        [msgspec.json.encode(ClusterState(1, 3, 7379, datacenters={1: "eu"}))], decode, (StartError,), cost=4
+    )
+
+
+@covers("cli/autoscaling/provider.py")
+def drain_note() -> Decoder:
+    sample = msgspec.json.encode(Drain("n4", "cluster", 9))
+    return Decoder([sample], lambda data: decode_drain(_text(data), "the note"), (StartError,))
+
+
+@covers("storage/btree.py")
+def btree_entry() -> Decoder:
+    key, value = btree.encode_entry(storage_key(7, RKEY) + b"long" * 125, STATES[0])
+
+    def repair(data: bytes) -> bytes:
+        of_key = xxh32_intdigest(key)
+        return xxh32_digest(key) + xxh32_digest(data[8:], of_key) + data[8:]
+
+    return Decoder([value], partial(btree.decode_entry, key), (RecordDamaged,), True, repair)
+
+
+@covers("storage/engines.py")
+def btree_journal() -> Decoder:
+    run, end = engines.encode_journal([[(storage_key(7, RKEY), each) for each in STATES]])
+
+    def repair(data: bytes) -> bytes:
+        payload = data[entries.HEADER_BYTES : -len(end)]
+        return entries.header(payload, 0, 0) + payload + end
+
+    return Decoder([run + end], lambda data: list(engines.decode_journal(data, "x")), (StorageError,), True, repair)
+
+
+@covers("storage/compression.py", "storage/memory.py")
+def compressed_record() -> Decoder:
+    texts = [b'{"name": "user %d", "mail": "someone@example.org", "roles": ["reader"]}' % i * 2 for i in range(1_000)]
+    compressor = compression.Compressor(_present(compression.train(texts)))
+    samples = [compressor.compress(each) for each in (b"short", texts[7], b"".join(texts[:30]))]
+    return Decoder(samples, compressor.decompress, (StorageError,))
+
+
+def _engine_file(pattern: str, incarnation: int) -> Decoder:
+    """A whole file of RocksDB or LMDB. A key may be unreadable, but it is never absent and never has another record."""
+    bucket, draw = BucketIncarnation(0, incarnation), random.Random(0).randbytes
+    rows = {storage_key(slot, bucket.row_key(b"key")): draw(40) for slot in range(120)}
+    with tempfile.TemporaryDirectory() as original:
+        with closing(engines.Engines(Path(original))) as engine:
+            writer = engine.flush()
+            writer.add(list(rows.items()))
+            writer.finish(100, 1)
+        files = {file.relative_to(original): file.read_bytes() for file in Path(original).rglob("*") if file.is_file()}
+    (name,) = (name for name in files if name.match(pattern))
+
+    def read(directory: Path) -> bool:
+        if name.suffix == ".mdb":
+            _present(not verify(str(directory / name)))
+        with closing(engines.Engines(directory, read_only=True)) as engine:
+            _present(engine.position)  # the manifest has lost the flush: the commit log has it, or shows the gap
+            pairs = zip(read_each(engine, list(rows)), rows.values(), strict=True)
+            return (
+                all(record in (None, right) for record, right in pairs) and dict(engine.scan(b"", b"\x80", 999)) == rows
+            )
+
+    def decode(data: bytes) -> bool:
+        with tempfile.TemporaryDirectory() as directory:
+            for file, content in {**files, name: data}.items():
+                Path(directory, file).parent.mkdir(exist_ok=True)
+                Path(directory, file).write_bytes(content)
+            return read(Path(directory))
+
+    return Decoder(
+        [files[name]],
+        decode,
+        (StorageError, VerifyError, Dropped),
+        is_right=lambda _, is_same: is_same,
+        is_file=True,
+        cost=20,
+    )
+
+
+@covers("storage/lsm.py")
+def sstable_file() -> Decoder:
+    return _engine_file("*.sst", 1)
+
+
+@covers("storage/lsm.py")
+def manifest_file() -> Decoder:
+    return _engine_file("MANIFEST-*", 1)
+
+
+@covers("storage/btree.py")
+def verified_btree_file() -> Decoder:
+    """A known limit: LMDB trusts the structure of its pages, so without `verify`, some of these files end the process or hide
+    a key. A running node does not verify (docs/disk-faults.md)."""
+    return _engine_file("data.mdb", ENGINES.index("btree") << ENGINE_SHIFT | 1)
+
+
+# -- records, on disks and between nodes
+
+
+@covers("core/data/record.py", "core/data/register.py")
+def record() -> Decoder:
+    def is_right(data: bytes, state: Record) -> bool:
+        return data[8] > records.GENERAL or records.encode(state) == data
+
+    errors = (RecordDamaged, Dropped)
+    return Decoder(RECORDS, lambda data: records.decode(_present(data)), errors, True, _repair_record, is_right)
+
+
+@covers("core/data/indexed_collection.py", "core/data/or_map.py")
+def large_collection() -> Decoder:
+    def decode(data: bytes) -> bytes:
+        return records.encoded(_present(cold_reads.checked(data)))
+
+    scores = _state("\0z", *(entry_of(name, score_bytes(1.5)) for name in (b"ann", b"bob" * 2_000, b"eve")))
+    return Decoder([_collection().encoded(), records.encode(scores)], decode, (Dropped,), True, _repair_record)
+
+
+@covers("core/data/deltas.py")
+def delta() -> Decoder:
+    def decode(data: bytes) -> bytes:
+        deltas.decode_delta(data)
+        return records.encoded(versions.merge(_collection(), data))
+
+    return Decoder([DELTA], decode, IN_MESSAGE, True, _repair_checksum)
+
+
+@covers("core/data/indexed_collection.py")
+def excerpt() -> Decoder:
+    sample = indexed_collection.excerpt(_collection(), [b"ann"])
+    return Decoder(
+        [sample], partial(indexed_collection.delta_from_excerpt, STATES[2]), IN_MESSAGE, repair=_repair_checksum
+    )
+
+
+@covers("core/data/collection_supplement.py")
+def collection_supplement() -> Decoder:
+    def decode(data: bytes) -> bytes:
+        """As core/replica/catch_up.py does it."""
+        _present(records.is_intact(data))
+        return records.encoded(merge_supplement(STATES[2], data))
+
+    sample = supplement(_collection(), Progress({ACTOR: 1}))
+    return Decoder([sample], decode, (*IN_MESSAGE, Dropped), True, _repair_checksum)
+
+
+@covers("core/data/collection_sync.py")
+def collection_question() -> Decoder:
+    samples = [collection_sync.question(_collection(), names) for names in (None, [b"ann"])]
+    return Decoder(samples, partial(collection_sync.answer, versions.merge(_collection(), DELTA)), IN_MESSAGE)
+
+
+@covers("core/data/collection_sync.py")
+def collection_stub() -> Decoder:
+    def decode(data: bytes) -> object:
+        return collection_sync.summary(data), collection_sync.has_all(STATES[2], data)
+
+    return Decoder([collection_sync.stub(_collection())], decode, IN_MESSAGE)
+
+
+@covers("core/data/register_changes.py")
+def register_change() -> Decoder:
+    state = _collection()
+    before, after = (register.encode(BALLOT, BALLOT, each, b"") for each in (state, versions.merge(state, DELTA)))
+
+    def decode(data: bytes) -> bytes:
+        return records.encoded(_present(register_changes.changed(before, data)))
+
+    sample = _present(register_changes.change(before, after))
+    at = len(sample) - len(DELTA)
+    return Decoder([sample], decode, (*IN_MESSAGE, Dropped), True, lambda data: data[:at] + _repair_checksum(data[at:]))
+
+
+# -- between nodes
+
+
+@covers("wire/frame.py", "core/peers/messages.py")
+def peer_frame() -> Decoder:
+    def decode(data: bytes) -> Any:
+        reader, half = FrameReader(messages.decode), len(data) // 2
+        return _present(reader.feed(data[:half]) + reader.feed(data[half:]))[0]
+
+    samples = list(map(messages.encode, _examples(messages.Message)))
+    return Decoder(samples, decode, (FrameDamaged, Dropped), True, lambda data: frame(data[8:]))
+
+
+@covers("core/peers/messages.py")
+def chunk() -> Decoder:
+    return Decoder(
+        CHUNKS, messages.decode_chunk, IN_MESSAGE, is_right=lambda _, rows: len(rows.slots) == len(rows.records)
+    )
+
+
+@covers("core/cluster/document.py")
+def topology_document() -> Decoder:
+    document = first_document(b"c" * 16, MEMBERS[0])
+    for member in MEMBERS[1:]:
+        document = _present(join(document, member))
+
+    def decode(data: bytes) -> None:
+        epoch_of(data)
+        topology = Topology()
+        topology.me = MEMBERS[0].id
+        topology.install(Document.decode(data))
+
+    return Decoder([_present(form(document)).encode()], decode, (TopologyDamaged, TopologyTooNew), cost=4)
+
+
+@covers("core/gossip/packets.py")
+def gossip_packet() -> Decoder:
+    return Decoder(list(map(packets.encode, _examples(packets.Packet))), packets.decode, (packets.BadPacket,))
+
+
+@covers("runtime/datagram_encryption.py")
+def encrypted_datagram() -> Decoder:
+    sender = DatagramCipher(b"node01")
+
+    def decode(data: bytes) -> Any:
+        receiver = DatagramCipher(b"node02")
+        receiver.add_sender(b"node01", sender.key)
+        return _present(receiver.decrypt(data))
+
+    return Decoder([sender.encrypt(b"a packet", b"node02")], decode, (Dropped,), True)
+
+
+@covers("runtime/peer_authentication.py")
+def password_proof() -> Decoder:
+    def acceptor() -> PasswordAuthenticator:
+        authenticator = PasswordAuthenticator([b"key"], dials=False)
+        authenticator._nonce = bytes(32)
+        return authenticator
+
+    def decode(data: bytes) -> Any:
+        authenticator = acceptor()
+        authenticator.receive(data)
+        return _present(authenticator.authenticated)
+
+    dialer = PasswordAuthenticator([b"key"], dials=True)
+    dialer.receive(b"RINGWISE" + bytes(32))
+    proof = dialer.data_to_send()
+    errors = (NotAMember, Dropped)
+    return Decoder([proof], decode, errors, is_right=lambda data, _: data[:40] == proof[:40] and proof[-32:] in data)
+
+
+@covers("core/repair/hash_responder.py")
+def slot_bitmap() -> Decoder:
+    decode = partial(unpack_slots, first=100, last=164)
+    return Decoder([b"\x55" * 8], decode, is_right=lambda data, wanted: len(wanted) == (ALL_SLOTS if data else 0))
+
+
+# -- between clients and nodes
+
+
+@covers("wire/resp.py")
+def redis_request() -> Decoder:
+    def decode(data: bytes) -> object:
+        parser, at = RequestParser(), len(data) // (1 + len(data) % 3)
+        return parser.feed(data[:at]) + (parser.feed(data[at:]) if data[at:] else []), parser.error
+
+    def is_right(data: bytes, value: object) -> bool:
+        plain = PureParser(RequestParser().limits)
+        return value == (plain.feed(data), plain.error)
+
+    get, put = b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n", b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$4\r\na\r\nb\r\n"
+    return Decoder([get, get * 4, put + get, b"SET k \"a\\x41\" 'b'\r\n" + get], decode, is_right=is_right)
+
+
+@covers("client/connection.py")
+def redis_reply() -> Decoder:
+    def decode(data: bytes) -> Any:
+        if re.search(rb"[*>~|][0-9]{6}", data):
+            raise Dropped  # a known limit: the client trusts its nodes, and hiredis allocates the length that they claim
+        reader = connection.ConnectionState()
+        reader._begin(1)
+        return _present(reader._feed(data))
+
+    samples = [b"+OK\r\n", b"-ERR no\r\n", b"*3\r\n$1\r\na\r\n:12\r\n*1\r\n$-1\r\n", b"%1\r\n+a\r\n,1.5\r\n"]
+    return Decoder(samples, decode, (hiredis.HiredisError, ConnectionAbortedError, Dropped))
+
+
+@covers("core/data/causal_context.py")
+def context_token() -> Decoder:
+    def token(raw: bytes) -> bytes:
+        return base64.urlsafe_b64encode(raw).rstrip(b"=")
+
+    return Decoder(
+        [base64.urlsafe_b64decode(Context([(ACTOR, 3)], [(OTHER_ACTOR, 5)], 1_000).token() + b"==")],
+        lambda raw: Context.parse(token(raw)),
+        (BadContext,),
+        True,
+        lambda raw: raw[:1] + xxh32_digest(raw[5:]) + raw[5:],
+        lambda raw, context: context.token() == token(raw),
+    )
+
+
+@covers("core/consistency.py")
+def consistency_level() -> Decoder:
+    return Decoder([b"quorum", b"r=2,w=1", b"r=one,w=all"], Level.parse, (UnknownLevel,))
+
+
+@covers("core/cluster/copies.py")
+def number_of_copies() -> Decoder:
+    return Decoder([b"3", b"eu=3,us=2", b'{"eu": 3}'], lambda data: parse_copies(_text(data)), (ValueError,))
+
+
+@covers("core/data/counter.py")
+def number() -> Decoder:
+    return Decoder([b"-12", b"3.25", b"1e10"], number_of, (NotANumber,))
+
+
+@covers("core/data/sorted_ranges.py")
+def score() -> Decoder:
+    return Decoder([b"-1.5e3", b"0x1.8p1", b"+inf"], lambda data: _present(score_of(data) is not None), (Dropped,))
+
+
+@covers("server/glob.py")
+def key_pattern() -> Decoder:
+    return Decoder([b"user:*:[a-f]?", b"*a*a*[^\\]x]\\*b"], lambda data: matcher(data)(b"a" * 200), cost=10)
+
+
+@covers("server/http/values.py")
+def http_put() -> Decoder:
+    config = NodeConfig()
+
+    def decode(data: bytes) -> object:
+        return values.write_of(Request("PUT", "/", {}, {"Content-Type": JSON}, body=data), b"", config, 0)
+
+    with_context = b'{"value_base64": "YQ==", "context": "%b"}' % Context([(ACTOR, 3)]).token()
+    samples = [
+        b'{"value": "text", "ttl": 1.5, "flags": 3}',
+        b'{"value": {"a": [1]}, "content_type": "a/b"}',
+        with_context,
+    ]
+    return Decoder(samples, decode, (Refusal,))
+
+
+@covers("server/http/values.py")
+def http_batch() -> Decoder:
+    samples = [b'{"items": [{"key": "a", "value": 1}]}', b'{"keys": ["a", "b"]}']
+    return Decoder(samples, lambda data: (values.put_batch if b"items" in data else values.get_batch)(data), (Refusal,))
+
+
+@covers("server/http/parse.py")
+def http_query() -> Decoder:
+    config = NodeConfig()
+
+    def decode(data: bytes) -> object:
+        return values.write_of(Request("PUT", "/", parse.query_of(_text(data)), {}), b"", config, 0)
+
+    return Decoder([b"ttl=1.5e1&flags=%33&raw=true"], decode, (Refusal,))
+
+
+@covers("server/http/parse.py", "server/http/login.py")
+def http_header() -> Decoder:
+    def decode(data: bytes) -> object:
+        name, _, text = _text(data).partition(": ")
+        return parse.accepts(text, JSON), parse.matches(text, '"a"'), login.credentials_of({name: text})
+
+    samples = [b"Authorization: Basic YTpi", b"Authorization: Bearer a", b"Accept: */*;q=0.5", b'If-Match: W/"a", "b"']
+    return Decoder(samples, decode, (Refusal,))
