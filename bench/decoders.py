@@ -320,7 +320,7 @@ def _engine_file(pattern: str, incarnation: int) -> Decoder:
 
     def read(directory: Path) -> bool:
         if name.suffix == ".mdb":
-            _present(not verify(str(directory / name)))
+            _present(not verify(str(directory / name)))  # type: ignore[no-untyped-call]
         with closing(engines.Engines(directory, read_only=True)) as engine:
             _present(engine.position)  # the manifest has lost the flush: the commit log has it, or shows the gap
             pairs = zip(read_each(engine, list(rows)), rows.values(), strict=True)

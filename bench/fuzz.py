@@ -25,6 +25,7 @@ from typing import NoReturn
 from bench.decoders import DECODERS, Decoder
 
 HANG_S = 2.0
+HANG_IN_C_S = 20.0  # Python cannot interrupt a library, so SIGPROF ends the process
 # Lengths, types and numbers at their limits, invalid UTF-8, and deep nesting: in msgpack, JSON and RESP.
 TOKENS = (
     *(bytes([each]) for each in b'\x00\x01\x7f\x80\x90\x9f\xa0\xc0\xc1\xc3\xff"\\%*$-,=[{'),
@@ -116,11 +117,13 @@ def _try(decoder: Decoder, data: bytes, allowed: list[object] | None, result: Re
     result.inputs += 1
     try:
         signal.setitimer(signal.ITIMER_VIRTUAL, HANG_S)
+        signal.setitimer(signal.ITIMER_PROF, HANG_IN_C_S)
         try:
             value = decoder.decode(data)
             is_right = decoder.is_right(data, value) and (allowed is None or value in allowed)
         finally:
             signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+            signal.setitimer(signal.ITIMER_PROF, 0)
     except decoder.errors:
         result.refused += 1
     except Hang:
@@ -145,6 +148,7 @@ def main() -> None:
     if not DECODERS.keys() >= set(options.names):
         parser.error(f"the decoders are: {', '.join(DECODERS)}")
     faulthandler.enable()
+    faulthandler.register(signal.SIGPROF, chain=True)
     print(f"{'decoder':24} {'inputs':>9} {'repaired':>9} {'refused':>9} {'failures':>9}")
     results = []
     for name in options.names or DECODERS:

@@ -172,9 +172,9 @@ def disk(n3: Node, tmp_path: Path) -> Iterator[FileSystem]:
         n3.end()
 
 
-def flip_bit(file: Path, at: int) -> None:
+def flip_bit(file: Path, at: int, bit: int = 1) -> None:
     with file.open("r+b") as stream:
-        os.pwrite(stream.fileno(), bytes([os.pread(stream.fileno(), 1, at)[0] ^ 1]), at)
+        os.pwrite(stream.fileno(), bytes([os.pread(stream.fileno(), 1, at)[0] ^ bit]), at)
 
 
 def flush(engine: LsmEngine) -> FlushFailed | None:
@@ -376,7 +376,10 @@ def test_a_btree_that_is_cut_short_stops_the_start(n3: Node) -> None:
 @pytest.mark.parametrize("pattern", first_and_long("log", "identity", "topology", "engine/MANIFEST-*"))
 def test_a_flipped_bit_in_another_file_stops_the_start(n3: Node, pattern: str) -> None:
     file = n3.last_segment() if pattern == "log" else max(n3.data.glob(pattern))
-    flip_bit(file, file.read_bytes().index(b"only in the log") if pattern == "log" else 25)
+    if "MANIFEST" in pattern:  # the type of the second record: RocksDB itself would hang
+        flip_bit(file, 7 + int.from_bytes(file.read_bytes()[4:6], "little") + 6, 4)
+    else:
+        flip_bit(file, file.read_bytes().index(b"only in the log") if pattern == "log" else 25)
     line = n3.start_error()
     assert file.name in line and REPLACE in line
 

@@ -56,6 +56,7 @@ from ringwise.storage.walk import Rows, end_key, occupied_ranges, walk_engine
 FORMAT = 1
 _META_KEY = b"\xffringwise"  # behind all storage keys, which begin with a slot below 0x8000
 _meta = Struct(">HQQ")  # format, log position, greatest stamp; then `btree_position` as u64, if there is one
+_RECYCLED_TYPES = {5, 6, 7, 8, 11, 131}  # RocksDB's db/log_format.h
 _STAGING = "staging"
 _CONFIG = "rocksdict-config.json"
 _ENGINE_FILES = re.compile(
@@ -85,6 +86,8 @@ class LsmEngine:
         self._staging = self._path / _STAGING
         if not read_only:
             self._prepare_directory()
+        for manifest in self._path.glob("MANIFEST-*"):
+            _check_manifest(manifest)
         access = AccessType.read_only() if read_only else AccessType.read_write()
         self._options = _options(cache_bytes)
         self._links = ExitStack()
@@ -311,6 +314,20 @@ def _links_to(path: Path) -> Iterator[str]:
             if file.name != _CONFIG:
                 Path(directory, file.name).symlink_to(file)
         yield directory
+
+
+def _check_manifest(file: Path) -> None:
+    """Raises EngineDamaged if a record has a type of recycled logs. One flipped bit can do that, and RocksDB then spins for ever.
+
+    A record is `checksum u32 | length u16 | type u8 | content`, inside a block of 32 KiB.
+    """
+    with file.open("rb") as stream:
+        while block := stream.read(32 * 1024):
+            at = 0
+            while at + 7 <= len(block):
+                if block[at + 6] in _RECYCLED_TYPES:
+                    raise EngineDamaged(f"{file} is damaged")
+                at += 7 + int.from_bytes(block[at + 4 : at + 6], "little")
 
 
 def _up_to(end: bytes) -> ReadOptions:
