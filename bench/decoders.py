@@ -19,12 +19,13 @@ from typing import Any, get_args
 
 import hiredis
 import msgspec
-from lmdb.verify import VerifyError, verify
 from msgspec import inspect
 from xxhash import xxh3_64_digest, xxh32_digest, xxh32_intdigest
 
 from ringwise.cli.autoscaling.provider import Drain, decode_drain
 from ringwise.cli.dev_layout import ClusterState, Layout
+from ringwise.cli.transfer.entry import TransferError
+from ringwise.cli.transfer.json_lines import FileSource
 from ringwise.client import connection
 from ringwise.core.cluster.copies import parse_copies
 from ringwise.core.cluster.document import Document, Member, TopologyDamaged, TopologyTooNew, epoch_of
@@ -39,6 +40,7 @@ from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, Progress
 from ringwise.core.data.collection_supplement import merge_supplement, supplement
 from ringwise.core.data.counter import number_of
+from ringwise.core.data.hyperloglog import as_redis_dense
 from ringwise.core.data.keys import ENGINE_SHIFT, ENGINES, BucketIncarnation, split_storage_key, storage_key
 from ringwise.core.data.or_map import entry_of, score_bytes
 from ringwise.core.data.record import Delta, Record, Sibling
@@ -47,6 +49,7 @@ from ringwise.core.errors import BadContext, NotANumber, RecordDamaged, UnknownL
 from ringwise.core.gossip import packets
 from ringwise.core.peers import messages
 from ringwise.core.repair.hash_responder import unpack_slots
+from ringwise.core.replica import restore
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.peer_authentication import NotAMember, PasswordAuthenticator
 from ringwise.runtime.settings import StartError
@@ -55,7 +58,7 @@ from ringwise.server.http import login, parse, values
 from ringwise.server.http.message import JSON, Refusal, Request
 from ringwise.sim.disk import TornDisk
 from ringwise.sim.engine import Medium, ModelEngine
-from ringwise.storage import btree, cold_reads, compression, engines, entries, identity
+from ringwise.storage import backup, btree, cold_reads, compression, engines, entries, identity
 from ringwise.storage.commitlog import CommitLog
 from ringwise.storage.engine import read_each
 from ringwise.storage.errors import StorageError
@@ -243,13 +246,13 @@ def identity_file() -> Decoder:
 
 @covers("core/cluster/paxos.py")
 def topology_file() -> Decoder:
-    def restore(data: bytes | None) -> Paxos:
+    def load(data: bytes | None) -> Paxos:
         return Paxos(MEMBERS[0].id, Topology(), random.Random(0), data)
 
-    paxos = restore(None)
+    paxos = load(None)
     paxos.create_cluster(MEMBERS[0], b"c" * 16, 3)
     errors = (PaxosStateDamaged, TopologyDamaged, TopologyTooNew)
-    return Decoder([paxos.state()], lambda data: restore(data).state(), errors, True, _repair_checksum, cost=4)
+    return Decoder([paxos.state()], lambda data: load(data).state(), errors, True, _repair_checksum, cost=4)
 
 
 @covers("core/data/keys.py")
@@ -319,8 +322,6 @@ def _engine_file(pattern: str, incarnation: int) -> Decoder:
     (name,) = (name for name in files if name.match(pattern))
 
     def read(directory: Path) -> bool:
-        if name.suffix == ".mdb":
-            _present(not verify(str(directory / name)))  # type: ignore[no-untyped-call]
         with closing(engines.Engines(directory, read_only=True)) as engine:
             _present(engine.position)  # the manifest has lost the flush: the commit log has it, or shows the gap
             pairs = zip(read_each(engine, list(rows)), rows.values(), strict=True)
@@ -338,7 +339,7 @@ def _engine_file(pattern: str, incarnation: int) -> Decoder:
     return Decoder(
         [files[name]],
         decode,
-        (StorageError, VerifyError, Dropped),
+        (StorageError, Dropped),
         is_right=lambda _, is_same: is_same,
         is_file=True,
         cost=20,
@@ -357,9 +358,51 @@ def manifest_file() -> Decoder:
 
 @covers("storage/btree.py")
 def verified_btree_file() -> Decoder:
-    """A known limit: LMDB trusts the structure of its pages, so without `verify`, some of these files end the process or hide
-    a key. A running node does not verify (docs/disk-faults.md)."""
+    """As `ringwise check` opens it. A known limit: a running node does not verify the structure of LMDB's pages, so some of
+    these files would end it, or hide a key (docs/disk-faults.md)."""
     return _engine_file("data.mdb", ENGINES.index("btree") << ENGINE_SHIFT | 1)
+
+
+@covers("storage/backup.py")
+def backup_manifest() -> Decoder:
+    def decode(data: bytes) -> object:
+        with tempfile.TemporaryDirectory() as directory:
+            Path(directory, backup.MANIFEST).write_bytes(data)
+            return backup.Snapshot(Path(directory)).manifest
+
+    manifest = backup.Manifest("name", MEMBERS[0].id, first_document(b"c" * 16, MEMBERS[0]).encode(), 1, 2)
+    sample = records.with_checksum(msgspec.msgpack.encode(manifest))
+    return Decoder([sample], decode, (StorageError, TopologyTooNew), True, _repair_checksum, cost=10)
+
+
+@covers("core/replica/restore.py", "core/data/validation.py")
+def restored_record() -> Decoder:
+    def decode(data: bytes) -> object:
+        return restore._checked(bytearray(msgspec.msgpack.encode([(RKEY, data)])))
+
+    return Decoder([*RECORDS, DELTA], decode, (RecordDamaged,), True, _repair_record)
+
+
+@covers("cli/transfer/json_lines.py")
+def export_line() -> Decoder:
+    def decode(data: bytes) -> object:
+        with closing(FileSource()) as source:
+            source.load([data])
+            return [list(source.read("0", keys)) for keys in source.pages("0")]
+
+    samples = [
+        b'{"bucket":"0","key":"k","type":"string","value":"a","siblings":[{"value":"b"}],"expires_at_ms":4102444800000}',
+        b'{"bucket":"0","key":{"base64":"/wA="},"type":"zset","value":[["ann",1.5],["ben","inf"]]}',
+        b'{"bucket":"sessions","rules":{"policy":"lww","ttl":3600}}',
+    ]
+    return Decoder(samples, decode, (TransferError,), cost=2)
+
+
+@covers("core/data/hyperloglog.py")
+def redis_hyperloglog() -> Decoder:
+    sparse = b"HYLL\1" + bytes(11) + b"\x84\x00\x7f\xfd"
+    samples = [sparse, _present(as_redis_dense(sparse))]
+    return Decoder(samples, lambda data: _present(as_redis_dense(data)), (Dropped,), cost=4)
 
 
 # -- records, on disks and between nodes

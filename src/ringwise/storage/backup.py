@@ -27,7 +27,7 @@ from ringwise.core.cluster.topology import Replicas, Topology
 from ringwise.core.consistency import EACH
 from ringwise.core.data import register, versions
 from ringwise.core.data.keys import BUCKET_BYTES, MEMORY, BucketIncarnation
-from ringwise.core.data.record import CHECKSUM_BYTES, encoded, with_checksum
+from ringwise.core.data.record import CHECKSUM_BYTES, UNDECODABLE, encoded, with_checksum
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engines import Engines
 from ringwise.storage.errors import BackupUnusable, UnknownFormat
@@ -130,7 +130,7 @@ class Snapshot:
             if self.manifest.format != FORMAT:
                 raise UnknownFormat(f"the backup in {path}", self.manifest.format, FORMAT)
             self.document = Document.decode(self.manifest.document)
-        except (OSError, msgspec.MsgspecError, TopologyDamaged) as error:
+        except (OSError, TopologyDamaged, *UNDECODABLE) as error:
             raise BackupUnusable(f"{path / MANIFEST} cannot be read: {error}") from error
 
     def rows(self) -> Iterator[StoredRow]:

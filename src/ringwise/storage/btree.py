@@ -23,6 +23,7 @@ from struct import Struct
 from typing import Any
 
 import lmdb
+from lmdb.verify import VerifyError, verify
 from xxhash import xxh3_128_digest, xxh32_intdigest
 
 from ringwise.core.cluster.ring import ALL_SLOTS
@@ -58,6 +59,9 @@ class BtreeEngine:
         self.position = 0  # of the log, at the last complete flush
         self._state = b""
         try:
+            # LMDB trusts the structure of its pages, and can crash on damage. A node's start has no time to read them all.
+            if read_only and (problems := verify(str(path / DATA_FILE))):  # type: ignore[no-untyped-call]
+                raise EngineDamaged(f"{path / DATA_FILE} is damaged: {problems[0]}")
             self._db = lmdb.open(
                 str(path),
                 map_size=max(1 << 40, 2 * shutil.disk_usage(path).total),  # addresses, and no memory
@@ -65,7 +69,7 @@ class BtreeEngine:
                 lock=not read_only,
                 readahead=False,  # neighbours in the file are no neighbours in time
             )
-        except (lmdb.Error, OSError) as error:
+        except (lmdb.Error, VerifyError, OSError) as error:
             raise EngineDamaged(f"the storage engine in {path} does not open: {error}") from error
         try:
             self._check_size(read_only)
