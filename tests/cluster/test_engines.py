@@ -5,7 +5,9 @@ from __future__ import annotations
 import random
 from typing import Any
 
+import pytest
 import redis
+from bench import engines
 
 from .conftest import Cluster, until
 
@@ -94,3 +96,10 @@ def test_a_cache_keeps_its_limit_and_its_used_keys_and_repair_brings_nothing_bac
         assert client.get("page:59:0") is not None
         assert client.hset("in parts", mapping={number: rng.randbytes(900) for number in range(1100)}) == 1100
         assert client.hlen("in parts") == 0
+
+
+def test_the_short_form_of_the_benchmarks(capsys: pytest.CaptureFixture[str]) -> None:
+    engines.run(["bloom"], 0.05)
+    engines.run(["start"], 0.002)
+    printed = capsys.readouterr().out
+    assert "block reads saved" in printed and printed.count("first answer") == 4

@@ -40,9 +40,7 @@ def _rules(command: F) -> F:
         click.option(
             "--max-mb", type=int, metavar="MIB", help="Engine memory: the limit on each node.  [default: 256]"
         ),
-        click.option(
-            "--engine", help="Of a new bucket: lsm; btree, for mostly reads; memory, for a cache.  [default: lsm]"
-        ),
+        click.option("--engine", help="Of a new bucket: lsm, btree, or memory for a cache.  [default: lsm]"),
         click.option(
             "--ttl",
             type=click.IntRange(min=0),
