@@ -20,7 +20,7 @@ from ringwise.core.data.record import Dot
 from ringwise.core.operations.sets import AddMembers
 from ringwise.sim.scenario import LONG_TURN_MS, MIXES, Scenario
 from ringwise.sim.simulator import run
-from ringwise.storage.store import Store
+from ringwise.storage.replay import Replay
 
 FIRST = len(MIXES)  # the first seed in which all collections are indexed (simulator.run)
 
@@ -68,7 +68,7 @@ def only_the_last_change_sent(patch: Patch) -> None:
 
 def replay_without_the_base(patch: Patch) -> None:
     """A restart takes a delta in the log for the whole record."""
-    patch.setattr(Store, "_read_now", lambda _self, _slot, _rkey: b"")
+    patch.setattr(Replay, "_read_now", lambda _self, _slot, _rkey: b"")
 
 
 def changes_of_the_other_side_lost_in_a_merge(patch: Patch) -> None:

@@ -143,7 +143,9 @@ def test_no_deleted_value_comes_back(scenario: Scenario) -> None:
 def test_empty_collections_are_removed_and_others_stay() -> None:
     """Most collections have one member or none, since there are many of them, and more removals than additions."""
     removed: set[bytes] = set()
-    for seed in (1, 2, 3):
+    for seed in range(1, 11):
+        if seed > 3 and len(removed) == 3:  # not every history leaves each type empty
+            break
         scenario = Scenario(nodes=(3, 5)[seed % 2], mix=EMPTY, collection=True, hints=True, repairs=True)
         simulation = Simulation(seed, scenario, random.Random(seed))
         simulation.run()

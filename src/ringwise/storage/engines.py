@@ -46,7 +46,7 @@ class Engines:
         self.lsm = LsmEngine(path / LSM_DIRECTORY, cache_bytes, open_files_max, read_only)
         self.btree: BtreeEngine | None = None
         self._btree_path = path / BTREE_DIRECTORY
-        self._has_journal: bool = self._journal(self.lsm.btree_position).exists()  # from before the start
+        self._has_journal: bool = self._journal(self.lsm.btree_position).exists()  # the B-tree may lack its rows
         try:
             self._open_btree(read_only)
         except BaseException:
@@ -129,6 +129,7 @@ class Engines:
             btree = self.btree = self.btree or self._create_btree()
             self._write_journal(runs, position)
             tables.finish(position, stamp, btree_position=position)
+            self._has_journal = True
             # Run by run, because to free them all at once would hold the interpreter lock.
             btree.write((pair for _ in range(len(runs)) for pair in runs.popleft()), position)
             for journal in self._btree_path.glob(_JOURNAL + "*"):

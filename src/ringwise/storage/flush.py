@@ -20,7 +20,7 @@ from ringwise.core.data.keys import storage_key
 from ringwise.core.data.record import Indexed
 from ringwise.core.data.versions import max_stamp
 from ringwise.storage.cache import RecordCache
-from ringwise.storage.engine import Engine, FlushWriter, Worker
+from ringwise.storage.engine import Engine, FlushWriter, Pairs, Worker
 from ringwise.storage.errors import FlushFailed
 
 RUN_RECORDS = 128  # of 2 to 3 µs each, so that a slice of a millisecond ends in time
@@ -29,7 +29,6 @@ ENCODED_ON_LOOP = 64 * 1024  # bytes: a millisecond or two; larger collections g
 EMPTY_SLOTS_AT_ONCE = 64
 
 _EMPTY: dict[bytes, bytes] = {}
-_Pairs = list[tuple[bytes, bytes]]
 
 
 class Flush:
@@ -112,8 +111,8 @@ class Flush:
         self._writing = False
         self._worker.submit(lambda: writer.finish(self._position, self._stamp), self._finished)
 
-    def _add(self, writer: FlushWriter, pairs: _Pairs) -> Iterator[None]:
-        run: _Pairs = []
+    def _add(self, writer: FlushWriter, pairs: Pairs) -> Iterator[None]:
+        run: Pairs = []
         size = 0
         for key, record in pairs:
             if isinstance(record, Indexed):
@@ -162,12 +161,12 @@ class Flush:
         tables.clear()
 
 
-def _sorted_pairs(slot: int, table: dict[bytes, bytes]) -> Iterator[_Pairs]:
+def _sorted_pairs(slot: int, table: dict[bytes, bytes]) -> Iterator[Pairs]:
     """(storage key, record) of a slot in ascending order, in short runs. Empty runs only divide the work into steps."""
     if len(table) <= RUN_RECORDS:
         yield sorted([(storage_key(slot, rkey), record) for rkey, record in table.items()])
         return
-    runs: list[_Pairs] = []
+    runs: list[Pairs] = []
     records = iter(table.items())
     while run := [(storage_key(slot, rkey), record) for rkey, record in islice(records, RUN_RECORDS)]:
         runs.append(sorted(run))
