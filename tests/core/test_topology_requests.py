@@ -79,7 +79,7 @@ def test_t3_the_last_incarnation_refuses_another() -> None:
     rules = [BucketRules(incarnation=INCARNATION_MAX - 1)]
     last = document_changes.flush(msgspec.structs.replace(before, buckets=rules), 0)
     assert last.bucket(0).prefix == b"\0\0\x3f\xff\xff\xff", "the upper two bits name the engine"
-    with pytest.raises(ChangeRefused, match="4,294,967,295 times"):
+    with pytest.raises(ChangeRefused, match="1,073,741,823 times"):
         document_changes.flush(last, 0)
 
 
