@@ -60,6 +60,7 @@ class ReadCoordinator(NodeProtocol):
         self.open: dict[int, ReadBatch] = {}  # by bucket, owners and level
         # B1: row keys of all unanswered reads of clients, and of some reads that were answered a moment ago.
         self.recent = self._new_reads, self._old_reads = set[bytes](), set[bytes]()
+        self._epoch = self._topology.epoch  # of the last document that was applied
         self._newest_sent = 0  # the last batch that was sent when `_old_reads` was last emptied
         self._update_reads: set[bytes] = set()  # row keys that updates read, in open batches
 
@@ -205,10 +206,11 @@ class ReadCoordinator(NodeProtocol):
             self.quorum.send(batch)
 
     def apply_topology(self, change: TopologyChange) -> None:
-        """T5: reads of flushed buckets begin again, and all reads if slots have other owners. A read has no effect, so it may."""
+        """T5: reads of flushed buckets begin again, and others if slots have other owners. A read has no effect, so it may."""
         self._row_key = self._buckets.home.row_key
         sent, opened = self.quorum.sent, self.open
-        begun = [batch for batch in (*sent.values(), *opened.values()) if _is_concerned(batch, change)]
+        begun = [batch for batch in (*sent.values(), *opened.values()) if self._is_concerned(batch, change)]
+        self._epoch = self._topology.epoch
         for batch in begun:
             sent.pop(batch.id, None)
         self.open = {code: batch for code, batch in opened.items() if batch not in begun}
@@ -220,10 +222,13 @@ class ReadCoordinator(NodeProtocol):
                     key, sink, index = key_of(batch.rkeys[i]), batch.sinks[i], batch.indexes[i]
                     self.get(key, batch.level, sink, index, batch.bucket, ordered=False, raw=i in batch.raw)
 
+    def _is_concerned(self, batch: ReadBatch, change: TopologyChange) -> bool:
+        if batch.rkeys and batch.rkeys[0][:BUCKET_BYTES] in change.ended:
+            return True
+        if change.moved and batch.asked_all:  # B1: a write has followed, which a second read would show
+            return any(self._topology.changed[slot] > self._epoch for slot in batch.slots)
+        return change.moved
+
 
 def _meet_each_majority(nodes: PreferenceList, replicas: Replicas) -> bool:
     return sum(owner not in nodes for owner in replicas.owners) < replicas.needed(MAJORITY)
-
-
-def _is_concerned(batch: ReadBatch, change: TopologyChange) -> bool:
-    return change.moved or (bool(batch.rkeys) and batch.rkeys[0][:BUCKET_BYTES] in change.ended)
