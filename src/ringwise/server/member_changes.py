@@ -73,7 +73,7 @@ class MembersChange:
             fail(gather)
 
     def _changed(self, gather: Gather) -> None:
-        if self._start and not gather.records[0] and self.call.node.bucket.rules.max_mb:
+        if self._start and not gather.records[0] and self.call.node.bucket.rules.evicts:
             self._is_evicted = True
         self._total += self.count(before(gather, self.view) or {}, self._part())
         self._start += MEMBERS_AT_ONCE * self.step

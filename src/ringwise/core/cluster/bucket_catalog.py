@@ -23,7 +23,7 @@ from ringwise.core.cluster.ring import OWN_NUMBERS, OWN_NUMBERS_EACH, slot_in, s
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import LOCAL_QUORUM, QUORUM, Level
 from ringwise.core.data import versions
-from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, MEMORY, BucketIncarnation, position_of
+from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, BucketIncarnation, position_of
 from ringwise.core.data.record import Sibling
 from ringwise.core.errors import NoSuchBucket
 
@@ -140,7 +140,7 @@ class BucketCatalog:
 
     def memory_rules(self) -> dict[bytes, BucketRules]:
         """The rules of the buckets with the engine `memory`, by prefix."""
-        return {bucket.prefix: bucket.rules for bucket in self._buckets.values() if bucket.rules.engine == MEMORY}
+        return {bucket.prefix: bucket.rules for bucket in self._buckets.values() if bucket.rules.evicts}
 
     def get(self, number: int) -> Bucket | None:
         return self._buckets.get(number)

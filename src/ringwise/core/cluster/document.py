@@ -26,7 +26,7 @@ import msgspec
 
 from ringwise.core.cluster.copies import Copies, copies_in
 from ringwise.core.cluster.ring import ALL_SLOTS, OWN_SLOTS, SLOTS
-from ringwise.core.data.keys import FLUSHES_MASK, BucketIncarnation
+from ringwise.core.data.keys import FLUSHES_MASK, MEMORY, BucketIncarnation
 from ringwise.wire.frame import MALFORMED
 
 NodeId = bytes  # six random bytes: the identity of a data directory (T3)
@@ -94,6 +94,11 @@ class BucketRules(msgspec.Struct, array_like=True, frozen=True):
     max_mb: int = 0  # on each node
     eviction: str = ""
     log: bool = True  # the commit log gets the values
+
+    @property
+    def evicts(self) -> bool:
+        """Whether owners may drop keys to stay within `max_mb` (S7)."""
+        return self.engine == MEMORY
 
     @property
     def flushes(self) -> int:

@@ -18,7 +18,7 @@ from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.forming import Forming
-from ringwise.core.consistency import Level
+from ringwise.core.consistency import Level, level_named
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.coordinator.read import ReadCoordinator
@@ -150,7 +150,7 @@ class _Update(_Phases, BatchReader):
     _arguments: Arguments
     _differs: bool = field(init=False, default=False)  # fewer than R owners have all of the record
     _is_read_again: bool = field(init=False, default=False)
-    all_answered: bool = field(init=False, default=True)  # the second read, if there was one
+    all_answered: bool = field(init=False, default=True)  # False if an owner was missing in the second read
 
     def owners_differ(self, index: int) -> None:
         self._differs = True
@@ -166,7 +166,7 @@ class _Update(_Phases, BatchReader):
             if is_register(record):  # V10
                 update._run_in_register()
                 continue
-            if not record and update._bucket.rules.max_mb and not update._is_read_again:
+            if not record and update._bucket.rules.evicts and not update._is_read_again:
                 update._read_again()
                 continue
             update._read_record = record
@@ -199,7 +199,7 @@ class _Update(_Phases, BatchReader):
         owner, which the next read could show."""
         self._is_read_again = True
         count, self.all_answered = self._coordinator.near_owners(self._key, self._bucket)
-        level, about = Level.parse(b"r=%d,w=1" % max(1, count)), partial(names_in, self._name, self._arguments)
+        level, about = level_named(b"r=%d,w=1" % max(1, count)), partial(names_in, self._name, self._arguments)
         self._coordinator.reads.get(
             self._key, level, _SecondRead(self), 0, self._bucket, about, ordered=False, raw=True
         )

@@ -273,7 +273,7 @@ class CatchUp(NodeProtocol):
             self._reply(link, message, b"", messages.OVERLOADED)
 
     def _make_room(self) -> bool:
-        """Whether one more supplement may be made. One that was sent to its end gives way."""
+        """Returns whether one more supplement fits. If necessary, drops the oldest one that was sent completely."""
         if len(self._in_progress) + len(self._supplements) < SUPPLEMENTS_MAX:
             return True
         sent = [(each.used_ms, key) for key, each in self._supplements.items() if each.is_sent]

@@ -195,7 +195,7 @@ class Replica(NodeProtocol):
         return state
 
     def _merge_fetched(self, link: Link, slot: int, rkey: bytes, change: bytes, _state: bytes | None) -> None:
-        """An evicted collection may be back, but from before this change."""
+        """Applies a change to an evicted collection that was fetched again, because the fetched state may lack it."""
         local = self._store.find(slot, rkey)
         if local and not (is_register(local) or self._store.failed) and rkey[:BUCKET_BYTES] in self._live:
             state = self._merge(link, slot, rkey, local, change, 0, [])

@@ -126,7 +126,7 @@ class Store(Protocol):
 
     @property
     def memory_keys(self) -> int:
-        """The number of keys in these."""
+        """The number of keys in `memory` buckets."""
 
     def victim(self) -> tuple[int, bytes, bytes] | None:
         """(slot, row key, record) that should be evicted next; None if all `memory` buckets are within their limits."""

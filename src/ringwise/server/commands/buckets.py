@@ -177,7 +177,7 @@ def described(rules: BucketRules) -> dict[bytes | str, Value]:
         "cache_ms": rules.cache_ms,
         "engine": rules.engine,
         "flushes": rules.flushes,
-        **(of_memory if rules.max_mb else {}),
+        **(of_memory if rules.evicts else {}),
     }
 
 
