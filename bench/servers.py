@@ -7,7 +7,6 @@ measured next.
 """
 
 import os
-import random
 import shutil
 import signal
 import socket
@@ -21,6 +20,7 @@ from pathlib import Path
 
 import hiredis
 from bench.generator import command
+from bench.ports import free_base, free_ports
 
 START_SECONDS_MAX = 60.0
 STOP_SECONDS_MAX = 30.0
@@ -90,21 +90,6 @@ def machine_cpu_seconds() -> float:
 
 def rss_bytes(pids: Sequence[int]) -> int:
     return sum(int(Path(f"/proc/{pid}/statm").read_text().split()[1]) for pid in pids) * PAGE_BYTES
-
-
-def free_ports(offsets: Sequence[int]) -> int:
-    """A port P below the ephemeral range with every P + offset free.
-
-    Another process may still take one before we do.
-    """
-    rng = random.Random(os.getpid() ^ time.monotonic_ns())
-    for _ in range(200):
-        first = rng.randrange(12_000, 28_000)
-        with ExitStack() as sockets, suppress(OSError):
-            for offset in offsets:
-                sockets.enter_context(socket.socket()).bind(("127.0.0.1", first + offset))
-            return first
-    raise BenchmarkError("no free ports found")
 
 
 @dataclass
@@ -256,8 +241,7 @@ def ringwise(
     binary = Path(sys.executable).with_name("ringwise")
     if not binary.exists():
         raise BenchmarkError(f"{binary} is missing: run make setup")
-    # Clients, HTTP and peers each count up from a port of their own, a thousand apart.
-    first = free_ports([base + node for base in (0, 1000, 2000, 3000, 4000) for node in range(nodes)])
+    first = free_base(nodes)
     ports = [first + node for node in range(nodes)]
     directory.mkdir(parents=True)
     options = [
@@ -349,7 +333,7 @@ def serve(
     stack: ExitStack, directory: Path, *options: str, behind: Sequence[str] = (), data: dict[int, Path] | None = None
 ) -> list[Node]:
     """Three nodes, each a `ringwise serve` of its own; `data` says where some of them keep theirs."""
-    first = free_ports([base + node for base in (0, 1000, 2000, 3000) for node in range(NODES)])
+    first = free_base(NODES)
     directory.mkdir(parents=True, exist_ok=True)
     nodes = []
     for number in range(NODES):

@@ -3,10 +3,17 @@
 from __future__ import annotations
 
 import gc
+import os
+import sys
 from collections.abc import Iterator
 
 import pytest
+from bench import ports
 from hypothesis import settings
+
+# Without cached bytecode, each of the many hundred processes that tests start would compile Ringwise again.
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+sys.dont_write_bytecode = False
 
 # How long an example takes depends on what else the machine does.
 settings.register_profile("short", deadline=None, max_examples=40)
@@ -20,7 +27,7 @@ PLANTED_SHARE = 4
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--long", action="store_true", help="all planted faults, and more examples for each property")
+    parser.addoption("--long", action="store_true", help="also the long tests, all planted faults, and more examples")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -29,14 +36,23 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """The whole suite has every fourth planted fault that is found soon, unless it is a long run (`make long`)."""
-    if config.getoption("--long") or len(items) < WHOLE_SUITE:
+    """Without --long, long tests are left out, and the whole suite has only a share of the planted faults that are found soon."""
+    if config.getoption("--long"):
         return
-    planted = [item for item in items if isinstance(item, pytest.Function) and item.name.startswith(PLANTED)]
-    found_soon = [item for item in planted if item.callspec.params.get("seeds", 0) in range(FEW_SEEDS + 1)]
-    left_out = set(planted) - set(found_soon[::PLANTED_SHARE])
-    config.hook.pytest_deselected(items=sorted(left_out, key=lambda item: item.nodeid))
+    left_out = {item for item in items if item.get_closest_marker("long")}
+    if len(items) >= WHOLE_SUITE:
+        planted = [item for item in items if isinstance(item, pytest.Function) and item.name.startswith(PLANTED)]
+        found_soon = [item for item in planted if item.callspec.params.get("seeds", 0) in range(FEW_SEEDS + 1)]
+        left_out |= set(planted) - set(found_soon[::PLANTED_SHARE])
+    config.hook.pytest_deselected(items=[item for item in items if item in left_out])
     items[:] = [item for item in items if item not in left_out]
+
+
+@pytest.fixture(autouse=True)
+def reserved_ports() -> Iterator[None]:
+    """A test gives its ports back. Fixtures of a wider scope are set up before this one, and keep theirs."""
+    with ports.scope():
+        yield
 
 
 @pytest.fixture(autouse=True, scope="module")

@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from bench.ports import free_ports
 from click.testing import CliRunner
 
 from ringwise.cli import cli
@@ -207,10 +208,8 @@ def test_a_call_tells_errors_from_silence() -> None:
         ping(_answering(b"+OK\r\n+PONG\r\n"))
     with pytest.raises(UnreachableError, match="it wants TLS: name the authority"):
         ping(_answering(b"\x15\x03\x03\x00\x02\x02\x46"))
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
     with pytest.raises(UnreachableError, match="refused"):
-        ping(port)
+        ping(free_ports())
 
 
 @pytest.mark.parametrize(

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import os
-import random
 import re
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -18,6 +15,7 @@ from typing import Any
 
 import pytest
 import redis
+from bench.ports import free_base
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
@@ -41,21 +39,6 @@ def until(condition: Callable[[], bool], what: str, patience_s: float = PATIENCE
     while not condition():
         assert time.monotonic() < deadline, f"waited {patience_s:.0f} s for: {what}"
         time.sleep(0.02)
-
-
-def free_base(nodes: int = 3) -> int:
-    """A port P such that P, P+1000, … P+4000 and the next of each are free; below those that the system hands out."""
-    while True:
-        base = random.randrange(10_000, 28_000, 10)
-        with contextlib.ExitStack() as stack:
-            try:
-                for offset in (0, 1000, 2000, 3000, 4000):
-                    for port in range(base + offset, base + offset + nodes):
-                        listener = stack.enter_context(socket.socket())
-                        listener.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-            return base
 
 
 def run_bench(name: str, figures: Path, *options: str) -> tuple[Any, str]:

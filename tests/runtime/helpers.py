@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import Callable
+
+from bench import ports
 
 PATIENCE_S = 30.0  # of a busy machine
 
@@ -29,8 +30,5 @@ async def until(condition: Callable[[], bool]) -> None:
 
 
 def free_ports(count: int) -> list[int]:
-    listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [listener.getsockname()[1] for listener in listeners]
-    for listener in listeners:
-        listener.close()
-    return ports
+    first = ports.free_ports(range(count))
+    return list(range(first, first + count))
