@@ -33,7 +33,7 @@ VALUES = {f"key:{number}": random.Random(number).randbytes(20_000) for number in
 LARGE = random.Random(0).randbytes(500_000)[::-1]
 REPLACE = "'ringwise replace n3'"
 
-long = pytest.mark.skipif("not config.getoption('--long')", reason="only with --long")
+long = pytest.mark.long
 
 
 def first_and_long(first: str, *others: str) -> list[object]:
