@@ -10,6 +10,8 @@ import pytest
 from click.testing import CliRunner
 from tests.server.fake import Connection, FakeNode
 
+from ringwise import __version__
+from ringwise.cli import cli
 from ringwise.cli.node_client import NodeClient, NodeError, Reply
 from ringwise.cli.status import ATTENTION, ChangeStatus, ClusterStatus, MemberStatus, status
 
@@ -98,3 +100,13 @@ def test_members_of_one_host_stand_together(
 def test_a_change_tells_its_bytes() -> None:
     change = ChangeStatus(["n4"], [], [], [], planning=False, moves=4_000, moves_left=3_000, slot_bytes=2_000.0)
     assert str(change) == "n4 joins: 1,000 of 4,000 slots moved (25%), about 2 MB of 8 MB"
+
+
+def test_versions_are_told_apart(monkeypatch):
+    connection = Connection(FakeNode())
+    connection.run("HELLO", "3")
+    monkeypatch.setattr(NodeClient, "call", lambda _node, *arguments, **_: answer(connection, arguments))
+    assert CliRunner().invoke(cli, ["--version"]).output == f"ringwise {__version__}\n" != "ringwise 0.1.0\n"
+    assert f"version {__version__}," in CliRunner().invoke(status).output
+    monkeypatch.setattr("ringwise.server.commands.server_info.__version__", "0.1.0")
+    assert json.loads(CliRunner().invoke(status, ["--json"]).output)["members"][0]["version"] == "0.1.0+10cd5ed"

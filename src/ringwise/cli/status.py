@@ -52,6 +52,7 @@ class MemberStatus:
     slots: int = 0
     slots_planned: int = 0  # after the change that is under way
     conditions: dict[str, str] = field(default_factory=dict)  # by name: what is wrong with it / what to do
+    version: str = ""  # of Ringwise
 
 
 @dataclass
@@ -221,7 +222,7 @@ def _member_status(node: NodeClient, known: dict[str, str], line: str) -> Member
     except NodeError as error:
         member.refusal = error.reason
         return member
-    member.answers = True
+    member.answers, member.version = True, _version(info)
     member.id, member.name, member.epoch = info["node_id"], info["node"], int(info["epoch"])
     member.members_up, member.clients = int(info["members_up"]), int(info["connected_clients"])
     member.commands, member.uptime_s = int(info["total_commands_processed"]), int(info["uptime_in_seconds"])
@@ -233,6 +234,14 @@ def _member_status(node: NodeClient, known: dict[str, str], line: str) -> Member
     prefix = "condition_"
     member.conditions = {name.removeprefix(prefix): text for name, text in info.items() if name.startswith(prefix)}
     return member
+
+
+def _version(info: dict[str, str]) -> str:
+    """Two releases call themselves 0.1.0, and need different upgrades. Only the later one knows data centres."""
+    version = info["ringwise_version"]
+    if version == "0.1.0":
+        return f"{version}+{'10cd5ed' if 'datacenter' in info else '0f4377a'}"
+    return version
 
 
 def _attention(cluster: ClusterStatus) -> list[str]:
@@ -294,8 +303,11 @@ def _print(cluster: ClusterStatus) -> None:
     console = terminal()
     state = "formed" if cluster.formed else "forming"
     named = f", {cluster.named_buckets} named buckets" if cluster.named_buckets else ""
+    versions = sorted({member.version for member in cluster.members if member.answers})
+    common = f", version {versions[0]}" if len(versions) == 1 else ""
     console.print(
-        f"cluster {cluster.cluster}, epoch {cluster.epoch}, {state}, {cluster.replicas} copies of each key{named}"
+        f"cluster {cluster.cluster}{common}, epoch {cluster.epoch}, {state}, {cluster.replicas} copies of each key{named}",
+        soft_wrap=True,
     )
     columns: tuple[str, ...] = ("member", "state", "gossip", "redis", "peers", "epoch", "clients", "commands", "up")
     rows: list[tuple[str, ...]] = []
@@ -311,6 +323,10 @@ def _print(cluster: ClusterStatus) -> None:
     elif 1 < len(set(hosts)) < len(hosts):  # some host has several members
         columns, rows = ("host", *columns), _grouped(hosts, rows)
     print_table(console, columns, rows)
+    if len(versions) > 1:
+        for version in versions:
+            names = ", ".join(member.name for member in cluster.members if member.version == version)
+            console.print(f"version {version}: {names}", soft_wrap=True)
     waiting = sum(member.reap_waiting for member in cluster.members)
     if waiting:
         blockers = sorted({name for member in cluster.members for name in member.reap_waits_for.split(",") if name})
