@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import ssl
 from collections.abc import Callable
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -146,6 +147,6 @@ def test_a_renewed_certificate_is_used_and_an_unusable_one_is_a_condition(tmp_pa
 
 def test_a_certificate_that_ends_soon_is_a_condition(monkeypatch: pytest.MonkeyPatch) -> None:
     own, conditions = certificates(), Conditions()
-    monkeypatch.setattr("ringwise.runtime.tls.WARNING_TIME", own._expires - own._expires.replace(year=2000))
+    monkeypatch.setattr("ringwise.runtime.tls.WARNING_TIME", timedelta(days=10_000))
     own.refresh(conditions)
     assert [condition.name for condition in conditions.all()] == ["certificate_expires"]

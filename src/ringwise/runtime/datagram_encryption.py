@@ -29,17 +29,25 @@ class DatagramCipher:
     """Encrypts with this node's key, and decrypts with the keys of its peers."""
 
     def __init__(self, node: NodeId) -> None:
-        self.key = AESGCM.generate_key(KEY_BITS)
         self._node = node
-        self._cipher = AESGCM(self.key)
         self._last_number = 0
         self._senders: dict[NodeId, _Sender] = {}
+        self.renew()
+
+    def renew(self) -> None:
+        """Draws a new key, and drops the datagrams of each peer until its next Hello."""
+        self.key = AESGCM.generate_key(KEY_BITS)
+        self._cipher = AESGCM(self.key)
+        for sender in self._senders.values():
+            sender.is_trusted = False
 
     def add_sender(self, node: NodeId, key: bytes) -> None:
         """Stores the key from a peer's Hello; raises ValueError if it is malformed."""
         sender = self._senders.get(node)
         if sender is None or sender.key != key:  # a second link brings the same key, and must not reset the window
             self._senders[node] = _Sender(key)
+        else:
+            sender.is_trusted = True
 
     def encrypt(self, payload: bytes, receiver: NodeId) -> bytes:
         """The datagram for one receiver."""
@@ -52,7 +60,7 @@ class DatagramCipher:
         """The payload, or None if the datagram has to be dropped."""
         head = datagram[:HEAD_BYTES]
         sender = self._senders.get(head[:NODE_ID_BYTES])
-        if sender is None or len(datagram) < OVERHEAD_BYTES:
+        if sender is None or not sender.is_trusted or len(datagram) < OVERHEAD_BYTES:
             return None
         number = head[NODE_ID_BYTES:]
         try:
@@ -68,6 +76,7 @@ class _Sender:
     def __init__(self, key: bytes) -> None:
         self.key = key
         self.cipher = AESGCM(key)
+        self.is_trusted = True
         self._newest = 0
         self._window = 0  # bit i stands for the number newest - i
 

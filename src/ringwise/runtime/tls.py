@@ -3,15 +3,18 @@
 Clients check the certificate of the node, and show a password. Peers check that the certificate of the other is of the same
 authority. They ignore the names in it, because members may move, and the Hello says which member it is.
 
-A new certificate on disk is used within a minute, without a restart.
+New files on disk are used within a minute, without a restart. They get new contexts, because OpenSSL only adds to a context: it
+would keep each authority, and a certificate for each type of key.
 """
 
 from __future__ import annotations
 
+import re
 import ssl
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import Any
 
 from ringwise.core.status_conditions import Conditions
 from ringwise.runtime import log
@@ -20,6 +23,7 @@ from ringwise.runtime.settings import StartError
 
 RECORD_BYTES_MAX = 16 * 1024  # of plaintext, by the protocol
 WARNING_TIME = timedelta(days=14)  # before a certificate expires
+_PEM_BODY = re.compile(rb"CERTIFICATE-----([^-]+)-----END")
 
 
 class TlsSocket(ssl.SSLSocket):
@@ -96,12 +100,11 @@ class TlsAuthenticator:
         return datetime.fromtimestamp(ssl.cert_time_to_seconds(str(certificate["notAfter"])), UTC)
 
 
-class Certificates:
-    """The certificate of this node, its key, and the authority of the cluster. `clients` is the TLS context for clients."""
+class _Contexts:
+    """The contexts for one content of the files."""
 
     def __init__(self, certificate: Path, key: Path, authority: Path) -> None:
-        """Reads the files; raises StartError if they are unusable, or other members would refuse the certificate."""
-        self._files = (certificate, key, authority)
+        """Raises StartError if the files are unusable, or other members would refuse the certificate."""
         self.clients = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         self.clients.sslsocket_class = TlsSocket
         self._accepting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -110,33 +113,79 @@ class Certificates:
         self._dialling.check_hostname = False
         for context in (self.clients, self._accepting):
             context.options |= ssl.OP_NO_RENEGOTIATION
-        self._file_times = self._read_file_times()
-        self._load()
+        try:
+            for context in (self.clients, self._accepting, self._dialling):
+                context.load_cert_chain(certificate, key, password=lambda: b"")  # never asks on the terminal
+            for context in (self._accepting, self._dialling):
+                context.load_verify_locations(authority)
+            # `get_ca_certs` would leave out a self-signed certificate that is trusted directly.
+            self.authorities = {b"".join(body.split()) for body in _PEM_BODY.findall(authority.read_bytes())}
+        except ssl.SSLError as error:
+            raise StartError(
+                f"--tls-cert {certificate}, --tls-key {key}, --tls-ca {authority} do not fit together, or are no PEM files: "
+                f"{reason_of(error)}"
+            ) from error
+        except OSError as error:
+            missing = next((file for file in (certificate, key, authority) if not file.is_file()), certificate)
+            raise StartError(f"cannot read {missing}: {error.strerror}") from error
+        try:
+            acceptor = self.authenticator(False)
+            _shake_hands(self.authenticator(True), acceptor)
+            self.expires = acceptor.peer_certificate_expires()
+        except NotAMember as refusal:
+            raise StartError(f"other members would refuse the certificate {certificate}: {refusal}") from refusal
+
+    def authenticator(self, dials: bool) -> TlsAuthenticator:
+        return TlsAuthenticator(self._dialling if dials else self._accepting, dials=dials)
+
+
+class _ListenerContext(ssl.SSLContext):
+    """Gives each new connection the `current` context. A listener of the event loop keeps the one that it was opened with."""
+
+    current: ssl.SSLContext
+
+    def wrap_socket(self, *arguments: Any, **options: Any) -> ssl.SSLSocket:
+        return self.current.wrap_socket(*arguments, **options)
+
+    def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
+        return self.current.wrap_bio(*arguments, **options)
+
+
+class Certificates:
+    """The certificate of this node, its key, and the authorities of the cluster. `clients` is the TLS context for clients."""
+
+    def __init__(self, certificate: Path, key: Path, authority: Path) -> None:
+        """Reads the files; raises StartError if they are unusable, or other members would refuse the certificate."""
+        self._files = (certificate, key, authority)
+        self.clients = _ListenerContext(ssl.PROTOCOL_TLS_SERVER)
+        self._load(self._read_files())
 
     def authenticator(self, dials: bool) -> TlsAuthenticator:
         """For one end of a peer link."""
-        return TlsAuthenticator(self._dialling if dials else self._accepting, dials=dials)
+        return self._contexts.authenticator(dials)
 
-    def refresh(self, conditions: Conditions) -> None:
-        """Loads the files again if they have changed, and warns before the certificate expires. Called every minute."""
-        file_times = self._read_file_times()
-        if file_times != self._file_times:
-            try:
-                Certificates(*self._files)  # if the new files are unusable, or half-written, the old ones stay in use
-                self._load()
-                self._file_times = file_times
-                log.info("certificate_renewed", until=self._expires)
-                conditions.clear("certificate_unusable")
-            except StartError as error:
-                conditions.set("certificate_unusable", str(error), "put a certificate there that fits, with its key")
-        if self._expires - datetime.now(UTC) < WARNING_TIME:
+    def refresh(self, conditions: Conditions) -> bool:
+        """Loads the files again if they have changed, and warns before the certificate expires. Called every minute.
+
+        Returns whether an authority was removed. Then the peers that are linked have to prove themselves again.
+        """
+        contents, authorities = self._read_files(), self._contexts.authorities
+        try:
+            if contents != self._contents:
+                self._load(contents)
+                log.info("certificate_renewed", until=self._contexts.expires)
+            conditions.clear("certificate_unusable")
+        except StartError as error:  # the files may be half-written; the old ones stay in use
+            conditions.set("certificate_unusable", str(error), "put a certificate there that fits, with its key")
+        if self._contexts.expires - datetime.now(UTC) < WARNING_TIME:
             conditions.set(
                 "certificate_expires",
-                f"the certificate {self._files[0]} is valid until {self._expires:%Y-%m-%d %H:%M} UTC",
+                f"the certificate {self._files[0]} is valid until {self._contexts.expires:%Y-%m-%d %H:%M} UTC",
                 "put a new one in its place, with its key; the node uses it within a minute",
             )
         else:
             conditions.clear("certificate_expires")
+        return not authorities <= self._contexts.authorities
 
     def check_name(self, host: str) -> None:
         """Logs a warning if the certificate is not for this host, because clients that check names would refuse the node."""
@@ -149,31 +198,15 @@ class Certificates:
                 "certificate_lacks_name", host=host, reason=refusal, action="clients that check names refuse it"
             )
 
-    def _load(self) -> None:
-        certificate, key, authority = self._files
-        try:
-            for context in (self.clients, self._accepting, self._dialling):
-                context.load_cert_chain(certificate, key, password=lambda: b"")  # never asks on the terminal
-            for context in (self._accepting, self._dialling):
-                context.load_verify_locations(authority)
-        except ssl.SSLError as error:
-            raise StartError(
-                f"--tls-cert {certificate}, --tls-key {key}, --tls-ca {authority} do not fit together, or are no PEM files: "
-                f"{reason_of(error)}"
-            ) from error
-        except OSError as error:
-            missing = next((file for file in self._files if not file.is_file()), certificate)
-            raise StartError(f"cannot read {missing}: {error.strerror}") from error
-        try:
-            acceptor = self.authenticator(False)
-            _shake_hands(self.authenticator(True), acceptor)
-            self._expires = acceptor.peer_certificate_expires()
-        except NotAMember as refusal:
-            raise StartError(f"other members would refuse the certificate {certificate}: {refusal}") from refusal
+    def _load(self, contents: list[bytes]) -> None:
+        self._contexts = _Contexts(*self._files)
+        self.clients.current = self._contexts.clients
+        self._contents = contents
 
-    def _read_file_times(self) -> list[int]:
+    def _read_files(self) -> list[bytes]:
+        """Not their times, which a copy may keep. Empty if one cannot be read: `_Contexts` then says why."""
         with suppress(OSError):
-            return [file.stat().st_mtime_ns for file in self._files]
+            return [file.read_bytes() for file in self._files]
         return []
 
 
