@@ -130,6 +130,59 @@ def test_a_backup_that_cannot_be_trusted_fails(tmp_path: Path, monkeypatch: pyte
         assert "ringwise check" in ringwise("backup", backups, *at, code=1)
 
 
+def test_an_interrupted_backup_is_passed_over_and_removed(tmp_path, monkeypatch):
+    module, backups = import_module("ringwise.cli.backup"), tmp_path / "backups"
+    run_jobs = module.run_jobs
+
+    def only_n1_saves(clients, *arguments):
+        run_jobs(dict(list(clients.items())[:1]), *arguments)
+        raise KeyboardInterrupt
+
+    def n2_dies(clients, failures, task, *command):
+        if task == "finishing":
+            cluster.kill(2)
+        return run_jobs(clients, failures, task, *command)
+
+    def back_up(jobs, code, *options):
+        monkeypatch.setattr(module, "run_jobs", jobs)
+        ringwise("backup", backups, *options, "--port", cluster.port, code=code)
+        return max(backups.iterdir())
+
+    with running(tmp_path, 2) as cluster, connect(cluster.port) as client:
+        client.set("k", "saved")
+        whole = back_up(run_jobs, 0)
+        client.set("k", "later")
+        interrupted = back_up(only_n1_saves, 1)
+        assert f"{whole.name} has the snapshots of all" in ringwise("check", backups)
+        (tmp_path / "new").mkdir()
+        with running(tmp_path / "new", 1) as new, connect(new.port) as restored:
+            assert f"{interrupted.name} was not finished" in ringwise("restore", backups, "--port", new.port)
+            assert restored.get("k") == b"saved"
+        failed = back_up(n2_dies, 1)
+        assert not interrupted.exists() and [each.name[:2] for each in failed.iterdir()] == ["n2"]
+        partial = back_up(run_jobs, 0, "--partial")
+        assert sorted(backups.iterdir()) == [whole, partial]
+
+
+@pytest.mark.parametrize(
+    ("newest", "partial", "is_chosen"),
+    [
+        ([], False, False),
+        (["n1-{}.unfinished"], True, False),
+        (["n1-{}", "n2-{}.unfinished"], False, False),
+        (["n1-{}", "n2-{}.unfinished"], True, True),
+        (["n1-{}", "n1-{}.unfinished"], False, True),
+        (["n1-{}"], False, True),
+    ],
+)
+def test_which_of_two_backups_is_restored(tmp_path, newest, partial, is_chosen):
+    (tmp_path / NAME / f"n1-{bytes(6).hex()}").mkdir(parents=True)
+    (newer := tmp_path / "20260102-000000.000").mkdir()
+    for name in newest:
+        (newer / name.format(bytes(6).hex())).mkdir()
+    assert snapshots_in(tmp_path, partial=partial)[0].parent == (newer if is_chosen else tmp_path / NAME)
+
+
 def test_the_hold_lasts_until_the_snapshot_has_ended(tmp_path: Path) -> None:
     node, store = Mock(id=bytes(6)), Mock()
     node.name = "n1"

@@ -32,12 +32,20 @@ def backup(directory: Path, partial: bool, node: NodeClient, as_json: bool) -> N
         directory.mkdir()
     name = datetime.now(UTC).strftime("%Y%m%d-%H%M%S.%f")[:-3]
     failures: dict[Member, str] = {}
+    infos = ask_all(clients, failures, "INFO", "server")
     # No snapshot begins before all members keep their records.
     ask_all(clients, failures, "RW.BACKUP", "HOLD", name, str(document.epoch))
     if failures and not partial:
         raise click.ClickException(f"{failure_text(failures)}. Nothing was saved; --partial saves the other members")
-    results = run_jobs(clients, failures, "saving", "RW.BACKUP", "SNAPSHOT", name, str(directory))
+    if any("ringwise_version:0.1.0" in info for info in infos.values()):  # T6: its snapshots count at once
+        results = run_jobs(clients, failures, "saving", "RW.BACKUP", "SNAPSHOT", name, str(directory))
+    else:
+        results = run_jobs(clients, failures, "saving", "RW.BACKUP", "PREPARE", name, str(directory))
+        if partial or not failures:
+            finished = run_jobs(clients, failures, "finishing", "RW.BACKUP", "FINISH", name)
+            results = {member: results[member] for member in finished}
     if failures and not (partial and results):
+        run_jobs(clients, {}, "removing", "RW.BACKUP", "DISCARD", name)  # where this fails, the next backup does it
         raise click.ClickException(f"backup {name} is not complete. {failure_text(failures)}")
     if failures:
         click.echo(f"{failure_text(failures)}. {risk_text(document, {member.id for member in results})}", err=True)

@@ -26,7 +26,7 @@ from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.replica.merkle_tree import term
 from ringwise.core.replica.restore import BATCH_ROWS_MAX
 from ringwise.runtime.files import raise_file_limit
-from ringwise.storage.backup import Backup, Snapshot, prefixes_of, snapshots_in
+from ringwise.storage.backup import Backup, Snapshot, passed_over, prefixes_of, snapshots_in
 from ringwise.storage.check import BACKUP_REMEDY
 from ringwise.storage.errors import StorageError
 
@@ -40,7 +40,7 @@ AGAIN = "The cluster takes no writes until you run this command again"
 @at_node
 @as_json
 def restore(directory: Path, partial: bool, node: NodeClient, as_json: bool) -> None:
-    """Fill a new cluster of any size from a backup on this machine: DIR itself, or the newest one in it."""
+    """Fill a new cluster of any size from a backup on this machine: DIR itself, or the newest finished one in it."""
     raise_file_limit()
     node.call("PING", timeout_s=TIMEOUT_S)  # before the verification, which may take long
     backup = _verified(directory, partial)
@@ -65,7 +65,10 @@ def restore(directory: Path, partial: bool, node: NodeClient, as_json: bool) -> 
 
 def _verified(directory: Path, partial: bool) -> Backup:
     try:
-        backup = Backup([Snapshot(path) for path in snapshots_in(directory)])
+        snapshots = snapshots_in(directory, partial=partial)
+        backup = Backup([Snapshot(path) for path in snapshots])
+        for name in passed_over(directory, snapshots):
+            click.echo(f"backup {name} was not finished: restoring the earlier {backup.name}", err=True)
         if backup.missing:
             risk = risk_text(backup.document, backup.snapshots)
             text = f"backup {backup.name} lacks the snapshot of {', '.join(backup.missing)}. {risk}"

@@ -6,7 +6,9 @@ A node runs one job at a time. A job has a thread of its own, and works in short
 from __future__ import annotations
 
 import asyncio
+import math
 import secrets
+import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
@@ -19,7 +21,14 @@ from ringwise.core.node import Node
 from ringwise.runtime import log
 from ringwise.runtime.worker import ThreadWorker
 from ringwise.server.clients import Job
-from ringwise.storage.backup import Manifest, begin_snapshot, finish_snapshot, prefixes_of
+from ringwise.storage.backup import (
+    Manifest,
+    begin_snapshot,
+    discard_snapshot,
+    finish_snapshot,
+    prefixes_of,
+    write_manifest,
+)
 from ringwise.storage.engines import Engines
 from ringwise.storage.errors import DataLost, StorageError
 from ringwise.storage.store import Store
@@ -54,6 +63,9 @@ class NodeJobs:
         self._enter_turn = enter_turn
         self._task: asyncio.Task[None] | None = None
         self._hold: tuple[str, Document, asyncio.TimerHandle] | None = None
+        self._snapshot: Path | None = None  # the last one that was begun
+        self._is_verified = False
+        self._finished_s = math.inf  # when that snapshot began to count
 
     def hold(self, backup: str, document: Document) -> None:
         self._check_idle()
@@ -61,13 +73,24 @@ class NodeJobs:
         self._hold = backup, document, asyncio.get_running_loop().call_later(HOLD_S, self._release)
         self._node.keep_records(True)
 
-    def back_up(self, backup: str, directory: str) -> Job:
+    def back_up(self, backup: str, directory: str, *, finish: bool = True) -> Job:
         if self._hold is None or self._hold[0] != backup:
             raise Refused(f"this node has restarted, has waited {HOLD_S:.0f} s, or has begun another backup: try again")
         _, document, timer = self._hold
-        job = self._start("backup", partial(self._back_up, backup, document, Path(directory)))
+        job = self._start("backup", partial(self._back_up, backup, document, Path(directory), finish))
         timer.cancel()
         return job
+
+    def end_backup(self, backup: str, *, keep: bool) -> Job:
+        self._check_idle()
+        snapshot = self._snapshot
+        if snapshot is None or snapshot.parent.name != backup or (keep and not self._is_verified):
+            raise Refused("this node has restarted, or has no such snapshot: try again")
+        if time.monotonic() > self._finished_s + HOLD_S:  # until then, another member may fail to finish
+            raise Refused(f"backup {backup} is finished; to remove it, delete its directory")
+        if keep:
+            return self._start("completion", lambda _: self._finish(snapshot))
+        return self._start("removal", lambda _: self._run(partial(discard_snapshot, snapshot)))
 
     def verify(self, document: Document) -> Job:
         return self._start("verification", partial(self._verify, document))
@@ -111,11 +134,12 @@ class NodeJobs:
         self._task = asyncio.create_task(run())
         return job
 
-    async def _back_up(self, backup: str, document: Document, directory: Path, job: Job) -> None:
+    async def _back_up(self, backup: str, document: Document, directory: Path, finish: bool, job: Job) -> None:
         node = self._node
         try:
             begin = partial(begin_snapshot, directory, backup, node.name, node.id, self._data_dir)
             snapshot, previous = await self._run(begin)
+            self._snapshot, self._is_verified, self._finished_s = snapshot, False, math.inf
             await self._run(partial(self._engine.snapshot, snapshot, previous), after_flush=True)
         finally:
             self._release()
@@ -128,8 +152,15 @@ class NodeJobs:
         finally:
             await self._run(engine.close)
         manifest = Manifest(backup, node.id, document.encode(), verification.records, verification.root)
-        size, new = await self._run(partial(finish_snapshot, snapshot, manifest, previous))
+        size, new = await self._run(partial(write_manifest, snapshot, manifest, previous))
+        self._is_verified = True
+        if finish:
+            await self._finish(snapshot)
         job.result = {"records": verification.records, "bytes": size, "new_bytes": new}
+
+    async def _finish(self, snapshot: Path) -> None:
+        await self._run(partial(finish_snapshot, snapshot))
+        self._finished_s = time.monotonic()
 
     async def _verify(self, document: Document, job: Job) -> None:
         await self._run(lambda: None, after_flush=True)

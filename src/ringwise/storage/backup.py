@@ -2,7 +2,7 @@
 
     DIR/20261225-040618.123/n1-8f3a…/manifest       one backup, named by its time in UTC, with a snapshot of each node
                                      engine/ …      the files of the engines
-                            n2-77c0….unfinished/    not verified yet, so it counts for nothing
+                            n2-77c0….unfinished/    not all members have verified theirs, so it counts for nothing
 
 A snapshot shares files with the node and with other backups, by hard links. These files never change, so each backup is complete
 by itself, and any one can be removed.
@@ -10,11 +10,12 @@ by itself, and any one can be removed.
 
 from __future__ import annotations
 
+import errno
 import heapq
 import re
 import shutil
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import reduce
 from itertools import groupby
 from operator import itemgetter
@@ -37,6 +38,7 @@ FORMAT = 1
 MANIFEST = "manifest"
 UNFINISHED = ".unfinished"
 BACKUP_NAME = re.compile(r"[0-9]{8}-[0-9]{6}\.[0-9]{3}")
+_SNAPSHOT_NAME = re.compile(r".*-[0-9a-f]{12}")
 
 
 class Manifest(msgspec.Struct, frozen=True):
@@ -88,24 +90,56 @@ def begin_snapshot(directory: Path, backup: str, name: str, node: NodeId, data: 
     own = f"{re.sub(r'[^A-Za-z0-9_-]', '_', name)}-{node.hex()}"
     if (directory / backup / own).exists():
         raise BackupUnusable(f"there is a backup {backup} already: run the command again")
-    for leftover in directory.glob(f"*/{own}{UNFINISHED}"):
-        shutil.rmtree(leftover)
     (directory / backup).mkdir(exist_ok=True)
     snapshot = directory / backup / (own + UNFINISHED)
+    if snapshot.exists():
+        shutil.rmtree(snapshot)
+    for earlier in backups:
+        if earlier.name != backup:
+            _remove_unfinished(earlier, snapshot)
     snapshot.mkdir(mode=0o700)
     return snapshot, max(directory.glob(f"*/{own}"), default=None)
 
 
-def finish_snapshot(snapshot: Path, manifest: Manifest, previous: Path | None) -> tuple[int, int]:
-    """Makes a verified snapshot count, durably. Returns its bytes, and those that `previous` lacks. Raises OSError."""
+def write_manifest(snapshot: Path, manifest: Manifest, previous: Path | None) -> tuple[int, int]:
+    """Makes a verified snapshot durable. Returns its bytes, and those that `previous` lacks. Raises OSError."""
     (snapshot / MANIFEST).write_bytes(with_checksum(msgspec.msgpack.encode(manifest)))
     for path in (*snapshot.rglob("*"), snapshot):
         sync_path(path)
     sizes, shared = _sizes(snapshot), _sizes(previous) if previous is not None else {}
+    return sum(sizes.values()), sum(size for inode, size in sizes.items() if inode not in shared)
+
+
+def finish_snapshot(snapshot: Path) -> None:
+    """Makes a snapshot with a manifest count, durably. Raises OSError."""
     snapshot.rename(snapshot.with_suffix(""))
     sync_path(snapshot.parent)
     sync_path(snapshot.parent.parent)
-    return sum(sizes.values()), sum(size for inode, size in sizes.items() if inode not in shared)
+
+
+def discard_snapshot(snapshot: Path) -> None:
+    """Removes a snapshot that `begin_snapshot` has returned, also if it was finished since. Raises OSError."""
+    if not snapshot.exists():
+        snapshot.with_suffix("").rename(snapshot)  # so that no crash leaves half of a snapshot that counts
+    shutil.rmtree(snapshot)
+    _remove_if_empty(snapshot.parent)
+
+
+def _remove_unfinished(backup: Path, trash: Path) -> None:
+    """Also the snapshots of other nodes, which may be gone for good. A node first moves each one to its own `trash`."""
+    with suppress(FileNotFoundError):  # another node of this machine has removed the whole backup
+        for leftover in _unfinished_in(backup):
+            with suppress(FileNotFoundError, PermissionError):  # another node has taken it, or runs as another user
+                shutil.rmtree(leftover.rename(trash))
+    _remove_if_empty(backup)
+
+
+def _remove_if_empty(backup: Path) -> None:
+    try:
+        backup.rmdir()
+    except OSError as error:
+        if error.errno not in (errno.ENOTEMPTY, errno.ENOENT, errno.EACCES, errno.EPERM):
+            raise
 
 
 def _sizes(directory: Path) -> dict[int, int]:
@@ -153,13 +187,40 @@ class Snapshot:
             progress(slot)
 
 
-def snapshots_in(path: Path) -> list[Path]:
-    """The finished snapshots of the backup in `path`, or of the newest one if it has several backups. Raises BackupUnusable."""
-    path = max((entry for entry in path.iterdir() if BACKUP_NAME.fullmatch(entry.name)), default=path)
-    snapshots = sorted(entry for entry in path.iterdir() if re.fullmatch(r".*-[0-9a-f]{12}", entry.name))
-    if not snapshots:
+def snapshots_in(path: Path, *, partial: bool = False) -> list[Path]:
+    """The finished snapshots of the backup in `path`. Raises BackupUnusable.
+
+    Of several backups, it is the newest one that was not interrupted; with `partial`, the newest one with a finished snapshot. A
+    backup that only lacks a snapshot is not passed over: that one may not be copied yet, and an older backup has older data.
+    """
+    backups = [each for each in _backups_in(path) or [path] if _finished_in(each)]
+    if not backups:
         raise BackupUnusable(f"{path} has no finished backup")
-    return snapshots
+    preferred = [each for each in backups if partial or not _is_interrupted(each)]
+    return _finished_in(max(preferred or backups))
+
+
+def passed_over(path: Path, snapshots: list[Path]) -> list[str]:
+    """The names of the backups in `path` that are newer than the one that `snapshots_in` has chosen."""
+    return [each.name for each in _backups_in(path) if each > snapshots[0].parent]
+
+
+def _backups_in(path: Path) -> list[Path]:
+    return sorted(entry for entry in path.iterdir() if BACKUP_NAME.fullmatch(entry.name))
+
+
+def _finished_in(backup: Path) -> list[Path]:
+    return sorted(entry for entry in backup.iterdir() if _SNAPSHOT_NAME.fullmatch(entry.name))
+
+
+def _unfinished_in(backup: Path) -> list[Path]:
+    entries = (entry for entry in backup.iterdir() if entry.suffix == UNFINISHED and not entry.is_symlink())
+    return [entry for entry in entries if _SNAPSHOT_NAME.fullmatch(entry.stem)]
+
+
+def _is_interrupted(backup: Path) -> bool:
+    """A directory that was copied during the backup and again after it has a snapshot under both names."""
+    return any(not each.with_suffix("").exists() for each in _unfinished_in(backup))
 
 
 class Backup:

@@ -13,11 +13,11 @@ import msgspec
 from ringwise.core.cluster.document import TopologyDamaged
 from ringwise.core.cluster.paxos import PaxosStateDamaged, saved_document
 from ringwise.core.peers.messages import decode_chunk
-from ringwise.storage.backup import MANIFEST, Backup, Snapshot, snapshots_in
+from ringwise.storage.backup import MANIFEST, Backup, Snapshot, passed_over, snapshots_in
 from ringwise.storage.commitlog import read_log, segments_of
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines import Engines
-from ringwise.storage.errors import DataLost, StorageError, UnknownFormat
+from ringwise.storage.errors import DataLost, LogUnreadable, StorageError, UnknownFormat
 from ringwise.storage.identity import TOPOLOGY_FILE, Identity, read_identity
 from ringwise.storage.verification import Verification
 
@@ -49,7 +49,9 @@ def check_directory(path: Path, progress: Progress) -> list[Finding]:
     if any((path / name).exists() for name in ("identity", TOPOLOGY_FILE, "lock")):
         with closing(OsDisk(path, read_only=True)) as disk:
             return _check_node(disk, progress)
-    return _check_backup(snapshots_in(path), progress, whole=True)
+    snapshots = snapshots_in(path)
+    newer = [Finding(name, "was not finished, and is passed over") for name in passed_over(path, snapshots)]
+    return _check_backup(snapshots, progress, whole=True) + newer
 
 
 @contextmanager
@@ -59,7 +61,7 @@ def _checking(findings: list[Finding], part: str, remedy: str) -> Iterator[Findi
     findings.append(finding)
     try:
         yield finding
-    except UnknownFormat:
+    except (UnknownFormat, LogUnreadable):
         raise  # the data may be intact, and the remedy would destroy them
     except (StorageError, OSError, TopologyDamaged, PaxosStateDamaged, msgspec.MsgspecError) as error:
         finding.text, finding.remedy = str(error), remedy

@@ -30,7 +30,7 @@ from ringwise.core.data.record import UNDECODABLE
 from ringwise.storage.disk import Disk, File
 from ringwise.storage.engine import Worker
 from ringwise.storage.entries import HEADER_BYTES, header, read_entries
-from ringwise.storage.errors import LogDamaged, LogMissing, WritingEnded
+from ringwise.storage.errors import LogDamaged, LogMissing, LogUnreadable, WritingEnded
 
 SyncMode = Literal["periodic", "batch", "off"]
 
@@ -268,7 +268,7 @@ def read_log(
                 try:
                     replay(entry.payload)
                 except UNDECODABLE as error:
-                    raise LogDamaged(name, entry.offset, entry.position) from error
+                    raise LogUnreadable(name, entry.offset, error) from error
                 replayed += 1
             starts.setdefault(name, entry.position)
             end, valid_sizes[name] = entry.end, entry.end_offset

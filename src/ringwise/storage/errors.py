@@ -43,6 +43,16 @@ class UnknownFormat(StorageError):
         super().__init__(text)
 
 
+class LogUnreadable(StorageError):
+    """An entry of the commit log has the right checksum, and a content that this version does not know."""
+
+    def __init__(self, name: str, offset: int, reason: BaseException) -> None:
+        super().__init__(
+            f"commit log file {name} is intact, but this version cannot read its entry at offset {offset} ({reason}): "
+            "keep the directory, and start it with the version that wrote it"
+        )
+
+
 class BackupUnusable(StorageError):
     """A backup cannot be written to a directory, or is damaged (S8)."""
 

@@ -29,8 +29,11 @@ def rw_backup(call: Call) -> None:
                 raise Refused("buckets, members or owners have just changed, or this node is cut off: try again")
             _jobs(call).hold(_name(name), document)
             call.reply(OK)
-        case b"SNAPSHOT", [name, directory]:
-            call.answer(_jobs(call).back_up(_name(name), directory.decode("utf-8", "replace")).id)
+        case b"SNAPSHOT" | b"PREPARE" as step, [name, directory]:
+            path = directory.decode("utf-8", "replace")
+            call.answer(_jobs(call).back_up(_name(name), path, finish=step == b"SNAPSHOT").id)
+        case b"FINISH" | b"DISCARD" as step, [name]:
+            call.answer(_jobs(call).end_backup(_name(name), keep=step == b"FINISH").id)
         case _:
             raise CommandError(SYNTAX)
 
