@@ -3,6 +3,7 @@
 import random
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 
 from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.ring import slot_of
@@ -18,14 +19,13 @@ from ringwise.sim.network import Network
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.scheduler import Scheduler
 from ringwise.sim.trace import Trace
-from ringwise.sim.witness import Witness
+from ringwise.sim.witness import NoWitness, Witness
 from ringwise.sim.witnessed_node import WitnessedNode
 from ringwise.storage.store import StoreConfig
 
-HINTS_MAX = 10_000
+ASK_TIMEOUT_MS = 10_000.0  # nodes that have just started may not have dialled each other yet
 # A history is short, so background work begins sooner than in a real cluster.
 COLLECT_AFTER_MS = 200
-COLLECT_INTERVAL_MS = 100
 REPAIR_INTERVAL_MS = 5_000
 REPLACE_PAUSE_MS = 400.0  # between two requests to replace a lost node
 
@@ -35,16 +35,18 @@ class Cluster:
         """`write` gets the lines of the trace."""
         self.scheduler = scheduler = Scheduler()
         self.trace = Trace(lambda: scheduler.now_ms, write)
-        self.witness = Witness(lambda: scheduler.now_ms, collection=scenario.collection)
+        self.tick_ms = scenario.tick_ms
+        witness = Witness if scenario.witnessed else NoWitness
+        self.witness = witness(lambda: scheduler.now_ms, collection=scenario.collection)
         self.history = History()
         self.violations: list[Violation] = []  # that were noticed when they happened
         self.config = NodeConfig(
             step_pause_ms=0,
             memtable_bytes=scenario.memtable_bytes,
             repair_interval_ms=REPAIR_INTERVAL_MS if scenario.repairs else 0,
-            hints_max=HINTS_MAX if scenario.hints else 0,
+            hints_max=scenario.hints_max if scenario.hints else 0,
             collect_after_ms=COLLECT_AFTER_MS if scenario.collection else 0,
-            collect_interval_ms=COLLECT_INTERVAL_MS,
+            collect_interval_ms=scenario.collect_interval_ms,
             # If the send buffer is small, most requests wait for a window.
             frame_bytes_large=scenario.send_buffer_bytes_max // 16,
             window_bytes=scenario.send_buffer_bytes_max // 4,
@@ -127,6 +129,18 @@ class Cluster:
             checksums = {name: record[:CHECKSUM_BYTES].hex() for name, record in sorted(self.replicas(key).items())}
             if len(set(checksums.values())) > 1:
                 yield key, ", ".join(f"{name} {checksum or 'nothing'}" for name, checksum in checksums.items())
+
+    def ask(self, machine: Machine, request: Callable[[Callable[[object], None]], None]) -> None:
+        """Make a request that has to succeed, and wait for its answer."""
+        answers: list[object] = []
+        machine.input(request, answers.append)
+        if not self.scheduler.run_until(lambda: answers, ASK_TIMEOUT_MS, 5) or isinstance(answers[0], Exception):
+            raise AssertionError(f"{machine.name} answers {answers}")
+
+    def change_buckets(self, change: Callable[[Document], Document | None]) -> None:
+        """Change the buckets of a healthy cluster, and wait until all nodes know it."""
+        self.ask(self.machines[0], partial(self.nodes[0].change_buckets, change))
+        self.scheduler.run_until(lambda: len({node.topology.epoch for node in self.nodes}) == 1, ASK_TIMEOUT_MS)
 
     def ask_to_replace(self, lost: Machine) -> None:
         """Ask all other nodes to replace a lost one (T4). They may refuse, so callers ask until the machine is a member."""

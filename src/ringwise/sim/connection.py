@@ -12,9 +12,17 @@ from ringwise.server.session import Session
 from ringwise.sim.history import Operation
 from ringwise.sim.scheduler import Scheduler
 from ringwise.sim.witnessed_node import WitnessedNode
-from ringwise.sim.workload import Client
+from ringwise.sim.workload import Connection
 
 CLIENT_LATENCY_MS = 0.2
+
+
+class Client(Protocol):
+    number: int
+    open: deque[list[Operation]]
+
+    def received(self, connection: Connection, data: bytes) -> None: ...
+    def disconnected(self, connection: Connection, reason: str) -> None: ...
 
 
 class Process(Protocol):
@@ -42,6 +50,7 @@ class ClientConnection:
         self._unread: list[bytes] | None = None  # data that wait while the session does not read
         self._last_ms = 0.0  # when the last data for the client arrive
         self._session: Session | None = None
+        machine.connections.append(self)
         machine.input(self._accept)
 
     # The client's end.
@@ -78,7 +87,6 @@ class ClientConnection:
             clients=machine.clients,
             address=f"client:{self._client.number}",
         )
-        machine.connections.append(self)
 
     def _receive(self, data: bytes) -> None:
         if self._unread is not None:

@@ -79,7 +79,7 @@ class MemberChange(Simulation):
         self._point = point
 
     def run(self) -> None:
-        self._form()
+        self.form()
         cluster, scheduler, history = self.cluster, self._scheduler, self.history
         history.members_changed = True
         until_ms = scheduler.now_ms + WRITES_MS

@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from math import inf
-from typing import Literal
+from typing import Any, Literal
 
 N = 3  # copies of each key
 
@@ -61,10 +61,20 @@ class Operation:
     amount: int = 0  # of an increment: a bit of its own, so that the sum shows which increments count
     sequence: int = 0  # of an increment that can be repeated
     bucket: int = 0  # of a flush
-    call: tuple[bytes, ...] = ()  # on a linearizable key: the command without the key, and its reply
-    reply: bytes | int | None = None
+    call: tuple[
+        bytes, ...
+    ] = ()  # on a linearizable key, or in a mixed history: the command without the key, and its reply
+    reply: Any = None
     dot: Dot | None = None  # of a delete, which has no value to identify it
     datacenter: str = ""  # at a local level: the one whose owners count
+
+    def end(self, now_ms: float, reply: object) -> None:
+        self.ended_ms = now_ms
+        if isinstance(reply, Exception):
+            self.error = str(reply)
+            self.outcome = "unknown" if self.error.startswith("UNKNOWN") else "refused"
+        else:
+            self.outcome, self.reply = "ok", reply
 
     def shares_owners(self, other: "Operation") -> bool:
         """Whether the quorums of the two are counted among the same owners, or one has a majority everywhere (R10)."""
@@ -93,7 +103,9 @@ class Operation:
     def describe(self) -> str:
         client = f"client {self.client} at {self.node}"
         reply = self.error or ", ".join(value.decode("ascii", "backslashreplace") for value in self.values)
-        if self.kind in READS and not reply:
+        if self.call and self.outcome == "ok":
+            reply = repr(self.reply)
+        elif self.kind in READS and not reply:
             reply = "no value"
         ended = f" at {self.ended_ms:.1f}" if self.ended_ms else ""
         outcome = f"{self.outcome}{ended}{': ' if reply else ''}{reply}"

@@ -25,7 +25,7 @@ from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.peers.messages import Hello, Message, NodeId, encode
 from ringwise.server.clients import Clients
 from ringwise.sim.checks.bucket_rules import FAILURES, FUNCTION, union
-from ringwise.sim.connection import ClientConnection
+from ringwise.sim.connection import Client, ClientConnection
 from ringwise.sim.disk import Crash, PowerFailure, TornDisk
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.sim.history import History, Violation
@@ -35,13 +35,11 @@ from ringwise.sim.trace import Trace
 from ringwise.sim.witness import Witness
 from ringwise.sim.witnessed_node import WitnessedDots, WitnessedNode, WitnessedStore
 from ringwise.sim.worker import VirtualWorker
-from ringwise.sim.workload import Client
 from ringwise.storage.identity import Identity, open_identity
 from ringwise.storage.store import StoreConfig
 
 TOPOLOGY_FILE = "topology"
 EPOCH_MS = 1_700_000_000_000  # the wall clocks show this when a history begins
-TICK_MS = 20.0
 HELLO_TIMEOUT_MS = 2_000.0
 DIAL_PAUSE_MS_MIN = 50.0
 DIAL_PAUSE_MS_MAX = 1_000.0
@@ -64,6 +62,7 @@ class World(Protocol):
     history: History
     trace: Trace
     config: NodeConfig
+    tick_ms: float
     violations: list[Violation]
 
     def machine(self, name: str) -> "Machine": ...
@@ -356,7 +355,7 @@ class Machine:
         for name in (self.seed, *(member.name for member in self._node.topology.members.values())):
             if name != self.name and name not in self._links:
                 self._dial(name)
-        self.later(TICK_MS, self._tick)
+        self.later(self.world.tick_ms, self._tick)
 
     def _slice(self) -> None:
         """Do a slice of the background work of the store."""

@@ -30,7 +30,7 @@ Fault = Iterator[tuple[str, float]]  # what was done, and how long it lasts
 
 class Nemesis:
     def __init__(self, cluster: Cluster, rng: random.Random, power: bool, kinds: tuple[str, ...] = ()) -> None:
-        """`power`: crashes may lose power. `kinds`: of the faults to draw from; empty: all."""
+        """`power`: crashes may lose power. `kinds`: of the faults to draw from, more often if repeated; empty: all."""
         self._cluster = cluster
         self._scheduler = cluster.scheduler
         self._network = cluster.network
@@ -65,26 +65,28 @@ class Nemesis:
             "damage": (1, self._damage),
             "empty disk": (1, self.empty_disk),
         }
+        if "crash several" in kinds:
+            faults["crash several"] = (4, self._crash_several)
         if power:
             faults["bad disk"] = (1, self._bad_disk)
         if len(cluster.datacenters) > 1:
             faults["cut data centre"] = (4, self._cut_datacenter)
             faults["crash data centre"] = (3, self._crash_datacenter)
-        self._faults = [(weight, fault) for name, (weight, fault) in faults.items() if not kinds or name in kinds]
+        self._faults = [each for name, each in faults.items() for _ in range(kinds.count(name) if kinds else 1)]
 
-    def plan(self, from_ms: float, until_ms: float, faults_max: int = FAULTS_MAX) -> None:
+    def plan(self, from_ms: float, until_ms: float, faults_max: int = FAULTS_MAX, faults_min: int = FAULTS_MIN) -> None:
         """Draw the faults between two times."""
         weights = [weight for weight, _ in self._faults]
-        for _ in range(self._rng.randint(FAULTS_MIN, faults_max)):
+        for _ in range(self._rng.randint(faults_min, faults_max)):
             fault = self._rng.choices(self._faults, weights)[0][1]
-            self._scheduler.at(self._rng.uniform(from_ms, until_ms), self._begin, fault())
+            self._scheduler.at(self._rng.uniform(from_ms, until_ms), self.begin, fault())
 
     def plan_member_changes(self, from_ms: float, until_ms: float) -> None:
         """Draw the times of changes of the members. What changes is drawn when it is time."""
         changes = MemberChanges(self._cluster, self._rng, self.losing)
         self._history.members_changed = True
         for _ in range(self._rng.randint(CHANGES_MIN, CHANGES_MAX)):
-            self._scheduler.at(self._rng.uniform(from_ms, until_ms), self._begin, changes.draw())
+            self._scheduler.at(self._rng.uniform(from_ms, until_ms), self.begin, changes.draw())
 
     def mend(self) -> None:
         """End all faults, and begin no more."""
@@ -103,7 +105,7 @@ class Nemesis:
                 machine.crash(power=False)
             machine.start()
 
-    def _begin(self, fault: Fault) -> None:
+    def begin(self, fault: Fault) -> None:
         self._history.faults += 1
         self._continue(fault)
 
@@ -171,10 +173,16 @@ class Nemesis:
 
     def _crash_datacenter(self) -> Fault:
         datacenter = self._any().datacenter
-        machines = [machine for machine in self._machines if machine.datacenter == datacenter]
+        yield from self._crash_each([machine for machine in self._machines if machine.datacenter == datacenter])
+
+    def _crash_several(self) -> Fault:
+        yield from self._crash_each(self._rng.sample(self._machines, self._rng.randint(2, len(self._machines) - 1)))
+
+    def _crash_each(self, machines: list[Machine]) -> Fault:
+        names = " ".join(machine.name for machine in machines)
         for machine in machines:
             machine.crash(self._power)
-        yield f"all in {datacenter} {'lose power' if self._power else 'are killed'}", self._between(500, 8_000)
+        yield f"{names} {'lose power' if self._power else 'are killed'}", self._between(500, 8_000)
         for machine in machines:
             machine.start()
 

@@ -26,6 +26,8 @@ class Scenario:
     power: bool = False  # crashes may lose power, so the log is synced before each acknowledgement
     work_ms: float = 1.0  # how long a piece of slow work takes
     turn_ms: float = 0.05  # inputs within this time share a turn
+    tick_ms: float = 20.0
+    witnessed: bool = True  # the versions that nodes write are noted (sim/witness.py)
     network: Quality = field(default_factory=Quality)
     memtable_bytes: int = 1 << 20
     cache_bytes: int = 1 << 20
@@ -36,7 +38,9 @@ class Scenario:
     mix: Mix = field(default_factory=Mix)
     repairs: bool = False  # anti-entropy runs
     hints: bool = False
+    hints_max: int = 10_000
     collection: bool = False  # tombstones are collected
+    collect_interval_ms: int = 100
     faults: tuple[str, ...] = ()  # the kinds of faults (sim/nemesis.py); empty: all
 
     @staticmethod

@@ -12,10 +12,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from ringwise.core.cluster import bucket_rules
-from ringwise.core.cluster.document import Document
 from ringwise.core.coordinator import linearizable_keys
 from ringwise.core.data import indexed_collection
-from ringwise.core.errors import Failure
 from ringwise.sim.checks.anti_entropy import check_repairs
 from ringwise.sim.checks.bootstrap import check_bootstrap
 from ringwise.sim.checks.bucket_rules import SETTINGS
@@ -96,7 +94,9 @@ class Simulation:
 
     def run(self) -> None:
         cluster, scheduler, scenario = self.cluster, self._scheduler, self.scenario
-        self._form()
+        self.form()
+        for number, settings in SETTINGS.items() if scenario.mix.policies else ():
+            cluster.change_buckets(partial(bucket_rules.change, label=str(number), settings=settings))
         began_ms = scheduler.now_ms
         until_ms = began_ms + DURATION_MS
         workload = Workload(
@@ -147,7 +147,7 @@ class Simulation:
         if self.scenario.datacenters > 1:
             self.violations += check_datacenters(cluster)
 
-    def _form(self) -> None:
+    def form(self) -> None:
         cluster = self.cluster
         for machine in cluster.machines:
             machine.start()
@@ -164,20 +164,6 @@ class Simulation:
 
         if not self._scheduler.run_until(is_formed, FORM_TIMEOUT_MS):
             raise AssertionError("the cluster does not form")
-        if self.scenario.mix.policies:
-            self._set_bucket_rules()
-
-    def _set_bucket_rules(self) -> None:
-        for number, settings in SETTINGS.items():
-            outcomes: list[Document | Failure] = []
-            node = self.cluster.machines[0].node
-            assert node is not None
-            self.cluster.machines[0].begin_turn()
-            node.change_buckets(partial(bucket_rules.change, label=str(number), settings=settings), outcomes.append)
-            # Nodes that have just started may not have dialled each other yet.
-            self._wait(lambda outcomes=outcomes: bool(outcomes), HEAL_MS)  # type: ignore[misc]
-            if not outcomes or isinstance(outcomes[0], Failure):
-                raise AssertionError(f"the rules of bucket {number} were not set: {outcomes}")
 
     def _read_all(self, workload: Workload) -> list[Ending]:
         """Read each key at `all`, again if that fails, and then get the records of its owners."""
@@ -194,8 +180,8 @@ class Simulation:
         self._scheduler.run(self._scheduler.now_ms + READ_PAUSE_MS)
         return [Ending(reading, self.cluster.replicas(reading.key)) for reading in readings]
 
-    def _wait(self, done: Callable[[], bool], longer_ms: float = 0.0) -> None:
-        self._scheduler.run_until(done, 4 * self.cluster.config.request_timeout_ms + longer_ms, step_ms=5)
+    def _wait(self, done: Callable[[], bool]) -> None:
+        self._scheduler.run_until(done, 4 * self.cluster.config.request_timeout_ms, step_ms=5)
 
     def run_and_report(self) -> Report:
         """An exception is a violation, too."""

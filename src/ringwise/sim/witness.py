@@ -205,6 +205,15 @@ class Witness:
         self.violations.append(Violation("dots", key, text))
 
 
+class NoWitness(Witness):
+    """For histories in which only the replies to clients are checked."""
+
+    def _ignore(self, *arguments: object, **keywords: object) -> None:
+        """Notes nothing."""
+
+    dots_issued = record_stored = record_dropped = record_replaced = _ignore
+
+
 def _dots(state: Record) -> set[Dot]:
     return {(sibling.actor, sibling.counter) for sibling in state.siblings}
 

@@ -305,13 +305,13 @@ class Client:
         first = operations[0]
         for operation in operations:
             operation.command = b" ".join(words).decode()
-        request = _encode(*((b"RW.AT", first.level.encode()) if at_level else ()), *words)
+        request = encode_command(*((b"RW.AT", first.level.encode()) if at_level else ()), *words)
         bucket = first.bucket if first.kind == "flush" else bucket_of(first.key)
         if bucket in (0, ALL_BUCKETS):
             self.open.append(operations)
             return request
         self.open.extend([[], operations, []])
-        return _encode(b"SELECT", b"%d" % bucket) + request + _encode(b"SELECT", b"0")
+        return encode_command(b"SELECT", b"%d" % bucket) + request + encode_command(b"SELECT", b"0")
 
     def _next_page(self) -> list[bytes]:
         """The request for the next page of a scan, if there is a scan or one begins now."""
@@ -357,17 +357,13 @@ class Client:
 
     def _finish(self, operation: Operation, reply: Any) -> None:
         """Note the reply."""
-        operation.ended_ms = self._workload.scheduler.now_ms
-        if isinstance(reply, Exception):
-            operation.error = str(reply)
-            operation.outcome = "unknown" if operation.error.startswith("UNKNOWN") else "refused"
+        operation.end(self._workload.scheduler.now_ms, reply)
+        if operation.outcome != "ok":
             return
-        operation.outcome = "ok"
         match operation.kind:
             case "get" | "count" | "estimate":
                 operation.result = reply
             case "call":
-                operation.reply = reply
                 if operation.call[0] in (b"GET", b"GETSET", b"SET"):
                     self._seen[operation.key] = operation.value if reply == b"OK" else reply or b"nothing"
             case "update":
@@ -524,7 +520,7 @@ def command_of(operation: Operation, option: bytes = b"") -> list[bytes]:
     }[operation.kind]
 
 
-def _encode(*words: bytes) -> bytes:
+def encode_command(*words: bytes) -> bytes:
     return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
 
 

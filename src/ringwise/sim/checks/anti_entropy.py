@@ -28,7 +28,7 @@ def check_repairs(cluster: Cluster, keys: Sequence[bytes], rounds: bool, faults:
     yield from _check_trees(cluster)
     if not rounds:
         return
-    if all(_run_round(cluster) for _ in range(ROUNDS_MAX)):
+    if all(run_round(cluster) for _ in range(ROUNDS_MAX)):
         yield Violation("repaired", b"", f"{ROUNDS_MAX} rounds, and the last one still found differences")
     yield from _check_trees(cluster)
     for key, checksums in cluster.differences(keys):
@@ -38,7 +38,7 @@ def check_repairs(cluster: Cluster, keys: Sequence[bytes], rounds: bool, faults:
         yield Violation("needless", b"", f"{exchanged} keys were exchanged, although no frame was lost")
 
 
-def _run_round(cluster: Cluster) -> bool:
+def run_round(cluster: Cluster) -> bool:
     """Compare each node with its peers. Return whether there were differences, or some comparison did not end."""
     tallies = [node.repair.tally for node in cluster.nodes]
     before = sum(tally.differing + tally.unanswered for tally in tallies)

@@ -1,0 +1,84 @@
+"""An operator who backs a simulated cluster up amid its faults, and restores the backup into a new one (S8)."""
+
+import random
+from collections.abc import Iterator
+from functools import partial
+
+import msgspec
+
+from ringwise.core.cluster.document import Document, NodeId
+from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore
+from ringwise.core.data.keys import split_storage_key
+from ringwise.sim.cluster import Cluster
+from ringwise.sim.engine import Medium
+from ringwise.sim.member_changes import Steps
+from ringwise.storage.backup import Backup, Manifest, Snapshot
+from ringwise.storage.verification import StoredRow
+
+NAME = "simulated"
+PAUSE_MS = 300.0
+
+
+class MediumSnapshot(Snapshot):
+    def __init__(self, medium: Medium, node: NodeId, document: Document) -> None:
+        self._records = sorted(medium.records.items())
+        self.manifest = Manifest(NAME, node, b"", len(self._records), 0)
+        self.document = document
+
+    def rows(self) -> Iterator[StoredRow]:
+        return ((key, *split_storage_key(key), record) for key, record in self._records)
+
+
+class Backups:
+    def __init__(self, cluster: Cluster, rng: random.Random) -> None:
+        self._cluster = cluster
+        self._rng = rng
+        self.backup: Backup | None = None
+        self.began_ms = self.ended_ms = 0.0
+
+    def back_up(self) -> Steps:
+        """Tries until a backup succeeds. The operator reaches every node that runs, also in a partition."""
+        while self.backup is None:
+            yield "", PAUSE_MS
+            documents = [node.topology.document for node in self._cluster.nodes if node.topology.document]
+            if documents:
+                yield from self._attempt(documents[0])
+
+    def _attempt(self, document: Document) -> Steps:
+        cluster = self._cluster
+        machines = [cluster.machine(member.name) for member in document.members]
+        nodes = {each: each.node for each in machines if each.node and not each.paused}
+        results: list[Snapshot | BaseException] = []
+
+        def holds() -> bool:
+            return all(each.node is node and node.topology.epoch == document.epoch for each, node in nodes.items())
+
+        if len(nodes) < len(machines) or not holds():
+            return
+        self.began_ms = cluster.scheduler.now_ms
+        for node in nodes.values():
+            node.keep_records(True)
+        yield "a backup begins", 0.0
+        for count, (machine, node) in enumerate(nodes.items()):
+            if holds():
+                snapshot = partial(MediumSnapshot, machine.medium, node.id, document)
+                machine.input(node.store.checkpoint, snapshot, results.append)
+            while holds() and len(results) == count:
+                yield "", self._rng.uniform(0, PAUSE_MS)
+            node.keep_records(False)
+        snapshots = [each for each in results if isinstance(each, Snapshot)]
+        if holds() and len(snapshots) == len(nodes):
+            self.backup, self.ended_ms = Backup(snapshots), cluster.scheduler.now_ms
+            yield "the backup is finished", 0.0
+
+
+def restore(backup: Backup, cluster: Cluster) -> None:
+    """Fills a cluster that was never written to."""
+    saved = SavedBuckets(backup.document.buckets, backup.document.named, backup.document.own_named)
+    cluster.change_buckets(partial(begin_restore, backup=NAME, saved=saved, members_expected=1))
+    records = list(backup.records())
+    for node in cluster.nodes:
+        rows = [(rkey, record) for slot, rkey, record in records if node.topology.stores(node.id, slot)]
+        batch = msgspec.msgpack.encode(rows)
+        cluster.ask(cluster.machine(node.name), partial(node.restore.load, NAME, 0, len(batch), batch))
+    cluster.change_buckets(partial(end_restore, backup=NAME))

@@ -1,0 +1,125 @@
+"""The check that knows nothing of the protocol. It sees commands, replies and their times, and what a key shows in the end.
+
+    last       each part of a key shows its last acknowledged write, or one that was concurrent with it or unknown
+    partial    a key of a cache may be absent, or have begun anew. But if it shows a write, it lacks no later one
+
+The *parts* of a key are the value of a string, the fields of a hash, the members of a set, and the increments of a counter, each
+of which adds a bit of its own. docs/verification.md lists what this check lets pass.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from math import inf
+from typing import Any
+
+from ringwise.sim.history import Operation, Violation
+
+VALUE = b"the value"
+PRESENT = b"present"
+CLOCK_STEP_MS = 1.0  # clocks cannot order what is closer
+
+Parts = dict[bytes, bytes]
+
+
+@dataclass(frozen=True)
+class Effect:
+    """What a command does to one part, at some moment between the two times."""
+
+    operation: Operation | None  # None: the key was absent at first
+    value: bytes | None
+    began_ms: float
+    ended_ms: float
+    replaces: bool  # whether it certainly ends all earlier effects
+
+
+def check_last_write(
+    operations: Sequence[Operation], reading: Operation, skew_ms: float = 0.0, cache: bool = False
+) -> Iterator[Violation]:
+    """`operations` are those of one key. `reading` came after all of them, and after all expiries in milliseconds."""
+
+    def is_before(first: Effect, second: Effect) -> bool:
+        return first.ended_ms + skew_ms + CLOCK_STEP_MS < second.began_ms
+
+    if reading.outcome != "ok":
+        yield Violation("last", reading.key, "it cannot be read, although all faults are over", (reading,))
+        return
+    writes = [each for each in operations if _may_have_written(each)]
+    shown = _shown(reading.kind, reading.reply)
+    kept: list[Effect] = []
+    evicted: list[list[Effect]] = []
+    for part in sorted({*shown, *(part for write in writes for part in _written(write))}):
+        effects = list(_effects(writes, part, skew_ms))
+        last = [one for one in effects if not any(other.replaces and is_before(one, other) for other in effects)]
+        value = shown.get(part)
+        if fitting := [effect for effect in last if effect.value == value]:
+            kept += fitting if value is not None else []
+        elif cache and value is None:
+            evicted.append(last)
+        else:
+            right = " or ".join(sorted({_show(effect.value) for effect in last}))
+            text = f"{part.decode()} is {_show(value)}, and should be {right}"
+            yield Violation("last", reading.key, text, (*_operations(last), reading))
+            return
+    for lost in (effect for last in evicted for effect in last if effect.replaces):
+        if earlier := [one for one in kept if one.operation is lost.operation or is_before(one, lost)]:
+            text = f"it shows {earlier[0].operation} without all of {lost.operation}"
+            yield Violation("partial", reading.key, text, (*_operations([earlier[0], lost]), reading))
+            return
+
+
+def _may_have_written(operation: Operation) -> bool:
+    """A reply of nil or 0 says that a condition did not hold. DEL has none."""
+    if operation.outcome != "ok":
+        return operation.outcome != "refused"
+    return bool(operation.reply) or operation.call[0] in (b"DEL", b"HSET", b"SADD")
+
+
+def _effects(writes: Sequence[Operation], part: bytes, skew_ms: float) -> Iterator[Effect]:
+    yield Effect(None, None, -inf, -inf, False)
+    for write in writes:
+        name, *arguments = write.call
+        began_ms, ended_ms, certain = write.began_ms, _ended_ms(write), write.outcome == "ok"
+        value = _written(write).get(part)
+        prolonged = any(each.call[0] == b"EXPIRE" and _ended_ms(each) + skew_ms >= began_ms for each in writes)
+        # A removal or an expiry acts on the writes that it finds. Its reply tells which only if there is just one.
+        found = [parts for each in writes if each.began_ms <= ended_ms and (parts := _written(each))]
+        if name == b"PEXPIRE":
+            if write.kind != "string":  # members that come meanwhile expire, too
+                ended_ms += int(arguments[0])
+            yield Effect(write, None, began_ms, ended_ms, certain and len(found) == 1 and not prolonged)
+        elif name in (b"HDEL", b"SREM") and part in arguments:
+            yield Effect(write, None, began_ms, ended_ms, certain and sum(part in parts for parts in found) == 1)
+        elif value is not None or name in (b"SET", b"DEL"):
+            if b"PX" in arguments:
+                yield Effect(write, None, began_ms, ended_ms, certain)
+            if b"PX" not in arguments or prolonged:
+                yield Effect(write, value, began_ms, ended_ms, certain)
+
+
+def _ended_ms(write: Operation) -> float:
+    return write.ended_ms if write.outcome == "ok" else inf
+
+
+def _written(write: Operation) -> Parts:
+    name, *arguments = write.call
+    if name in (b"SET", b"INCRBY"):
+        return _shown(write.kind, arguments[0])
+    return _shown(write.kind, arguments) if name in (b"HSET", b"SADD") else {}
+
+
+def _shown(kind: str, reply: Any) -> Parts:
+    if not reply:
+        return {}
+    if kind == "counter":
+        return {b"+%d" % (1 << bit): PRESENT for bit in range(64) if int(reply) >> bit & 1}
+    if kind == "hash":
+        return dict(zip(reply[::2], reply[1::2], strict=True))
+    return dict.fromkeys(reply, PRESENT) if kind == "set" else {VALUE: reply}
+
+
+def _operations(effects: Sequence[Effect]) -> list[Operation]:
+    return list({each.operation.number: each.operation for each in effects if each.operation}.values())
+
+
+def _show(value: bytes | None) -> str:
+    return "absent" if value is None else value.decode()

@@ -1,0 +1,189 @@
+"""Mixed histories: each seed draws a combination of features, and only what clients saw is checked (checks/last_write.py).
+
+commands, faults, moves, a backup ─▶ end all faults ─▶ hints, moves and repair end ─▶ read each key ─▶ restore, and read again
+"""
+
+import random
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
+
+from ringwise.core.cluster.bucket_rules import EVICTIONS, Settings, create
+from ringwise.core.coordinator import linearizable_keys
+from ringwise.core.data import indexed_collection
+from ringwise.core.data.keys import BTREE, MEMORY
+from ringwise.sim.backups import Backups, restore
+from ringwise.sim.checks.anti_entropy import ROUNDS_MAX, run_round
+from ringwise.sim.checks.last_write import check_last_write
+from ringwise.sim.checks.members import unsettled
+from ringwise.sim.cluster import Cluster
+from ringwise.sim.history import Operation, Violation
+from ringwise.sim.member_changes import MemberChanges
+from ringwise.sim.mixed_workload import EXPIRY_MS_MAX, READS, Pipeline, plan_key
+from ringwise.sim.nemesis import Nemesis
+from ringwise.sim.scenario import Scenario
+from ringwise.sim.simulator import INDEXED_BYTES_MIN, READ_ATTEMPTS, READ_PAUSE_MS, Report, Simulation
+from ringwise.sim.small_ring import replaced, small_ring
+from ringwise.storage import memory
+
+KEYS = 120
+CALM_MS = 500.0  # before the first fault. Half of the keys begin in it
+FAULTS_MS = 8_000.0
+AFTER_MS = 1_000.0  # clients go on for so long after the last fault
+SETTLE_TIMEOUT_MS = 120_000.0
+FAULTS = (
+    *("crash", "crash while writing", "crash after a reply", "crash after a send", "crash all"),
+    *("stop", "pause", "one way", "break", "full disk", "cut data centre", "crash data centre"),
+    *("partition", "crash several") * 3,
+)
+
+
+def draw_scenario(seed: int, rng: random.Random) -> Scenario:
+    nodes = rng.randint(3, 7)
+    return replace(
+        Scenario.draw(seed, rng),
+        nodes=nodes,
+        datacenters=min(nodes // 2, rng.choice((1, 1, 1, 2, 2, 3))),
+        spares=int(rng.random() < 0.35),
+        rough_start=False,
+        repairs=rng.random() < 0.5,
+        hints=True,
+        hints_max=rng.choice((3, 10_000, 10_000)),
+        collection=rng.random() < 0.5,
+        collect_interval_ms=1_000,
+        faults=FAULTS,
+        tick_ms=50.0,
+        witnessed=False,
+    )
+
+
+class MixedSimulation(Simulation):
+    def __init__(self, seed: int, write: Callable[[str], None] | None = None) -> None:
+        rng = random.Random(seed)
+        super().__init__(seed, draw_scenario(seed, rng), rng, write)
+        self.command += " --mixed"
+        self._write = write
+        self._buckets = ["0", *(engine for engine in (BTREE, MEMORY) if rng.random() < 0.5)]
+        self._evicts = MEMORY in self._buckets and rng.random() < 0.5
+        self._skew_ms = rng.choice((0, 0, 0, 300))
+        self._backups = Backups(self.cluster, rng) if rng.random() < 0.25 else None
+        self._keys: list[bytes] = []
+
+    def run(self) -> None:
+        indexed_bytes = self._rng.choice((INDEXED_BYTES_MIN, indexed_collection.INDEX_FROM_BYTES_DEFAULT))
+        counted = self._rng.choice((1, linearizable_keys.OPERATIONS_COUNTED_DEFAULT))
+        with (
+            small_ring(),
+            replaced(indexed_collection, "INDEX_FROM_BYTES", indexed_bytes),
+            replaced(linearizable_keys, "OPERATIONS_COUNTED", counted),
+            replaced(memory, "ENTRY_BYTES", 100_000 if self._evicts else memory.ENTRY_BYTES),  # room for ten keys
+        ):
+            self._prepare()
+            self._work()
+            self._settle()
+            operations = list(self.history.operations)
+            self._acknowledged = sum(operation.outcome == "ok" for operation in operations)
+            self.violations += self._read_and_check(self.cluster, operations)
+            self.history.operations = operations
+            if self._backups is not None:
+                self._check_restore(self._backups)
+
+    def _prepare(self) -> None:
+        rng = self._rng
+        for machine in self.cluster.machines:
+            machine.skew_ms = rng.randint(0, self._skew_ms)
+        self.form()
+        cache = Settings(engine=MEMORY, max_mb=1, eviction=rng.choice(EVICTIONS), log=rng.random() < 0.7)
+        for name in self._buckets[1:]:
+            settings = cache if name == MEMORY else Settings(engine=name)
+            self.cluster.change_buckets(partial(create, name=name, settings=settings))
+
+    def _work(self) -> None:
+        cluster, scheduler, rng = self.cluster, self._scheduler, self._rng
+        from_ms = scheduler.now_ms + CALM_MS
+        until_ms = from_ms + FAULTS_MS
+        for number in range(KEYS):
+            at_ms = rng.uniform(scheduler.now_ms, from_ms if number % 2 else until_ms)
+            self._keys.append(plan_key(cluster, rng, rng.choice(self._buckets), number, at_ms, until_ms + AFTER_MS))
+        nemesis = Nemesis(cluster, rng, self.scenario.power, self.scenario.faults)
+        nemesis.plan(from_ms, until_ms - AFTER_MS, faults_min=2, faults_max=4)
+        changes = MemberChanges(cluster, rng, nemesis.losing)
+        for _ in range(rng.randint(1, 2) * self.scenario.spares):
+            scheduler.at(rng.uniform(from_ms, from_ms + FAULTS_MS / 2), nemesis.begin, changes.draw())
+        if self._backups is not None:  # by a nemesis of its own, so that it goes on after the faults
+            scheduler.at(rng.uniform(from_ms, until_ms), Nemesis(cluster, rng, False).begin, self._backups.back_up())
+        scheduler.run(until_ms)
+        nemesis.mend()
+        self.history.steps.append((until_ms, "all are over"))
+        scheduler.run(until_ms + AFTER_MS)
+
+    def _settle(self) -> None:
+        cluster, scheduler = self.cluster, self._scheduler
+        cluster.tick_ms *= 2  # from now on, nearly all ticks are idle
+
+        def left() -> list[str]:
+            for machine in cluster.members:  # a clean stop may have ended after the faults
+                machine.start()
+            waiting = [f"{each} has no reply" for each in self.history.operations if each.outcome == "open"]
+            backup = ["no backup succeeds"] if self._backups and not self._backups.backup else []
+            return waiting or backup or unsettled(cluster)
+
+        if not scheduler.run_until(lambda: not left(), SETTLE_TIMEOUT_MS, READ_PAUSE_MS):
+            self.violations.append(Violation("changed", b"", "; ".join(left())))
+        expired_ms = scheduler.now_ms + EXPIRY_MS_MAX + self._skew_ms
+        if all(run_round(cluster) for _ in range(ROUNDS_MAX)):
+            self.violations.append(Violation("repaired", b"", f"repair still finds differences in round {ROUNDS_MAX}"))
+        scheduler.run(max(scheduler.now_ms, expired_ms))
+
+    def _read_and_check(self, cluster: Cluster, operations: Sequence[Operation]) -> list[Violation]:
+        """Reads each key at the default level, through one node of each data centre."""
+        by_key: dict[bytes, list[Operation]] = {key: [] for key in self._keys}
+        for operation in operations:
+            by_key[operation.key].append(operation)
+        violations: dict[bytes, Violation] = {}
+        members = self._rng.sample(cluster.members, len(cluster.members))
+        for machine in {machine.datacenter: machine for machine in members}.values():
+            readings: dict[bytes, Operation] = {}
+            for _ in range(READ_ATTEMPTS):
+                if unread := [key for key in by_key if key not in readings or readings[key].outcome != "ok"]:
+                    reads = [(key, READS[key.decode().split(":")[1]], "default") for key in unread]
+                    readings |= {each.key: each for each in Pipeline(cluster, machine, reads).operations}
+                    cluster.scheduler.run(cluster.scheduler.now_ms + READ_PAUSE_MS)
+            for key, reading in readings.items():
+                for violation in check_last_write(by_key[key], reading, self._skew_ms, key.startswith(b"memory")):
+                    violations.setdefault(key, violation)
+        return list(violations.values())
+
+    def _check_restore(self, backups: Backups) -> None:
+        if backups.backup is None:
+            return
+        scenario = replace(self.scenario, nodes=self._rng.randint(3, 4), datacenters=1, spares=0)
+        new = Simulation(0, scenario, self._rng, self._write)
+        new.cluster.scheduler.run(self._scheduler.now_ms)
+        new.form()
+        restore(backups.backup, new.cluster)
+        saved = [
+            replace(each, outcome="unknown") if each.outcome == "ok" and each.ended_ms >= backups.began_ms else each
+            for each in self.history.operations
+            if each.began_ms <= backups.ended_ms
+        ]
+        self.violations += [replace(each, check="restored") for each in self._read_and_check(new.cluster, saved)]
+        self.violations += new.violations
+
+    def _counts(self) -> bool:
+        return self._acknowledged >= KEYS // 2
+
+    def report(self) -> Report:
+        features = {
+            "eviction": self._evicts,
+            f"{self.scenario.hints_max} hints": self.scenario.hints_max < KEYS,
+            "collection": self.scenario.collection,
+            "skew": self._skew_ms,
+            "backup": self._backups,
+        }
+        names = [str(self.scenario).strip(), *self._buckets[1:], *(name for name, on in features.items() if on)]
+        return replace(super().report(), scenario=", ".join(names))
+
+
+def run_mixed(seed: int, write: Callable[[str], None] | None = None) -> Report:
+    return MixedSimulation(seed, write).run_and_report()

@@ -1,0 +1,96 @@
+"""The clients of a mixed history: many keys with a few commands each, so that the last write of a key often meets a fault.
+
+A key is named `bucket:type:number`. No command waits for another one, and each goes to any node that runs.
+"""
+
+import random
+from collections import deque
+from collections.abc import Sequence
+
+import hiredis
+
+from ringwise.sim.cluster import Cluster
+from ringwise.sim.history import Operation
+from ringwise.sim.machine import Machine
+from ringwise.sim.workload import Connection, encode_command
+
+EXPIRY_MS_MAX = 2_000
+GAPS_MS = (3.0, 100.0, 1_500.0, 3_000.0, 3_000.0)  # mean times between two commands on a key
+LINEARIZABLE_SHARE = 0.1  # of the commands on collections, which have no conditional ones
+TYPES = {"string": 5, "hash": 2, "set": 1, "counter": 1}
+READS = {"string": "GET", "counter": "GET", "hash": "HGETALL", "set": "SMEMBERS"}
+_ANY_TYPE = {"DEL": 4, "PEXPIRE {ms}": 1, "EXPIRE 864000": 1}
+# By type: commands without their key, and their weights. The first command of a key is one of the first two.
+COMMANDS = {
+    "string": {"SET {new}": 8, "SET {new} NX": 4, "SET {new} XX": 2, "SET {new} PX {ms}": 1, "SET {new} NX PX {ms}": 1},
+    "hash": {"HSET {new} {new} f {new}": 6, "HSET {new} {new}": 6, "HDEL {old}": 3, "HDEL f": 1},
+    "set": {"SADD {new} {new}b": 6, "SADD {new}": 6, "SREM {old}": 4},
+    "counter": {"INCRBY {bit}": 12, "SET {bit} NX": 2, "SET {bit}": 2},
+}
+
+
+class Pipeline:
+    """A client that sends some commands at once, notes their replies, and leaves."""
+
+    def __init__(self, cluster: Cluster, machine: Machine, commands: Sequence[tuple[bytes, str, str]]) -> None:
+        """Each command is a key, the other words, and a level or "default"."""
+        self._scheduler, history = cluster.scheduler, cluster.history.operations
+        self._replies = hiredis.Reader()
+        self._selected: object = None  # the reply to the last SELECT
+        self.number = len(history)
+        self.open: deque[list[Operation]] = deque()
+        requests: list[tuple[bytes, ...]] = []
+        for key, words, level in commands:
+            bucket, kind, _ = key.decode().split(":")
+            now_ms = self._scheduler.now_ms
+            operation = Operation(len(history), self.number, machine.name, kind, key, level, 0, 0, now_ms)
+            operation.call = tuple(words.encode().split())
+            request = (operation.call[0], key, *operation.call[1:])
+            operation.command = b" ".join(request).decode()
+            at_level = () if level == "default" else (b"RW.AT", level.encode())
+            requests += [(b"SELECT", bucket.encode()), (*at_level, *request)]
+            self.open += [[], [operation]]
+            history.append(operation)
+        self.operations = history[self.number :]
+        machine.connect(self).send(b"".join(encode_command(*request) for request in requests))
+
+    def received(self, connection: Connection, data: bytes) -> None:
+        self._replies.feed(data)
+        while self.open and (reply := self._replies.gets()) is not False:
+            operations = self.open.popleft()
+            if not operations:
+                self._selected = reply
+            for operation in operations:  # a new node may not know the bucket yet. Then the command went to another one
+                operation.end(self._scheduler.now_ms, reply if self._selected == b"OK" else self._selected)
+        if not self.open:
+            connection.close()
+
+    def disconnected(self, connection: Connection, reason: str) -> None:
+        while self.open:
+            for operation in self.open.popleft():
+                operation.outcome, operation.error = "unknown", reason
+
+
+def plan_key(cluster: Cluster, rng: random.Random, bucket: str, number: int, at_ms: float, until_ms: float) -> bytes:
+    """Draws a key and its commands, the first of them at `at_ms`."""
+    kind = _draw(rng, list(TYPES.items()))
+    key = f"{bucket}:{kind}:{number}".encode()
+    commands = list((COMMANDS[kind] | _ANY_TYPE | {READS[kind]: 2}).items())
+
+    def send(words: str, level: str) -> None:
+        if running := [machine for machine in cluster.machines if machine.up]:
+            Pipeline(cluster, rng.choice(running), [(key, words, level)])
+
+    for step in range(rng.randint(2, 5)):
+        words = _draw(rng, commands if step else commands[:2]).format(
+            new=f"v{step}", old=f"v{rng.randrange(step or 1)}", bit=1 << 2 * step, ms=rng.randint(50, EXPIRY_MS_MAX)
+        )
+        agreed = kind in ("hash", "set") and rng.random() < LINEARIZABLE_SHARE
+        if at_ms < until_ms:
+            cluster.scheduler.at(at_ms, send, words, "linearizable" if agreed else "default")
+        at_ms += rng.expovariate(1 / rng.choice(GAPS_MS))
+    return key
+
+
+def _draw(rng: random.Random, weighted: Sequence[tuple[str, int]]) -> str:
+    return rng.choices([each for each, _ in weighted], [weight for _, weight in weighted])[0]

@@ -1,0 +1,44 @@
+"""A ring of 128 slots. With all 16,384, a history spends most of its time on the plans, trees and tables of empty slots."""
+
+import sys
+from binascii import crc_hqx
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+
+from ringwise.core.cluster import placement, ring, slot_moves
+from ringwise.core.data.keys import POSITION_BITS
+from ringwise.core.replica import merkle_tree
+
+SMALL = merkle_tree.GROUP_SLOTS
+
+
+@contextmanager
+def replaced(owner: object, name: str, value: object) -> Iterator[None]:
+    """An attribute has another value meanwhile."""
+    usual = getattr(owner, name)
+    setattr(owner, name, value)
+    try:
+        yield
+    finally:
+        setattr(owner, name, usual)
+
+
+@contextmanager
+def small_ring() -> Iterator[None]:
+    """Meanwhile, all nodes of this process have the small ring. It has no room for buckets with an N of their own."""
+    constants = (
+        ("SLOTS", ring.SLOTS, SMALL),
+        ("ALL_SLOTS", ring.ALL_SLOTS, SMALL),
+        ("POSITIONS_END", ring.POSITIONS_END, SMALL << POSITION_BITS),
+        ("GROUPS", merkle_tree.GROUPS, 1),
+        ("SLOTS_AT_ONCE", slot_moves.SLOTS_AT_ONCE, SMALL // 2),
+    )
+    with ExitStack() as stack:
+        for module in [module for name, module in sys.modules.items() if name.startswith("ringwise.")]:
+            for name, usual, small in constants:
+                if vars(module).get(name) == usual:
+                    stack.enter_context(replaced(module, name, small))
+        for function in (placement.plan, placement.fair_shares, ring.slot_point):
+            stack.enter_context(replaced(function, "__defaults__", (SMALL,)))
+        stack.enter_context(replaced(ring, "crc_hqx", lambda key, start: crc_hqx(key, start) % SMALL))
+        yield

@@ -1,0 +1,74 @@
+"""The check of mixed histories, on histories that are written by hand."""
+
+import pytest
+
+from ringwise.sim.checks.last_write import check_last_write
+from ringwise.sim.history import Operation
+
+REPLIES = {"": 1, "0": 0, "nil": None, "refused": Exception("TRYAGAIN"), "unknown": Exception("UNKNOWN")}
+
+
+def violations(kind, commands, shown, **options):
+    """Commands begin 100 ms apart. One with `&` lasts until after the others; `>` names a reply other than success."""
+    operations = []
+    for number, command in enumerate([*commands.split("; "), "READ"]):
+        words, _, reply = command.removesuffix(" &").partition(" > ")
+        call = tuple(words.encode().split())
+        operation = Operation(number, 0, "n1", kind, b"k", "default", 0, 0, 100 * number, call=call)
+        operation.end(100 * number + (999 if "&" in command else 10), shown if words == "READ" else REPLIES[reply])
+        operations.append(operation)
+    return [each.check for each in check_last_write(operations[:-1], operations[-1], **options)]
+
+
+@pytest.mark.parametrize(
+    ("commands", "right"),
+    [
+        ("SET a NX; SET b", {b"b"}),
+        ("SET a &; SET b", {b"a", b"b"}),
+        ("SET a > unknown; SET b", {b"a", b"b"}),
+        ("SET a; SET b > refused", {b"a"}),
+        ("SET a; SET b NX > nil", {b"a"}),
+        ("SET a; DEL > 0", {None}),
+        ("SET a; DEL > unknown", {b"a", None}),
+        ("SET a; SET b PX 500", {None}),
+        ("SET a PX 500; EXPIRE 999", {b"a", None}),
+        ("SET a; PEXPIRE 500", {None}),
+        ("SET a; PEXPIRE 500; SET b", {b"b"}),
+        ("SET a; DEL; EXPIRE 999", {None}),
+    ],
+)
+def test_the_values_that_a_string_may_show(commands, right):
+    assert {shown for shown in (b"a", b"b", b"c", None) if not violations("string", commands, shown)} == right
+
+
+@pytest.mark.parametrize(
+    ("kind", "commands", "right", "wrong"),
+    [
+        ("set", "SADD a; SADD b", [b"a", b"b"], [b"b"]),
+        ("set", "SADD a b; SREM a", [b"b"], [b"a", b"b"]),
+        ("hash", "HSET f a; HSET f b > 0", [b"f", b"b"], [b"f", b"a"]),
+        ("hash", "HSET f a; DEL; HSET g b", [b"g", b"b"], [b"f", b"a", b"g", b"b"]),
+        ("counter", "INCRBY 1; INCRBY 4", b"5", b"6"),
+        ("counter", "INCRBY 1; SET 4; INCRBY 16", b"20", b"21"),
+    ],
+)
+def test_each_part_of_a_key_counts(kind, commands, right, wrong):
+    assert violations(kind, commands, right) == []
+    assert violations(kind, commands, wrong) == ["last"]
+
+
+def test_writes_closer_than_the_skew_are_concurrent():
+    assert violations("string", "SET a; SET b", b"a", skew_ms=95) == []
+    assert violations("string", "SET a; SET b", b"a", skew_ms=85) == ["last"]
+
+
+def test_a_key_of_a_cache_may_be_absent_but_not_old_or_partial():
+    assert violations("string", "SET a; SET b", None, cache=True) == []
+    assert violations("string", "SET a; SET b", b"a", cache=True) == ["last"]
+    assert violations("set", "SADD a; SADD b c", [b"b", b"c"], cache=True) == []
+    assert violations("set", "SADD a; SADD b c", [b"a"], cache=True) == ["partial"]
+    assert violations("set", "SADD a; SADD b c", [b"b"], cache=True) == ["partial"]
+
+
+def test_a_key_that_cannot_be_read_is_a_violation():
+    assert violations("string", "DEL", REPLIES["refused"]) == ["last"]
