@@ -88,6 +88,13 @@ class UnknownOutcome(Failure):
         self.acknowledged = acknowledged
 
 
+def as_unknown(error: Failure) -> Failure:
+    """The error for a write whose second attempt has failed, if the first one may have been applied."""
+    if error.code == UnknownOutcome.code:
+        return error
+    return UnknownOutcome(needed=1, acknowledged=0, detail=f"a second attempt ended with {error.code}")
+
+
 class Busy(Refused):
     """The node cannot take a step of a backup, a restore or a compaction yet."""
 

@@ -28,6 +28,7 @@ from ringwise.core.coordinator.explain import Explanation, Explanations
 from ringwise.core.coordinator.forward_receiver import ForwardReceiver
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.key_estimate import KeyEstimate
+from ringwise.core.coordinator.late_handover import LateHandover
 from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.coordinator.merge_functions import MergeFunctions, Merger, NoMerger
 from ringwise.core.coordinator.read import Get, ReadCoordinator
@@ -155,6 +156,8 @@ class Node:
         self._forming = forming = Forming(paxos, config, self.now)
         self.forwarding = forwarding = Forwarding(shared)
         self.registers = registers = Registers(shared, forming, forwarding, self.acceptor)
+        self.late_writes = shared.late_writes
+        self._late_handover = LateHandover(shared, registers)
         self.reads = reads = ReadCoordinator(shared, forming, forwarding, registers, self.fallbacks, self.catch_up)
         self.writes = WriteCoordinator(shared, forming, forwarding, registers, reads, self.hints, self.fallbacks)
         self.relays = self.writes.quorum.relays
@@ -173,7 +176,7 @@ class Node:
         background.append(self.surplus_copies)
         self._barrier = QuiescenceBarrier(shared, background)
         self.rebalancing = Rebalancing(shared, paxos, self.bootstrap, self.given_up, self._barrier.ask)
-        self._tombstones = LocalTombstones(shared, self._barrier)
+        self._tombstones = LocalTombstones(shared, self._barrier, registers)
         self.tombstones = TombstoneCollector(shared, self._tombstones, self._barrier, chance)
 
         self._requests = requests = TopologyRequests(shared, paxos)
@@ -333,6 +336,7 @@ class Node:
         self.forwarding.tick()
         self.registers.tick()
         self.hints.tick()
+        self._late_handover.tick()
         self.catch_up.tick()
         self.paxos.tick(now_ms)
         self._requests.tick()

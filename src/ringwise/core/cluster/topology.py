@@ -133,6 +133,7 @@ class Topology:
         self.epoch = 0  # 0: no document yet
         self.saved_epoch = 0  # of the newest document that is on this node's disk
         self.document: Document | None = None
+        self.format = 0  # of the document: all members know what came with it (T6)
         self.formed = False
         self.owners = BySlot[PreferenceList](())  # by slot: its preference list
         self.serving = BySlot[PreferenceList](())  # those of them that have all data
@@ -257,6 +258,7 @@ class Topology:
             return False
         self.document = document
         self.epoch = document.epoch
+        self.format = document.format
         self.formed = document.formed
         self.former = {former.id: former for former in document.former}
         self.members.clear()

@@ -29,7 +29,7 @@ from math import inf
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.document import FORMAT_PUT_UNLESS_SEEN, FORMAT_REGISTERS
+from ringwise.core.cluster.document import FORMAT_REGISTERS
 from ringwise.core.cluster.first_live_owner import is_first
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.consistency import EACH, EVERYWHERE, LINEARIZABLE, MAJORITY
@@ -40,15 +40,15 @@ from ringwise.core.coordinator.linearizable_rounds import Operation, PendingKey,
 from ringwise.core.data import record as records
 from ringwise.core.data import register as registers
 from ringwise.core.data import versions
-from ringwise.core.data.indexed_collection import IndexedCollection
+from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.data.record import BALLOT_BYTES, UNKNOWN, Sibling
 from ringwise.core.data.register import NO_BALLOT, NODE_BYTES, ballot_of, is_fast, node_in, stamp_of, votes_needed
 from ringwise.core.data.versions import Write
-from ringwise.core.errors import Failure, Flushed, Overloaded, QuorumNotReached, UnknownOutcome
+from ringwise.core.errors import Failure, Flushed, Overloaded, QuorumNotReached, UnknownOutcome, as_unknown
 from ringwise.core.operations.change import Arguments, as_bytes
 from ringwise.core.operations.strings import DELETE, write_arguments
-from ringwise.core.operations.table import READ_LATEST, run_operation
+from ringwise.core.operations.table import MERGE_LATE, READ_LATEST, run_operation
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import (
@@ -245,12 +245,10 @@ class Registers(NodeProtocol):
     def write_again(self, key: bytes, version: Sibling, sink: Sink, index: int, bucket: Bucket | None) -> None:
         """Writes a version that some owners have as an ordinary one, unless the first state of the register has it (V10)."""
         write = Write(version.value, version.content_type, version.flags, version.expiry_ms)
-        document = self._topology.document
-        if document is None or document.format < FORMAT_PUT_UNLESS_SEEN:
-            self.write(key, write, sink, index, bucket)
-            return
         arguments = *write_arguments(write), version.actor, version.counter
-        self._send(key, "put_unless_seen", arguments, _Stored(sink, self._now), index, bucket or self._buckets.home)
+        self._send(
+            key, "put_unless_seen", arguments, _StoredAgain(sink, self._now), index, bucket or self._buckets.home
+        )
 
     # -- rounds
 
@@ -313,6 +311,7 @@ class Registers(NodeProtocol):
             self._clock.last = stamp = self._clock.last + 1
             self._run(key, ballot_of(stamp, self._proposer, fast=True), NO_BALLOT, state, 0, record)
         else:
+            self._dots.retire(register.ordinary)  # V2: the newest state may lack the last dots of this node
             if node_in(register.promised) not in (self._peers.me, _NO_NODE):
                 self._take_back(key.rkey)
             self._ask(key, Question(key.slot, key.rkey, self._next_ballot(), known=known), state)
@@ -493,7 +492,7 @@ class Registers(NodeProtocol):
             results, again, unknown = self._look_back(key, accepted)
             for ballot_before, failed in key.runs.items():
                 if again and failed and ballot_before != accepted:
-                    new_state = versions.with_issued(new_state, failed[0].before, failed[-1].after)
+                    new_state = versions.with_issued(new_state, failed[0].before, failed[-1].after, self._dots.may_use)
             if unknown:
                 key.runs = {}
         key.waiting = [] if ballot else [operation for operation in again if operation.number > known_upto]
@@ -502,9 +501,6 @@ class Registers(NodeProtocol):
                 result = self._run_one(key, operation, new_state)
                 new_state = result.after
                 results.append(result)
-        if isinstance(new_state, IndexedCollection) and new_state.removed and ballot:
-            # Nobody changes the key beside this node, so nothing has to be remembered of members that were removed (V8).
-            new_state = versions.without_members(new_state, new_state.removed)
         key.runs[ballot] = results
         if new_state is state and not key.changes and all(each.operation.number <= known_upto for each in results):
             self.end(key, ballot, ballot, accepted)
@@ -546,20 +542,28 @@ class Registers(NodeProtocol):
             result = run_operation(operation.name, operation.arguments, state, wall_ms, key.bucket.rules.ttl_s)
             if result is None:
                 return Result(operation, state, state)
+            if operation.name == MERGE_LATE and operation.arguments[0] != key.bucket.prefix:
+                raise Flushed
             self._clock.last = stamp = self._clock.last + 2
             if isinstance(result, Write):
-                write = structs.replace(result, context=versions.context_of(state))
+                write = structs.replace(
+                    result, context=versions.context_with_record(result.context or Context(), state)
+                )
                 return Result(operation, state, self._dots.write(state, write, stamp))
-            return Result(operation, state, result.apply(self._dots, state, stamp, wall_ms))
+            after = result.apply(self._dots, state, stamp, wall_ms)
+            if operation.name == MERGE_LATE:
+                self._observe(versions.max_stamp(after))
+                after = self._without_expired(after, wall_ms)
+            return Result(operation, state, after)
         except Failure as error:
             return Result(operation, state, state, error)
 
     def _without_expired(self, state: bytes, at_ms: int) -> bytes:
-        """The expiry of a value is a change as any other, so that no owner shows it afterwards."""
+        """The expiry of a value is a change as any other, so that no owner shows it afterwards. It is no write of a client, so
+        its stamp is just above the value: a late SET still takes effect (V10)."""
         if versions.visible_version(state, 0) is None or versions.visible_version(state, at_ms):
             return state
-        self._clock.last = stamp = self._clock.last + 2
-        return self._dots.write(state, structs.replace(DELETE, context=versions.context_of(state)), stamp)
+        return self._dots.write(state, structs.replace(DELETE, context=versions.context_of(state)), 0)
 
     def end(self, key: PendingKey, ballot: bytes, next_ballot: bytes, accepted: bytes = b"") -> None:
         """The state with this ballot lasts: tells the results."""
@@ -727,3 +731,12 @@ class _Stored(_Shown):
 
     def updated(self, index: int, before: bytes, after: bytes) -> None:
         self._sink.stored(index, self._shown(after))
+
+
+class _StoredAgain(_Stored):
+    """The sink of a write that some nodes have as an ordinary one. They hand it over, even if this attempt is refused."""
+
+    __slots__ = ()
+
+    def failed(self, index: int, error: Failure) -> None:
+        self._sink.failed(index, as_unknown(error))

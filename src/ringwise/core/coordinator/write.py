@@ -265,6 +265,7 @@ class WriteCoordinator(NodeProtocol):
             batch.rows.append((slot, rkey, messages.OFFERED, record, sink, index))
             return
         merged = versions.merge(local_record, record) if local_record else record
+        self._shared.late_writes.keep_replaced(rkey, merged, local_record)
         if isinstance(merged, IndexedCollection) and names is not None:
             merged = indexed_collection.with_confirmation(merged, names)
         elif need == 1 and isinstance(merged, IndexedCollection) and merged[:8] == local_record[:8]:

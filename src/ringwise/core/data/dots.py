@@ -75,6 +75,10 @@ class DotSource:
             self.retired.extend(bytes(max(0, (epoch >> 3) + 1 - len(self.retired))))
             self.retired[epoch >> 3] |= 1 << (epoch & 7)
 
+    def may_use(self, actor: bytes) -> bool:
+        """Whether this node may issue further dots of the actor."""
+        return actor.startswith(self.prefix) and not self._is_retired(actor)
+
     def _is_retired(self, actor: bytes) -> bool:
         epoch = _epoch_of(actor)
         return epoch >> 3 < len(self.retired) and bool(self.retired[epoch >> 3] >> (epoch & 7) & 1)

@@ -53,6 +53,9 @@ class BucketIncarnation(msgspec.Struct, frozen=True):
         return self.prefix + size.to_bytes(2, "big") + key + row
 
 
+HINTS = BucketIncarnation(0xFFFF, 0)  # behind all buckets of users, and never flushed (R4)
+
+
 def first_incarnation(engine: str) -> int:
     """The incarnation of a new bucket."""
     return ENGINES.index(engine) << ENGINE_SHIFT | 1

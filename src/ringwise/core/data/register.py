@@ -59,7 +59,7 @@ class Register(NamedTuple):
     @property
     def ordinary(self) -> bytes:
         """The record from before the key became linearizable, if nothing else is known to last."""
-        return self.base if is_fast(self.accepted) else self.state
+        return self.state if self.accepted == NO_BALLOT else self.base
 
 
 def encode(promised: bytes, accepted: bytes, state: bytes, base: bytes) -> bytes:

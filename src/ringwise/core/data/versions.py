@@ -34,7 +34,7 @@ from ringwise.core.data import counter as counters
 from ringwise.core.data import or_map as maps
 from ringwise.core.data import or_set as sets
 from ringwise.core.data import record as records
-from ringwise.core.data.causal_context import Context, DotSet
+from ringwise.core.data.causal_context import Context, DotSet, Progress
 from ringwise.core.data.collection_supplement import merge_supplement
 from ringwise.core.data.counter import VisibleValue, age_key, expiry_of, has_expired, is_session, is_value, newest_of
 from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed
@@ -76,6 +76,11 @@ class Write(msgspec.Struct, frozen=True, omit_defaults=True):
 
 def seen_dots(record: bytes) -> DotSet:
     return DotSet(as_indexed(record) or records.unpack(record))
+
+
+def has_seen_all(record: bytes, other: bytes) -> bool:
+    """Whether the record has seen every write that the other one has seen."""
+    return Progress.of(seen_dots(record)).includes(Progress.of(seen_dots(other)))
 
 
 def unseen(siblings: list[Sibling], client: DotSet) -> list[Sibling]:
@@ -409,9 +414,7 @@ def is_dead(record: bytes, wall_ms: int) -> bool:
 
 def removed_members(record: bytes, wall_ms: int) -> list[bytes]:
     """The members that do not exist, but of which a removal before `wall_ms` has left versions (core/data/or_map.py)."""
-    if has_no_expiry(record) or is_register(
-        record
-    ):  # a plain value, or a key whose members are never dropped (`_index`)
+    if has_no_expiry(record):  # a plain value
         return []
     if type(record) is bytes and not any(kind.removal.encode() in record for kind in maps.KINDS.values()):
         return []
@@ -445,10 +448,9 @@ def without_members(record: bytes, names: Collection[bytes]) -> bytes:
 
 
 def _index(record: bytes) -> IndexedCollection | None:
-    """A record of any size as an indexed collection. A linearizable one keeps the versions of removed members: to drop them is a
-    change, on which all owners would have to agree (V10)."""
+    """A record of any size as an indexed collection."""
     if is_register(record):
-        return None
+        record = records.state_in_register(record)
     return record if isinstance(record, IndexedCollection) else _index_small(record)
 
 
@@ -528,12 +530,13 @@ def with_session_version(record: bytes, version: Sibling, covered: Context) -> b
     return records.encode(Record(*dots.lists(), siblings, state.world, state.partial))
 
 
-def with_issued(record: bytes, before: bytes, after: bytes) -> bytes:
-    """The record, which has also seen the writes that made `after` from `before`. So their dots are not issued again (V2)."""
+def with_issued(record: bytes, before: bytes, after: bytes, is_own: Callable[[bytes], bool]) -> bytes:
+    """The record, which has also seen the dots that this node issued between `before` and `after`, so that it does not issue
+    them again (V2). The dots of sessions and of late writes stay unseen, because these writes have still to take effect."""
     state, dots, known = records.unpack(record), DotSet(records.unpack(record)), seen_dots(before)
     vector, cloud = seen_dots(after).lists()
     issued = [(actor, counter) for actor, last in vector for counter in range(known.vector.get(actor, 0) + 1, last + 1)]
-    dots.add(sorted(dot for dot in (*issued, *cloud) if not known.has(*dot)))
+    dots.add(sorted(dot for dot in (*issued, *cloud) if is_own(dot[0]) and not known.has(*dot)))
     return records.encode(Record(*dots.lists(), state.siblings, state.world, state.partial))
 
 

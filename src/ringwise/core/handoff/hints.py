@@ -34,16 +34,17 @@ from ringwise.core.cluster.ring import SLOTS, slot_of, slot_of_row
 from ringwise.core.cluster.topology import Replicas
 from ringwise.core.data import record, versions
 from ringwise.core.data.collection_sync import SENT_WHOLE_MAX
-from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, BucketIncarnation, is_memory_row
+from ringwise.core.data.keys import BUCKET_BYTES, HINTS, POSITION_BITS, is_memory_row
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, NodeId, Row, WriteReply, encode
 from ringwise.core.peers.tally import new_positions
 from ringwise.core.peers.topology_sync import sync_topology
+from ringwise.core.replica.late_writes import LATE
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
 
-BUCKET = BucketIncarnation(0xFFFF, 0)  # behind all buckets of users, and never flushed
+BUCKET = HINTS
 # A row needs a record. This one has no meaning, and is the same for every hint.
 _ACTOR = bytes(record.ACTOR_BYTES)
 MARK = record.encode(
@@ -80,6 +81,7 @@ class Handover(Request):
     hints: OwnerHints
     owner: NodeId
     rkeys: list[bytes] = field()  # without `field`, the property of Request would be its default
+    states: list[bytes]
     sequences: list[int]
     size: int
     id: int
@@ -103,6 +105,7 @@ class HintedHandoff(NodeProtocol):
         super().__init__(shared)
         self._owners: dict[NodeId, OwnerHints] = {}  # by target
         self._rows: list[Row] = []  # for the log
+        self._late = shared.late_writes
         self._sequence = 0
         self._loading = 0  # keys to hand over
         self._ticked_ms = 0.0
@@ -133,8 +136,8 @@ class HintedHandoff(NodeProtocol):
 
     @property
     def is_quiescent(self) -> bool:
-        """There are no hints, and no copies of a fallback node (V8)."""
-        return self.ready and not (self.waiting or self.unneeded)
+        """There are no hints, no copies of a fallback node, and no late writes (V8)."""
+        return self.ready and not (self.waiting or self.unneeded or self._late.keys)
 
     # -- keeping
 
@@ -195,6 +198,8 @@ class HintedHandoff(NodeProtocol):
             # First, so that a log with a torn end has no copy without its hint.
             self._chunks.insert(0, messages.encode_rows(self._rows))
             self._rows = []
+        if self._late.chunks:
+            self._chunks[:0], self._late.chunks = self._late.chunks, []
 
     def apply_topology(self, change: TopologyChange) -> None:
         """T5: the hints of a flushed bucket are void. There may be a million, so their rows are deleted little by little."""
@@ -359,11 +364,11 @@ class HintedHandoff(NodeProtocol):
         return self._send(hints, owner, offers, size) if offers else bool(others)
 
     def _send(self, hints: OwnerHints, owner: NodeId, offers: list[Row], size: int) -> bool:
-        rkeys = [rkey for _, rkey, _, _ in offers]
+        rkeys, states = [rkey for _, rkey, _, _ in offers], [state for _, _, _, state in offers]
         sequences = [hints.sequences[rkey] for rkey in rkeys]
         id_ = self._peers.next_id()
         pending: dict[NodeId, set[int] | None] = {owner: None}
-        handover = Handover(self, hints, owner, rkeys, sequences, size, id_, self._now.now_ms, pending)
+        handover = Handover(self, hints, owner, rkeys, states, sequences, size, id_, self._now.now_ms, pending)
         stamp = max(self._clock.last, *(versions.max_stamp(state) for _, _, _, state in offers))
         frame = encode(messages.Write(id_, self._topology.epoch, stamp, messages.encode_offers(offers)))
         hints.in_flight += size
@@ -386,15 +391,14 @@ class HintedHandoff(NodeProtocol):
     def written(self, handover: Handover, link: Link, message: WriteReply) -> None:
         """An owner has answered, for all keys of a frame or for a part of them."""
         sync_topology(self._peers, self._topology, link, {reason for _, reason in message.refused})
-        for position, reason in message.refused:
-            rkey = handover.rkeys[position]
-            # V10: what the register has counts as newer. The answer may come twice.
-            if reason == messages.LINEARIZABLE and rkey in handover.hints.sequences:
-                self._delete(handover.hints, rkey)
-        if message.positions or not message.refused:
-            for position in new_positions(handover.pending, link.peer, message.positions, len(handover.rkeys)):
+        late = [position for position, reason in message.refused if reason == messages.LINEARIZABLE]
+        if message.positions or late or not message.refused:
+            answered = [*message.positions, *late]
+            for position in new_positions(handover.pending, link.peer, answered, len(handover.rkeys)):
+                if position in late:  # V10
+                    self._late.keep(handover.rkeys[position], handover.states[position])
                 self._acknowledged(handover, position)
-        if message.refused:
+        if len(message.refused) > len(late):
             self._peers.answered(link.peer, handover.id)
             self.failed(handover)
         elif link.peer not in handover.pending:
@@ -490,6 +494,9 @@ class HintedHandoff(NodeProtocol):
     def _restore(self, slot: int, row: bytes, key: bytes) -> None:
         target, rkey = key[:NODE_ID_BYTES], key[NODE_ID_BYTES:]
         if self._store.find(slot, row) == b"" or target in self.unneeded.get(rkey, ()):  # deleted, or soon to be
+            return
+        if target == LATE:
+            self._late.add(key)
             return
         hints = self._owners.setdefault(target, OwnerHints(target))
         if rkey not in hints.sequences:

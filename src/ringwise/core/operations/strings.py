@@ -54,7 +54,10 @@ def put_unless_seen(record: bytes, arguments: Arguments, wall_ms: int) -> Write 
     If the record has seen it, the write has taken effect already, and was perhaps replaced since.
     """
     *write, actor, counter = arguments
-    return None if versions.seen_dots(record).has(as_bytes(actor), as_int(counter)) else put(record, write, wall_ms)
+    dot = as_bytes(actor), as_int(counter)
+    if versions.seen_dots(record).has(*dot):
+        return None
+    return structs.replace(put(record, write, wall_ms), context=Context([dot]))  # so it is no late write (V10)
 
 
 def if_current_operation(write: Write) -> tuple[str, tuple[bytes | int, ...]]:

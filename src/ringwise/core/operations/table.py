@@ -8,15 +8,18 @@ from msgspec import structs
 
 from ringwise.core.data import versions
 from ringwise.core.data.versions import Write
-from ringwise.core.operations import conditional, copy, counters, expiry, hyperloglogs, maps, sets, strings
+from ringwise.core.operations import conditional, copy, counters, expiry, hyperloglogs, late, maps, sets, strings
 from ringwise.core.operations.change import Arguments, Change, Operation
 from ringwise.core.operations.expiry import WithExpiry
 
 READ_LATEST = "read"  # changes nothing
+MERGE_LATE, DROP_REMOVED = "merge_late", "drop_removed"  # of registers, and not from clients (V10)
 POPS = {"set_pop", "score_pop"}  # remove members that they choose themselves
 
 OPERATIONS: dict[str, Operation] = {
     READ_LATEST: lambda _record, _arguments, _wall_ms: None,
+    MERGE_LATE: late.merge_late,
+    DROP_REMOVED: late.drop_removed,
     "put": strings.put,
     "put_unless_seen": strings.put_unless_seen,
     "delete": strings.delete,
@@ -58,7 +61,7 @@ def run_operation(name: str, arguments: Arguments, record: bytes, wall_ms: int, 
     In a bucket with a time to live (`ttl_s`), a new key and a value that a SET replaces get it, unless the command names another.
     """
     result = OPERATIONS[name](record, arguments, wall_ms)
-    if result is None or not ttl_s:
+    if result is None or not ttl_s or name in (MERGE_LATE, DROP_REMOVED):
         return result
     replaces = name in ("set", "set_if") and not arguments[-2]
     if not replaces and versions.visible_version(record, wall_ms) is not None:
@@ -82,6 +85,8 @@ def names_in(operation: str, arguments: Arguments) -> Collection[bytes] | None:
             names = arguments[1:2]
         case "score_set" | "score_increment":
             names = arguments[2::2]
+        case "merge_late":
+            names = ()
         case _:
             return None
     return {name for name in names if isinstance(name, bytes)}

@@ -154,6 +154,7 @@ class RecordFetch(NodeProtocol):
             self.not_fetched(key)
             return
         state = self.join(local, record)
+        self._shared.late_writes.keep_replaced(key.rkey, state, local, record)
         if state != local:
             self._store.put(key.slot, key.rkey, local[:DIGEST_BYTES], state)
             self._rows.append((key.slot, key.rkey, local[:DIGEST_BYTES], state))

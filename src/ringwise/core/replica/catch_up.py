@@ -220,6 +220,7 @@ class CatchUp(NodeProtocol):
             self.end(question, None)
             return
         merged = versions.merge(local, state)
+        self._shared.late_writes.keep_replaced(rkey, merged, local)
         if merged != local:
             base = local[:CHECKSUM_BYTES]
             self._store.put(slot, rkey, base, merged)

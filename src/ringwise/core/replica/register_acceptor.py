@@ -103,6 +103,7 @@ class RegisterAcceptor(NodeProtocol):
 
     def _keep(self, slot: int, rkey: bytes, old: bytes, register: Register) -> None:
         base, record = old[: messages.DIGEST_BYTES], register.encode()
+        self._shared.late_writes.keep_replaced(rkey, record, old)
         self._store.put(slot, rkey, base, record)
         self._chunks.append(messages.encode_rows([(slot, rkey, base, record)]))
 

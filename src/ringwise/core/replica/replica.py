@@ -180,6 +180,8 @@ class Replica(NodeProtocol):
             if not record:
                 return local
         state = versions.merge(local, record)
+        if is_register(record):
+            self._shared.late_writes.keep_replaced(rkey, state, local, record)
         if state != record and is_memory_row(rkey) and _overwrites(record, local):
             self._dots.retire(local)  # S7: the writer had evicted the key, so its context lacks these versions
             state = record

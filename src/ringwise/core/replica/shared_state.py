@@ -16,6 +16,7 @@ from ringwise.core.errors import StampTooFar
 from ringwise.core.hybrid_clock import HybridClock, wall_of
 from ringwise.core.peers import messages
 from ringwise.core.peers.requests import Peers
+from ringwise.core.replica.late_writes import LateWrites
 from ringwise.core.replica.record_loader import RecordLoader
 from ringwise.core.replica.store_interface import Store
 from ringwise.core.status_conditions import Conditions
@@ -47,6 +48,7 @@ class SharedState:
         self.now = TurnClock(self.config.max_clock_offset_ms // 2)
         self.chunks: list[bytes] = []  # the turn's entries for the commit log, which gets them before anything is sent
         self.loader = RecordLoader(self.store, self.dots, self.config, self.conditions, self.rng, self.chunks)
+        self.late_writes = LateWrites(self.store, self.dots)
         self.keeps_records = False  # S8: a backup waits for this node's snapshot, so no record is deleted
         self.floor = 0  # V8: frames with a lower stamp are refused, because all members have given them up
 

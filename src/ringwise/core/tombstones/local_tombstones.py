@@ -17,10 +17,12 @@ from functools import partial
 from typing import NamedTuple
 
 from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.data import versions
-from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.register import has_promise_after, without_state
+from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
+from ringwise.core.data.register import has_promise_after, is_register, without_state
 from ringwise.core.errors import Failure
+from ringwise.core.operations.table import DROP_REMOVED
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import (
@@ -35,6 +37,7 @@ from ringwise.core.peers.messages import (
     encode,
 )
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.sink import NULL_SINK
 from ringwise.core.tombstones.quiescence import QuiescenceBarrier
 
 MEMBERS_AT_ONCE = 1_000  # of one collection, in one round
@@ -71,8 +74,9 @@ class Lookup:
 class LocalTombstones(NodeProtocol):
     """Looks up and drops the dead records of this node, for itself and for others."""
 
-    def __init__(self, shared: SharedState, barrier: QuiescenceBarrier) -> None:
+    def __init__(self, shared: SharedState, barrier: QuiescenceBarrier, registers: Registers) -> None:
         super().__init__(shared)
+        self._registers = registers
         self._barrier = barrier
         self._unsynced: list[tuple[Lookup, Callable[[list[int]], None]]] = []
 
@@ -179,6 +183,9 @@ class LocalTombstones(NodeProtocol):
             slot = slot_of_row(rkey)
             record = self._store.find(slot, rkey)
             assert record is not None
+            if is_register(record):
+                self._drop_from_register(slot, rkey, record, names)
+                continue
             left, base = versions.without_members(record, names), record[:DIGEST_BYTES]
             self._store.put(slot, rkey, base, left)
             rows.append((slot, rkey, base, left))
@@ -188,6 +195,13 @@ class LocalTombstones(NodeProtocol):
             self._look_up(Lookup(cold, partial(self._drop, stamp, then), confirmed=True))
         else:
             then()
+
+    def _drop_from_register(self, slot: int, rkey: bytes, record: bytes, names: list[bytes]) -> None:
+        """V10: the owners have to agree on this change. If they do not, the next search finds the members again."""
+        bucket = self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big"))
+        if bucket is not None and self._topology.owners[slot][0] == self._peers.me:
+            arguments = [part for name in names for part in (name, versions.digest_of_member(record, name))]
+            self._registers.run(key_of(rkey), DROP_REMOVED, arguments, NULL_SINK, 0, bucket)
 
     # -- questions of other nodes
 

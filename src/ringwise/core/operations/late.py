@@ -1,0 +1,101 @@
+"""What an ordinary state does to a register that it reaches late (V10).
+
+    SET, DEL              takes effect if its stamp is above the last write of the register; else it was overwritten
+    EXPIRE, PERSIST       applies only to the value for which it was set
+    members, increments   merge as in V9
+
+`versions.merge` alone would leave siblings, and the expiry of an older value would free a lock.
+"""
+
+from __future__ import annotations
+
+from msgspec import structs
+
+from ringwise.core.data import indexed_collection, versions
+from ringwise.core.data import record as records
+from ringwise.core.data.causal_context import DotSet
+from ringwise.core.data.counter import CONTRIBUTION, EXPIRY, age_key, base_tag, is_value, newest_of, register_of
+from ringwise.core.data.dots import DotSource
+from ringwise.core.data.or_set import MARK
+from ringwise.core.data.record import Sibling
+from ringwise.core.operations.change import Arguments, Change, as_bytes
+
+
+def with_late(state: bytes, late: bytes) -> bytes:
+    """The state of a register after a late state. A second call with the same one changes nothing."""
+    if versions.has_seen_all(state, late):
+        return state
+    agreed, ordinary = records.unpack(state), records.unpack(late)
+    new = set(versions.unseen(ordinary.siblings, DotSet(agreed)))
+    merged = versions.merge_states(agreed, ordinary)
+    kept = merged.siblings
+    value = newest_of(kept)
+    if value is not None:
+        kept = [each for each in kept if each == value or _is_after(each, value)]
+        last = _last_write(agreed.siblings)
+        if value in new and last is not None and last.stamp >= value.stamp:
+            if last.content_type != CONTRIBUTION:  # later members stay, and the earlier ones are gone
+                kept.remove(value)
+            elif last.stamp >= versions.max_stamp(late):
+                return state
+    kept = _of_last_type(kept)
+    if not {each for each in kept if _type_of(each)}.intersection(ordinary.siblings):
+        kept = [each for each in kept if each.content_type != EXPIRY or each not in new]
+    expiry = register_of(kept)
+    kept = [each for each in kept if each.content_type != EXPIRY or each == expiry]
+    return state if kept == agreed.siblings else indexed_collection.encode(structs.replace(merged, siblings=kept))
+
+
+def _is_after(version: Sibling, value: Sibling) -> bool:
+    """Whether a version still has a meaning beside the newest value."""
+    if version.content_type == CONTRIBUTION and not version.value.startswith((base_tag(value), b"\0")):
+        return False
+    return not is_value(version) and version.stamp >= value.stamp
+
+
+def _last_write(siblings: list[Sibling]) -> Sibling | None:
+    return max((each for each in siblings if each.content_type != EXPIRY), key=age_key, default=None)
+
+
+def _type_of(version: Sibling) -> str:
+    """The same text for all versions of one type of value; "" for those that go with any type."""
+    if version.tombstone or version.content_type in (EXPIRY, MARK):
+        return ""
+    is_string = is_value(version) or version.content_type == CONTRIBUTION
+    return "string" if is_string else version.content_type[: indexed_collection.ROLE_CHARS]
+
+
+def _of_last_type(siblings: list[Sibling]) -> list[Sibling]:
+    last = max(filter(_type_of, siblings), key=age_key, default=None)
+    return siblings if last is None else [each for each in siblings if _type_of(each) in ("", _type_of(last))]
+
+
+class MergeLate(Change, frozen=True):
+    """The versions keep their dots and stamps."""
+
+    late: bytes
+
+    def apply(self, dots: DotSource, record: bytes, stamp: int, wall_ms: int) -> bytes:
+        return with_late(record, self.late)
+
+
+class DropRemoved(Change, frozen=True):
+    """Drops what is left of removed members, once no late increment can come (V8)."""
+
+    names: list[bytes]
+
+    def apply(self, dots: DotSource, record: bytes, stamp: int, wall_ms: int) -> bytes:
+        return versions.without_members(record, self.names)
+
+
+def merge_late(_record: bytes, arguments: Arguments, _wall_ms: int) -> Change:
+    """(incarnation of the bucket, ordinary state)."""
+    _, late = arguments
+    return MergeLate(as_bytes(late))
+
+
+def drop_removed(record: bytes, arguments: Arguments, _wall_ms: int) -> Change | None:
+    """(member, digest of its versions, …)."""
+    pairs = zip(map(as_bytes, arguments[::2]), arguments[1::2], strict=True)
+    names = [name for name, digest in pairs if versions.digest_of_member(record, name) == digest]
+    return DropRemoved(names) if names else None

@@ -1,0 +1,78 @@
+"""Keeps ordinary states that have met the register of their key, until the owners have agreed on them (V10).
+
+Fallback nodes, and owners that have not heard of a register, acknowledge ordinary writes. A register replaces such a record, or
+its owner refuses it. So the state gets a row of its own among the hints, and core/coordinator/late_handover.py hands it over.
+
+    key of the row    six zeros, in the place of an owner | checksum of the state | row key
+
+Invariant: the row is in the log before the record or the hint that had the state is gone.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+
+from ringwise.core.cluster.document import NODE_ID_BYTES
+from ringwise.core.cluster.ring import slot_of
+from ringwise.core.data import register
+from ringwise.core.data.dots import DotSource
+from ringwise.core.data.keys import HINTS
+from ringwise.core.data.record import CHECKSUM_BYTES
+from ringwise.core.data.versions import has_seen_all
+from ringwise.core.peers.messages import encode_chunk
+from ringwise.core.replica.store_interface import Store
+
+LATE = bytes(NODE_ID_BYTES)  # the keys of these rows begin with it
+_ROW_KEY_AT = len(LATE) + CHECKSUM_BYTES
+
+
+def written_row(key: bytes) -> bytes:
+    """The row key to which a late write belongs."""
+    return key[_ROW_KEY_AT:]
+
+
+class LateWrites:
+    """The late writes on this node, by the keys of their rows."""
+
+    def __init__(self, store: Store, dots: DotSource) -> None:
+        self._store = store
+        self._dots = dots
+        self.keys: set[bytes] = set()
+        self.queue: deque[bytes] = deque()  # those that are not being handed over
+        self.chunks: list[bytes] = []  # for the log, before all others of this turn
+
+    def keep(self, rkey: bytes, state: bytes) -> None:
+        """Keeps an ordinary state of a key that is linearizable."""
+        self._dots.retire(state)  # V2: the register may lack the last dots of this node
+        key = LATE + state[:CHECKSUM_BYTES] + rkey
+        if state and key not in self.keys:
+            self.add(key)
+            self._put(key, b"", state)
+
+    def keep_replaced(self, rkey: bytes, record: bytes, *before: bytes) -> None:
+        """`record` takes the place of those `before`. Keeps their ordinary states, if it lacks them because of a register.
+
+        An accepted state that has seen them proves nothing, because it need not last.
+        """
+        if register.is_register(record) or any(map(register.is_register, before)):
+            left = register.decode(record).ordinary
+            for each in before:
+                state = register.decode(each).ordinary
+                if state and not has_seen_all(left, state):
+                    self.keep(rkey, state)
+
+    def add(self, key: bytes) -> None:
+        """Adds a row to the index."""
+        if key not in self.keys:
+            self.keys.add(key)
+            self.queue.append(key)
+
+    def delete(self, key: bytes) -> None:
+        """The register has the write, or a later one."""
+        self.keys.remove(key)
+        self._put(key, key[len(LATE) : _ROW_KEY_AT], b"")
+
+    def _put(self, key: bytes, base: bytes, state: bytes) -> None:
+        slot, row = slot_of(key), HINTS.row_key(key)
+        self._store.put(slot, row, base, state)
+        self.chunks.append(encode_chunk([slot], [row], [base], [state]))
