@@ -129,6 +129,12 @@ class DictStore:
 
         return self.names(b"", start, end, limit, named)
 
+    def cached(self, start, end, limit, wanted, then):
+        def listed(page, upto):
+            then(page and [(rkey, digest) for rkey, digest in page if digest and is_memory_row(rkey)], upto)
+
+        return self.digests(start, end, limit, wanted, listed)
+
     def search(
         self,
         start: int,

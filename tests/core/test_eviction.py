@@ -7,10 +7,11 @@ from functools import partial
 
 import pytest
 from tests.core.cluster import Heard
-from tests.core.moves import KEY, NEW, OLD, SLOT, Moves
+from tests.core.moves import FORGETFUL, KEY, NEW, OLD, SLOT, Moves
+from tests.core.test_replace import FAST
 
 from ringwise.core.cluster import bucket_rules
-from ringwise.core.consistency import ALL, QUORUM, Level
+from ringwise.core.consistency import ALL, LOCAL_QUORUM, QUORUM, Level
 from ringwise.core.data import versions
 from ringwise.core.data.record import alarms
 from ringwise.core.node import BucketView, Node
@@ -19,8 +20,9 @@ BYTES_MAX = 1 << 25
 
 
 class Cache(Moves):
-    def __init__(self) -> None:
-        super().__init__(4)
+    def __init__(self, count=4, config=FAST, datacenters=("",)) -> None:
+        super().__init__(count, config, datacenters)
+        self.level = LOCAL_QUORUM if datacenters[0] else QUORUM
         create = partial(bucket_rules.create, name="cache", settings=bucket_rules.Settings(engine="memory"))
         self.nodes[0].change_buckets(create, lambda _: None)
         self.until(lambda: all(node.select("cache") for node in self.nodes))
@@ -32,11 +34,11 @@ class Cache(Moves):
         return view
 
     def set(self, node: Node, value: bytes) -> None:
-        self.view(node).put(KEY, value, QUORUM, heard := Heard(), 0)
+        self.view(node).put(KEY, value, self.level, heard := Heard(), 0)
         assert self.is_acknowledged(heard)
 
     def update(self, node: Node, operation: str, *arguments: bytes | int) -> None:
-        self.view(node).update(KEY, operation, arguments, QUORUM, heard := Heard(), 0)
+        self.view(node).update(KEY, operation, arguments, self.level, heard := Heard(), 0)
         assert self.is_acknowledged(heard), heard.outcomes
 
     def read(self, node: Node, level: Level = ALL) -> bytes:
@@ -164,3 +166,62 @@ def test_a_read_shows_the_whole_hash_or_nothing(seed: int, size: int) -> None:
             fields |= change
         else:
             assert dict(versions.fields(cache.read(node, QUORUM), cache.wall_ms) or {}) in (fields, {})
+
+
+@pytest.mark.parametrize("is_evicted", [False, True])
+def test_a_data_centre_drops_what_it_has_missed_without_a_hint(is_evicted):
+    cache = Cache(6, FORGETFUL, ("eu", "us"))
+    eu, us = cache.nodes[::2], cache.nodes[1::2]
+    cache.set(eu[0], OLD)
+    cache.split(*us)
+    cache.set(eu[0], NEW)
+    cache.evict(*eu * is_evicted)
+    cache.heal()
+    cache.until(cache.is_quiescent)
+    assert all(OLD not in cache.read(node, LOCAL_QUORUM) for node in us)
+
+
+def test_repair_finds_an_old_copy_whose_hint_was_lost():
+    cache = Cache(3)
+    a, b, c = cache.owners
+    cache.set(a, OLD)
+    cache.split(c)
+    cache.set(a, NEW)
+    cache.die(cache.nodes.index(a))
+    cache.heal()
+    b.repair.begin()
+    cache.until(lambda: not b.repair.running)
+    assert NEW in c.store.find(SLOT, cache.rkey) and b.repair.tally.differing == 1
+
+
+def test_a_late_hint_does_not_bring_back_what_an_evicted_write_has_replaced():
+    cache = Cache(5)
+    cache.split(*cache.others)
+    cache.set(cache.others[0], OLD)
+    cache.set(cache.owners[0], NEW)
+    cache.evict(*cache.owners)
+    cache.heal()
+    cache.until(cache.is_quiescent)
+    assert not cache.holders()
+
+
+def test_a_hash_survives_the_move_of_a_dead_owners_slot():
+    cache = Cache(5)
+    a, b, c = cache.owners
+    cache.update(a, "hash_set", *hash_arguments({b"%d" % each: bytes(500) for each in range(17)}))
+    cache.die(cache.nodes.index(c))
+    cache.update(a, "hash_set", *hash_arguments({b"last": NEW}))
+    a.remove(c.name, lambda _: None)
+    cache.until(lambda: c.id not in a.topology.owners[SLOT] and cache.is_quiescent())
+    assert len(versions.fields(cache.read(b), cache.wall_ms)) == 18
+
+
+def test_an_update_that_finds_nothing_spares_a_key_that_has_not_crossed_yet():
+    cache = Cache(6, FAST, ("eu", "us"))
+    eu, us = cache.nodes[::2], cache.nodes[1::2]
+    cache.split(*us)
+    cache.set(us[0], NEW)
+    cache.update(eu[0], "expire", cache.wall_ms + 60_000, 0)
+    cache.heal()
+    cache.until(cache.is_quiescent)
+    assert versions.value_of(cache.read(eu[0]), cache.wall_ms) == NEW

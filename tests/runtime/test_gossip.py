@@ -48,6 +48,7 @@ class Handler(IdleNode):
     def send(self, host: str, port: int, payload: bytes) -> None:
         self.datagrams.append(Outgoing(b"", Address(host, port, 1, 2, 3), payload, False))
 
+    def advance(self, past_ms): ...
     def begin(self, wall_ms: int, now_ms: float) -> None:
         self.turns += 1
 

@@ -28,6 +28,7 @@ class Node(FakeNode, IdleNode):
     broken = False
     turns = 0
 
+    def advance(self, past_ms): ...
     def begin(self, wall_ms: int, now_ms: float) -> None:
         self.turns += 1
 

@@ -62,6 +62,7 @@ class FakeNode(IdleNode):
     def check_hello(self, hello: Hello) -> str | None:
         return None if hello.cluster in (self.cluster, b"") else "another cluster"
 
+    def set_dialing(self, is_dialing): ...
     def link_up(self, link: Link) -> None:
         self.links.append(link)
         self.newest_link = link

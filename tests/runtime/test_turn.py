@@ -23,6 +23,7 @@ class FakeNode:
         if call in self.broken:
             raise RuntimeError(call)
 
+    def advance(self, past_ms): ...
     def begin(self, wall_ms: int, now_ms: float) -> None:
         assert wall_ms > 1_500_000_000_000 and now_ms > 0
         self._note("begin")

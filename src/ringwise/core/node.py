@@ -149,11 +149,12 @@ class Node:
         self.fallbacks = Fallbacks(shared, self.hints)
         self.catch_up = CatchUp(shared)
         self.acceptor = RegisterAcceptor(shared)
-        self.replica = Replica(shared, self.catch_up, self.hints, self.acceptor)
+        self.replica = Replica(shared, self.catch_up, self.hints, self.acceptor, self.eviction)
         self.restore = RestoreReceiver(shared)
         self._relay = Relay(shared, self.replica)
 
-        self._forming = forming = Forming(paxos, config, self.now)
+        self._forming = forming = Forming(paxos, topology, config, self.now)
+        self.set_dialing = forming.set_dialing
         self.forwarding = forwarding = Forwarding(shared)
         self.registers = registers = Registers(shared, forming, forwarding, self.acceptor)
         self.late_writes = shared.late_writes
@@ -161,14 +162,14 @@ class Node:
         self.reads = reads = ReadCoordinator(shared, forming, forwarding, registers, self.fallbacks, self.catch_up)
         self.writes = WriteCoordinator(shared, forming, forwarding, registers, reads, self.hints, self.fallbacks)
         self.relays = self.writes.quorum.relays
-        self.updates = ReadModifyWrite(shared, forming, forwarding, registers, reads, self.writes)
+        self.updates = ReadModifyWrite(shared, forming, forwarding, registers, reads, self.writes, self.eviction)
         self.forward_receiver = ForwardReceiver(shared, self.writes, self.updates, registers)
         self.scans = ScanCoordinator(shared, self.reads)
         self.merging = MergeFunctions(shared, self.reads, self.writes, merger or NoMerger())
         self.key_estimate = KeyEstimate(shared)
         self._explanations = Explanations(shared, self.hints, self.fallbacks)
 
-        self.repair = AntiEntropy(shared, self.catch_up, registers.settle)
+        self.repair = AntiEntropy(shared, self.catch_up, self.eviction, registers.settle)
         self.bootstrap = Bootstrap(shared, self.repair.responder, self.catch_up)
         self.surplus_copies = SurplusCopies(shared, self.hints)
         self.given_up = GivenUpSlots(shared, self.hints, registers.settle)
@@ -294,6 +295,13 @@ class Node:
         if stamp > clock.last:
             clock.last = stamp
 
+    def advance(self, past_ms: float) -> None:
+        """An input has come so long after the millisecond in which the turn began. Stamps follow that, because two writes that
+        have not seen each other may be only microseconds apart (V5). HOT"""
+        stamp = (self.now.wall_ms << 16) + int(past_ms * 65536)
+        if stamp > self.clock.last:
+            self.clock.last = stamp
+
     def cut_turn(self) -> None:
         """In a long turn: logs and sends its writes so far, so that the other owners can begin."""
         self._send_votes()
@@ -338,6 +346,7 @@ class Node:
         self.hints.tick()
         self._late_handover.tick()
         self.catch_up.tick()
+        self.eviction.tick()
         self.paxos.tick(now_ms)
         self._requests.tick()
         self._apply_topology()
@@ -396,11 +405,13 @@ class Node:
         self.linked_since[link.peer] = self.now.wall_ms
         self._skew.ask(link)
         self._relay.link_up(link.peer)
+        self.eviction.doubt()
         self.liveness.link_up(link.peer, self.now.now_ms)
 
     def link_down(self, link: Link) -> None:
         """A link is broken. Requests that wait for its answers ask other nodes, or fail."""
         self.peers.link_down(link)
+        self.eviction.doubt()
         if link.peer not in self.peers.links:
             self.linked_since.pop(link.peer, None)
             self.liveness.link_down(link.peer, self.now.now_ms)
@@ -495,12 +506,11 @@ class Node:
         self.eviction.apply_rules(begun)
         change = TopologyChange(ended, topology.changed_max != self._changed)
         self._changed = topology.changed_max
-        for protocol in (self.writes, self.hints, self.reads, self.scans, self.registers):
+        for protocol in (self.writes, self.hints, self.reads, self.scans, self.registers, self.eviction):
             protocol.apply_topology(change)
         self._serve_home()
         self.restore.update_condition()
-        if topology.formed:
-            self._forming.resume()
+        self._forming.resume()
 
     def _serve_home(self) -> None:
         """Binds the operations on the default bucket. They need no view unless the bucket has special rules."""

@@ -63,6 +63,7 @@ class LocalNode(Protocol):
     def addresses(self) -> Mapping[NodeId, Address]: ...
     def hello(self) -> Hello: ...
     def check_hello(self, hello: Hello) -> str | None: ...
+    def set_dialing(self, is_dialing: bool) -> None: ...
     def link_up(self, link: Link) -> None: ...
     def link_down(self, link: Link) -> None: ...
     def receive(self, link: Link, message: Message) -> None: ...
@@ -242,6 +243,7 @@ class PeerLink(asyncio.Protocol):
             dialer.link_up()
             log.info("link_up", peer=hello.name, address=f"{hello.host}:{hello.peer_port}")
             peers.node.link_up(self)
+            peers.check_tried()
         else:
             peers.dial_now(hello.node)
 
@@ -294,7 +296,8 @@ class Dialer:
 
     def peer(self) -> NodeId:
         """The node at the other end, or b"" without a link."""
-        return self._link.peer if self._link is not None and self._link.ready() else b""
+        link = self._newest_link
+        return link.peer if link is not None and link.ready() else b""
 
     def dial_now(self) -> None:
         self._wake.set()
@@ -302,6 +305,7 @@ class Dialer:
     def fail(self, reason: str) -> None:
         if reason != self.failure:
             self.failure = reason
+            self._peers.check_tried()
             self._peers.clear_refused(self)
             log.warning("peer_unreachable", address=address_text(self.address), reason=reason)
 
@@ -401,6 +405,9 @@ class Peers:
         self._stopping: set[asyncio.Task[None]] = set()
         self._servers: list[asyncio.AbstractServer] = []
         self._closed = False
+        self._is_dialing = True  # the first attempts to reach the members have not ended
+        self._dialing_timer: asyncio.TimerHandle | None = None
+        node.set_dialing(True)
 
     async def listen(self, address: Address) -> None:
         """Opens the peer port; raises OSError."""
@@ -435,6 +442,21 @@ class Peers:
         for node, address in sorted(addresses.items()):
             if node not in self._dialers:
                 self._dialers[node] = Dialer(self, address, node, self._rng)
+        if self._dialing_timer is None:
+            self._dialing_timer = self.loop.call_later(DIAL_TIMEOUT_S, self._end_dialing)
+            self.check_tried()
+
+    def check_tried(self) -> None:
+        """After a start, operations wait until the node has tried to reach each member (R2)."""
+        has_begun = self._is_dialing and self._dialing_timer is not None
+        if has_begun and all(each.failure or each.peer() for each in self._dialers.values()):
+            self._end_dialing()
+
+    def _end_dialing(self) -> None:
+        if self._is_dialing:
+            self._is_dialing = False
+            self.turn.enter()
+            self.node.set_dialing(False)
 
     def dial_now(self, node: NodeId) -> None:
         """Ends the pause before a member is dialled again."""
@@ -515,7 +537,7 @@ class Peers:
         """Closes the port and all links. The node learns of each link that goes down."""
         self._closed = True
         self.stop_listening()
-        for timer in (self._silence_timer, self._stranger_timer):
+        for timer in (self._silence_timer, self._stranger_timer, self._dialing_timer):
             if timer is not None:
                 timer.cancel()
         dialers = [*self._dialers.values(), *([self._seed] if self._seed is not None else [])]

@@ -23,6 +23,7 @@ class TurnHandler(Protocol):
     """What a turn needs of a node."""
 
     def begin(self, wall_ms: int, now_ms: float) -> None: ...
+    def advance(self, past_ms: float) -> None: ...
     def end_turn(self) -> None: ...
     def tick(self) -> None: ...
 
@@ -98,16 +99,22 @@ class Turn:
         self.durations = Histogram()
         self.lags = Histogram()
         self.began_ms = 0.0  # monotonic time at the start of the last turn
+        self._whole_ms = 0.0  # the same at the last whole millisecond of the wall clock before that
         self._tick_due_ms = 0.0
         self._measurements: list[tuple[Sequence[object | None], float, Histogram, int]] = []
 
     def enter(self) -> None:
         """Opens a turn if none is open. Call it before every input."""
-        if not self._open:
-            self._open = True
-            self.began_ms = now_ms = _elapsed_ms()
-            self._node.begin(time.time_ns() // 1_000_000, now_ms)
-            self._loop.call_soon(self._end)
+        if self._open:
+            self._node.advance(_clock() * 1000.0 - self._whole_ms)
+            return
+        self._open = True
+        wall_ms, past_ns = divmod(time.time_ns(), 1_000_000)
+        self.began_ms = now_ms = _elapsed_ms()
+        self._whole_ms = now_ms - past_ns / 1e6
+        self._node.begin(wall_ms, now_ms)
+        self._node.advance(past_ns / 1e6)
+        self._loop.call_soon(self._end)
 
     def time(self, replies: Sequence[object | None], durations: Histogram, weight: int) -> None:
         """Measures the time from the start of this turn until no reply is None, and counts it `weight` times."""

@@ -259,6 +259,11 @@ class Store:
         """List (row key, checksum) of all live buckets; False if too many listings wait."""
         return self._trees.digests(start, end, limit, wanted, then)
 
+    def cached(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
+        """The same for the `memory` buckets alone."""
+        search_page = partial(search, self._peek, self._engine, self._worker, bool, then)
+        return self._walks.rows(set(self._memory_buckets), start, end, limit, wanted, search_page, removed=False)
+
     def search(
         self,
         start: int,

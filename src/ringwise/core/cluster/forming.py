@@ -1,4 +1,7 @@
-"""Forming (T3): the first write waits until the members have agreed on the owners. Before all have joined, it is refused."""
+"""Forming (T3): the first write waits until the members have agreed on the owners. Before all have joined, it is refused.
+
+Operations also wait while a node that starts tries its links. Until then, it would take healthy owners for down (R2).
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,7 @@ from collections.abc import Callable
 from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import ChangeRefused, form
 from ringwise.core.cluster.paxos import Paxos, ProposalFailed
+from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.errors import NotReady, Overloaded
 from ringwise.core.sink import Sink
@@ -16,12 +20,21 @@ from ringwise.core.turn_clock import TurnClock
 class Forming:
     """The operations of this node that wait for a formed document, in their order."""
 
-    def __init__(self, paxos: Paxos, config: NodeConfig, now: TurnClock) -> None:
+    def __init__(self, paxos: Paxos, topology: Topology, config: NodeConfig, now: TurnClock) -> None:
+        self._topology = topology
+        self._is_dialing = False
+        self.holds_reads = self.holds_writes = False  # they have to `wait`
         self._paxos = paxos
         self._config = config
         self._now = now
         # While an operation waits, later ones have to wait behind it (B1).
         self.waiting: list[tuple[Callable[[], None], Sink, int]] = []
+        self.resume()
+
+    def set_dialing(self, is_dialing: bool) -> None:
+        """Whether this node has still to try its links to some members."""
+        self._is_dialing = is_dialing
+        self.resume()
 
     def wait(self, operation: Callable[[], None], sink: Sink, index: int) -> None:
         """Runs the operation once the document is formed, or tells the sink why it cannot be."""
@@ -29,12 +42,18 @@ class Forming:
             sink.failed(index, Overloaded("forming", self._config.forming_queue_max))
             return
         self.waiting.append((operation, sink, index))
-        if len(self.waiting) == 1:
+        self.holds_reads = True
+        if len(self.waiting) == 1 and not self._topology.formed:
             now_ms = self._now.now_ms
             self._paxos.propose(self._form, self._decided, now_ms, now_ms + self._config.request_timeout_ms)
 
     def resume(self) -> None:
-        """The document is formed: runs the waiting operations before newer ones can overtake them."""
+        """Runs the waiting operations if they may, before newer ones can overtake them."""
+        topology = self._topology
+        self.holds_writes = self._is_dialing if topology.formed else bool(topology.epoch)
+        self.holds_reads = self._is_dialing if topology.formed else bool(self.waiting)
+        if self.holds_writes:
+            return
         waiting, self.waiting = self.waiting, []
         for operation, _, _ in waiting:
             operation()
@@ -48,6 +67,7 @@ class Forming:
     def _decided(self, result: Document | ProposalFailed) -> None:
         if isinstance(result, ProposalFailed):
             waiting, self.waiting = self.waiting, []
+            self.resume()
             error = NotReady(f"the topology could not be decided as formed: {result.reason}")
             for _, sink, index in waiting:
                 sink.failed(index, error)

@@ -20,7 +20,7 @@ from ringwise.core.coordinator.write import WriteCoordinator
 from ringwise.core.data import collection_sync
 from ringwise.core.data.record import size_of
 from ringwise.core.errors import Failure, NoSuchBucket, OwnersChanged, TooLate, UnknownOutcome
-from ringwise.core.operations.strings import DELETE
+from ringwise.core.operations.strings import DELETE_KEY
 from ringwise.core.operations.table import POPS, names_in
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
@@ -83,7 +83,7 @@ class _Outcomes(Sink):
         self._add(Outcome(index, before, after, "", "", index in self._sloppy, self._promises.pop(index, b"")))
 
     def failed(self, index: int, error: Failure) -> None:
-        unknown = isinstance(error, UnknownOutcome)
+        unknown = error.code == UnknownOutcome.code  # it may be that of another node
         self._add(Outcome(index, b"", b"\x01" if unknown else b"", error.code, str(error)))
 
 
@@ -134,7 +134,7 @@ class ForwardReceiver(NodeProtocol):
                     outcomes.pops.add(position)
                 self._registers.run(key, name, arguments, outcomes, position, bucket, link.peer)
             elif operation.again:
-                write = operation.write if isinstance(operation, ForwardedWrite) else DELETE
+                write = operation.write if isinstance(operation, ForwardedWrite) else DELETE_KEY
                 self._updates.repeat(key, write, operation.stamp, level, outcomes, position, bucket)
             elif isinstance(operation, ForwardedWrite):
                 stamp, blind = operation.stamp, operation.blind

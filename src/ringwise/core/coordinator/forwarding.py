@@ -16,7 +16,6 @@ from typing import TypeAlias
 
 from msgspec import structs
 
-from ringwise.core.cluster.document import FORMAT_DATACENTERS
 from ringwise.core.cluster.ring import slot_in
 from ringwise.core.consistency import LINEARIZABLE, LOCAL, level_named
 from ringwise.core.coordinator.joint_updates import JointUpdate, is_joinable
@@ -29,6 +28,7 @@ from ringwise.core.errors import (
     TooLate,
     UnknownOutcome,
     WritesStopped,
+    as_unknown,
 )
 from ringwise.core.operations.table import READ_LATEST
 from ringwise.core.peers import messages
@@ -210,19 +210,14 @@ class Forwarding(NodeProtocol):
 
     def _add(self, operation: Operation, slot: int, sink: Sink, index: int, first_owner: NodeId | None) -> None:
         is_second = first_owner is not None
-        if level_named(operation.level).counts_by_datacenter:  # T6: the version before does not know such levels
-            try:
-                self._topology.check_format(FORMAT_DATACENTERS)
-            except Failure as error:
-                sink.failed(index, error)
-                return
         owners = self._owners_up(operation, slot, first_owner)
         if not owners:
             sink.failed(index, _refusal(is_second))
             return
         owner = next((owner for owner in owners if not self._peers.full(owner)), None)
         if owner is None:
-            sink.failed(index, Overloaded("send", self._config.queue_bytes_max))
+            error = Overloaded("send", self._config.queue_bytes_max)
+            sink.failed(index, as_unknown(error) if operation.again else error)
             return
         batch = self.open.get((owner, is_second))
         size = _size(operation)

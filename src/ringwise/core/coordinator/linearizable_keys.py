@@ -156,7 +156,7 @@ class Registers(NodeProtocol):
             reads.waiting.setdefault(rkey, deque()).append(again)
             return
         topology, slot = self._topology, bucket.slot_of(key)
-        if topology.epoch and not topology.formed:
+        if self._forming.holds_writes:
             self._forming.wait(partial(self._send, key, name, arguments, sink, index, bucket, ordered), sink, index)
             return
         try:
@@ -539,7 +539,9 @@ class Registers(NodeProtocol):
             return Result(operation, state, self._dots.put(state, as_bytes(operation.arguments[0]), stamp))
         try:
             wall_ms = self._now.certain_ms
-            result = run_operation(operation.name, operation.arguments, state, wall_ms, key.bucket.rules.ttl_s)
+            result = run_operation(
+                operation.name, operation.arguments, state, wall_ms, key.bucket.rules.ttl_s, self._topology.format
+            )
             if result is None:
                 return Result(operation, state, state)
             if operation.name == MERGE_LATE and operation.arguments[0] != key.bucket.prefix:

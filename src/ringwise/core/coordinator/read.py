@@ -94,7 +94,7 @@ class ReadCoordinator(NodeProtocol):
             if level.linearizable:
                 self._registers.read(key, sink, index, bucket)
                 return
-            if self._forming.waiting:
+            if self._forming.holds_reads:
                 again = partial(self.get, key, level, sink, index, bucket, about, ordered, raw)
                 self._forming.wait(again, sink, index)
                 return

@@ -17,6 +17,7 @@ from functools import partial
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.document import FORMAT_LATE_WRITES
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.consistency import Level, level_named
 from ringwise.core.coordinator.forwarding import Forwarding
@@ -24,13 +25,15 @@ from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.coordinator.read import ReadCoordinator
 from ringwise.core.coordinator.write import WriteCoordinator
 from ringwise.core.data import versions
+from ringwise.core.data.causal_context import Context
 from ringwise.core.data.register import is_register
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import CollectionTooLarge, Failure, NumberOverflow, OwnersChanged, UnknownOutcome
 from ringwise.core.operations.change import Arguments, Change
-from ringwise.core.operations.strings import DELETE
+from ringwise.core.operations.strings import DELETE, tombstone_of_absent
 from ringwise.core.operations.table import names_in, run_operation
 from ringwise.core.peers.messages import ForwardedUpdate
+from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import BatchReader, Sink
 
@@ -50,11 +53,14 @@ class ReadModifyWrite(NodeProtocol):
         registers: Registers,
         reads: ReadCoordinator,
         writes: WriteCoordinator,
+        eviction: Eviction,
     ) -> None:
         super().__init__(shared)
         self._forming = forming
         self._forwarding = forwarding
         self.registers = registers
+        self.eviction = eviction
+        self.topology = shared.topology
         self.now = shared.now
         self.reads = reads
         self.writes = writes
@@ -79,7 +85,7 @@ class ReadModifyWrite(NodeProtocol):
         if not topology.epoch or self._peers.me in topology.serving[slot]:
             self.run(key, operation, arguments, level, sink, index, bucket)
             return
-        if not topology.formed:
+        if self._forming.holds_writes:
             again = partial(self.update, key, operation, arguments, level, sink, index, bucket)
             self._forming.wait(again, sink, index)
             return
@@ -217,8 +223,11 @@ class _Update(_Phases, BatchReader):
             names = names_in(self._name, self._arguments)
             unchanged = _Unchanged(self, record)
             self._coordinator.writes.confirm(self._key, record, level, unchanged, 0, self._bucket, names)
-        elif not (record or self.all_answered):  # S7: the tombstone replaces the copy that another owner may have
-            self._coordinator.writes.write(self._key, DELETE, level, _Unchanged(self, record), 0, self._bucket)
+        elif not (record or self.all_answered):
+            # S7: the tombstone replaces the copy that another owner may have of an evicted key, but no newer key.
+            stamp = self._coordinator.eviction.may_lack_upto(self._bucket.slot_of(self._key))
+            tombstone = structs.replace(DELETE, context=Context(stamp=stamp), derived=True)
+            self._coordinator.writes.write(self._key, tombstone, level, _Unchanged(self, record), 0, self._bucket)
         else:
             self.stored(0, record)
 
@@ -232,7 +241,9 @@ class _Update(_Phases, BatchReader):
 
     def _run(self, record: bytes) -> Write | Change | None:
         ttl_s = self._bucket.rules.ttl_s
-        return run_operation(self._name, self._arguments, record, self._coordinator.now.wall_ms, ttl_s)
+        return run_operation(
+            self._name, self._arguments, record, self._coordinator.now.wall_ms, ttl_s, self._coordinator.topology.format
+        )
 
     @property
     def size(self) -> int:
@@ -337,7 +348,10 @@ class _RepeatedWrite(_Phases):
         write, writes = self._write, self._coordinator.writes
         newest = versions.newest(record)
         if write.tombstone:
-            is_applied = versions.visible_version(record, self._coordinator.now.wall_ms) is None
+            wall_ms = self._coordinator.now.wall_ms
+            is_applied = versions.visible_version(record, wall_ms) is None
+            if is_applied and self._coordinator.topology.format >= FORMAT_LATE_WRITES:
+                write, is_applied = tombstone_of_absent(record, wall_ms), versions.max_stamp(record) >= self._stamp
         else:
             is_applied = newest is not None and (newest.stamp, newest.value) == (self._stamp, write.value)
         if is_applied and not record:

@@ -28,6 +28,7 @@ from ringwise.core.coordinator.read import ReadCoordinator
 from ringwise.core.data import versions
 from ringwise.core.data.keys import POSITION_BITS, position_of
 from ringwise.core.data.record import size_of
+from ringwise.core.data.register import decode
 from ringwise.core.errors import Failure, Overloaded, ReadNotAnswered
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
@@ -272,7 +273,11 @@ class ScanCoordinator(NodeProtocol):
             return
         batch, page.unread = names[:count], names[count:]
         page.position = batch[-1][0]
-        reads = _Reads(len(batch), partial(self._add_records, page, batch))
+
+        def read_copies(index: int) -> None:
+            self._reads.get(batch[index][1], page.level, reads, index, page.bucket, ordered=False, raw=True)
+
+        reads = _Reads(len(batch), partial(self._add_records, page, batch), read_copies)
         for index, (_, key) in enumerate(batch):
             self._reads.get(key, page.level, reads, index, page.bucket)
 
@@ -344,21 +349,30 @@ class ScanCoordinator(NodeProtocol):
 
 
 class _Reads(NullSink):
-    """Collects the records of some keys. `done` is called when all reads have ended."""
+    """Collects the records of some keys. `done` is called when all reads have ended.
 
-    __slots__ = ("_done", "_pending", "failure", "records")
+    If no majority can agree on a linearizable key, `read_copies` reads it at the level of the scan, which promises no more.
+    """
 
-    def __init__(self, count: int, done: Callable[[_Reads], None]) -> None:
+    __slots__ = ("_done", "_pending", "_read_again", "_read_copies", "failure", "records")
+
+    def __init__(self, count: int, done: Callable[[_Reads], None], read_copies: Callable[[int], None]) -> None:
+        self._read_copies = read_copies
+        self._read_again: set[int] = set()
         self._pending = count
         self._done = done
         self.records: list[bytes] = [b""] * count
         self.failure: Failure | None = None
 
     def found(self, index: int, record: bytes) -> None:
-        self.records[index] = record
+        self.records[index] = decode(record).state if index in self._read_again else record
         self._count()
 
     def failed(self, index: int, error: Failure) -> None:
+        if not (isinstance(error, ReadNotAnswered) or index in self._read_again):
+            self._read_again.add(index)
+            self._read_copies(index)
+            return
         self.failure = error
         self._count()
 

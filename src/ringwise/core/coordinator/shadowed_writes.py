@@ -17,6 +17,7 @@ from ringwise.core.coordinator.write_batch import IssuedWrite, WriteBatch, Write
 from ringwise.core.data import versions
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import Dot, Sibling
+from ringwise.core.data.register import is_register
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, Flushed, UnknownOutcome
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
@@ -56,6 +57,11 @@ class ShadowedWrites(NodeProtocol):
         if local_record is None:
             self._loading += 1
             self._loader.load(slot, rkey, partial(self._loaded, batch, position), partial(self._lost, batch, position))
+            return
+        if is_register(
+            local_record
+        ):  # V10: the first write is a late one now, and an ordinary record would lose the votes
+            self._fail(batch, position, Failure("the key has become linearizable"))
             return
         version = versions.newest(record)
         assert version is not None

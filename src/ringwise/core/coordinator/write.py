@@ -40,6 +40,7 @@ from ringwise.core.errors import (
     Replaced,
     UnknownOutcome,
     WritesStopped,
+    as_unknown,
 )
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
@@ -331,7 +332,7 @@ class WriteCoordinator(NodeProtocol):
     ) -> WriteBatch | None:
         """A new batch, open if this node stores it; None if the write was refused, or waits until the cluster has formed."""
         topology = self._topology
-        if topology.epoch and not topology.formed:
+        if self._forming.holds_writes:
             self._forming.wait(again, sink, index)
             return None
         try:
@@ -413,5 +414,5 @@ class WriteCoordinator(NodeProtocol):
         for code, batch in [item for item in self.open.items() if ended is None or item[1].prefix in ended]:
             del self.open[code]
             for _, _, _, _, sink, index in batch.rows:
-                sink.failed(index, refusal)
+                sink.failed(index, as_unknown(refusal) if batch.is_again else refusal)
         self.quorum.give_up(detail, ended)

@@ -53,6 +53,7 @@ class WriteBatch(QuorumBatch):
     in_pages: bool = False  # large records, of which each owner fetches what it lacks
     has_collections: bool = False  # indexed collections, of which only the changes are logged and sent (V3)
     far_behind: set[NodeId] = field(default_factory=set)  # owners that need pages to catch up with such a collection
+    is_again: bool = field(init=False, default=False)  # other nodes may have these writes from an earlier batch
     rows: list[Row] = field(init=False, default_factory=list)  # the columns are made of them when the batch is closed
     bases: Sequence[bytes] = field(init=False)  # a column, too
     fallbacks: dict[NodeId, NodeId] = field(init=False, default_factory=dict)  # the owner that each of them stands for
@@ -208,6 +209,7 @@ class WriteBatches(NodeProtocol):
         batch = self.open.get(code)
         if batch is None:
             batch = self.open[code] = WriteBatch(replicas, need, blind, sloppy, local, is_repair, in_pages)
+        batch.is_again |= first is not None
         return batch
 
     def close(self) -> list[WriteBatch]:

@@ -17,6 +17,13 @@ A contribution begins with a *tag*, which names its base by the dot. If there is
 the previous value expired, in wall milliseconds, or 0. So two nodes that add to the same expired counter use the same tag. Only
 the contributions to the present base, or to the greatest cut, count.
 
+The value of a tombstone says what it deletes beside the versions that it has seen:
+
+    empty              nothing: it was written with a context
+    00                 DEL: also members with a smaller stamp, which a partition has hidden
+    00 | cut | tag     a DEL that found nothing. Later increments that have not seen it began at zero, too, so they count: it
+                       keeps the tag of the counter, and the cut of the fields (core/data/or_map.py)
+
 The content types of these versions begin with a zero byte, which clients cannot write.
 """
 
@@ -36,6 +43,8 @@ from ringwise.core.errors import NotANumber, NumberOverflow
 
 EXPIRY = "\0e"
 CONTRIBUTION = "\0c"
+
+DELETES_EARLIER = b"\0"  # the value of a DEL's tombstone
 
 SESSION_PREFIX = b"\xff\xff\xff\xff"
 INTEGER_MAX = 2**63 - 1
@@ -112,8 +121,25 @@ def has_expired(expiry_ms: int, wall_ms: int) -> bool:
     return bool(expiry_ms) and wall_ms >= expiry_ms
 
 
+def found_nothing(version: Sibling) -> bool:
+    """Whether it is the tombstone of a DEL that found nothing."""
+    return version.tombstone and len(version.value) > len(DELETES_EARLIER)
+
+
+def deleted_stamp(siblings: Iterable[Sibling]) -> int:
+    """A DEL came after the members and fields with a smaller stamp."""
+    return max([each.stamp for each in siblings if each.tombstone and each.value], default=0)
+
+
+def cut_of_value(version: Sibling) -> int:
+    """The cut that a plain value or a tombstone is for the fields of a hash."""
+    return cut_in(version.value) or 0 if found_nothing(version) else version.stamp
+
+
 def base_tag(base: Sibling) -> bytes:
     """The tag of contributions to a base."""
+    if base.tombstone and found_nothing(base):
+        return base.value[_CUT_TAG_BYTES:]
     return b"\1" + entries.pack(base.actor, base.counter)
 
 
@@ -160,6 +186,8 @@ class VisibleValue:
         if base is not None and not has_expired(self.expiry_ms, wall_ms):
             self.base: Sibling | None = base
             self.tag = base_tag(base)
+            if base.tombstone and found_nothing(base):
+                contributions = [each for each in contributions if each.stamp > base.stamp]
         else:
             self.base = None
             register = register_of(siblings)

@@ -26,7 +26,7 @@ from functools import reduce
 from math import floor, inf, sqrt
 from struct import Struct
 
-from ringwise.core.data.counter import EXPIRY, age_key, collection_expiry, has_expired
+from ringwise.core.data.counter import EXPIRY, age_key, collection_expiry, deleted_stamp, has_expired
 from ringwise.core.data.or_set import MARK, expired_stamp
 from ringwise.core.data.record import Sibling
 
@@ -258,7 +258,7 @@ def _registers_of(value: bytes) -> bytes:
 def unexpired(siblings: Sequence[Sibling], wall_ms: int) -> list[Sibling]:
     """The versions of a HyperLogLog that have not expired."""
     versions = [each for each in siblings if each.content_type == ESTIMATE]
-    expired_below = expired_stamp(siblings, wall_ms) if versions else 0
+    expired_below = max(expired_stamp(siblings, wall_ms), deleted_stamp(siblings)) if versions else 0
     return [each for each in versions if each.stamp >= expired_below]
 
 

@@ -71,6 +71,13 @@ def is_memory_row(rkey: bytes) -> bool:
     return rkey[BUCKET_NUMBER_BYTES] >> 6 == 2
 
 
+WHOLE_SLOT = b"\xff"  # as the `row` of a hint: it stands for all keys of a `memory` bucket in the slot of its key (S7)
+
+
+def is_whole_slot(rkey: bytes) -> bool:
+    return len(rkey) > KEY_AT + len(key_of(rkey))
+
+
 def key_of(rkey: bytes) -> bytes:
     """The client's key in a row key."""
     return rkey[KEY_AT : KEY_AT + int.from_bytes(rkey[BUCKET_BYTES:KEY_AT], "big")]

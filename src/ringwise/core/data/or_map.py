@@ -226,23 +226,16 @@ class Fields(Members):
                 self.registers.append(each)
             else:
                 self.obsolete.append(each)
-        values = [each.stamp for each in self.obsolete if is_value(each)]
+        values = [counters.cut_of_value(each) for each in self.obsolete if is_value(each)]
+        if values:
+            self._drop_deleted(by_name)
         self.cut = max([expired_below, *values, *map(cut_of_mark, self.marks)])
         if self.cut:
-            self._drop_earlier_cuts(by_name)
+            self._drop(by_name, self._is_void)
         self.obsolete += obsolete_registers(self.registers, self.exists(), wall_ms)
 
-    def _drop_earlier_cuts(self, by_name: dict[bytes, list[Sibling]]) -> None:
-        """Contributions with a cut below that of the key do not count."""
-        for name, versions in list(by_name.items()):
-            void = [each for each in versions if self._is_void(each)]
-            if void:
-                self.obsolete += void
-                by_name[name] = [each for each in versions if each not in void]
-                if not by_name[name]:
-                    del by_name[name]
-
     def _is_void(self, version: Sibling) -> bool:
+        """Contributions with a cut below that of the key do not count."""
         if version.content_type != self.kind.contribution:
             return False
         cut = cut_in(unpack_field(version.value)[1])

@@ -14,10 +14,10 @@ When a register has passed (core/data/counter.py), members with earlier stamps h
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Protocol, Self
 
-from ringwise.core.data.counter import EXPIRY, age_key, collection_expiry, has_expired
+from ringwise.core.data.counter import EXPIRY, age_key, collection_expiry, deleted_stamp, has_expired
 from ringwise.core.data.record import Sibling
 from ringwise.core.hybrid_clock import stamp_at
 
@@ -67,7 +67,23 @@ class Members:
                 self.registers.append(each)
             else:
                 self.obsolete.append(each)
+        if self.obsolete:
+            self._drop_deleted(by_name)
         self.obsolete += obsolete_registers(self.registers, bool(by_name), wall_ms)
+
+    def _drop_deleted(self, by_name: dict[bytes, list[Sibling]]) -> None:
+        """A DEL also deletes earlier members that it has not seen."""
+        if stamp := deleted_stamp(self.obsolete):
+            self._drop(by_name, lambda version: version.stamp < stamp)
+
+    def _drop(self, by_name: dict[bytes, list[Sibling]], is_void: Callable[[Sibling], bool]) -> None:
+        for name, versions in list(by_name.items()):
+            void = list(filter(is_void, versions))
+            if void:
+                self.obsolete += void
+                by_name[name] = [each for each in versions if each not in void]
+                if not by_name[name]:
+                    del by_name[name]
 
     @classmethod
     def of_rows(cls, rows: Rows, wall_ms: int) -> Self | None:

@@ -18,7 +18,8 @@ Invariants
 * A handover is limited in bytes under way and in bytes a second, divided by the number of nodes that may send at once. It goes
   out in ticks, behind the requests of the turn. After a failure, the node pauses for a random time.
 * The number of hints is limited. Past the limit, a fallback node refuses writes, and never drops a copy that has counted. A
-  coordinator drops further hints and counts them, and repair brings those writes (R5).
+  coordinator drops further hints and counts them, and repair brings those writes (R5). Of a `memory` bucket they may be evicted
+  by then, so one hint for the whole slot makes the owner evict its copies (S7).
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from ringwise.core.cluster.ring import SLOTS, slot_of, slot_of_row
 from ringwise.core.cluster.topology import Replicas
 from ringwise.core.data import record, versions
 from ringwise.core.data.collection_sync import SENT_WHOLE_MAX
-from ringwise.core.data.keys import BUCKET_BYTES, HINTS, POSITION_BITS, is_memory_row
+from ringwise.core.data.keys import BUCKET_BYTES, HINTS, POSITION_BITS, WHOLE_SLOT, is_memory_row, is_whole_slot
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
@@ -54,6 +55,7 @@ _MARK_DIGEST = MARK[: record.CHECKSUM_BYTES]
 
 FRAME_BYTES = 64 * 1024  # of states in one frame: a fraction of a millisecond for the receiver
 FRAME_KEYS = 500
+SLOT_BYTES = 8 * 1024  # as so much counts a hint for a whole slot, whose receiver has to list its keys
 COLD_MAX = 256  # keys that are loaded at once, to be handed over
 SLOTS_LOADED = 64  # in one step after a start: a millisecond if the memtable is full
 NAMES_LOADED = 1000
@@ -68,6 +70,7 @@ class OwnerHints:
     # By row key: the number of the last write that was missed.
     sequences: dict[bytes, int] = field(default_factory=dict)
     queue: deque[bytes] = field(default_factory=deque)  # keys that are neither under way nor being loaded
+    whole_slots: dict[tuple[bytes, int], bytes] = field(default_factory=dict)  # their row keys, by bucket and slot
     in_flight: int = 0  # bytes
     allowance: float = 0.0  # bytes that may be sent now
     not_before_ms: float = 0.0
@@ -177,6 +180,9 @@ class HintedHandoff(NodeProtocol):
                 self._log(target, rkey, b"", MARK)
             else:
                 self.dropped += 1
+                if is_memory_row(rkey):
+                    place = rkey[:BUCKET_BYTES], slot_of_row(rkey)
+                    self.keep(owner, [hints.whole_slots.setdefault(place, rkey + WHOLE_SLOT)], True)
 
     def hints_of(self, rkey: bytes) -> list[NodeId]:
         """The owners for which this node has a hint with this key."""
@@ -235,6 +241,8 @@ class HintedHandoff(NodeProtocol):
     def _delete(self, hints: OwnerHints, rkey: bytes) -> None:
         """Deletes a hint. On a fallback node, its row stays until the copy of the key can be deleted, too."""
         del hints.sequences[rkey]
+        if not hints.sequences:
+            hints.whole_slots.clear()
         self.waiting -= 1
         if self._topology.stores(self._peers.me, slot_of_row(rkey)) or rkey[:BUCKET_BYTES] not in self._live:
             self._log(hints.target, rkey, _MARK_DIGEST, b"")
@@ -359,7 +367,7 @@ class HintedHandoff(NodeProtocol):
                 self._delete(hints, rkey)
             else:
                 offers.append((slot, rkey, b"", state))
-                size += _size_sent(state) + len(rkey)
+                size += _size_sent(state) + len(rkey) + SLOT_BYTES * (not state and is_whole_slot(rkey))
         hints.queue.extend(others)
         return self._send(hints, owner, offers, size) if offers else bool(others)
 

@@ -12,7 +12,7 @@ from ringwise.core.operations.change import NX, XX, Arguments, Change, as_bytes,
 from ringwise.core.operations.counters import increment
 from ringwise.core.operations.expiry import Expire
 from ringwise.core.operations.maps import hash_set
-from ringwise.core.operations.strings import check_plain, delete, set_
+from ringwise.core.operations.strings import check_plain, delete_present, set_
 
 EQUAL, DIFFERENT, SAME_VERSION = 16, 32, 64  # conditions beside NX and XX
 ADDS = 1  # `expire_if` adds to the time that is left
@@ -41,7 +41,7 @@ def set_if(record: bytes, arguments: Arguments, wall_ms: int) -> Write | None:
 def delete_if(record: bytes, arguments: Arguments, wall_ms: int) -> Write | None:
     """DELEX: (condition, expected value)."""
     condition, expected = arguments
-    return delete(record, (), wall_ms) if _meets(record, as_int(condition), as_bytes(expected), wall_ms) else None
+    return delete_present(record, wall_ms) if _meets(record, as_int(condition), as_bytes(expected), wall_ms) else None
 
 
 def expire_if(record: bytes, arguments: Arguments, wall_ms: int) -> Change | None:

@@ -30,6 +30,7 @@ from ringwise.core.operations.change import Change, as_bytes, as_int
 from ringwise.core.operations.expiry import Expire
 from ringwise.core.operations.maps import StoreAll
 from ringwise.core.operations.sets import StoreMembers
+from ringwise.core.operations.strings import delete
 
 _contexts = msgspec.msgpack.Decoder(Context)
 
@@ -143,10 +144,12 @@ def replacement(content_type: str, values: Iterable[bytes], bytes_max: int) -> A
     return 1, bytes_max, 0, 0, content_type.encode(), *values
 
 
-def place(record: bytes, arguments: Sequence[bytes | int], wall_ms: int) -> Change | None:
+def place(record: bytes, arguments: Sequence[bytes | int], wall_ms: int) -> Write | Change | None:
     """COPY, RENAME, ZRANGESTORE and its kin: (1 to replace a present value, most bytes of a collection, `copied_value`)."""
     replaces, bytes_max, expiry_ms, flags, content_type, *values = arguments
     if not replaces and versions.visible_version(record, wall_ms) is not None:
         return None
+    if not values:
+        return delete(record, (), wall_ms)
     parts = tuple(map(as_bytes, values))
     return Place(as_int(expiry_ms), as_int(flags), as_bytes(content_type).decode(), parts, as_int(bytes_max))

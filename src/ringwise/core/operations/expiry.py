@@ -10,7 +10,7 @@ from ringwise.core.data.dots import DotSource
 from ringwise.core.data.indexed_collection import covering
 from ringwise.core.data.versions import Write
 from ringwise.core.operations.change import GT, LT, NX, XX, Arguments, Change, as_int
-from ringwise.core.operations.strings import DELETE, check_plain
+from ringwise.core.operations.strings import DELETE_KEY, check_plain
 
 PLAIN = 16  # a condition of GETEX: the value must be plain
 
@@ -56,4 +56,4 @@ def expire(record: bytes, arguments: Arguments, wall_ms: int) -> Write | Change 
         or (not expiry_ms and not value.expiry_ms)
     ):
         return None
-    return DELETE if has_expired(expiry_ms, wall_ms) else Expire(expiry_ms)
+    return DELETE_KEY if has_expired(expiry_ms, wall_ms) else Expire(expiry_ms)

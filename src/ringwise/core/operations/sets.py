@@ -12,6 +12,7 @@ from ringwise.core.data.indexed_collection import covering, with_confirmation
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import WrongType
 from ringwise.core.operations.change import Arguments, Change, as_bytes, as_int, check_kind, check_size
+from ringwise.core.operations.strings import delete
 
 
 class AddMembers(Change, frozen=True):
@@ -104,7 +105,7 @@ def members_to_pop(members: Collection[bytes], count: bytes | int, seed: bytes |
     return chance.sample(sorted(members), min(as_int(count), len(members)))
 
 
-def set_store(_record: bytes, arguments: Arguments, _wall_ms: int) -> Change:
+def set_store(record: bytes, arguments: Arguments, wall_ms: int) -> Write | Change:
     """SUNIONSTORE and its kin: (most bytes of a set, members)."""
     bytes_max, *members = arguments
-    return StoreMembers(tuple(map(as_bytes, members)), as_int(bytes_max))
+    return StoreMembers(tuple(map(as_bytes, members)), as_int(bytes_max)) if members else delete(record, (), wall_ms)

@@ -6,24 +6,48 @@ from msgspec import structs
 
 from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
+from ringwise.core.data.counter import DELETES_EARLIER, VisibleValue, cut_tag
+from ringwise.core.data.dots import DotSource
 from ringwise.core.data.hyperloglog import ESTIMATE
+from ringwise.core.data.or_map import HASH, Fields
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.versions import Write
-from ringwise.core.errors import ContextOvertaken, ValueTooLong, WrongType
-from ringwise.core.operations.change import Arguments, as_bytes, as_int
+from ringwise.core.errors import ContextOvertaken, OwnersChanged, ValueTooLong, WrongType
+from ringwise.core.operations.change import Arguments, Change, as_bytes, as_int
 
-DELETE = Write(value=b"", tombstone=True)
-
-
-def delete(record: bytes, _arguments: Arguments, wall_ms: int) -> Write | None:
-    """DEL: a tombstone, or nothing if the key is absent."""
-    return DELETE if versions.visible_version(record, wall_ms) else None
+DELETE = Write(value=b"", tombstone=True)  # of the versions in a context
+DELETE_KEY = Write(value=DELETES_EARLIER, tombstone=True)
 
 
-def take(record: bytes, arguments: Arguments, wall_ms: int) -> Write | None:
-    """GETDEL: as DEL, but only plain values."""
+def tombstone_of_absent(record: bytes, wall_ms: int) -> Write:
+    """The tombstone of a DEL that finds nothing (core/data/counter.py)."""
+    living = versions.living_versions(record)
+    return Write(cut_tag(Fields(HASH, living, wall_ms).cut) + VisibleValue(living, wall_ms).tag, tombstone=True)
+
+
+class DeleteUnseen(Change, frozen=True):
+    """The key is absent, but an earlier write may wait on a fallback node, or in another data centre (V5)."""
+
+    def apply(self, dots: DotSource, record: bytes, stamp: int, wall_ms: int) -> bytes:
+        if versions.visible_version(record, wall_ms):
+            raise OwnersChanged  # a write has come since the read: the DEL begins anew, so that it counts the key
+        return dots.write(record, tombstone_of_absent(record, wall_ms), stamp)
+
+
+def delete(record: bytes, _arguments: Arguments, wall_ms: int) -> Write | Change:
+    """DEL: a tombstone, even if the key is absent."""
+    return delete_present(record, wall_ms) or DeleteUnseen()
+
+
+def delete_present(record: bytes, wall_ms: int) -> Write | None:
+    """A tombstone, or nothing if the key is absent."""
+    return DELETE_KEY if versions.visible_version(record, wall_ms) else None
+
+
+def take(record: bytes, _arguments: Arguments, wall_ms: int) -> Write | None:
+    """GETDEL. If it finds nothing, it deletes nothing: no client has got the value that may still come."""
     check_plain(versions.visible_version(record, wall_ms))
-    return delete(record, arguments, wall_ms)
+    return delete_present(record, wall_ms)
 
 
 def set_(record: bytes, arguments: Arguments, wall_ms: int) -> Write:

@@ -6,6 +6,7 @@ from collections.abc import Collection
 
 from msgspec import structs
 
+from ringwise.core.cluster.document import FORMAT, FORMAT_LATE_WRITES
 from ringwise.core.data import versions
 from ringwise.core.data.versions import Write
 from ringwise.core.operations import conditional, copy, counters, expiry, hyperloglogs, late, maps, sets, strings
@@ -55,12 +56,16 @@ OPERATIONS: dict[str, Operation] = {
 }
 
 
-def run_operation(name: str, arguments: Arguments, record: bytes, wall_ms: int, ttl_s: int) -> Write | Change | None:
+def run_operation(
+    name: str, arguments: Arguments, record: bytes, wall_ms: int, ttl_s: int, known_format: int = FORMAT
+) -> Write | Change | None:
     """What an operation does to a record; None: nothing. Raises a Failure.
 
     In a bucket with a time to live (`ttl_s`), a new key and a value that a SET replaces get it, unless the command names another.
     """
     result = OPERATIONS[name](record, arguments, wall_ms)
+    if isinstance(result, strings.DeleteUnseen):
+        return result if known_format >= FORMAT_LATE_WRITES else None  # T6
     if result is None or not ttl_s or name in (MERGE_LATE, DROP_REMOVED):
         return result
     replaces = name in ("set", "set_if") and not arguments[-2]

@@ -219,6 +219,7 @@ class GetDigests(_Request, frozen=True, tag=12):
     end: int
     limit: int
     slots: bytes = b""
+    caches: bool = False  # only the rows of `memory` buckets (S7)
 
 
 class DigestsReply(Answer, frozen=True, tag=13):

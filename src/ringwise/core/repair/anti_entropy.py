@@ -9,6 +9,9 @@
 It repairs what nothing else does: old copies that no hint and no read has repaired. The node that begins a round asks, and its
 peers remember nothing, so a crash leaves nothing behind. Both nodes of a pair begin rounds, and each exchanges records both ways.
 
+The keys of `memory` buckets are in no tree, because owners evict different ones (S7). They are listed and compared on request,
+and once after each event by which a write may have been missed.
+
 Invariants
 * Only slots that both nodes own are compared, in all buckets at once, and under one epoch (T5). A change of the topology ends the
   comparison.
@@ -23,7 +26,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from ringwise.core.data.keys import is_memory_row
+from ringwise.core.cluster.document import FORMAT_LATE_WRITES
+from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId
@@ -32,6 +36,7 @@ from ringwise.core.repair.hash_responder import FOLDED_AT_ONCE, FOLDS_MAX, HashR
 from ringwise.core.repair.key_exchange import KeyExchange
 from ringwise.core.repair.tally import RepairTally
 from ringwise.core.replica.catch_up import CatchUp
+from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.merkle_tree import GROUP_SLOTS, LEAF_BITS, LEAF_SHIFT
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
@@ -62,6 +67,11 @@ class PeerRepair(NodeProtocol):
         self._groups: deque[int] = deque()  # to be compared more closely, as the slots and the ranges of positions
         self._slots: deque[int] = deque()
         self._ranges: deque[tuple[int, int]] = deque()
+        self._compared = repair.eviction.compared  # after another doubt, this set counts no more
+        has_caches = repair.eviction.has_buckets and self._topology.format >= FORMAT_LATE_WRITES
+        is_due = has_caches and self._slot is None and link.peer not in self._compared
+        self._caches = (0, POSITIONS_END) if is_due else None  # the positions that are left
+        self._is_at_caches = False
 
     def tick(self) -> None:
         """Takes a step, and more of them if the answers come before the next tick."""
@@ -126,7 +136,13 @@ class PeerRepair(NodeProtocol):
             self._comparison.compare_hashes(self.link, messages.LEAVES, _take(self._slots, SLOTS_AT_ONCE))
         elif self._groups:
             self._comparison.compare_hashes(self.link, messages.SLOTS, _take(self._groups, GROUPS_AT_ONCE))
+        elif self._caches:
+            self._is_at_caches, self._steps_left = True, 0  # a page takes a millisecond or two
+            shared = self._responder.shared_with(self.link.peer).ljust(ALL_SLOTS, b"\0")
+            self._comparison.compare_keys(self.link, *self._caches, shared, caches=True)
         elif not self.exchange:
+            if self._is_at_caches:
+                self._compared.add(self.link.peer)
             self._done(True)
 
     def hashes_compared(self, level: int, differing: list[int]) -> None:
@@ -151,26 +167,30 @@ class PeerRepair(NodeProtocol):
 
     def keys_compared(self, differing: list[DifferingKey], _listed: int, rest: tuple[int, int] | None) -> None:
         for key in differing:
-            if not is_memory_row(key.rkey):  # S7: owners evict different keys
-                self.exchange.add(key)
-        if rest is not None:
+            self.exchange.add(key)
+        if self._is_at_caches:
+            self._caches = rest
+        elif rest is not None:
             self._ranges.appendleft(rest)
         self._go_on()
 
     def not_compared(self, reason: int) -> None:
         if reason == messages.NOT_READY:
             self._compare_ready_slots()
-        elif reason not in (messages.DAMAGED, messages.OVERLOADED):  # such a range is left to the next round
+        elif self._is_at_caches or reason not in (messages.DAMAGED, messages.OVERLOADED):  # else only this range waits
             self._done(False)
 
 
 class AntiEntropy(NodeProtocol):
     """The rounds that this node begins: each is a comparison with every peer, one after another."""
 
-    def __init__(self, shared: SharedState, catch_up: CatchUp, settle_register: Callable[[bytes], None]) -> None:
+    def __init__(
+        self, shared: SharedState, catch_up: CatchUp, eviction: Eviction, settle_register: Callable[[bytes], None]
+    ) -> None:
         """`settle_register` gets the row key of a linearizable key whose owners cannot be repaired (V10)."""
         super().__init__(shared)
         self.catch_up = catch_up
+        self.eviction = eviction
         self.settle_register = settle_register
         self.tally = RepairTally()
         self.responder = HashResponder(shared, self.tally)
@@ -181,6 +201,10 @@ class AntiEntropy(NodeProtocol):
 
     def begin(self, slot: int | None = None) -> None:
         """Begins a round now, of all slots or of one. It takes the place of a round that is under way."""
+        self.eviction.doubt()
+        self._begin_round(slot)
+
+    def _begin_round(self, slot: int | None = None) -> None:
         self._close_current()
         self.slot = slot
         me, bootstrapping = self._peers.me, self._topology.bootstrapping  # these get their data in another way (T4)
@@ -223,7 +247,7 @@ class AntiEntropy(NodeProtocol):
         elif self._due_ms is None:
             self._schedule()
         elif self._config.repair_interval_ms and self._now.now_ms >= self._due_ms and self._topology.formed:
-            self.begin()
+            self._begin_round()
 
     def _schedule(self) -> None:
         """The next round is at a random time. Else all nodes of a cluster that was started at once would ask at once for ever."""

@@ -72,13 +72,14 @@ class Comparison(NodeProtocol):
         """Compares all groups, the slots of some groups, or the leaves of some slots."""
         self._ask(link, GetHashes(self._peers.next_id(), self._topology.epoch, level, numbers))
 
-    def compare_keys(self, link: Link, start: int, end: int, wanted: bytes = b"") -> None:
+    def compare_keys(self, link: Link, start: int, end: int, wanted: bytes = b"", caches: bool = False) -> None:
         """Compares the next page of keys with start <= position < end. `wanted` has a byte for each slot, 1 or 0; empty: all."""
         page_keys = self._responder.page_keys
         slots = pack_slots(wanted, *slots_of_range(start, end)) if wanted else b""
-        question = GetDigests(self._peers.next_id(), self._topology.epoch, start, end, page_keys, slots)
+        question = GetDigests(self._peers.next_id(), self._topology.epoch, start, end, page_keys, slots, caches)
         self._ask(link, question)
-        if not self._store.digests(start, end, page_keys, wanted, partial(self._list_local, question)):
+        list_rows = self._store.cached if caches else self._store.digests
+        if not list_rows(start, end, page_keys, wanted, partial(self._list_local, question)):
             self._fail(messages.OVERLOADED)
 
     def _ask(self, link: Link, question: GetHashes | GetDigests) -> None:

@@ -93,7 +93,8 @@ class HashResponder(NodeProtocol):
             limit = max(1, min(question.limit, self.page_keys))
             start, end = question.start, question.end
             wanted = unpack_slots(question.slots, *slots_of_range(start, end))
-            if self._store.digests(start, end, limit, wanted, partial(self._send_page, link, question)):
+            list_rows = self._store.cached if question.caches else self._store.digests
+            if list_rows(start, end, limit, wanted, partial(self._send_page, link, question)):
                 return
             refusal = messages.OVERLOADED
         self._peers.post(link, self.encode(DigestsReply(question.id, 0, [], b"", refusal)))

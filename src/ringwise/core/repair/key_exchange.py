@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row
 from ringwise.core.data.record import size_of
 from ringwise.core.data.register import decode, is_register
 from ringwise.core.peers import messages
@@ -62,6 +62,8 @@ class KeyExchange(RecordFetch):
         return not (self._batch or self._outgoing or self.loading)
 
     def add(self, key: DifferingKey) -> None:
+        if is_memory_row(key.rkey) and not (key.local and key.remote):
+            return  # S7: owners evict different keys
         self._tally.differing += 1
         self.differing.append(key)
 

@@ -1,20 +1,36 @@
 """Evicts records of `memory` buckets that are above their limit (S7). storage/memory.py chooses them.
 
-An eviction is no deletion: it leaves no tombstone, and other owners do not hear of it.
+An eviction is no deletion: it leaves no tombstone, and other owners do not hear of it. So a node also evicts the slots in which
+it may have missed writes, and remembers for each slot the greatest stamp that it has evicted: an older record may be overwritten.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections import deque
+from collections.abc import Callable, Collection
 from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
 
+from ringwise.core.data import versions
+from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.data.record import CHECKSUM_BYTES
-from ringwise.core.peers.messages import Row, encode_rows
-from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.data.register import is_register
+from ringwise.core.peers.messages import NodeId, Row, encode_rows
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.replica.store_interface import LogFailed
 
 EVICTIONS_MAX = 256  # in a turn, beside one for each key that the turn has added: three milliseconds
+STALE_SLOTS_MAX = 8  # in a tick
 RETIRED_BYTES_MAX = 8 * 1024 * 1024  # a bit for each of 64 million new keys
+
+
+@dataclass(eq=False, slots=True)
+class _StaleSlot:
+    prefix: bytes
+    slot: int
+    position: int  # the keys before it are evicted
+    then: Callable[[], None]
 
 
 class Eviction(NodeProtocol):
@@ -25,7 +41,63 @@ class Eviction(NodeProtocol):
         self.has_buckets = False
         self.evicted = 0  # keys since the start
         self._keys = 0  # after the last turn
+        self._stamps: dict[int, int] = {}  # by slot: the greatest that was evicted
+        self._unknown_upto = self._clock.last  # what was evicted before the start, or by earlier owners
+        self._stale: deque[_StaleSlot] = deque()
+        self.compared: set[NodeId] = set()  # peers whose copies repair has compared since a write could be missed (R5)
         self.apply_rules(())
+
+    def apply_topology(self, change: TopologyChange) -> None:
+        if change.moved:
+            self._unknown_upto = self._clock.last
+            self.doubt()
+
+    def doubt(self) -> None:
+        """A write may have been missed without a hint, for example because its coordinator has died."""
+        self.compared = set()
+
+    def may_lack_upto(self, slot: int) -> int:
+        """No key with a greater stamp is absent from this slot because it was evicted."""
+        return max(self._stamps.get(slot, 0), self._unknown_upto)
+
+    def may_be_overwritten(self, slot: int, record: bytes) -> bool:
+        """Whether this node has evicted a later write, which may have been of the same key."""
+        return not is_register(record) and versions.max_stamp(record) < self._stamps.get(slot, 0)
+
+    def evict(self, slot: int, rkey: bytes, record: bytes) -> Row:
+        """Removes a record, and returns the row for the log."""
+        self._dots.retire(record)  # V2: an older copy may come back from another owner
+        self._stamps[slot] = max(self._stamps.get(slot, 0), versions.max_stamp(record))
+        self._store.put(slot, rkey, record[:CHECKSUM_BYTES], b"")
+        return slot, rkey, record[:CHECKSUM_BYTES], b""
+
+    def evict_slot(self, prefix: bytes, slot: int, then: Callable[[], None]) -> None:
+        """Evicts all keys of a bucket in the slot, in the background. `then` is called in the turn that logs the last one."""
+        self._stale.append(_StaleSlot(prefix, slot, slot << POSITION_BITS, then))
+
+    def tick(self) -> None:
+        for _ in range(min(len(self._stale), STALE_SLOTS_MAX)):
+            stale = self._stale.popleft()
+            end, listed = stale.slot + 1 << POSITION_BITS, partial(self._evict_page, stale)
+            if not self._store.cached(stale.position, end, EVICTIONS_MAX // STALE_SLOTS_MAX, b"", listed):
+                self._stale.append(stale)
+
+    def _evict_page(self, stale: _StaleSlot, page: list[tuple[bytes, bytes]] | None, end: int) -> None:
+        if page is None or self._store.failed:
+            return  # the sender of the hint asks again
+        for rkey in [rkey for rkey, _ in page if rkey.startswith(stale.prefix)]:
+            record = self._store.find(stale.slot, rkey)
+            if record is None:  # after a start
+                self._loader.load(stale.slot, rkey, lambda: None, lambda _error: None)
+                end = stale.position
+            elif record and not is_register(record):
+                self._chunks.append(encode_rows([self.evict(stale.slot, rkey, record)]))
+        stale.position = end
+        if end >> POSITION_BITS == stale.slot:
+            self._stale.append(stale)
+        else:
+            self.doubt()  # a read may bring an old copy back from an owner that has not got its hint yet
+            stale.then()
 
     def apply_rules(self, fresh: Collection[bytes]) -> None:
         """Tells the store the present buckets. The `fresh` incarnations have no rows yet."""
@@ -40,10 +112,7 @@ class Eviction(NodeProtocol):
         keys = store.memory_keys
         allowed = 0 if store.failed else EVICTIONS_MAX + max(0, keys - self._keys)
         while len(rows) < allowed and (victim := store.victim()):
-            slot, rkey, record = victim
-            self._dots.retire(record)  # V2: an older copy may come back from another owner
-            store.put(slot, rkey, record[:CHECKSUM_BYTES], b"")
-            rows.append((slot, rkey, record[:CHECKSUM_BYTES], b""))
+            rows.append(self.evict(*victim))
         self._keys = keys - len(rows)
         if not rows:
             return

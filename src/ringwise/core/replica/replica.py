@@ -20,8 +20,8 @@ from msgspec import structs
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data import collection_sync, deltas, versions
 from ringwise.core.data import indexed_collection as rows
-from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row
-from ringwise.core.data.record import size_of
+from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, is_whole_slot
+from ringwise.core.data.record import UNKNOWN, size_of
 from ringwise.core.data.register import is_register
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.peers import messages
@@ -29,6 +29,7 @@ from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, Read, ReadReply, Row, Write, WriteReply
 from ringwise.core.rate_limit import KeyRateLimit
 from ringwise.core.replica.catch_up import CatchUp
+from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
@@ -46,8 +47,11 @@ class Hints(Protocol):
 class Replica(NodeProtocol):
     """Applies the writes and answers the reads of other nodes."""
 
-    def __init__(self, shared: SharedState, catch_up: CatchUp, hints: Hints, acceptor: RegisterAcceptor) -> None:
+    def __init__(
+        self, shared: SharedState, catch_up: CatchUp, hints: Hints, acceptor: RegisterAcceptor, eviction: Eviction
+    ) -> None:
         super().__init__(shared)
+        self._eviction = eviction
         self._acceptor = acceptor
         self._catch_up = catch_up
         self._hints = hints
@@ -73,11 +77,12 @@ class Replica(NodeProtocol):
         if not refusal and rkeys and rkeys[0][:BUCKET_BYTES] not in self._live:
             refusal = messages.STALE  # T5: the bucket was flushed; all rows of a frame are of one incarnation
         if not refusal and message.owner:
-            refusal = self._keep_hints(message.owner, rkeys)
+            refusal = self._keep_hints(message, chunk)
         if refusal:
             self.replies.append((link, WriteReply(message.id, [], [], [(i, refusal) for i in range(len(slots))])))
             return
-        if message.epoch >= self._topology.changed_max:
+        is_cache_hint = self._eviction.has_buckets and UNKNOWN in chunk.bases and is_memory_row(rkeys[0])
+        if message.epoch >= self._topology.changed_max and not is_cache_hint:
             others = self._store.replace_many(slots, rkeys, chunk.bases, chunk.records)
             if not others:
                 self._chunks.append(message.chunk)  # the same bytes: nothing is encoded twice
@@ -87,8 +92,14 @@ class Replica(NodeProtocol):
             others = list(range(len(slots)))
         self._write_each(link, message, chunk, others)
 
-    def _keep_hints(self, owner: NodeId, rkeys: Sequence[bytes]) -> int:
+    def _keep_hints(self, message: Write, chunk: messages.Chunk) -> int:
         """R2: keeps a hint for each key as a fallback node. Returns 0, or the reason for a refusal."""
+        owner, rkeys = message.owner, chunk.rkeys
+        if rkeys and is_memory_row(rkeys[0]):  # S7: a hint without a whole record would make owners evict theirs
+            if any(self._topology.changed[slot] > message.epoch for slot in chunk.slots):
+                return messages.STALE
+            if any(len(base) > messages.DIGEST_BYTES for base in chunk.bases):
+                return messages.LACKING
         if owner not in self._topology.members:
             return messages.STALE  # the owner was replaced (T4), and the coordinator does not know it yet
         if not self._hints.room_for(owner, rkeys):
@@ -107,6 +118,8 @@ class Replica(NodeProtocol):
             slot, rkey, base, record = to_log[position]
             if self._topology.changed[slot] > message.epoch:
                 refused.append((position, messages.STALE))
+            elif not record and is_whole_slot(rkey):
+                self._eviction.evict_slot(rkey[:BUCKET_BYTES], slot, partial(self._written, link, message.id, position))
             elif (local := self._store.find(slot, rkey)) is None:
                 again = partial(self._write_loaded, link, message.id, message.epoch, position, slot, rkey, record)
                 self._loader.load(slot, rkey, again, partial(self._refuse_write, link, message.id, position))
@@ -116,7 +129,13 @@ class Replica(NodeProtocol):
             elif collection_sync.is_stub(record):
                 self._write_large(link, message.id, position, slot, rkey, local, record)
             else:
-                state = self._merge(link, slot, rkey, local, record, position, higher)
+                is_old = (
+                    not local
+                    and is_memory_row(rkey)
+                    and base == UNKNOWN
+                    and self._eviction.may_be_overwritten(slot, record)
+                )
+                state = local if is_old else self._merge(link, slot, rkey, local, record, position, higher)
                 if state[:8] == local[:8]:
                     as_sent = False
                     del to_log[position]
@@ -168,8 +187,7 @@ class Replica(NodeProtocol):
     ) -> bytes:
         """Stores and returns the merged state. `higher` gets the stamp of a version that hides the write (V5)."""
         if not record and is_memory_row(rkey):  # S7: this node has missed a write, which the sender has evicted since
-            self._dots.retire(local)
-            self._store.put(slot, rkey, local[:8], b"")
+            self._eviction.evict(slot, rkey, local)
             return b""
         if not local and is_memory_row(rkey) and (deltas.is_delta(record) or rows.is_excerpt(record)):
             # S7: a part of an evicted collection would look like all of it.
@@ -334,6 +352,9 @@ class Replica(NodeProtocol):
 
     def _late_write(self, link: Link, request_id: int) -> WriteReply:
         return self._late_writes.setdefault((id(link), request_id), (link, WriteReply(request_id, [], [], [])))[1]
+
+    def _written(self, link: Link, request_id: int, position: int) -> None:
+        self._late_write(link, request_id).positions.append(position)
 
     def _late_read(self, link: Link, request_id: int, synced: bool) -> ReadReply:
         reply = ReadReply(request_id, [], [], [])

@@ -98,6 +98,9 @@ class Store(Protocol):
         in the range are corrected.
         """
 
+    def cached(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
+        """As `digests`, for the `memory` buckets alone, which are in no tree (S7)."""
+
     def search(
         self,
         start: int,

@@ -51,7 +51,8 @@ def _as_reply(explanation: Explanation, topology: Topology, wall_ms: int, bucket
     all_records = owned + [copy.record for copy in explanation.fallbacks if copy.record]
     merged = _merged(all_records)
     state = records.unpack(merged) if merged else records.NOTHING
-    seen = [actor for actor, _ in (*state.vector, *state.cloud)]
+    # The merge of a linearizable key is one of its copies, and may lack the actors of the others (V10).
+    seen = [actor for each in map(records.unpack, all_records) for actor, _ in (*each.vector, *each.cloud)]
     names = Names(topology, seen)
     return {
         "key": explanation.key,
@@ -77,7 +78,6 @@ def _copy(
     copy: Copy, explanation: Explanation, others: list[bytes], names: Names, topology: Topology, wall_ms: int
 ) -> Value:
     state = records.unpack(copy.record) if copy.record else records.NOTHING
-    names_of = {member: topology.members[member].name for member in topology.members}
     return {
         "node": topology.name_of(copy.owner),
         "id": copy.owner.hex(),
@@ -89,7 +89,7 @@ def _copy(
             for sibling in sorted(state.siblings, key=lambda sibling: (sibling.stamp, sibling.actor), reverse=True)
         ],
         "hints": [
-            names_of[other.owner]
+            topology.name_of(other.owner)
             for other in (*explanation.copies, *explanation.fallbacks)
             if copy.owner in other.hinted
         ],
@@ -115,7 +115,7 @@ _MAP_ROLES = {
 
 def _sibling(sibling: Sibling, names: Names, wall_ms: int) -> Value:
     state = "deleted" if sibling.tombstone else "live" if versions.is_live(sibling, wall_ms) else "expired"
-    value, content_type = sibling.value, sibling.content_type
+    value, content_type = b"" if sibling.tombstone else sibling.value, sibling.content_type
     if content_type == CONTRIBUTION:  # V9
         state, value, content_type = "added", amount_in(sibling.value), ""
     elif content_type == hyperloglog.ESTIMATE:
