@@ -6,10 +6,16 @@ VENV   := .venv
 BIN    := $(VENV)/bin
 SEEDS  ?= 200
 PIP    := $(BIN)/python -m pip --disable-pip-version-check --quiet
+# One worker runs a whole file, so that the file starts its cluster once. Tests of real nodes often wait, hence the extra worker.
+WORKERS ?= $(shell $(PYTHON) -c 'import os; print(min(os.cpu_count() + 1, 12))')
+PYTEST  = $(BIN)/pytest -n $(WORKERS) --dist loadfile --no-loadscope-reorder --max-worker-restart=0
+
+# Python compiles a module when it is first imported, and has to keep the result.
+unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help setup up check test long lint bench cost chaos grow hostile sim spread mutants clean
+.PHONY: help setup up check test long lint test-programs test-bytecode bench cost chaos grow hostile sim spread mutants clean
 
 help:
 	@echo "make up       set-up, then a three-node cluster on this machine"
@@ -41,7 +47,7 @@ $(VENV)/.setup: pyproject.toml constraints.txt | $(BIN)/python
 
 $(VENV)/.test: pyproject.toml constraints.txt | $(BIN)/python
 	@echo "Installing Ringwise and its test tools into $(VENV)"
-	@$(PIP) install -c constraints.txt -e '.[test]'
+	@$(PIP) install --no-compile -c constraints.txt -e '.[test]'
 	@touch $@ $(VENV)/.setup
 
 up: setup
@@ -56,14 +62,19 @@ lint: $(VENV)/.test
 check: lint
 	$(BIN)/pytest -q -n auto --no-header tests/test_house.py tests/wire tests/server
 
-test: $(VENV)/.test
+test-programs:
 	@scripts/debian-packages redis-server redis-tools prometheus
-	@$(MAKE) --no-print-directory lint
-	$(BIN)/pytest -n auto --dist loadgroup --max-worker-restart=0
 
-long: $(VENV)/.test
-	@scripts/debian-packages redis-server redis-tools prometheus
-	$(BIN)/pytest -n auto --dist loadgroup --max-worker-restart=0 --long
+# Otherwise every worker would compile all tests. The run that follows reports the errors of collection.
+test-bytecode: $(VENV)/.test
+	-@$(BIN)/pytest --collect-only >/dev/null
+
+test:
+	@$(MAKE) --no-print-directory -j3 test-programs test-bytecode lint
+	$(PYTEST)
+
+long: $(VENV)/.test test-programs
+	$(PYTEST) --long
 
 bench: $(VENV)/.test
 	@scripts/debian-packages redis-server redis-tools

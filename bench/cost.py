@@ -266,6 +266,8 @@ def measure(only: Collection[str] = (), python: str = PYTHON) -> dict[str, int]:
         valgrind = ["valgrind", "--tool=callgrind", "--dump-before=getppid", f"--callgrind-out-file={output}"]
         paths = [path for path in sys.path if path]
         environment = {"PATH": os.defpath, "PYTHONPATH": os.pathsep.join(paths), "PYTHONHASHSEED": "0"}
+        # Compiles the modules of a fresh clone, which would take fifty times as long under valgrind.
+        subprocess.run([python, __file__, "--inside", "GET"], env=environment, check=True)
         done = subprocess.run(
             [*valgrind, python, __file__, "--inside", *only],
             env=environment,

@@ -48,6 +48,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items[:] = [item for item in items if item not in left_out]
 
 
+def pytest_collection_finish() -> None:
+    """Modules and collected tests live until the end, so the garbage collector need not examine them again."""
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.fixture(autouse=True)
 def reserved_ports() -> Iterator[None]:
     """A test gives its ports back. Fixtures of a wider scope are set up before this one, and keep theirs."""

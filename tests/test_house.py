@@ -1,6 +1,7 @@
 """The house keeps its order: who may import whom, and nothing impure in the core."""
 
 import ast
+from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
 
@@ -36,6 +37,7 @@ CORE = [
 ABOVE_THE_PACKAGES = {"node", "topology_requests", "turn_end"}
 
 
+@cache
 def imports(file: Path) -> set[str]:
     names: set[str] = set()
     for node in ast.walk(ast.parse(file.read_text())):

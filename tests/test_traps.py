@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -19,6 +20,7 @@ NODE_ID = re.compile(r"`(tests/[\w/]+\.py)::(\w+)`")
 FAULT = re.compile(r"fault `(\w+)`")
 
 
+@cache
 def names_in(file: str) -> set[str]:
     """The functions of a test file that pytest would collect, those in classes too."""
     tree = ast.parse((ROOT / file).read_text())
@@ -26,6 +28,7 @@ def names_in(file: str) -> set[str]:
     return {function.name for function in functions if function.name.startswith("test_")}
 
 
+@cache
 def planted_faults() -> set[str]:
     """The first of each entry of FAULTS."""
     names: set[str] = set()
