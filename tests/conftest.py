@@ -5,7 +5,10 @@ from __future__ import annotations
 import gc
 import os
 import sys
+import tomllib
+from collections import Counter
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from bench import ports
@@ -20,10 +23,7 @@ settings.register_profile("short", deadline=None, max_examples=40)
 settings.register_profile("long", deadline=None, max_examples=200)
 settings.load_profile("short")
 
-WHOLE_SUITE = 2_000  # tests
-PLANTED = "test_a_deliberate_fault"  # in simulated histories: each takes some seconds
-FEW_SEEDS = 4  # that a fault may need until it is found
-PLANTED_SHARE = 4
+LONG = tomllib.loads(Path(__file__).with_name("long.toml").read_text())
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -36,16 +36,19 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Without --long, long tests are left out, and the whole suite has only a share of the planted faults that are found soon."""
+    """Without --long, tests that are marked as long are left out. The whole suite also leaves out those of long.toml."""
     if config.getoption("--long"):
         return
-    left_out = {item for item in items if item.get_closest_marker("long")}
-    if len(items) >= WHOLE_SUITE:
-        planted = [item for item in items if isinstance(item, pytest.Function) and item.name.startswith(PLANTED)]
-        found_soon = [item for item in planted if item.callspec.params.get("seeds", 0) in range(FEW_SEEDS + 1)]
-        left_out |= set(planted) - set(found_soon[::PLANTED_SHARE])
-    config.hook.pytest_deselected(items=[item for item in items if item in left_out])
-    items[:] = [item for item in items if item not in left_out]
+    listed = {} if config.getoption("file_or_dir") else LONG
+    cases: Counter[tuple[str, str]] = Counter()
+    kept, left_out = [], []
+    for item in items:
+        file, _, name = item.nodeid.partition("[")[0].partition("::")
+        cases[file, name] += 1
+        is_listed = name in listed.get(file, ()) and cases[file, name] > listed[file][name]
+        (left_out if is_listed or item.get_closest_marker("long") else kept).append(item)
+    config.hook.pytest_deselected(items=left_out)
+    items[:] = kept
 
 
 def pytest_collection_finish() -> None:
