@@ -25,7 +25,7 @@ C has no vote when it has switched. A majority of three and one of two always ha
 itself loses nothing. The conditions are for the steps that follow.
 
 If a data centre is removed, several owners leave at once, and cannot hand anything over. So they stay in the lists until each
-surviving owner has brought the others all that it has (T7).
+surviving owner has brought the others all that it has (T7). So does an owner that is removed while N changes.
 
 The functions are pure, as those of document_changes.py. A member with weight 0 leaves: the next plan gives it no slots.
 """
@@ -164,7 +164,9 @@ def _without_members(document: Document, removed: Sequence[Member]) -> Document:
     gone = {each.id for each in former}
     left = [each for each in members if each.id not in gone]
     survivors = set(document.survivors)
-    if document.waits_for_survivors or not {each.dc for each in removed} <= {each.dc for each in left}:
+    ends_datacenter = not {each.dc for each in removed} <= {each.dc for each in left}
+    # While N changes, the next plan may give their places to nobody. `abort` can turn a growing N into a falling one.
+    if document.waits_for_survivors or ends_datacenter or document.settled_copies:
         survivors.update(draft.owners_beside(ids))
     return change_members(
         document,
@@ -179,7 +181,7 @@ def _without_members(document: Document, removed: Sequence[Member]) -> Document:
 
 
 def end_sharing(document: Document, node: NodeId) -> Document:
-    """The other surviving owners have all that this one had when a data centre was removed (T7)."""
+    """The other surviving owners have all that this one had when owners were removed (T4, T7)."""
     return document.successor(survivors=[each.id for each in document.waits_for_survivors if each.id != node])
 
 
@@ -221,6 +223,11 @@ def declare_lost(document: Document, name: str, node: NodeId | None = None) -> D
     draft = _Draft(document)
     draft.cancel(old.id)
     return document.successor(lost=lost, table=draft.table(document.members), unplanned=True)
+
+
+def keep_place(document: Document, node: NodeId) -> Document:
+    """A member that was declared lost is back with its data, and is a member like any other again."""
+    return document.successor(lost=[each for each in document.lost if each != node])
 
 
 def abort(document: Document) -> Document:

@@ -7,7 +7,7 @@
 With this copy, a write could lose its majority. So the next owner may go only after that. Meanwhile this node still gets all
 writes. So it can be an owner again at any time.
 
-The owners of a removed data centre cannot do this for their slots. So each surviving owner does it in their place (T7).
+Removed owners cannot do this for their slots. So each surviving owner does it in their place (T7).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from ringwise.core.sink import NullSink, Sink
 
 
 class GivenUpSlots(CopySearch):
-    """Searches the slots that this node gives up, or that it has in common with a removed data centre."""
+    """Searches the slots that this node gives up, or that it has in common with removed owners."""
 
     def __init__(self, shared: SharedState, hints: HintedHandoff, settle: Callable[[bytes, Sink], None]) -> None:
         """`settle` lets a majority accept the newest state of a linearizable key."""

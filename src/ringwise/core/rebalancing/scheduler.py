@@ -29,6 +29,7 @@ from ringwise.core.cluster.slot_moves import (
     give_up,
     gives_up,
     is_to_plan,
+    keep_place,
     plan_moves,
     start_copying,
 )
@@ -40,6 +41,9 @@ from ringwise.core.repair.bootstrap import Bootstrap
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 PAUSE_MS = 100.0  # between two looks at the topology
+BACK_MS = (
+    60_000.0  # a member that was declared lost may have been started by mistake; after this time, it is taken to stay
+)
 
 
 class Rebalancing(NodeProtocol):
@@ -63,6 +67,7 @@ class Rebalancing(NodeProtocol):
         self._next_ms = 0.0
         self._epoch = 0  # of the last document with moves, and until when its successor waits
         self._rest_ms = 0.0
+        self._back_ms: float | None = None  # since when this node runs although it is declared lost
         self._busy = False  # a step is being made, or decided
 
     def tick(self) -> None:
@@ -85,6 +90,8 @@ class Rebalancing(NodeProtocol):
         if self._bootstrap.is_done:
             change = bootstrapped if me in self._topology.bootstrapping else end_copying
             self._propose(document, lambda: change(document, me))
+        elif self._stays(document):
+            self._propose(document, lambda: keep_place(document, me))
         elif not document.settled:
             return
         elif is_to_plan(document) and document.waits_for_survivors:
@@ -111,10 +118,20 @@ class Rebalancing(NodeProtocol):
             self._leaves_since = self._topology.changed_max
             self._when_quiescent(partial(self._depart, self._leaves_since))
 
+    def _stays(self, document: Document) -> bool:
+        """Whether this node is declared lost, and has been among the others for a while."""
+        if self._peers.me not in document.lost or 2 * sum(map(self._peers.is_up, document.voters)) <= len(
+            document.voters
+        ):
+            self._back_ms = None
+        elif self._back_ms is None:
+            self._back_ms = self._now.now_ms
+        return self._back_ms is not None and self._now.now_ms >= self._back_ms + BACK_MS
+
     def _report_survivors(self, document: Document) -> None:
         waiting = document.waits_for_survivors if document.survivors else []
         if names := ", ".join(member.name for member in waiting if not self._peers.is_up(member.id)):
-            text = f"the removal of a data centre waits for {names}, which may have the last copy of a write"
+            text = f"the removal of members waits for {names}, which may have the last copy of a write"
             self._conditions.set("removal_waits", text, f"start {names} again, or run 'ringwise replace'")
         else:
             self._conditions.clear("removal_waits")
