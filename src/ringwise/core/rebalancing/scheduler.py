@@ -19,6 +19,7 @@ from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import bootstrapped, plan_owners
 from ringwise.core.cluster.paxos import Paxos, ProposalFailed
 from ringwise.core.cluster.paxos_messages import EpochReport
+from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.cluster.slot_moves import (
     can_start,
     depart,
@@ -35,9 +36,11 @@ from ringwise.core.cluster.slot_moves import (
 )
 from ringwise.core.cluster.topology import Replicas
 from ringwise.core.consistency import QUORUM
+from ringwise.core.data import register
 from ringwise.core.peers.messages import encode
 from ringwise.core.rebalancing.given_up_slots import GivenUpSlots
 from ringwise.core.repair.bootstrap import Bootstrap
+from ringwise.core.replica.late_writes import written_row
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 PAUSE_MS = 100.0  # between two looks at the topology
@@ -87,7 +90,7 @@ class Rebalancing(NodeProtocol):
         if self._now.now_ms < self._rest_ms:
             return
         me = self._peers.me
-        if self._bootstrap.is_done:
+        if self._bootstrap.is_done and not any(map(self._is_disputed, self._shared.late_writes.keys)):
             change = bootstrapped if me in self._topology.bootstrapping else end_copying
             self._propose(document, lambda: change(document, me))
         elif self._stays(document):
@@ -117,6 +120,20 @@ class Rebalancing(NodeProtocol):
         ):
             self._leaves_since = self._topology.changed_max
             self._when_quiescent(partial(self._depart, self._leaves_since))
+
+    def _is_disputed(self, late_write: bytes) -> bool:
+        """R7: whether one donor had a fast state of the key, and another one an ordinary write that this state lacks.
+
+        The copy would count as a vote that the earlier owner may never have given. So the handover of the write comes first,
+        in which the other owners decide, if enough are left.
+        """
+        rkey = written_row(late_write)
+        slot = slot_of_row(rkey)
+        replicas = self._topology.sets[self._topology.owner_set[slot]]
+        if replicas.filling != self._peers.me or not replicas.is_majority(replicas.writers):
+            return False
+        record = self._store.find(slot, rkey)
+        return record is None or register.is_fast(register.decode(record).accepted)
 
     def _stays(self, document: Document) -> bool:
         """Whether this node is declared lost, and has been among the others for a while."""
