@@ -301,7 +301,7 @@ def test_a_member_that_comes_back_with_a_slower_clock_gets_the_time() -> None:
     back.clock.last = 0
     for node in cluster.nodes:
         node.begin(cluster.wall_ms, cluster.now_ms)
-    assert back.clock.last < first._shared.floor
+    assert back.clock.last < first.clock.floor
     back.put(b"k", b"refused", ALL, heard, 0)
     cluster.run()
     assert heard.outcomes[0][0] == "failed"
@@ -415,7 +415,7 @@ def test_a_question_of_another_epoch_is_refused() -> None:
         first.peers.post(link, encode(message))
     cluster.run()
     assert all(held(cluster))
-    assert not second._shared.floor
+    assert not second.clock.floor
 
 
 def test_a_damaged_question_is_refused() -> None:
@@ -426,7 +426,7 @@ def test_a_damaged_question_is_refused() -> None:
         first.peers.post(link, encode(messages.DropTombstones(3, first.topology.epoch, 1, rkeys, digests)))
         first.peers.post(link, encode(messages.CheckTombstones(4, first.topology.epoch, rkeys, digests)))
     cluster.run()
-    assert not second._shared.floor and key_of(ROW) == b"k"
+    assert not second.clock.floor and key_of(ROW) == b"k"
 
 
 def test_a_tombstone_on_disk_is_dropped() -> None:

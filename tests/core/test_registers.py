@@ -411,7 +411,7 @@ def test_a_late_accept_brings_a_dropped_key_back_only_without_the_floor(forgets_
             cluster.step(node)
     assert not any(store.records[rkey] for store in cluster.stores)
     for node in others:
-        node._shared.floor *= not forgets_floor
+        node.clock.floor *= not forgets_floor
         cluster.links[first.id, node.id].wire += doubled[node.id]
     cluster.run()
     for node in others:
@@ -547,7 +547,7 @@ def test_a_ballot_is_not_used_again_after_a_restart(monkeypatch: pytest.MonkeyPa
     assert value_after_a_restart() == b"new"
     numbers: dict[int, int] = {}  # by run of a node
 
-    def next_ballot(self: linearizable_keys.Registers) -> bytes:
+    def next_ballot(self: linearizable_keys.Registers, _above: bytes) -> bytes:
         number = numbers[id(self)] = numbers.get(id(self), 0) + 1
         return ballot_of(number, self._peers.me + b"runs")
 

@@ -91,7 +91,7 @@ def newer_epoch(_owner: Owner, frame: Write) -> Write:
 
 
 def given_up(owner: Owner, frame: Write) -> Write:
-    owner.node._shared.floor = frame.stamp + 1
+    owner.node.clock.floor = frame.stamp + 1
     return frame
 
 
@@ -194,7 +194,7 @@ def test_t3_no_write_is_applied_before_the_cluster_is_formed() -> None:
 
 def test_v8_a_write_stamped_at_the_floor_is_accepted() -> None:
     owner = Owner()
-    owner.node._shared.floor = owner.stamp
+    owner.node.clock.floor = owner.stamp
     assert owner.answers(owner.write()) == [WriteReply(7, [], [], [])]
     assert owner.store.records == dict(zip(RKEYS, VALUES, strict=True))
 

@@ -264,7 +264,7 @@ def test_a_version_that_is_written_again_does_not_replace_its_siblings() -> None
     assert only is not None and versions.context_of_version(alone, only) == versions.context_of(alone)
 
 
-def test_a_set_is_not_acknowledged_if_its_replacement_cannot_be_raised() -> None:
+def test_the_replacement_of_a_set_is_raised_above_a_stamp_from_the_future() -> None:
     cluster, heard = Cluster(), Heard()
     a, b, c = cluster.nodes
     ahead_ms = NodeConfig().max_clock_offset_ms + 5000
@@ -281,7 +281,7 @@ def test_a_set_is_not_acknowledged_if_its_replacement_cannot_be_raised() -> None
     a.put(b"k", b"1", QUORUM, heard, 1)
     a.put(b"k", b"2", QUORUM, heard, 2)
     cluster.run()
-    assert heard.outcomes[1][0] == heard.outcomes[2][0] == "failed", "what is shown is older than both"
+    assert heard.outcomes[1][0] == heard.outcomes[2][0] == "stored" and value(cluster, a, ALL) == b"2"
 
 
 def test_a_replacement_by_another_actor_is_raised() -> None:
@@ -365,6 +365,10 @@ def test_a_set_that_enough_owners_have_is_not_refused_but_unknown() -> None:
     b.put(b"k", b"far ahead", W1, heard, 0)
     b.end_turn()
     a.put(b"k", b"v", QUORUM, heard, 1)
-    cluster.run()
+    for node in (a, b):
+        cluster.step(node)
+        cluster.deliver()
+    cluster.cut(a, b)  # before the second write
+    cluster.pass_time(2_000)
     kind, failure = heard.outcomes[1]
     assert kind == "failed" and isinstance(failure, UnknownOutcome), "it is stored on both, and may surface"

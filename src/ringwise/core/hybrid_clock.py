@@ -1,19 +1,25 @@
-"""A hybrid logical clock: its stamps follow the wall clock and never go back.
+"""A hybrid logical clock: its stamps follow the wall clock.
 
 The source is Kulkarni, Demirbas, Madeppa, Avva, Leone 2014. A stamp has 48 bits of wall-clock milliseconds and 16 bits of a
 logical count, which carries into the milliseconds. Stamps decide only between versions that were written at the same time (V5,
 V6). Whether one write has seen another one is known by their dots.
 
+If the clocks of most members were ahead and are set right, some keys have stamps from the future. Each such key keeps its lead
+(`stamp_above`), and the clock returns to the wall clock (`rewind`), so that all other keys are ordered by the right time.
+
 Invariants
-* `next` and `after` never return a stamp twice, and never go back, whatever the wall clock does.
+* Only `rewind` sets the clock back. The stamps of one key never go back.
 * After `observe(s)` or `after(s)`, all new stamps are greater than s.
-* A stamp that is more than `max_offset_ms` ahead is refused, and does not change the clock. So one wrong clock does not spread
-  (V1, V7).
+* A stamp that is more than `max_offset_ms` ahead does not advance the clock. So one wrong clock does not spread (V1, V7).
 """
 
 from ringwise.core.errors import StampTooFar
 
 LOGICAL_BITS = 16
+STAMPS_END = 1 << 62  # the year 4199. Above it, there is room for later writes, and for the first bit of a ballot
+_FAR = 60_000 << LOGICAL_BITS  # a greater lead does not come from clocks that merely differ
+_CYCLE = 1 << 32  # stamps: 65 seconds of lead, in which `stamp_above` counts the milliseconds of 49 days
+_BURST = 1 << 22  # so many writes may a key be ahead of that count
 
 
 def stamp_at(wall_ms: int) -> int:
@@ -26,14 +32,29 @@ def wall_of(stamp: int) -> int:
     return stamp >> LOGICAL_BITS
 
 
+def stamp_above(greatest: int, stamp: int) -> int:
+    """The stamp for a write at the time of `stamp`, to a key that has the stamp `greatest`.
+
+    If the key is from the future, the low bits of the result count the milliseconds of the wall clock. So of two writes that do
+    not know of each other, the later one still wins, while the wall clock catches up with the key.
+    """
+    if stamp > greatest:
+        return stamp
+    if greatest - stamp <= _FAR or not wall_of(stamp):
+        return greatest + 1
+    return greatest + max(1, (wall_of(stamp) - greatest + _BURST) % _CYCLE - _BURST)
+
+
 class HybridClock:
     """Issues the stamps of one node. `last` is the greatest stamp that it has issued or observed, also before a restart."""
 
-    __slots__ = ("last", "max_offset_ms")
+    __slots__ = ("_peak", "floor", "last", "max_offset_ms")
 
     def __init__(self, max_offset_ms: int, last: int = 0) -> None:
         self.max_offset_ms = max_offset_ms
         self.last = last
+        self.floor = 0  # V8: frames with a lower stamp are refused, because all members have given them up
+        self._peak = 0  # the greatest stamp from the future that this clock has had or issued
 
     def next(self, wall_ms: int) -> int:
         """A new stamp: that of the wall clock if it has advanced, or else the next one."""
@@ -51,9 +72,31 @@ class HybridClock:
         if stamp > self.last:
             self.last = stamp
 
+    def is_far(self, stamp: int, wall_ms: int) -> bool:
+        """Whether a stamp is from the future."""
+        return (stamp >> LOGICAL_BITS) - wall_ms > self.max_offset_ms
+
+    def follow(self, stamp: int, wall_ms: int) -> None:
+        """Advances the clock past a stamp that a member has stored, unless it is from the future."""
+        if stamp > self.last and not self.is_far(stamp, wall_ms):
+            self.last = stamp
+
     def after(self, stamp: int) -> int:
         """A new stamp that is greater than `stamp`, which was observed before."""
         if stamp > self.last:
             self.last = stamp
         self.last += 1
         return self.last
+
+    def ballot_above(self, stamp: int, wall_ms: int) -> int:
+        """A new stamp for a ballot (R7). It is greater than `stamp`, even if that is from the future."""
+        if stamp <= self.last or not self.is_far(stamp, wall_ms):
+            return self.after(stamp)
+        self._peak = max(self._peak, stamp) + 1
+        return self._peak
+
+    def rewind(self, wall_ms: int) -> None:
+        """Returns to the wall clock, which was set back. Frames from before are now refused as from the future."""
+        self._peak = max(self._peak, self.last)
+        self.last = stamp_at(wall_ms)
+        self.floor = min(self.floor, self.last)

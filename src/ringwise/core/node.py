@@ -294,6 +294,8 @@ class Node:
         stamp = now.wall_ms << 16
         if stamp > clock.last:
             clock.last = stamp
+        elif (clock.last - stamp) >> 16 > clock.max_offset_ms:  # `is_far`, written out
+            clock.rewind(now.wall_ms)
 
     def advance(self, past_ms: float) -> None:
         """An input has come so long after the millisecond in which the turn began. Stamps follow that, because two writes that

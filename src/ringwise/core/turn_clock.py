@@ -1,10 +1,11 @@
 """The time of the present turn. `begin` sets it, and everything in the core reads it here instead of asking the system.
 
-A wall clock may jump: an operator, NTP or the host of a virtual machine sets it. A jump backwards does no harm, because stamps
-never go back. But if a node believed a jump forwards, all its values might expire, and other nodes would refuse its stamps
-(V7). So it ignores a jump that is longer than `jump_max_ms`, and counts on from the time before. It believes the new time when
+A wall clock may jump: an operator, NTP or the host of a virtual machine sets it. A jump backwards does no harm, because the
+stamps of a key never go back. But if a node believed a jump forwards, all its values might expire, and other nodes would refuse
+its stamps (V7). So it ignores a jump that is longer than `jump_max_ms`, and counts on from the time before. It believes the new
+time when
 
-- the stamp of another member agrees with it,
+- the stamp of another member agrees with it, or the clocks of a majority do,
 - the node is started again, or
 - the jump only takes back an earlier jump backwards.
 
@@ -28,6 +29,7 @@ class TurnClock:
         "machine_ms",
         "now_ms",
         "skew_ms",
+        "slow_clocks",
         "uncertainty_ms",
         "wall_ms",
     )
@@ -39,6 +41,8 @@ class TurnClock:
         self.jump_max_ms = jump_max_ms
         self.jumped = False  # a jump is being ignored
         self.uncertainty_ms = 0  # how far the clock of another member is from this one, at most
+        # Slow clocks of the past: how far each is behind, and the wall-clock time until which it may have computed ends of locks.
+        self.slow_clocks: list[tuple[int, int]] = []
         self.skew_ms = 0  # how far the machine's clock is ahead of a majority of the members; 0: it is right
         # Wall-clock time minus monotonic time:
         self._offset_ms: float | None = None  # when the machine's clock was last believed
@@ -66,6 +70,10 @@ class TurnClock:
     def certain_ms(self) -> int:
         """A time that has come by the clocks of all members."""
         return self.wall_ms - self.uncertainty_ms
+
+    def lag_ms(self, written_ms: int) -> int:
+        """How far a clock that computed an expiry at this time may be behind, if it had not been set since."""
+        return max([self.uncertainty_ms, *(lag_ms for lag_ms, until_ms in self.slow_clocks if written_ms <= until_ms)])
 
     def skewed(self, right_ms: float, skew_ms: float) -> None:
         """The machine's clock is `skew_ms` ahead. `right_ms` is the right time minus the monotonic time."""

@@ -117,7 +117,7 @@ class ForwardReceiver(NodeProtocol):
         if not self._is_new(sender, message.id):
             return
         is_late = self._is_late(sender, message.wall_ms)
-        is_given_up = message.stamp < self._shared.floor
+        is_given_up = message.stamp < self._clock.floor
         outcomes = _Outcomes(self, link, message.id)
         for position, operation in enumerate(message.operations):
             key, level, bucket = operation.key, level_named(operation.level), self._buckets.get(operation.bucket)
@@ -156,6 +156,8 @@ class ForwardReceiver(NodeProtocol):
         """Whether the sender may have given these operations to another owner. A Forward is compared with others of its link,
         because the clocks of two nodes differ."""
         age_ms = self._now.wall_ms - sent_ms
+        if age_ms < -self._clock.max_offset_ms:  # V7: a clock is wrong, so this age is no measure for later ones
+            return True
         is_late = bool(sender.ages_ms) and age_ms - min(sender.ages_ms) > self._config.request_timeout_ms
         sender.ages_ms.append(age_ms)
         return is_late or self._now.now_ms < self._paused_until_ms

@@ -46,7 +46,9 @@ from ringwise.core.data.record import BALLOT_BYTES, UNKNOWN, Sibling
 from ringwise.core.data.register import NO_BALLOT, NODE_BYTES, ballot_of, is_fast, node_in, stamp_of, votes_needed
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, Flushed, Overloaded, QuorumNotReached, UnknownOutcome, as_unknown
+from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.operations.change import Arguments, as_bytes
+from ringwise.core.operations.conditional import extended_from_now
 from ringwise.core.operations.strings import DELETE, write_arguments
 from ringwise.core.operations.table import MERGE_LATE, READ_LATEST, run_operation
 from ringwise.core.peers import messages
@@ -229,7 +231,7 @@ class Registers(NodeProtocol):
         if not record or not registers.is_register(record):
             return None
         state = records.state_in_register(record)
-        is_valid = versions.has_no_expiry(state) or versions.visible_version(state, self._now.certain_ms) is not None
+        is_valid = versions.has_no_expiry(state) or versions.visible_version(state, self._certain_ms(state)) is not None
         return record if is_valid else None
 
     def put(self, key: bytes, value: bytes, sink: Sink, index: int, bucket: Bucket | None = None) -> None:
@@ -314,7 +316,8 @@ class Registers(NodeProtocol):
             self._dots.retire(register.ordinary)  # V2: the newest state may lack the last dots of this node
             if node_in(register.promised) not in (self._peers.me, _NO_NODE):
                 self._take_back(key.rkey)
-            self._ask(key, Question(key.slot, key.rkey, self._next_ballot(), known=known), state)
+            ballot = self._next_ballot(max(register.promised, key.refused_for))
+            self._ask(key, Question(key.slot, key.rkey, ballot, known=known), state)
 
     def _take_back(self, rkey: bytes) -> None:
         """Another owner may be changing the key. If it got the key again, the two would disturb each other."""
@@ -343,13 +346,13 @@ class Registers(NodeProtocol):
     def _begin_soon(self, key: PendingKey) -> None:
         self.ready.append(key)
 
-    def _next_ballot(self) -> bytes:
-        self._clock.last = stamp = self._clock.last + 1
-        return ballot_of(stamp, self._proposer)
+    def _next_ballot(self, above: bytes) -> bytes:
+        """The ballots of a key grow even if the clocks are set back (V7)."""
+        return ballot_of(self._clock.ballot_above(stamp_of(above), self._now.wall_ms), self._proposer)
 
-    def _ballot_after(self, key: PendingKey, results: Sequence[Result]) -> bytes:
+    def _ballot_after(self, key: PendingKey, present: bytes, results: Sequence[Result]) -> bytes:
         """The next ballot, which may be for the owner that has forwarded these operations."""
-        ballot, heir = self._next_ballot(), self._heir
+        ballot, heir = self._next_ballot(present), self._heir
         if not heir or self._now.now_ms < self._taken_back.get(key.rkey, -inf) + TAKEN_BACK_MS:
             return ballot
         if heir in self._topology.serving[key.slot] and all(each.operation.origin == heir for each in results):
@@ -396,7 +399,7 @@ class Registers(NodeProtocol):
         round_.waits_for.discard(node)
         ballot = round_.question.ballot
         if vote.promised > ballot and ballot:
-            self._clock.last = max(self._clock.last, stamp_of(vote.promised))
+            key.refused_for = max(key.refused_for, vote.promised)
         elif not vote.refused:
             round_.votes[node] = vote
         if key.round is not round_:
@@ -481,7 +484,7 @@ class Registers(NodeProtocol):
         new_state = state
         if not versions.has_no_expiry(state):
             # Before a key becomes linearizable, its expiry is that of any other key.
-            expired_ms = self._now.certain_ms if accepted != NO_BALLOT else self._now.wall_ms
+            expired_ms = self._certain_ms(state) if accepted != NO_BALLOT else self._now.wall_ms
             new_state = self._without_expired(state, expired_ms)
             if not ballot and new_state is not state:
                 self._change(key)
@@ -507,7 +510,7 @@ class Registers(NodeProtocol):
         else:
             base = state[: messages.DIGEST_BYTES] or UNKNOWN if is_fast(ballot) else b""
             question = Question(
-                key.slot, key.rkey, ballot, self._ballot_after(key, results), NO_BALLOT, new_state, base
+                key.slot, key.rkey, ballot, self._ballot_after(key, ballot, results), NO_BALLOT, new_state, base
             )
             if record is None or not self._accept_batches.add(key, question, record):
                 self._ask(key, question, b"")
@@ -538,9 +541,12 @@ class Registers(NodeProtocol):
             self._clock.last = stamp = self._clock.last + 2
             return Result(operation, state, self._dots.put(state, as_bytes(operation.arguments[0]), stamp))
         try:
-            wall_ms = self._now.certain_ms
+            wall_ms = self._certain_ms(state)
+            arguments = operation.arguments
+            if operation.name == "expire_if":
+                arguments = extended_from_now(arguments, self._now.wall_ms - wall_ms)
             result = run_operation(
-                operation.name, operation.arguments, state, wall_ms, key.bucket.rules.ttl_s, self._topology.format
+                operation.name, arguments, state, wall_ms, key.bucket.rules.ttl_s, self._topology.format
             )
             if result is None:
                 return Result(operation, state, state)
@@ -554,11 +560,19 @@ class Registers(NodeProtocol):
                 return Result(operation, state, self._dots.write(state, write, stamp))
             after = result.apply(self._dots, state, stamp, wall_ms)
             if operation.name == MERGE_LATE:
-                self._observe(versions.max_stamp(after))
+                self._clock.follow(versions.max_stamp(after), self._now.wall_ms)
                 after = self._without_expired(after, wall_ms)
             return Result(operation, state, after)
         except Failure as error:
             return Result(operation, state, state, error)
+
+    def _certain_ms(self, state: bytes) -> int:
+        """A time that has come on all clocks, also on a slow one that computed this expiry and was set right since."""
+        now = self._now
+        if not now.slow_clocks or versions.has_no_expiry(state):
+            return now.certain_ms
+        stamps = [each.stamp for each in versions.living_versions(state) if each.expiry_ms]
+        return now.wall_ms - now.lag_ms(wall_of(max(stamps, default=0)))
 
     def _without_expired(self, state: bytes, at_ms: int) -> bytes:
         """The expiry of a value is a change as any other, so that no owner shows it afterwards. It is no write of a client, so

@@ -76,6 +76,7 @@ class PendingKey:
     round: Round | None = None
     changes: bool = False  # the next round needs a ballot, although only reads may wait
     tries: int = 0
+    refused_for: bytes = b""  # the greatest ballot for which an owner has refused one of this node
     not_before_ms: float = 0.0
 
     def operations(self) -> list[Operation]:

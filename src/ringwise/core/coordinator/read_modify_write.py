@@ -211,9 +211,10 @@ class _Update(_Phases, BatchReader):
         )
 
     def _write(self, write: Write) -> None:
+        was_read = write.context is None or write.context.stamp <= versions.max_stamp(self._read_record)
         if write.context is None:
             write = structs.replace(write, context=versions.context_of(self._read_record))
-        self._coordinator.writes.write(self._key, write, self._level, self, 0, self._bucket)
+        self._coordinator.writes.write(self._key, write, self._level, self, 0, self._bucket, was_read=was_read)
 
     def _change_nothing(self) -> None:
         """The record is already as the client wants it. W owners must have it, as after any other update: if only one owner knew
@@ -360,4 +361,6 @@ class _RepeatedWrite(_Phases):
             writes.confirm(self._key, record, self._level, self, 0, self._bucket)
         else:
             write = structs.replace(write, context=versions.context_of(record))
-            writes.write(self._key, write, self._level, self, 0, self._bucket, stamp=self._stamp, exact=True)
+            writes.write(
+                self._key, write, self._level, self, 0, self._bucket, stamp=self._stamp, exact=True, was_read=True
+            )

@@ -20,6 +20,7 @@ from ringwise.core.data.record import Dot, Sibling
 from ringwise.core.data.register import is_register
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, Flushed, UnknownOutcome
+from ringwise.core.hybrid_clock import stamp_above
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 
@@ -75,11 +76,7 @@ class ShadowedWrites(NodeProtocol):
                 return
             version = replacement
             context = versions.context_with_version(context, version, local_record)
-        try:
-            self._clock.observe(greater_stamp, self._now.wall_ms)
-        except Failure as error:
-            self._fail(batch, position, error)
-            return
+        self._clock.follow(greater_stamp, self._now.wall_ms)
         if local_record:
             version, contributions = versions.with_contributions(version, local_record)
             context = versions.context_with_versions(context, contributions)
@@ -93,7 +90,7 @@ class ShadowedWrites(NodeProtocol):
         )
         self._clock.last = stamp = self._clock.last + 2
         again = self._batches.open_internal(slot, rkey, batch.need, True, batch)
-        record = self._dots.write(local_record, write, stamp)
+        record = self._dots.write(local_record, write, stamp_above(greater_stamp, stamp))
         self._batches.add(again, slot, rkey, local_record, record, sink, index)
 
     def _loaded(self, batch: WriteBatch, position: int) -> None:

@@ -143,10 +143,12 @@ class WriteCoordinator(NodeProtocol):
         stamp: int = 0,
         blind: bool = False,
         exact: bool = False,
+        was_read: bool = False,
     ) -> None:
         """A write with a context, an expiry or a content type, or one that another node has forwarded with its stamp.
 
         `exact`: it must get this very stamp (R1). If the key has a greater one already, nobody can say which write came first.
+        `was_read`: its context is from the owners. That of a client may be from the future only if the key is, too (V7).
         """
         if level.linearizable:
             self.let_reads_pass(key, bucket)
@@ -156,7 +158,9 @@ class WriteCoordinator(NodeProtocol):
         slot = bucket.slot_of(key)
         rkey = bucket.row_key(key)
         blind = blind or (write.context is None and not write.tombstone)
-        again = partial(self.write, key, write, level, sink, index, bucket, stamp=stamp, blind=blind, exact=exact)
+        again = partial(
+            self.write, key, write, level, sink, index, bucket, stamp=stamp, blind=blind, exact=exact, was_read=was_read
+        )
         batch = self._batch_for(slot, rkey, level, blind, again, sink, index, bucket)
         if batch is None:
             return
@@ -173,7 +177,9 @@ class WriteCoordinator(NodeProtocol):
         try:
             if stamp:
                 self._clock.observe(stamp, self._now.wall_ms)
-            if context is not None:
+            if context is not None and (was_read or write.derived or context.stamp <= versions.max_stamp(local_record)):
+                self._clock.follow(context.stamp, self._now.wall_ms)
+            elif context is not None:
                 self._clock.observe(context.stamp, self._now.wall_ms)
         except Failure as error:
             sink.failed(index, error)
@@ -215,7 +221,7 @@ class WriteCoordinator(NodeProtocol):
             record = local_record
             if local_record is not self._last_state or read_record is not self._last_read:  # else it is merged already
                 record = versions.merge(local_record, read_record)
-            clock.observe(versions.max_stamp(record), self._now.wall_ms)
+            clock.follow(versions.max_stamp(record), self._now.wall_ms)
             clock.last = stamp = clock.last + 2
             record = change.apply(self._dots, record, stamp, self._now.wall_ms)
             if isinstance(change, WithExpiry):  # it has made two versions, the second one above the first

@@ -166,4 +166,7 @@ class Relay(NodeProtocol):
     def _may_pass_on(self, link: Link, message: RelayWrite, owner: NodeId) -> bool:
         """V8: an owner that has restarted no longer knows which frames are obsolete. So it gets none from before its link."""
         is_member = link.peer not in self._topology.former
-        return is_member and self._peers.is_up(owner) and message.stamp >= self._linked.get(owner, 0)
+        linked = self._linked[owner] = min(
+            self._linked.get(owner, 0), self._clock.last
+        )  # V7: it may have been set back
+        return is_member and self._peers.is_up(owner) and message.stamp >= linked

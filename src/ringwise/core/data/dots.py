@@ -41,6 +41,7 @@ from ringwise.core.data.record import (
     Sibling,
 )
 from ringwise.core.data.versions import Write
+from ringwise.core.hybrid_clock import stamp_above
 
 _COUNTER_END = COUNTER_MAX.to_bytes(4, "big")
 _FIRST = b"\0\0\0\1"
@@ -103,11 +104,11 @@ class DotSource:
         if old[COUNT_AT] == 1 and old.startswith(self.prefix, DOT_AT):
             was, actor, last = _unpack_lone(old, STAMP_AT)
             if last < COUNTER_MAX and not (self.retired and self._is_retired(actor)):
-                body = _pack_lone(PLAIN, 1, stamp if stamp > was else was + 1, actor, last + 1) + value
+                body = _pack_lone(PLAIN, 1, stamp if stamp > was else stamp_above(was, stamp), actor, last + 1) + value
                 return xxh3_64_digest(body) + body
         stamp8 = stamp.to_bytes(8, "big")
         if stamp8 <= old[STAMP_AT:DOT_AT]:
-            stamp8 = (int.from_bytes(old[STAMP_AT:DOT_AT], "big") + 1).to_bytes(8, "big")
+            stamp8 = stamp_above(int.from_bytes(old[STAMP_AT:DOT_AT], "big"), stamp).to_bytes(8, "big")
         end = DOT_AT + old[COUNT_AT] * ENTRY_BYTES
         own_at = old.rfind(self.prefix, OTHERS_AT, end)  # the vector is sorted, so the last match is the greatest epoch
         if old.startswith(self.prefix, DOT_AT):
@@ -166,7 +167,7 @@ class DotSource:
         elif isinstance(state, Record) and not derived:
             stamps += [each.stamp for each in state.siblings]
         if stamps:
-            stamp = max(stamp, max(stamps) + 1)
+            stamp = stamp_above(max(stamps), stamp)
         dots, client = DotSet(state), DotSet(context)
         siblings = [
             Sibling(actor, counter, stamp, expiry_ms, flags, role, tombstone, value)

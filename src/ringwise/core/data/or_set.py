@@ -19,7 +19,7 @@ from typing import Protocol, Self
 
 from ringwise.core.data.counter import EXPIRY, age_key, collection_expiry, deleted_stamp, has_expired
 from ringwise.core.data.record import Sibling
-from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.hybrid_clock import stamp_above, stamp_at
 
 MEMBER = "\0s"
 MARK = "\0S"
@@ -109,8 +109,8 @@ def obsolete_registers(registers: Sequence[Sibling], exists: bool, wall_ms: int)
 
 def expired_stamp(siblings: Iterable[Sibling], wall_ms: int) -> int:
     """Members and fields with a smaller stamp have expired."""
-    ends = [each.expiry_ms for each in siblings if each.content_type == EXPIRY and has_expired(each.expiry_ms, wall_ms)]
-    return stamp_at(max(ends)) if ends else 0
+    passed = [each for each in siblings if each.content_type == EXPIRY and has_expired(each.expiry_ms, wall_ms)]
+    return max([stamp_above(each.stamp, stamp_at(each.expiry_ms)) for each in passed]) if passed else 0
 
 
 def cut_of_mark(mark: Sibling) -> int:

@@ -377,8 +377,8 @@ class HintedHandoff(NodeProtocol):
         id_ = self._peers.next_id()
         pending: dict[NodeId, set[int] | None] = {owner: None}
         handover = Handover(self, hints, owner, rkeys, states, sequences, size, id_, self._now.now_ms, pending)
-        stamp = max(self._clock.last, *(versions.max_stamp(state) for _, _, _, state in offers))
-        frame = encode(messages.Write(id_, self._topology.epoch, stamp, messages.encode_offers(offers)))
+        self._clock.follow(max(versions.max_stamp(state) for _, _, _, state in offers), self._now.wall_ms)
+        frame = encode(messages.Write(id_, self._topology.epoch, self._clock.last, messages.encode_offers(offers)))
         hints.in_flight += size
         hints.allowance -= size
         self.bytes += size

@@ -55,6 +55,12 @@ def expire_if(record: bytes, arguments: Arguments, wall_ms: int) -> Change | Non
     return Expire(start_ms + as_int(ttl_ms))
 
 
+def extended_from_now(arguments: Arguments, lag_ms: int) -> Arguments:
+    """The arguments for an `expire_if` that runs at a time which is `lag_ms` ago, so that the lock lasts from now on."""
+    expected, ttl_ms, options = arguments
+    return arguments if as_int(options) & ADDS else (expected, as_int(ttl_ms) + lag_ms, options)
+
+
 def hash_set_new(record: bytes, arguments: Arguments, wall_ms: int) -> Change | None:
     """HSETNX: (most bytes, field, value)."""
     present = versions.fields(record, wall_ms)

@@ -29,6 +29,7 @@ from ringwise.core.data.indexed_collection import as_indexed, covering
 from ringwise.core.data.record import Record, Sibling
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import SequenceGap, TooManySessions, WrongType
+from ringwise.core.hybrid_clock import stamp_above
 from ringwise.core.operations.change import Arguments, Change, as_bytes, as_int
 
 SESSIONS_MAX = 1000  # of one key, because the context of the key keeps twenty bytes for each
@@ -101,6 +102,7 @@ class IdempotentIncrement(Change, frozen=True):
         )
         replaced = [each for each in state.siblings if each.actor == self.actor]
         replaced += _leftovers(state.siblings, value, wall_ms)
+        stamp = stamp_above(versions.max_stamp(record), stamp)
         version = Sibling(self.actor, self.counter, stamp, 0, 0, CONTRIBUTION, False, value.tag + b"%d" % total)
         return versions.with_session_version(record, version, covering(replaced))
 

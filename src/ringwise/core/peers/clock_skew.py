@@ -9,16 +9,20 @@ A clock is *skewed* if a majority of all members is behind it, or ahead of it, b
 clocks that are not skewed differ by less than the maximum, so each node accepts the stamps of the other. Two members have no
 majority. Then the one ahead counts as skewed, because the other would refuse its stamps.
 
-A node with a skewed clock uses the time of the others, so its reads hide exactly the expired values. It takes no writes.
+A node with a skewed clock uses the time of the others, so its reads hide exactly the expired values. It takes no writes. Its
+vote is still that of its machine. Otherwise nodes would keep each other at a time that no machine has any more.
+
+A slow clock that is set forward may have computed the end of a lock (R7). So the members remember such clocks, and tell each
+other of them, for a node that starts later.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from math import inf
+from operator import itemgetter
 
 from ringwise.core.cluster.topology import Topology
-from ringwise.core.hybrid_clock import HybridClock, stamp_at, wall_of
+from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, Time, encode
 from ringwise.core.peers.requests import Peers
@@ -28,7 +32,10 @@ from ringwise.core.turn_clock import TurnClock
 INTERVAL_MS = 2_000.0
 ROUND_TRIP_MS_MAX = 2_000.0  # a slower answer is too inexact
 STEP_MS = 50.0  # a clock that differs from the last comparison by more was set
-SLOW_CLOCK_MS = 60_000.0  # for so long, a slow clock still counts after it was set right: longer than most locks last
+SLOW_CLOCK_MS = (
+    60_000.0  # for so long, a slow clock counts for all locks after it was set right; then only for older ones
+)
+SLOW_CLOCKS_MAX = 16  # that are remembered apart
 
 
 class ClockSkew:
@@ -44,11 +51,15 @@ class ClockSkew:
         self._conditions = conditions
         self._limit_ms = clock.max_offset_ms // 2
         self._clocks: dict[NodeId, float] = {}  # by peer: its wall clock minus this node's monotonic clock
+        self._machines: dict[NodeId, float] = {}  # the same by the clock of its machine, which it may not believe
         # The same, as the peer has told it unasked. This is wrong if the message was delayed.
         self._announced: dict[NodeId, float] = {}
         self.own_ms = 0.0  # the same of this machine, at the last comparison
         # Clocks of the last minute, as in `_clocks`, and until when they count.
         self._recent_clocks: dict[int, float] = {}
+        self._slow_clocks: list[
+            tuple[float, int]
+        ] = []  # the same of all times, until when by the wall clock; newest first
         self._ask_ms = 0.0
         self._reported_ms = 0.0  # the skew in the condition: small differences between measurements do not change it
 
@@ -76,7 +87,8 @@ class ClockSkew:
         """Answers the request of a member, or uses its answer."""
         now = self._now
         if not message.wall_ms:
-            self._peers.post(link, encode(Time(message.sent_ms, now.wall_ms)))
+            answer = Time(message.sent_ms, now.wall_ms, 0, now.machine_ms, self._clock.floor, now.slow_clocks)
+            self._peers.post(link, encode(answer))
             clock_ms = message.own_ms - now.now_ms + self._peers.round_trips_ms.get(link.peer, 0.0) / 2
             if message.own_ms and abs(clock_ms - self._clocks.get(link.peer, -inf)) > STEP_MS:
                 self._announced[link.peer] = clock_ms
@@ -84,12 +96,18 @@ class ClockSkew:
                 self._peers.post(link, encode(Time(now.now_ms)))  # without the time here, or the peer might ask back
         elif 0 <= now.now_ms - message.sent_ms <= ROUND_TRIP_MS_MAX:
             self._clocks[link.peer] = message.wall_ms - (message.sent_ms + now.now_ms) / 2
+            self._machines[link.peer] = (message.machine_ms or message.wall_ms) - (message.sent_ms + now.now_ms) / 2
             took_ms, round_trips_ms = now.now_ms - message.sent_ms, self._peers.round_trips_ms
             # One slow answer says little about the distance, so the figure rises slowly.
             round_trips_ms[link.peer] = min(took_ms, (3 * round_trips_ms.get(link.peer, took_ms) + took_ms) / 4)
             self._note_clock(message.wall_ms - message.sent_ms)  # it is at least that slow
+            # One millisecond for the rounding, or the lag would grow each time that it is passed on.
+            self._slow_clocks += [
+                (message.wall_ms + 1 - lag - message.sent_ms, end) for lag, end in message.slow_clocks
+            ]
             self._announced.pop(link.peer, None)
             self._compare()
+            self._clock.follow(message.floor, now.wall_ms)
 
     def _note_clock(self, clock_ms: float) -> None:
         self._recent_clocks[round(clock_ms)] = self._now.now_ms + SLOW_CLOCK_MS
@@ -101,14 +119,36 @@ class ClockSkew:
         self._recent_clocks = {each: until_ms for each, until_ms in self._recent_clocks.items() if now_ms < until_ms}
         return round(max((own_ms - each for each in self._recent_clocks if own_ms - each <= self._limit_ms), default=0))
 
+    def _remember_slow_clocks(self, right_ms: float) -> None:
+        """Keeps each slow clock, unless a later one was as slow."""
+        recent = [(clock_ms, round(until_ms + right_ms)) for clock_ms, until_ms in self._recent_clocks.items()]
+        slow = [each for each in (*self._slow_clocks, *recent) if STEP_MS < right_ms - each[0] <= self._limit_ms]
+        kept: list[tuple[float, int]] = []
+        for clock_ms, until_ms in sorted(slow, key=itemgetter(1), reverse=True):
+            if kept and (clock_ms > kept[-1][0] - STEP_MS or len(kept) == SLOW_CLOCKS_MAX):
+                kept[-1] = min(clock_ms, kept[-1][0]), kept[-1][1]
+            else:
+                kept.append((clock_ms, until_ms))
+        self._slow_clocks = kept
+        self._now.slow_clocks = [(int(right_ms - clock_ms), until_ms) for clock_ms, until_ms in kept]
+
+    def _set_uncertainty(self, right_ms: float) -> None:
+        """A member that went down with a skewed clock does not count: no lock would end until it is back."""
+        distances = [
+            abs(clock_ms - right_ms)
+            for node, clock_ms in (*self._clocks.items(), *self._announced.items())
+            if node in self._topology.members
+            and (abs(clock_ms - right_ms) <= self._clock.max_offset_ms or self._peers.is_up(node))
+        ]
+        self._now.uncertainty_ms = round(max([self._lag_ms(right_ms), *distances]))
+        self._remember_slow_clocks(right_ms)
+
     def _compare(self) -> None:
         now, limit_ms = self._now, self._limit_ms
         members = self._topology.members
         own_ms = self.own_ms = now.machine_ms - now.now_ms
-        clocks = {node: clock_ms for node, clock_ms in self._clocks.items() if node in members}
-        announced = [clock_ms for node, clock_ms in self._announced.items() if node in members]
+        clocks = {node: clock_ms for node, clock_ms in self._machines.items() if node in members}
         self._note_clock(own_ms)
-        now.uncertainty_ms = max(_farthest([*clocks.values(), *announced], own_ms), self._lag_ms(own_ms))
         behind = [node for node, clock_ms in clocks.items() if own_ms - clock_ms > limit_ms]
         ahead = [node for node, clock_ms in clocks.items() if clock_ms - own_ms > limit_ms]
         if 2 * len(behind) > len(members) or 2 * len(ahead) > len(members) or (behind and len(members) == 2):
@@ -116,26 +156,20 @@ class ClockSkew:
             skew_ms = own_ms - sorted(clocks[node] for node in others)[len(others) // 2]
             right_ms = sorted([*clocks.values(), own_ms])[(1 + len(clocks)) // 2]
             now.skewed(right_ms, skew_ms)
-            now.uncertainty_ms = max(_farthest([*clocks.values(), *announced], right_ms), self._lag_ms(right_ms))
+            self._set_uncertainty(right_ms)
             self._report(skew_ms, others, "this node takes no writes", severe=True)
-            self._forget_far_stamps()
             return
-        if now.skew_ms:
+        agreeing = 1 + len(clocks) - len(behind) - len(ahead)
+        if now.skew_ms or (now.jumped and clocks and 2 * agreeing > len(members)):
             now.right()
+        self._set_uncertainty(now.wall_ms - now.now_ms)
         if now.jumped:
             self._report(now.machine_ms - now.wall_ms, [], "this node goes by the time before")
-        elif (behind or ahead) and 2 * (1 + len(clocks) - len(behind) - len(ahead)) <= len(members):
+        elif (behind or ahead) and 2 * agreeing <= len(members):
             node = (behind or ahead)[0]
             self._report(own_ms - clocks[node], [node], "no majority tells which of the two is wrong")
         else:
             self._conditions.clear("clock_skew")
-            if clocks:
-                self._forget_far_stamps()
-
-    def _forget_far_stamps(self) -> None:
-        """Starts stamps anew if a wrong clock drove them so far ahead that the other members would refuse them."""
-        if wall_of(self._clock.last) > self._now.wall_ms + self._clock.max_offset_ms:
-            self._clock.last = stamp_at(self._now.wall_ms)
 
     def _report(self, skew_ms: float, others: list[NodeId], result: str, *, severe: bool = False) -> None:
         if abs(skew_ms - self._reported_ms) > self._limit_ms / 10:
@@ -144,8 +178,3 @@ class ClockSkew:
         where = "ahead of" if skew_ms > 0 else "behind"
         message = f"this machine's clock is {abs(self._reported_ms) / 1000:.0f} s {where} {whose}; {result}"
         self._conditions.set("clock_skew", message, "set the clocks of all nodes right (NTP)", severe=severe)
-
-
-def _farthest(clocks: Sequence[float], own_ms: float) -> int:
-    """How far the clock of another member is from this one, at most."""
-    return round(max((abs(clock_ms - own_ms) for clock_ms in clocks), default=0))

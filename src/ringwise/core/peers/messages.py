@@ -253,6 +253,10 @@ class Time(msgspec.Struct, array_like=True, frozen=True, tag=23):
     sent_ms: float  # the monotonic clock of the asking node
     wall_ms: int = 0
     own_ms: int = 0  # the wall clock of the asking node
+    # Only in answers:
+    machine_ms: int = 0  # the clock of the machine, which differs from `wall_ms` while the node does not believe it
+    floor: int = 0  # the node refuses frames with a lower stamp (V8)
+    slow_clocks: list[tuple[int, int]] = []  # as in `TurnClock`
 
 
 class CheckTombstones(_Request, frozen=True, tag=15):

@@ -148,11 +148,7 @@ class RecordFetch(NodeProtocol):
             self.loading += 1
             self._loader.load(key.slot, key.rkey, partial(self._loaded, key, record), partial(self._not_loaded, key))
             return
-        try:
-            self._clock.observe(versions.max_stamp(record), self._now.wall_ms)
-        except Failure:  # V7: a stamp from a wrong clock does not spread
-            self.not_fetched(key)
-            return
+        self._clock.follow(versions.max_stamp(record), self._now.wall_ms)
         state = self.join(local, record)
         self._shared.late_writes.keep_replaced(key.rkey, state, local, record)
         if state != local:

@@ -21,7 +21,6 @@ from ringwise.core.data import indexed_collection as rows
 from ringwise.core.data.collection_supplement import supplement
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import CHECKSUM_BYTES, is_intact, size_of
-from ringwise.core.errors import Failure
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, Fetch, FetchReply, NodeId, ReadReply, encode
@@ -211,11 +210,7 @@ class CatchUp(NodeProtocol):
         if not local and (question.local or not self._topology.stores(self._peers.me, slot)):
             self.end(question, None)  # meanwhile, the record was evicted, or a fallback node has handed it over
             return
-        try:
-            self._clock.observe(versions.max_stamp(state), self._now.wall_ms)
-        except Failure:  # V7: a stamp from a wrong clock does not spread
-            self.end(question, None)
-            return
+        self._clock.follow(versions.max_stamp(state), self._now.wall_ms)
         if self._store.failed or rkey[:BUCKET_BYTES] not in self._live:
             self.end(question, None)
             return

@@ -72,7 +72,7 @@ class RegisterAcceptor(NodeProtocol):
             refuse = lambda _error: then(Vote(b"", refused=messages.DAMAGED))  # noqa: E731
             self._loader.load(slot, rkey, partial(self.vote, question, then), refuse)
             return
-        if ballot and not record and stamp_of(ballot) < self._shared.floor:
+        if ballot and not record and stamp_of(ballot) < self._clock.floor:
             # V8: the record was dropped, and with it the promises from before.
             then(Vote(b"", refused=messages.OBSOLETE_FRAME))
             return
@@ -203,7 +203,7 @@ class RegisterAcceptor(NodeProtocol):
             return messages.BEHIND
         if link.peer in self._topology.former:
             return messages.STALE
-        if message.stamp < self._shared.floor:
+        if message.stamp < self._clock.floor:
             return messages.OBSOLETE_FRAME
         return 0 if self._observe(message.stamp) else messages.FAR_STAMP
 

@@ -256,7 +256,7 @@ class Replica(NodeProtocol):
         """The reason why nothing of this frame may be applied, or 0."""
         if message.epoch > self._topology.epoch or not self._topology.formed:
             return messages.BEHIND
-        if message.stamp < self._shared.floor:
+        if message.stamp < self._clock.floor:
             return messages.OBSOLETE_FRAME
         if self._store.failed:
             return messages.NOT_WRITING

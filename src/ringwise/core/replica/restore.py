@@ -20,6 +20,7 @@ from ringwise.core.data.keys import BUCKET_BYTES, KEY_AT
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.data.validation import check_record
 from ringwise.core.errors import Failure, Overloaded, RecordDamaged, Refused
+from ringwise.core.hybrid_clock import STAMPS_END
 from ringwise.core.peers.messages import Row, encode_rows
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
@@ -95,6 +96,7 @@ class RestoreReceiver(NodeProtocol):
             return
         refusal = self._refusal(backup) or self._misfit(batch)
         if refusal is None:
+            self._clock.follow(batch.stamp, self._now.wall_ms)
             for slot, rkey, record in batch.rows:
                 present = self._store.find(slot, rkey)
                 self._store.put(slot, rkey, None if present is None else present[:CHECKSUM_BYTES], record)
@@ -105,8 +107,8 @@ class RestoreReceiver(NodeProtocol):
         for slot, rkey, _ in batch.rows:
             if rkey[:BUCKET_BYTES] not in self._live or not self._topology.stores(self._peers.me, slot):
                 return Refused("a key is of another bucket than those of the backup, or of another owner")
-        if not self._observe(batch.stamp):
-            return Refused("the backup has time stamps from the future of this node: set its clock, or wait")
+        if batch.stamp >= STAMPS_END:
+            return Refused("the backup has a time stamp that no clock can have made")
         return None
 
 

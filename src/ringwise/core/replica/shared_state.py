@@ -50,7 +50,6 @@ class SharedState:
         self.loader = RecordLoader(self.store, self.dots, self.config, self.conditions, self.rng, self.chunks)
         self.late_writes = LateWrites(self.store, self.dots)
         self.keeps_records = False  # S8: a backup waits for this node's snapshot, so no record is deleted
-        self.floor = 0  # V8: frames with a lower stamp are refused, because all members have given them up
 
 
 class NodeProtocol:

@@ -318,7 +318,7 @@ class TombstoneCollector(NodeProtocol):
     def _drop(self) -> None:
         """Has the records dropped, by this node last: so it finds a record again if another owner does not get the frame."""
         self._enter(Step.DROP)
-        self._shared.floor = max(self._shared.floor, self._stamp)
+        self._clock.floor = max(self._clock.floor, min(self._stamp, self._clock.last))  # V7: it may have been set back
         for owner in self._owners():
             if owner != self._peers.me:
                 self._queue(owner)

@@ -86,7 +86,8 @@ class LocalTombstones(NodeProtocol):
 
     def is_dead(self, record: bytes) -> bool:
         """Whether a record has had no visible value for long enough."""
-        return versions.is_dead(record, self._dead_since_ms)
+        lag_ms = self._now.lag_ms(0) if is_register(record) else 0  # R7: a lock has to end on the slowest clock
+        return versions.is_dead(record, self._dead_since_ms - lag_ms)
 
     def has_dead(self, record: bytes) -> bool:
         """Whether a record is dead, or has the rest of a removed member. HOT: called for every record of the node"""
@@ -153,7 +154,12 @@ class LocalTombstones(NodeProtocol):
 
     def drop(self, records: Sequence[DeadRecord], stamp: int, then: Callable[[], None]) -> None:
         """Drops the records that are still the same, and calls `then` in the turn in which the last one is dropped."""
-        self._shared.floor = max(self._shared.floor, stamp)
+        if not self._observe(
+            stamp
+        ):  # V7: the clocks were set back during the round. The next one finds the records again
+            then()
+            return
+        self._clock.floor = max(self._clock.floor, stamp)
         self._look_up(Lookup(records, partial(self._drop, stamp, then), confirmed=True))
 
     def _drop(self, stamp: int, then: Callable[[], None], lookup: Lookup) -> None:
