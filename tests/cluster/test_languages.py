@@ -1,7 +1,6 @@
 """Redis clients of other languages, unmodified: they connect, pipeline, use cluster mode and survive a kill (tests/clients/).
 
-Their packages are installed into the user's cache, once. A language that is not on this machine, or a registry that cannot be
-reached, is a skip that says so.
+Their packages are installed into the user's cache, once. A language that is not on this machine is skipped.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ INSTALL_TIMEOUT_S = 240
 STEPS = ["plain", "pipelined", "cluster mode"]
 
 
-def _install(language: str, tool: str, *commands: list[str]) -> Path:
+def install(language: str, tool: str, *commands: list[str]) -> Path:
     """A copy of the language's folder, with everything it needs beside it."""
     if shutil.which(tool) is None:
         pytest.skip(f"{tool} is not on this machine")
@@ -33,21 +32,26 @@ def _install(language: str, tool: str, *commands: list[str]) -> Path:
                 command, cwd=folder, capture_output=True, text=True, timeout=INSTALL_TIMEOUT_S, check=False
             )
         except subprocess.TimeoutExpired:
-            pytest.skip(f"{' '.join(command)} did not end within {INSTALL_TIMEOUT_S} s")
+            pytest.fail(f"{' '.join(command)} did not end within {INSTALL_TIMEOUT_S} s")
         if done.returncode:
-            pytest.skip(f"{' '.join(command)}: {(done.stderr or done.stdout).strip()[-500:]}")
+            pytest.fail(f"{' '.join(command)}: {(done.stderr or done.stdout).strip()[-500:]}")
     return folder
 
 
-def _node() -> list[str]:
+def node_folder() -> Path:
     npm = ["npm", "install", "--no-package-lock", "--no-audit", "--no-fund", "--loglevel=error"]
-    return ["node", str(_install("node", "npm", npm) / "check.js")]
+    return install("node", "npm", npm)
+
+
+def _node() -> list[str]:
+    return ["node", str(node_folder() / "check.js")]
 
 
 def _go() -> list[str]:
-    return [str(_install("go", "go", ["go", "build", "-o", "check", "."]) / "check")]
+    return [str(install("go", "go", ["go", "build", "-o", "check", "."]) / "check")]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("client", [_node, _go], ids=["ioredis", "go-redis"])
 def test_a_client_of_another_language_works_and_survives_a_kill(client: object, tmp_path: Path) -> None:
     assert callable(client)

@@ -392,14 +392,14 @@ class FakeBucket(FakeNode):
 class Connection:
     """A session, and what its client sees."""
 
-    def __init__(self, node: FakeNode, clients: Clients | None = None) -> None:
+    def __init__(self, node: FakeNode, clients: Clients | None = None, kind: type[Session] = Session) -> None:
         self.node = node
         self.output = b""
         self.writes = 0
         self.is_closed = False
         self.reading = True
         self._later: list[Callable[[], None]] = []
-        self.session = Session(
+        self.session = kind(
             node,
             TABLE,
             self._write,

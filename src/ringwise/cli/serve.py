@@ -204,6 +204,12 @@ PORT = click.IntRange(1, 65535)
     help="Largest set, hash or sorted set.",
 )
 @click.option(
+    "--redirects/--no-redirects",
+    default=True,
+    show_default=True,
+    help="Send MOVED on the cluster port, so that clients in cluster mode learn of new nodes.",
+)
+@click.option(
     "--multi/--no-multi", default=True, show_default=True, help="Serve MULTI, as an ordered batch without isolation."
 )
 @click.option("--debug-commands", is_flag=True, help="Serve DEBUG SLEEP, for tests of clients.")

@@ -99,6 +99,7 @@ _BY_CODE: dict[str, type[RingwiseError]] = {
     "CLUSTERDOWN": NotReady,
     "READONLYNODE": NotReady,
     "TOOLATE": NotReady,
+    "MOVED": NotReady,  # the client was given a cluster port; it goes on with the ordinary ones
     "WRONGTYPE": InvalidRequest,
     "BADCONTEXT": BadContext,
     "OVERTAKEN": ContextOvertaken,

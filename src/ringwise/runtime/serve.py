@@ -69,6 +69,7 @@ from ringwise.runtime.tls import Certificates
 from ringwise.runtime.turn import Turn
 from ringwise.runtime.worker import ThreadWorker
 from ringwise.server.clients import Clients, Usage
+from ringwise.server.cluster_session import ClusterSession
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines import Engines
 from ringwise.storage.errors import DataLost, StorageError
@@ -246,6 +247,7 @@ class Process:
             partition=peers.set_partition if settings.stop_with_stdin and not settings.shares_ports else None,
             save=partial(store.checkpoint, lambda: None),
             multi=settings.multi,
+            next_sample_ms=0.0 if settings.redirects else float("inf"),
             debug=settings.debug_commands,
             passwords=self._passwords,
             jobs=self._jobs,
@@ -272,7 +274,7 @@ class Process:
         if not settings.shares_ports:
             await self._server.listen(settings.host, settings.port)
         await self._http.listen(settings.host, settings.own_http_port or settings.http_port)
-        await self._server.listen(settings.host, settings.cluster_port, first_only=True)
+        await self._server.listen(settings.host, settings.cluster_port, kind=ClusterSession)
         await self._peers.listen((settings.host, settings.peer_port))
         await self._gossip.listen((settings.host, settings.peer_port))
         seed = self._peers.dial_seed(settings.join) if settings.join is not None else None

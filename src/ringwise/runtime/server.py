@@ -61,7 +61,7 @@ _WRITE = selectors.EVENT_WRITE
 class Connection:
     """Carries bytes between a client and its session."""
 
-    def __init__(self, server: ClientServer, sock: socket.socket, address: str, first_only: bool) -> None:
+    def __init__(self, server: ClientServer, sock: socket.socket, address: str, kind: type[Session]) -> None:
         self._server = server
         self._socket: socket.socket | None = sock
         self._recv = sock.recv
@@ -78,7 +78,7 @@ class Connection:
         self.last_served = 0  # orders the connections that send much: the lowest is read first
         self._events = 0  # that the selector watches
         self._update_events()
-        self.session: Session | None = Session(
+        self.session: Session | None = kind(
             server.node,
             TABLE,
             self.write,
@@ -90,7 +90,6 @@ class Connection:
             address=address,
             local_address=address_text(sock.getsockname()),
             abort=self.end,
-            first_only=first_only,
         )
 
     # -- called by the session
@@ -247,15 +246,15 @@ class Connection:
 class _Handshake:
     """The TLS handshake of a new client. It ends with a `Connection`."""
 
-    __slots__ = ("_address", "_first_only", "_server", "_socket", "_timeout")
+    __slots__ = ("_address", "_kind", "_server", "_socket", "_timeout")
     session = None
     sends_much = False
 
-    def __init__(self, server: ClientServer, sock: ssl.SSLSocket, address: str, first_only: bool) -> None:
+    def __init__(self, server: ClientServer, sock: ssl.SSLSocket, address: str, kind: type[Session]) -> None:
         self._server = server
         self._socket = sock
         self._address = address
-        self._first_only = first_only
+        self._kind = kind
         self._timeout = server.loop.call_later(HANDSHAKE_TIMEOUT_S, self.end)
         server.handshakes[self] = None
         server.selector.register(sock, _READ, self)
@@ -279,7 +278,7 @@ class _Handshake:
             self.end()
         else:
             self._release()
-            connection = Connection(server, self._socket, self._address, self._first_only)
+            connection = Connection(server, self._socket, self._address, self._kind)
             server.connections.add(connection)
             connection.on_readable()  # the first request may have arrived with the end of the handshake
 
@@ -314,7 +313,7 @@ class ClientServer:
         self._congested = congested
         self._tls = tls
         self.selector = selectors.DefaultSelector()
-        self._listeners: dict[socket.socket, bool] = {}  # and whether their connections are `first_only`
+        self._listeners: dict[socket.socket, type[Session]] = {}  # and the kind of their sessions
         self.connections: set[Connection] = set()
         self._suspended_connections: list[Connection] = []
         self._requests_served = 0  # of clients that send much
@@ -331,16 +330,16 @@ class ClientServer:
         }
         self._commands_timed = self._next_timed = 0  # how many the histograms count, and when one more is timed
 
-    async def listen(self, host: str, port: int, *, first_only: bool = False, shared: bool = False) -> None:
+    async def listen(self, host: str, port: int, *, kind: type[Session] = Session, shared: bool = False) -> None:
         """Opens a port; raises OSError.
 
-        `first_only` is for the cluster port (server/clients.py). A `shared` port may be open in other processes, too: the system
+        The cluster port has another `kind` of session. A `shared` port may be open in other processes, too: the system
         gives each connection to one of them.
         """
         addresses = await self.loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        for family, kind, _, _, address in addresses:
-            listener = socket.socket(family, kind)
-            self._listeners[listener] = first_only
+        for family, socket_type, _, _, address in addresses:
+            listener = socket.socket(family, socket_type)
+            self._listeners[listener] = kind
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             if shared:
                 listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
@@ -440,16 +439,16 @@ class ClientServer:
                 self._refuse(sock)
                 continue
             send_at_once(sock)
-            client, first_only = address_text(address), self._listeners[listener]
+            client, kind = address_text(address), self._listeners[listener]
             if self._tls is None:
-                self.connections.add(Connection(self, sock, client, first_only))
+                self.connections.add(Connection(self, sock, client, kind))
                 continue
             try:
                 tls_socket = self._tls.wrap_socket(sock, server_side=True, do_handshake_on_connect=False)
             except (OSError, ValueError):  # the client is gone already
                 sock.close()
             else:
-                _Handshake(self, tls_socket, client, first_only)
+                _Handshake(self, tls_socket, client, kind)
 
     def _resume_accepting(self, listener: socket.socket) -> None:
         if not self.stopping:

@@ -59,6 +59,7 @@ class Settings:
     key_bytes_max: int = 256
     value_bytes_max: int = MEBIBYTE
     collection_bytes_max: int = 32 * MEBIBYTE
+    redirects: bool = True  # the cluster port may answer MOVED
     multi: bool = True  # MULTI is served, as an ordered batch
     debug_commands: bool = False  # DEBUG SLEEP is served, for tests of clients
     stop_with_stdin: bool = False  # the node ends with its stdin, so that it does not outlive its supervisor

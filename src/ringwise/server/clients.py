@@ -9,6 +9,7 @@ from typing import NamedTuple, Protocol
 
 from ringwise.core.cluster.document import BucketRules, Document
 from ringwise.core.consistency import Level
+from ringwise.server.cluster_map import ClusterMap, view_of
 from ringwise.server.command_queue import CommandQueue
 from ringwise.server.errors import printable
 from ringwise.server.hot_keys import HotKeys
@@ -79,13 +80,14 @@ class Client:
     `later` runs a callback as an input of a coming turn, `abort` closes the connection without sending what is left.
     """
 
+    on_cluster_port = False
+
     def __init__(
         self,
         node: Node,
         clients: Clients,
         address: str,
         local_address: str,
-        first_only: bool,
         later: Callable[[Callable[[], None]], object],
         abort: Callable[[], None],
     ) -> None:
@@ -94,9 +96,8 @@ class Client:
         self.clients = clients
         self.address = address
         self.local_address = local_address  # the address of this node that the client has connected to
-        # It connected to the cluster port, so it asks every node and adds up the replies: SCAN, KEYS, DBSIZE and RANDOMKEY cover
-        # only the slots whose first live owner this node is (core/cluster/first_live_owner.py).
-        self.first_only = first_only
+        # SCAN and the like cover only the slots whose first live owner this node is (commands/listing.py).
+        self.first_only = False
         self.id = clients.add(self)
         self.connected_ms = self.last_active_ms = node.now.wall_ms
         self.last_command = b""
@@ -122,11 +123,17 @@ class Client:
         self.node = self._home
         self.set_protocol(2)
         self.name = b""
+        self.reads_replicas = False  # since READONLY
         self.queue: CommandQueue | None = None  # since MULTI
         self._own_level: Level | None = None  # by RW.CONSISTENCY
         self.wrote_elsewhere = False  # some of the writes since the last WAIT are in other buckets
         self.level = self.node.bucket.level or default_level(self.node)
         self.write_levels = [self.level]  # of the writes that WAIT has to account for
+
+    @property
+    def library_name(self) -> str:
+        """As CLIENT SETINFO gave it; empty if the client has not said."""
+        return self.library.get("lib-name", "")
 
     def authenticate(self) -> None:
         """The client has sent the right password."""
@@ -207,7 +214,7 @@ class Client:
             "cmd": printable(self.last_command.lower()) or "NULL",
             "user": "default",
             "resp": self.protocol,
-            "lib-name": self.library.get("lib-name", ""),
+            "lib-name": self.library_name,
             "lib-ver": self.library.get("lib-ver", ""),
             "level": self.level.name,
         }
@@ -244,13 +251,23 @@ class Clients:
     errors: Counter[str] = field(default_factory=Counter)  # error replies, by their first word
     # CLUSTER SLOTS and similar replies, encoded, while the epoch and the states of the members stay the same: with 30 nodes one
     # takes 20 ms and more, and after a failure every cluster client asks at once.
-    cluster_view: object = None
+    cluster_map: ClusterMap | None = None
     topology_replies: dict[tuple[str, int], bytes] = field(default_factory=dict)
+    # For MOVED (cluster_session.py): when the next command is looked at, and until when each slot is not redirected again.
+    next_sample_ms: float = 0.0
+    slots_paused: dict[int, float] = field(default_factory=dict)
     # By SHA-1: the scripts that clients have sent (commands/scripts.py).
     scripts: dict[bytes, object] = field(default_factory=dict)
     replies: ReplyCache = field(default_factory=ReplyCache)
     hot_keys: HotKeys = field(default_factory=HotKeys)
     sessions: dict[int, Client] = field(default_factory=dict)  # by connection number, in order of arrival
+
+    def map_of(self, node: Node) -> ClusterMap:
+        """The present map for clients in cluster mode; raises NotReady."""
+        if self.cluster_map is None or self.cluster_map.view != view_of(node):
+            self.cluster_map = ClusterMap(node)
+            self.topology_replies.clear()
+        return self.cluster_map
 
     def commands_by_family(self) -> Counter[str]:
         """Commands run since the start; "unknown": names that are not in the table. Plain GET and SET are the rest,

@@ -67,9 +67,8 @@ class Session(Client):
         address: str = "",
         local_address: str = "",
         abort: Callable[[], None] | None = None,
-        first_only: bool = False,
     ) -> None:
-        super().__init__(node, clients, address, local_address, first_only, later, abort or close)
+        super().__init__(node, clients, address, local_address, later, abort or close)
         config = node.config
         self._table = table
         self._key_max = config.key_bytes_max

@@ -1,46 +1,26 @@
 """The topology as Redis Cluster describes it, so that cluster clients send each key straight to an owner.
 
-There is no primary here. For each slot, the most preferred owner that is up is listed first (core/cluster/first_live_owner.py),
-in the place of a primary; preference orders differ from slot to slot, so the load spreads. Any node answers for any key and none
-redirects, so a client with an old map is slower, not wrong. The map has only owners in the data centre of the node (R10).
+server/cluster_map.py chooses the node that stands in the place of each slot's primary.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from itertools import groupby, islice
+from itertools import groupby
 
 from ringwise.core.cluster.document import Member, NodeId
-from ringwise.core.cluster.first_live_owner import live_first
 from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.consistency import LOCAL
 from ringwise.core.gossip.packets import State
 from ringwise.server.call import Call
+from ringwise.server.cluster_map import ClusterMap, Range, cluster_port
 from ringwise.server.errors import CommandError, printable
-from ringwise.server.node_interface import Node, check_in_cluster, is_up
+from ringwise.server.node_interface import Node, is_up
 from ringwise.wire.replies import Encoded, Value, encode
-
-Range = tuple[int, int, tuple[NodeId, ...]]
 
 
 def ranges(node: Node) -> list[Range]:
-    """(first slot, last slot, owners with the live ones first) of each run of equal owners, without nodes in bootstrap."""
-    check_in_cluster(node.topology)
-    ordered: dict[tuple[NodeId, ...], tuple[NodeId, ...]] = {}
-    for owners in set(islice(node.topology.local, SLOTS)):
-        ordered[owners] = live_first(owners, node.id, node.is_up)
-    result: list[Range] = []
-    start = 0
-    for owners, run in groupby(islice(node.topology.local, SLOTS), key=ordered.__getitem__):
-        count = sum(1 for _ in run)
-        result.append((start, start + count - 1, owners))
-        start += count
-    return result
-
-
-def announced_port(member: Member) -> int:
-    """The port for cluster clients: they ask every node and add up the replies, which is right only on the cluster port."""
-    return member.cluster_port or member.port
+    return ClusterMap(node).ranges()
 
 
 def member_name(member: NodeId) -> str:
@@ -48,64 +28,63 @@ def member_name(member: NodeId) -> str:
     return member.hex().ljust(40, "0")
 
 
-def cached(describe: Callable[[Call], Value]) -> Callable[[Call], None]:
+def cached(describe: Callable[[Call, ClusterMap], Value]) -> Callable[[Call], None]:
     """Encodes a reply once, until the topology or the state of a member changes."""
 
     def run(call: Call) -> None:
-        clients, topology = call.client.clients, call.node.topology
-        state = call.node.liveness.state
-        view = (topology.epoch, [(is_up(call.node, member), state(member)) for member in topology.members])
-        if clients.cluster_view != view:
-            clients.cluster_view = view
-            clients.topology_replies.clear()
+        clients = call.client.clients
+        cluster = clients.map_of(call.node)
         key = (describe.__name__, call.client.protocol)
         reply = clients.topology_replies.get(key)
         if reply is None:
-            reply = clients.topology_replies[key] = encode(describe(call), call.client.protocol)
+            reply = clients.topology_replies[key] = encode(describe(call, cluster), call.client.protocol)
         call.reply(reply)
 
     return run
 
 
 @cached
-def slots(call: Call) -> Value:
-    """Ranges with their first live owner, then the others that are up: Redis, too, omits replicas that are down.
+def slots(call: Call, cluster: ClusterMap) -> Value:
+    """Ranges with their primary, then the other owners that are up: Redis, too, omits replicas that are down.
 
     redis-py takes a node for a primary or a replica by its first place in this list, and asks only primaries for their keys. So
-    the list begins with one slot for each member that has it as the only owner.
+    the list begins with the first slot of each primary, without replicas. The lister is the very first: redis-py sends KEYS and
+    DBSIZE to that node alone.
     """
-    node = call.node
+
+    def describe(member: NodeId, port: int) -> Value:
+        return Encoded(encode([cluster.members[member].host, port, member_name(member), []], call.client.protocol))
+
     seen: set[NodeId] = set()
-    described: dict[NodeId, Value] = {
-        member.id: Encoded(
-            encode([member.host, announced_port(member), member_name(member.id), []], call.client.protocol)
-        )
-        for member in node.topology.members.values()
-    }
+    described = {member: describe(member, cluster.port(member)) for member in cluster.members}
+    replicas = {member for member in cluster.primaries if is_up(call.node, member)}
     heads: list[Value] = []
     rest: list[Value] = []
-    for first, last, owners in ranges(node):
+    for first, last, owners in cluster.ranges():
         begin = first
         if owners[0] not in seen:
             seen.add(owners[0])
-            heads.append([first, first, described[owners[0]]])
+            head: Value = [first, first, describe(owners[0], cluster.listing_port(owners[0]))]
+            heads.insert(0 if owners[0] == cluster.lister else len(heads), head)
             begin += 1
         if begin <= last:
-            copies = (owner for owner in owners[1:] if is_up(node, owner))
+            copies = (owner for owner in owners[1:] if owner in replicas)
             rest.append([begin, last, described[owners[0]], *(described[owner] for owner in copies)])
     return heads + rest
 
 
 @cached
-def shards(call: Call) -> Value:
+def shards(call: Call, cluster: ClusterMap) -> Value:
     node = call.node
     described: dict[tuple[NodeId, bool], Value] = {
-        (member, first): Encoded(encode(_shard_node(node, member, first), call.client.protocol))
+        (member, first): Encoded(
+            encode(_shard_node(node, member, cluster.listing_port(member), first), call.client.protocol)
+        )
         for member in node.topology.members
         for first in (True, False)
     }
     by_owners: dict[tuple[NodeId, ...], list[Value]] = {}
-    for first, last, owners in ranges(node):
+    for first, last, owners in cluster.ranges():
         by_owners.setdefault(owners, []).extend((first, last))
     return [
         {"slots": bounds, "nodes": [described[owner, owner == owners[0]] for owner in owners]}
@@ -113,11 +92,11 @@ def shards(call: Call) -> Value:
     ]
 
 
-def _shard_node(node: Node, owner: NodeId, first: bool) -> Value:
+def _shard_node(node: Node, owner: NodeId, port: int, first: bool) -> Value:
     member = node.topology.members[owner]
     return {
         "id": member_name(owner),
-        "port": announced_port(member),
+        "port": port,
         "ip": member.host,
         "endpoint": member.host,
         "role": "master" if first else "replica",
@@ -126,16 +105,35 @@ def _shard_node(node: Node, owner: NodeId, first: bool) -> Value:
     }
 
 
+def nodes(call: Call) -> None:
+    """One line for each member, with the slots whose primary it is.
+
+    Lettuce takes these lines as its map. It scans every node in them, and keeps commands waiting for a dead one for as long as
+    it is there. So it gets only the primaries.
+    """
+    (_primary_nodes if call.client.library_name.startswith("Lettuce") else _all_nodes)(call)
+
+
 @cached
-def nodes(call: Call) -> Value:
-    """One line for each member, with the slots whose first owner it is."""
-    node = call.node
+def _all_nodes(call: Call, cluster: ClusterMap) -> Value:
+    return _node_lines(call.node, cluster, {member.id: cluster_port(member) for member in cluster.members.values()})
+
+
+@cached
+def _primary_nodes(call: Call, cluster: ClusterMap) -> Value:
+    shown = {*cluster.primaries, call.node.id}  # it needs the line of the node that it asks
+    return _node_lines(
+        call.node, cluster, {each: cluster.listing_port(each) for each in cluster.members if each in shown}
+    )
+
+
+def _node_lines(node: Node, cluster: ClusterMap, ports: dict[NodeId, int]) -> str:
     first_of: dict[NodeId, list[str]] = {member: [] for member in node.topology.members}
-    for owner, run in groupby(ranges(node), key=lambda each: each[2][0]):
+    for owner, run in groupby(cluster.ranges(), key=lambda each: each[2][0]):
         bounds = list(run)
         first, last = bounds[0][0], bounds[-1][1]
         first_of[owner].append(str(first) if first == last else f"{first}-{last}")
-    lines = [_node_line(node, member, first_of[member.id]) for member in node.topology.members.values()]
+    lines = [_node_line(node, cluster.members[member], port, first_of[member]) for member, port in ports.items()]
     return "".join(f"{line}\n" for line in lines)
 
 
@@ -147,15 +145,26 @@ def _failing(node: Node, member: NodeId) -> str:
     return ",fail?" if state == State.SUSPECT or not node.is_up(member) else ""
 
 
-def _node_line(node: Node, member: Member, bounds: list[str]) -> str:
+def _node_line(node: Node, member: Member, port: int, bounds: list[str]) -> str:
     flags = "myself,master" if member.id == node.id else "master" + _failing(node, member.id)
     state = "connected" if is_up(node, member.id) else "disconnected"
-    address = f"{member.host}:{announced_port(member)}@{member.peer_port}"
+    address = f"{member.host}:{port}@{member.peer_port}"
     return " ".join([member_name(member.id), address, flags, "- 0 0", str(node.topology.epoch), state, *bounds])
 
 
+def info(call: Call) -> None:
+    if call.node.topology.epoch:
+        _cached_info(call)
+    else:
+        call.answer(_info(call))
+
+
 @cached
-def info(call: Call) -> Value:
+def _cached_info(call: Call, _cluster: ClusterMap) -> Value:
+    return _info(call)
+
+
+def _info(call: Call) -> Value:
     """A slot is ok while a majority of its owners is up: the default level then works for its keys."""
     node = call.node
     topology = node.topology

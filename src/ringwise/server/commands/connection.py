@@ -67,7 +67,10 @@ def _log_in(call: Call, user: bytes, password: bytes, welcome: Callable[[], None
 
 
 def readonly(call: Call) -> None:
-    """Any node answers for any key, so there is nothing to switch."""
+    """READONLY, READWRITE and ASKING. Every node takes reads and writes, so they matter only for MOVED (cluster_session.py)."""
+    name = call.arguments[0].lower()
+    if name != b"asking":
+        call.client.reads_replicas = name == b"readonly"
     call.reply(OK)
 
 

@@ -1,0 +1,89 @@
+"""The map that a node gives to clients in cluster mode: one node for each slot, and one node that lists the keys.
+
+Ringwise has no primaries, but these clients want one for each slot. They get the most preferred owner that is up and does not
+leave. The map has only owners in the data centre of the node (R10).
+
+A client sends SCAN, KEYS and DBSIZE to all primaries of its map, and adds up the replies. No node can tell how old that map is,
+so the nodes cannot divide the keys among them. The oldest member lists all keys on its cluster port, and the others none.
+
+Invariant: every map has an address that lists all keys, however the cluster changes later. It is the cluster port of the oldest
+member of the data centre, which stays the oldest for as long as it is a member. A map without that member has the ordinary port
+of another one.
+"""
+
+from __future__ import annotations
+
+from itertools import groupby, islice
+
+from ringwise.core.cluster.document import FORMAT, Member, NodeId, PreferenceList
+from ringwise.core.cluster.ring import SLOTS
+from ringwise.server.node_interface import Node, check_in_cluster, is_up, members_up
+
+Range = tuple[int, int, PreferenceList]
+
+
+def view_of(node: Node) -> object:
+    """What a map and its replies depend on."""
+    state = node.liveness.state
+    return node.topology.epoch, [(is_up(node, member), state(member)) for member in node.topology.members]
+
+
+def cluster_port(member: Member) -> int:
+    return member.cluster_port or member.port
+
+
+class ClusterMap:
+    """Valid while `view_of(node)` equals `view`. Raises NotReady if the node is in no cluster."""
+
+    def __init__(self, node: Node) -> None:
+        topology = node.topology
+        check_in_cluster(topology)
+        assert topology.document is not None
+        self.view = view_of(node)
+        self.members = members = topology.members  # the oldest first
+        # T6: a member of an earlier version lists the slots whose first live owner it is, so all have to.
+        self.lists_by_slot = topology.document.format < FORMAT
+        self._local = topology.local
+        up = members_up(node)
+        rank = {each.id: (each.id not in up, not (each.weight or self.lists_by_slot)) for each in members.values()}
+        anyone = (min(members, key=rank.__getitem__),)  # clients refuse a map in which a slot has no node
+        self._ordered = {
+            owners: tuple(sorted(filter(rank.__contains__, owners), key=rank.__getitem__)) or anyone
+            for owners in set(islice(self._local, SLOTS))
+        }
+        self.primaries = {owners[0] for owners in self._ordered.values()}
+        self._live = self.primaries & up
+        self.lister = next(filter((self._live or self.primaries).__contains__, members))
+        self._stand_in = self.lister if self._elders(self.lister) else None
+
+    def _elders(self, member: NodeId) -> list[NodeId]:
+        """The older members in the same data centre."""
+        if member not in self.members:
+            return []
+        neighbours = [each.id for each in self.members.values() if each.dc == self.members[member].dc]
+        return neighbours[: neighbours.index(member)]
+
+    def listers_before(self, member: NodeId) -> list[NodeId]:
+        """The older live primaries. A member lists all keys on its cluster port if there is none."""
+        return [each for each in self._elders(member) if each in self._live]
+
+    def primary(self, slot: int) -> NodeId:
+        return self._ordered[self._local[slot]][0]
+
+    def listing_port(self, member: NodeId) -> int:
+        """The port by which the map has to name a member at least once, to keep the invariant."""
+        return self.members[member].port if member == self._stand_in else cluster_port(self.members[member])
+
+    def port(self, member: NodeId) -> int:
+        """The port for a member's slots. The only primary keeps its cluster port: no other could tell clients of a change."""
+        return self.listing_port(member) if len(self.primaries) > 1 else cluster_port(self.members[member])
+
+    def ranges(self) -> list[Range]:
+        """(first slot, last slot, owners with the primary first) of each run of equal owners, without nodes in bootstrap."""
+        result: list[Range] = []
+        start = 0
+        for owners, run in groupby(islice(self._local, SLOTS), key=self._ordered.__getitem__):
+            count = sum(1 for _ in run)
+            result.append((start, start + count - 1, owners))
+            start += count
+        return result

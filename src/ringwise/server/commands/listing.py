@@ -1,0 +1,55 @@
+"""SCAN, KEYS and DBSIZE on the cluster port: one node of a client's map lists all keys, and the others none (cluster_map.py)."""
+
+from __future__ import annotations
+
+from ringwise.server.call import Call
+from ringwise.server.commands import keyspace
+from ringwise.server.pages import cursor_of, scan_options
+
+
+def scan(call: Call) -> None:
+    """In doubt, a node lists all keys: a scan may repeat a key, but not miss one. Any node finishes a scan that has begun."""
+    client = call.client
+    if client.on_cluster_port:
+        cluster = client.clients.map_of(call.node)
+        # ioredis forgets a node whose connection breaks. So a member that was down since this client connected does not count.
+        relies_on_other = any(
+            call.node.linked_since.get(member, 0) <= client.connected_ms
+            for member in cluster.listers_before(call.node.id)
+        )
+        client.first_only = cluster.lists_by_slot and relies_on_other
+        if relies_on_other and not cluster.lists_by_slot and not cursor_of(call.arguments[1]):
+            scan_options(call.arguments[2:], typed=True)  # raises if they are wrong
+            call.answer([b"0", []])
+            return
+    keyspace.scan(call)
+
+
+def keys(call: Call) -> None:
+    if _choose_share(call):
+        keyspace.keys(call)
+    else:
+        call.answer([])
+
+
+def dbsize(call: Call) -> None:
+    if _choose_share(call):
+        keyspace.dbsize(call)
+    else:
+        call.answer(0)
+
+
+def randomkey(call: Call) -> None:
+    """Clients ask one node, so each has to answer."""
+    _choose_share(call)
+    keyspace.randomkey(call)
+
+
+def _choose_share(call: Call) -> bool:
+    """Sets `first_only`, and returns whether this node lists any keys."""
+    client = call.client
+    if not client.on_cluster_port:
+        return True
+    cluster = client.clients.map_of(call.node)
+    client.first_only = cluster.lists_by_slot
+    return cluster.lists_by_slot or not cluster.listers_before(call.node.id)

@@ -1,0 +1,19 @@
+<project xmlns="http://maven.apache.org/POM/4.0.0">
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>test.ringwise</groupId>
+  <artifactId>clients</artifactId>
+  <version>0</version>
+  <description>Jedis and Lettuce, unmodified, against Ringwise</description>
+  <dependencies>
+    <dependency>
+      <groupId>redis.clients</groupId>
+      <artifactId>jedis</artifactId>
+      <version>6.2.0</version>
+    </dependency>
+    <dependency>
+      <groupId>io.lettuce</groupId>
+      <artifactId>lettuce-core</artifactId>
+      <version>7.0.0.RELEASE</version>
+    </dependency>
+  </dependencies>
+</project>
