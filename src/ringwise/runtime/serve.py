@@ -363,7 +363,12 @@ class Process:
 
     def _refresh_certificates(self) -> None:
         if self._certificates is not None:
-            self._certificates.refresh(self._node.conditions)
+            if self._certificates.refresh(self._node.conditions):
+                log.info("authority_removed", action="all peers have to prove themselves again")
+                assert self._peers.cipher is not None
+                self._peers.cipher.renew()
+                for link in list(self._peers.links):
+                    link.abort()
             self._loop.call_later(CERTIFICATE_CHECK_S, self._refresh_certificates)
 
     async def _open_shared_ports(self) -> None:

@@ -51,8 +51,11 @@ class Jobs(Protocol):
     def hold(self, backup: str, document: Document) -> None:
         """The node deletes no record until its snapshot for this backup (S8)."""
 
-    def back_up(self, backup: str, directory: str) -> Job:
-        """Saves a snapshot, and verifies it. Raises Refused if the hold has ended."""
+    def back_up(self, backup: str, directory: str, *, finish: bool = True) -> Job:
+        """Saves a snapshot, and verifies it. With `finish`, it counts at once. Raises Refused if the hold has ended."""
+
+    def end_backup(self, backup: str, *, keep: bool) -> Job:
+        """Makes the last snapshot count, or removes it. Raises Refused if it is not of this backup."""
 
     def verify(self, document: Document) -> Job:
         """Flushes the memtable, and computes the root of the Merkle tree from the disk."""

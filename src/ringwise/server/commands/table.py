@@ -267,7 +267,8 @@ TABLE = CommandTable((
             "Runs one command at a consistency level: level command [argument …]",
             find_keys=_inner_keys),
     Command("rw.backup", -2, "admin", NO_KEYS, backup.rw_backup, "ringwise",
-            "Runs a step of `ringwise backup`: TOPOLOGY | HOLD name epoch | SNAPSHOT name directory"),
+            "Runs a step of `ringwise backup`: TOPOLOGY | HOLD name epoch | SNAPSHOT name directory | "
+            "PREPARE name directory | FINISH name | DISCARD name"),
     Command("rw.bucket", -2, "admin", NO_KEYS, buckets.rw_bucket, "ringwise",
             "Manages buckets: LIST | SHOW name | CREATE name … | SET name [N n] [R r] [W w] [POLICY p] [TTL s] [CACHE_MS ms] "
             "[ENGINE e] [MAX_MB n] [EVICTION e] [LOG on/off] [HOME datacenter] | "
