@@ -94,7 +94,7 @@ def test_a_cluster_client_follows_the_members(library, cluster):
     values, rng = count(), random.Random(0)
 
     def use(may_fail=False):
-        reply = ask("use", str(next(values)), *rng.sample(KEYS, len(KEYS)))
+        reply = ask("use", str(next(values)), *rng.sample(KEYS, 50))
         if reply != ["ok"]:
             print(*reply)
             assert may_fail and reply[0] == "error"
@@ -113,7 +113,7 @@ def test_a_cluster_client_follows_the_members(library, cluster):
         assert time.monotonic() - began_s < 45, "a command waited for its timeout"
 
     with (redis_py if library.startswith("redis-py") else other_language)(library, cluster.port) as ask:
-        use()
+        assert ask("use", "first", *KEYS) == ["ok"]
         assert sorted(ask("scan")) == KEYS
         cluster.command("dev", "add")
         assert sorted(ask("scan")) == KEYS

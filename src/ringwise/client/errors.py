@@ -14,7 +14,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 
 
 class RingwiseError(Exception):
@@ -124,6 +125,18 @@ def not_applied(error: BaseException) -> bool:
     if isinstance(error, UnknownOutcome):
         return False
     return isinstance(error, (Refused, ConnectionFailed, TimedOut))
+
+
+@contextmanager
+def after_write(what: str) -> Iterator[None]:
+    """For the later steps of a call that may have written: their errors must not say that nothing was. "": it has not."""
+    try:
+        yield
+    except RingwiseError as error:
+        if not (what and not_applied(error)):
+            raise
+        kind = WriteTimedOut if isinstance(error, TimedOut) else UnknownOutcome
+        raise kind(f"{what}, but a later request has failed ({error})") from error
 
 
 def elsewhere_may_help(error: RingwiseError) -> bool:

@@ -70,7 +70,7 @@ class Numbering:
         self._named = name is not None
         self._last = 0  # number that was answered
         self._open: int | None = None  # amount of the increment after that, where it may have been counted
-        self._fresh = True  # the open increment was sent in one call only
+        self.fresh = True  # the open increment was sent in one call only
 
     def begin(self, amount: int) -> int:
         """The number to send; raises ValueError where an increment of another amount may have been counted."""
@@ -80,7 +80,7 @@ class Numbering:
                 f"an increment of {self._open} was not answered and may be counted: call increment_once({self._open}) "
                 "again, which counts it once, or take another handle"
             )
-        self._fresh = self._open is None
+        self.fresh = self._open is None
         self._open = amount
         return self._last + 1
 
@@ -95,7 +95,7 @@ class Numbering:
         self._open = None
 
     def failed(self, error: BaseException) -> None:
-        if self._fresh and errors.not_applied(error):
+        if self.fresh and errors.not_applied(error):
             self._open = None
 
 

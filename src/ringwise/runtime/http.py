@@ -243,7 +243,7 @@ class HttpServer:
                 answer = await self.app.answer(match)
                 if not authenticated:
                     answer = Answer(answer.status)
-                memory.reserve(len(answer.body))
+                memory.reserve(len(answer.body), may_refuse=not match.route.writes)
             except Refusal as refusal:
                 answer = refusal.answer()
                 close = not request.content.is_eof()  # nobody reads the rest of the body
@@ -323,13 +323,15 @@ class _Memory:
         self._since_s = server.loop.time()
         self.deadline: asyncio.Timeout | None = None  # of the body
 
-    def reserve(self, size: int) -> None:
-        """Raises Refusal if there is no room."""
+    def reserve(self, size: int, *, may_refuse: bool = True) -> None:
+        """Raises Refusal if there is no room. The answer to a write must not be refused: 503 says that nothing was applied."""
         server = self._server
         while server._memory_bytes + size > server.limits.memory_bytes_max:
             slowest = next(iter(server._arriving_bodies), self)
             if slowest is not self and slowest._cut_off():
                 continue
+            if not may_refuse:
+                break
             raise _overloaded("the memory for requests is full; try again after a pause")
         server._memory_bytes += size
         self._bytes += size

@@ -246,6 +246,7 @@ class Process:
             # Only for `ringwise dev`.
             partition=peers.set_partition if settings.stop_with_stdin and not settings.shares_ports else None,
             save=partial(store.checkpoint, lambda: None),
+            report=lambda error, address: log.error("request_failed", error, client=address),
             multi=settings.multi,
             next_sample_ms=0.0 if settings.redirects else float("inf"),
             debug=settings.debug_commands,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, TypeVar
 
 from ringwise.core.cluster.document import BucketRules, Document
 from ringwise.core.consistency import Level
@@ -16,6 +16,8 @@ from ringwise.server.hot_keys import HotKeys
 from ringwise.server.node_interface import Node, default_level
 from ringwise.server.reply_cache import ReplyCache
 from ringwise.wire.replies import NULL, Value
+
+T = TypeVar("T")
 
 # Writes that WAIT can account for; a connection that has sent more between two WAITs gets the lower bound.
 WRITTEN_MAX = 64
@@ -198,6 +200,22 @@ class Client:
         self.closing = True
         self.in_next_turn(self._abort)
 
+    def crash(self, error: Exception) -> None:
+        """A mistake of the program in a command ends this connection alone. It gets no reply, since the outcome is unknown."""
+        self.clients.report(error, self.address)
+        self.kill()
+
+    def guarded(self, callback: Callable[[T], None]) -> Callable[[T], None]:
+        """For a callback that the node runs later: amid a peer's frame, an exception would cost the link, or the node."""
+
+        def run(result: T) -> None:
+            try:
+                callback(result)
+            except Exception as error:
+                self.crash(error)
+
+        return run
+
     def describe(self) -> str:
         """The connection in one line, as CLIENT LIST shows it."""
         now_ms = self.now.wall_ms
@@ -224,6 +242,10 @@ class Client:
         return " ".join(f"{name}={value}" for name, value in fields.items()) + "\n"
 
 
+def _raise(error: Exception, _address: str) -> None:
+    raise error
+
+
 @dataclass(slots=True)
 class Clients:
     """Shared by all connections of a node."""
@@ -237,6 +259,7 @@ class Clients:
     cut_off: str = ""  # the direction that RW.DEV has cut off
     # Flushes the memtable, and calls back with None or the error.
     save: Callable[[Callable[[BaseException | None], None]], None] = lambda done: done(OSError("it has no files"))
+    report: Callable[[Exception, str], None] = _raise  # logs a mistake of the program, with the address of the client
     multi: bool = True  # whether MULTI is served
     debug: bool = False  # whether DEBUG is served
     passwords: Passwords | None = None  # None: clients need none

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from ringwise.core.errors import Refused
+import re
+
+from ringwise.core.errors import Failure, Refused, Relayed, UnknownOutcome
 
 SYNTAX = "ERR syntax error"
 
@@ -12,6 +14,20 @@ class CommandError(Refused):
 
     def reply(self) -> str:
         return str(self)
+
+
+class FailedAfterWrite(Failure):
+    """A command has failed after some of it was written. What the cause says of "nothing", and its advice, no longer hold."""
+
+    code = UnknownOutcome.code
+
+    def __init__(self, written: str, cause: Failure) -> None:
+        super().__init__(f"outcome: {written}: {re.sub('[,;] (nothing was|try again)[^:]*', '', cause.reply())}")
+
+
+def is_refusal(failure: Failure) -> bool:
+    """Whether it is certain that no node has applied the operation."""
+    return not failure.unknown if isinstance(failure, Relayed) else isinstance(failure, Refused)
 
 
 def wrong_arity(name: str) -> str:

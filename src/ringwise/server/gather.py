@@ -7,11 +7,11 @@ from typing import TypeVar
 
 from ringwise.core.consistency import Level
 from ringwise.core.data import versions
-from ringwise.core.errors import Failure, Refused, WrittenBeside, WrongType
+from ringwise.core.errors import Failure, WrittenBeside, WrongType
 from ringwise.core.sink import Sink
 from ringwise.server.arguments import can_be, check_key
 from ringwise.server.call import Call
-from ringwise.server.errors import CommandError
+from ringwise.server.errors import FailedAfterWrite, is_refusal
 from ringwise.server.node_interface import Node
 from ringwise.server.reply_cache import ReplyCache, View
 from ringwise.wire.replies import OK, Value, encode
@@ -69,19 +69,24 @@ class Gather(Sink):
         self._left -= 1
         if self._left:
             return
-        if self.failures:
-            (self._failed or fail)(self)
-            return
         try:
-            self._done(self)
+            if self.failures:
+                (self._failed or fail)(self)
+            else:
+                self._done(self)
         except Failure as failure:
-            self.call.fail(failure)
+            if is_refusal(failure) and any(self.after) and self.after != self.records:
+                self.call.fail(FailedAfterWrite("the write was applied, but has no reply", failure))
+            else:
+                self.call.fail(failure)
+        except Exception as error:
+            self.call.client.crash(error)
 
 
 def _worst(gather: Gather) -> Failure:
     """One of unknown outcome, if there is one."""
     failures = gather.failures
-    return next((failure for failure in failures if not isinstance(failure, Refused)), failures[0])
+    return next((failure for failure in failures if not is_refusal(failure)), failures[0])
 
 
 def fail(gather: Gather) -> None:
@@ -104,8 +109,7 @@ def fail_second(gather: Gather) -> None:
 
 
 def fail_partly(call: Call, done: int, count: int, noun: str, failure: Failure) -> None:
-    text = f"UNKNOWN outcome: {done} of {count} {noun} were written, of the others: {failure.reply()}"
-    call.fail(CommandError(text))
+    call.fail(FailedAfterWrite(f"{done} of {count} {noun} were written, of the others", failure))
 
 
 # Reads.

@@ -34,6 +34,9 @@ class ReplyBatch(Sink):
         except Failure as failure:
             self.failed(index, failure)
             return
+        except Exception as mistake:
+            client.crash(mistake)
+            return
         if value is None:
             self.replies[index] = client.null
         else:

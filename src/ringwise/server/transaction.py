@@ -27,6 +27,12 @@ REPLY_BYTES_MAX = 64 * 1024 * 1024
 # one turn; then other connections are served.
 UNDER_WAY_MAX = 256
 TOO_LONG = error(f"ERR the replies of this batch have more than {REPLY_BYTES_MAX} bytes; ask for less at once")
+TOO_LONG_WRITTEN = error(
+    f"UNKNOWN outcome: the command has run, but the replies of this batch have more than {REPLY_BYTES_MAX} bytes"
+)
+# If one reply of a batch begins so, redis-py in cluster mode sends the whole batch again, with the writes that were applied.
+REPEATS_BATCH = b"-CLUSTERDOWN "
+REFUSED_ALONE = b"-ERR this command was refused, but others of its batch may have been applied: "
 
 QUEUED = b"+QUEUED\r\n"
 ABORTED = "EXECABORT Transaction discarded because of previous errors."
@@ -173,7 +179,11 @@ class TransactionBatch(ReplyBatch):
                 break
             self._last_is_barrier = barrier
             self._next += 1
-            table.run(client, arguments, client.level, self, self._next - 1)
+            try:
+                table.run(client, arguments, client.level, self, self._next - 1)
+            except Exception as mistake:
+                client.crash(mistake)
+                return  # `_running` stays set, so the rest of the batch is never run
         self._running = False
         if not self._unanswered:
             self._call.reply(b"*%d\r\n" % len(self.replies) + b"".join(self.replies))  # type: ignore[arg-type]
@@ -183,14 +193,21 @@ class TransactionBatch(ReplyBatch):
         self.run_ready()
 
     def fill(self, index: int, reply: bytes) -> None:
+        self._room -= len(reply)
         if reply[:1] == b"-":
             self.client.clients.note_error(reply)
-        self._room -= len(reply)
-        # A short reply is always kept: it may be the outcome of a write.
-        self.replies[index] = reply if self._room >= 0 or len(reply) <= len(TOO_LONG) else TOO_LONG
+            if reply.startswith(REPEATS_BATCH) and len(self._commands) > 1:
+                reply = REFUSED_ALONE + reply[1:]
+        elif self._room < 0 and len(reply) > len(TOO_LONG):  # errors and short replies are kept: they tell outcomes
+            reply = TOO_LONG_WRITTEN if self._writes(self._commands[index]) else TOO_LONG
+        self.replies[index] = reply
         self._unanswered -= 1
         self.client.begin_update([b""])  # a command of the batch that held back all others has just ended that
         self.run_ready()
+
+    def _writes(self, arguments: Request) -> bool:
+        command = self._call.table.find(arguments[2] if arguments[0].lower() == b"rw.at" else arguments[0])
+        return command is not None and "readonly" not in command.flags
 
     def stored(self, index: int, record: bytes) -> None:
         self.fill(index, OK)
@@ -200,5 +217,7 @@ class TransactionBatch(ReplyBatch):
             value = value_of(record, self.client.now.wall_ms) if record else None
         except Failure as failure:
             self.failed(index, failure)
+        except Exception as mistake:
+            self.client.crash(mistake)
         else:
             self.fill(index, self.client.null if value is None else bulk(value))

@@ -18,7 +18,7 @@ from ringwise.client.blocking.handles import Counter, Leaderboard, Map, Set
 from ringwise.client.blocking.lock import KeyLock
 from ringwise.client.blocking.pool import Pool
 from ringwise.client.commands import Command, Text
-from ringwise.client.errors import ContextOvertaken, RingwiseError, StillConflicting
+from ringwise.client.errors import ContextOvertaken, RingwiseError, StillConflicting, after_write
 from ringwise.client.exchange import Exchange
 from ringwise.client.key_hashing import StoredKey, stored_key
 from ringwise.client.pipeline import MERGES_MAX, batches, merged_reply, results_by_key, single_result
@@ -27,6 +27,8 @@ from ringwise.client.routing import Address, Routing
 
 T = TypeVar("T")
 K = TypeVar("K", str, bytes)
+
+MERGED = "a merged value was written"
 
 
 class Client:
@@ -127,14 +129,16 @@ class Client:
         reply = single_result(self._run([command], deadline))
         if resolve is None or reply is None or not reply.conflict:
             return reply
-        for _ in range(MERGES_MAX):
+        for merges in range(MERGES_MAX):
             value = commands.as_bytes(resolve(reply.siblings), "merged value")
             newest = reply.siblings[0]
             merge = commands.merge(self._stored(key), value, level or self._level, reply)
-            written = single_result(self._run([merge], deadline))
+            with after_write(MERGED if merges else ""):
+                written = single_result(self._run([merge], deadline))
             if written.context is not None and written.version is not None:
                 return merged_reply(newest, value, written)
-            reply = single_result(self._run([command], deadline))
+            with after_write(MERGED):
+                reply = single_result(self._run([command], deadline))
             if reply is None or not reply.conflict:
                 return reply
         raise StillConflicting(f"merged {MERGES_MAX} times, and each time somebody else had written meanwhile")

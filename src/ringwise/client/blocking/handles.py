@@ -13,6 +13,7 @@ from typing import Protocol, TypeVar
 from ringwise.client import types
 from ringwise.client.backends.blocking import Lock
 from ringwise.client.commands import Command, Text, as_bytes, checked_count
+from ringwise.client.errors import after_write
 from ringwise.client.types import Numbering
 
 T = TypeVar("T")
@@ -70,7 +71,8 @@ class Counter(Handle):
         with self._lock:
             command = types.increment_once(self._key, amount, numbering.session, numbering.begin(amount), level)
             try:
-                counted = self._run(command, timeout)
+                with after_write("" if numbering.fresh else "an earlier call may have counted this increment"):
+                    counted = self._run(command, timeout)
             except BaseException as error:
                 numbering.failed(error)
                 raise

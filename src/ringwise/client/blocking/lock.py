@@ -14,7 +14,7 @@ from ringwise.client import commands, types
 from ringwise.client.backends.blocking import sleep
 from ringwise.client.blocking.handles import Run
 from ringwise.client.commands import Text
-from ringwise.client.errors import LockTaken
+from ringwise.client.errors import LockTaken, after_write
 
 OWNER_BYTES = 16  # no two locks draw the same
 PAUSE_S = 0.1  # between two tries, at most
@@ -52,7 +52,8 @@ class KeyLock:
     def _take(self) -> bool:
         if not self._run(types.take_lock(self._key, self._owner, self._ttl), None):
             return False
-        seen = self._run(commands.get(self._key, "linearizable"), None)
+        with after_write("the lock was taken"):
+            seen = self._run(commands.get(self._key, "linearizable"), None)
         if seen is None or seen.value != self._owner:  # it has ended already
             return False
         self.token = seen.siblings[0].stamp

@@ -160,7 +160,7 @@ def _change(call: Call, change: Change, label: str | None) -> None:
     except ChangeRefused as refusal:
         raise Refused(refusal.reason) from refusal
     call.hold_back_others()
-    call.node.change_buckets(change, done)
+    call.node.change_buckets(change, call.client.guarded(done))
 
 
 def described(rules: BucketRules) -> dict[bytes | str, Value]:
@@ -202,4 +202,4 @@ def _flush(call: Call, flush: Callable[[Callable[[Failure | None], None]], None]
     if len(options) > 1 or (options and options[0].upper() not in (b"ASYNC", b"SYNC")):
         raise CommandError(SYNTAX)
     call.hold_back_others()
-    flush(done)
+    flush(call.client.guarded(done))

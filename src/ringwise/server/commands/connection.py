@@ -63,7 +63,7 @@ def _log_in(call: Call, user: bytes, password: bytes, welcome: Callable[[], None
             welcome()
 
     call.hold_back_others()
-    passwords.check(user, password, call.client.address, checked)
+    passwords.check(user, password, call.client.address, call.client.guarded(checked))
 
 
 def readonly(call: Call) -> None:

@@ -43,7 +43,7 @@ def rw_explain(call: Call) -> None:
         else:
             call.answer(_as_reply(outcome, call.node.topology, call.node.now.wall_ms, call.node.bucket.number))
 
-    call.node.explain(key, done)
+    call.node.explain(key, call.client.guarded(done))
 
 
 def _as_reply(explanation: Explanation, topology: Topology, wall_ms: int, bucket: int = 0) -> Value:

@@ -1,7 +1,6 @@
 """Commands on all keys of a bucket: SCAN, KEYS, RANDOMKEY, DBSIZE. They ask the whole cluster, page by page.
 
-On a connection to the cluster port they cover only the slots whose first live owner this node is (`first_only`), since a cluster
-client asks every node and adds up the replies.
+On the cluster port, listing.py decides which node answers.
 
 A page of the node is a turn's work. A command asks for each further page in a turn of its own, so that other connections are
 served in between, and ends when its connection is closed. As in Redis, earlier commands of the connection are done first, and
@@ -112,7 +111,7 @@ class _Pages:
 
     def _read_page(self) -> None:
         call = self._call
-        call.node.scan(self._cursor, self.names, call.level, self._add, self._first_only)
+        call.node.scan(self._cursor, self.names, call.level, call.client.guarded(self._add), self._first_only)
 
     def _add(self, page: Page | Failure) -> None:
         try:

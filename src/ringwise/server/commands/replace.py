@@ -29,7 +29,7 @@ def rw_replace(call: Call) -> None:
         call.answer({"node": member.name, "id": member.id.hex(), "address": address, "epoch": result.epoch})
 
     call.hold_back_others()
-    call.node.replace(printable(words[0]), decided)
+    call.node.replace(printable(words[0]), call.client.guarded(decided))
 
 
 def _status(node: Node) -> Value:

@@ -138,8 +138,9 @@ def delete_if(call: Call) -> None:
     if call.arguments[0].lower() == b"delifeq":
         condition = [b"IFEQ", *condition]
     if not condition:
-        condition = [b"XX", b""]
-    elif len(condition) != 2 or condition[0].upper() not in (b"IFEQ", b"IFNE"):
+        update(call, key, "delete", (), _count, LINEARIZABLE)
+        return
+    if len(condition) != 2 or condition[0].upper() not in (b"IFEQ", b"IFNE"):
         raise CommandError(SYNTAX)
     update(call, key, "delete_if", (CONDITIONS[condition[0].upper()], condition[1]), answer_applied, LINEARIZABLE)
 

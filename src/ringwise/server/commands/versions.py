@@ -191,8 +191,8 @@ def _delete_seen(gather: Gather) -> None:
     call, record = gather.call, gather.records[0]
     if call.node.bucket.visible_siblings(record, call.node.now.wall_ms):
         _delete(call, versions.context_of(record))
-    else:
-        _answer_outcome(gather)
+    else:  # V5: an earlier write may wait on a fallback node
+        update(call, call.arguments[1], "delete", (), _answer_outcome)
 
 
 def _delete(call: Call, context: Context) -> None:

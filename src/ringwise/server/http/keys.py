@@ -182,6 +182,7 @@ async def delete(operations: Operations, request: Request) -> Answer:
     if context is None:
         record = await operations.get(key, level)
         if not operations.node.bucket.visible_siblings(record, operations.node.now.wall_ms):
+            await operations.delete(key, level)  # V5: an earlier write may wait on a fallback node
             return Answer(204)
         context = versions.context_of(record)
     await operations.write(key, structs.replace(DELETE, context=context), level)

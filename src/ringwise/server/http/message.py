@@ -114,7 +114,7 @@ def refusal_of(failure: Failure | Refusal) -> Refusal:
     """The answer to a request that failed."""
     if isinstance(failure, Refusal):
         return failure
-    if isinstance(failure, UnknownOutcome) or (isinstance(failure, Relayed) and failure.unknown):
+    if failure.code == UnknownOutcome.code or (isinstance(failure, Relayed) and failure.unknown):
         return Refusal(504, "unknown_outcome", str(failure), outcome="unknown")
     for kind, status, error in _BY_KIND:
         if isinstance(failure, kind):

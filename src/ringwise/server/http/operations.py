@@ -80,6 +80,10 @@ class Operations:
         """The record that the write left; raises Failure."""
         return record_of(*await self.write_many([(key, write)], level))
 
+    async def delete(self, key: bytes, level: Level) -> None:
+        """As DEL; raises Failure."""
+        record_of(*await self._all(self.node.update, [(key, "delete", ())], level))
+
     async def get_many(self, keys: Sequence[bytes], level: Level) -> list[Outcome]:
         """A record or a failure for each key."""
         return await self._all(self.node.get, [(key,) for key in keys], level)

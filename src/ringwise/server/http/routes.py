@@ -35,6 +35,10 @@ class Route:
     example: object = None  # of the body
     media_type: str = JSON  # of the reply
 
+    @property
+    def writes(self) -> bool:
+        return self.method in ("PUT", "DELETE") or self.body is PutBatch
+
 
 # fmt: off
 ROUTES = (

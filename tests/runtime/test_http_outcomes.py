@@ -1,0 +1,27 @@
+"""What an HTTP client is told about its writes."""
+
+from dataclasses import replace
+
+import pytest
+
+from .test_http import GET, LIMITS, PUT, run
+
+BATCH = b"POST /api/v1/batch/put HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
+
+
+@pytest.mark.parametrize(("head", "body"), [(PUT, b"v"), (BATCH, b'{"items":[{"key":"k","value":"v"}]}')])
+def test_an_applied_write_is_not_refused_for_the_memory_of_its_answer(head, body):
+    async def test(port):
+        status, _, _ = await port.request(head + b"Content-Length: %d\r\n\r\n%b" % (len(body), body))
+        assert b"k" in port.node.records and status == 200
+        assert (await port.request(GET))[0] == 503
+
+    run(test, replace(LIMITS, memory_bytes_max=50))
+
+
+def test_a_deletion_that_finds_nothing_does_what_del_does():
+    async def test(port):
+        assert (await port.request(GET.replace(b"GET", b"DELETE")))[0] == 204
+        assert port.node.log[-1][:2] == ("delete", b"k")
+
+    run(test)
