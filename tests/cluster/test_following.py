@@ -6,7 +6,6 @@ Clients of other languages are programs (tests/clients/) that answer each line o
     scan              all keys, as the library scans a cluster
 """
 
-import json
 import random
 import subprocess
 import time
@@ -109,7 +108,7 @@ def test_a_cluster_client_follows_the_members(library, cluster):
     def wait(condition, what):
         began_s = time.monotonic()
         until(condition, what)
-        print(json.dumps({what: round(time.monotonic() - began_s, 1)}))
+        print(f"{time.monotonic() - began_s:.1f} s for {what}")
         assert time.monotonic() - began_s < 45, "a command waited for its timeout"
 
     with (redis_py if library.startswith("redis-py") else other_language)(library, cluster.port) as ask:

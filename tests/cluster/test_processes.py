@@ -86,6 +86,7 @@ def host(tmp_path: Path) -> Iterator[Host]:
 
 
 def test_two_processes_serve_one_port(host: Host) -> None:
+    host.options = ["--no-redirects"]
     host.start(2)
     connections = host.connections()
     for name, client in connections.items():

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from itertools import groupby, islice
 
-from ringwise.core.cluster.document import FORMAT, Member, NodeId, PreferenceList
+from ringwise.core.cluster.document import FORMAT_LATE_WRITES, Member, NodeId, PreferenceList
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.server.node_interface import Node, check_in_cluster, is_up, members_up
 
@@ -42,7 +42,7 @@ class ClusterMap:
         self.view = view_of(node)
         self.members = members = topology.members  # the oldest first
         # T6: a member of an earlier version lists the slots whose first live owner it is, so all have to.
-        self.lists_by_slot = topology.document.format < FORMAT
+        self.lists_by_slot = topology.document.format < FORMAT_LATE_WRITES
         self._local = topology.local
         up = members_up(node)
         rank = {each.id: (each.id not in up, not (each.weight or self.lists_by_slot)) for each in members.values()}
