@@ -23,6 +23,7 @@ settings.register_profile("short", deadline=None, max_examples=40)
 settings.register_profile("long", deadline=None, max_examples=200)
 settings.load_profile("short")
 
+EXAMPLES_MAX, HISTORIES_MAX = 80, 15  # in `make test`
 LONG = tomllib.loads(Path(__file__).with_name("long.toml").read_text())
 
 
@@ -49,6 +50,20 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         (left_out if is_listed or item.get_closest_marker("long") else kept).append(item)
     config.hook.pytest_deselected(items=left_out)
     items[:] = kept
+    if listed:
+        for item in kept:
+            limit_examples(item)
+
+
+def limit_examples(item: pytest.Function) -> None:
+    """For properties and state machines with settings of their own, which no profile reaches."""
+    for holder, attribute, limit in (
+        (item.function, "_hypothesis_internal_use_settings", EXAMPLES_MAX),
+        (item.cls, "settings", HISTORIES_MAX),
+    ):
+        own = getattr(holder, attribute, None)
+        if isinstance(own, settings) and own.max_examples > limit:
+            setattr(holder, attribute, settings(own, max_examples=limit))
 
 
 def pytest_collection_finish() -> None:
