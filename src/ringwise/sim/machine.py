@@ -141,6 +141,7 @@ class Machine:
         self._turn_open = False
         self._links: dict[str, LinkEnd | None] = {}  # by machine: the link that was dialled, None while there is none
         self._pauses_ms: dict[str, float] = {}
+        self._whole_ms = 0  # the millisecond in which the turn began
         self._epoch = 0
         self._join_ms = -JOIN_PAUSE_MS  # when it last asked to join
         self._clock_reads = 0
@@ -240,7 +241,9 @@ class Machine:
         if not self._turn_open:
             self._turn_open = True
             self._node.begin(self._wall_ms(), self.world.scheduler.now_ms)
+            self._whole_ms = int(self.world.scheduler.now_ms)
             self.later(self._turn_ms, self._end_turn)
+        self._node.advance(self.world.scheduler.now_ms - self._whole_ms)
 
     def connect(self, client: Client) -> ClientConnection:
         return ClientConnection(self, self.world.scheduler, client)

@@ -33,7 +33,7 @@ Request: TypeAlias = Callable[[Node, Callable[[Any], None]], None]
 class MemberChanges:
     """Draws the changes of a history."""
 
-    def __init__(self, cluster: Cluster, rng: random.Random, losing: Machine) -> None:
+    def __init__(self, cluster: Cluster, rng: random.Random, losing: Machine | None) -> None:
         """`losing`: the one machine that may lose data, so it is the one to be removed."""
         self._cluster = cluster
         self._rng = rng
@@ -53,7 +53,7 @@ class MemberChanges:
             changes.append((6, self.join(self._rng.choice(spares))))
         if len(members) > 3:
             changes.append((3, self.leave(self._rng.choice(members))))
-            if self._losing in members:
+            if self._losing is not None and self._losing in members:
                 changes.append((3, self.remove(self._losing)))
         weights = [weight for weight, _ in changes]
         yield from self._rng.choices([steps for _, steps in changes], weights)[0]

@@ -16,10 +16,11 @@ from ringwise.sim.backups import Backups, restore
 from ringwise.sim.checks.anti_entropy import ROUNDS_MAX, run_round
 from ringwise.sim.checks.last_write import check_last_write
 from ringwise.sim.checks.members import unsettled
+from ringwise.sim.checks.serial_order import check_serial_order
 from ringwise.sim.cluster import Cluster
 from ringwise.sim.history import Operation, Violation
 from ringwise.sim.member_changes import MemberChanges
-from ringwise.sim.mixed_workload import EXPIRY_MS_MAX, READS, Pipeline, plan_key
+from ringwise.sim.mixed_workload import EXPIRY_MS_MAX, RACE_MS, READS, Pipeline, plan_key, plan_race
 from ringwise.sim.nemesis import Nemesis
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import INDEXED_BYTES_MIN, READ_ATTEMPTS, READ_PAUSE_MS, Report, Simulation
@@ -27,6 +28,7 @@ from ringwise.sim.small_ring import replaced, small_ring
 from ringwise.storage import memory
 
 KEYS = 120
+RACES = 0  # keys with racing updates. None, because updates through different nodes do not take turns
 CALM_MS = 500.0  # before the first fault. Half of the keys begin in it
 FAULTS_MS = 8_000.0
 AFTER_MS = 1_000.0  # clients go on for so long after the last fault
@@ -87,6 +89,8 @@ class MixedSimulation(Simulation):
             self.history.operations = operations
             if self._backups is not None:
                 self._check_restore(self._backups)
+            if RACES:
+                self._check_races()
 
     def _prepare(self) -> None:
         rng = self._rng
@@ -169,6 +173,21 @@ class MixedSimulation(Simulation):
         ]
         self.violations += [replace(each, check="restored") for each in self._read_and_check(new.cluster, saved)]
         self.violations += new.violations
+
+    def _check_races(self) -> None:
+        """No fault is active any more, but slots may move."""
+        cluster, scheduler, rng = self.cluster, self._scheduler, self._rng
+        cluster.tick_ms = self.scenario.tick_ms
+        if self.scenario.spares:
+            Nemesis(cluster, rng, False).begin(MemberChanges(cluster, rng, None).draw())
+        buckets = [name for name in self._buckets if name != MEMORY]
+        keys = [
+            plan_race(cluster, rng, rng.choice(buckets), KEYS + number, scheduler.now_ms + rng.uniform(0, RACE_MS))
+            for number in range(RACES)
+        ]
+        scheduler.run(scheduler.now_ms + 2.5 * RACE_MS)
+        for key in keys:
+            self.violations += check_serial_order([each for each in self.history.operations if each.key == key])
 
     def _counts(self) -> bool:
         return self._acknowledged >= KEYS // 2

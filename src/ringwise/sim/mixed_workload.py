@@ -15,6 +15,7 @@ from ringwise.sim.machine import Machine
 from ringwise.sim.workload import Connection, encode_command
 
 EXPIRY_MS_MAX = 2_000
+RACE_MS = 1_000.0
 GAPS_MS = (3.0, 100.0, 1_500.0, 3_000.0, 3_000.0)  # mean times between two commands on a key
 LINEARIZABLE_SHARE = 0.1  # of the commands on collections, which have no conditional ones
 TYPES = {"string": 5, "hash": 2, "set": 1, "counter": 1}
@@ -27,6 +28,7 @@ COMMANDS = {
     "set": {"SADD {new} {new}b": 6, "SADD {new}": 6, "SREM {old}": 4},
     "counter": {"INCRBY {bit}": 12, "SET {bit} NX": 2, "SET {bit}": 2},
 }
+RACING = {"string": ("GETSET {}00", "GETDEL", "INCR", "APPEND {}", "DEL"), "set": ("SADD a", "SADD {}", "DEL")}
 
 
 class Pipeline:
@@ -89,6 +91,23 @@ def plan_key(cluster: Cluster, rng: random.Random, bucket: str, number: int, at_
         if at_ms < until_ms:
             cluster.scheduler.at(at_ms, send, words, "linearizable" if agreed else "default")
         at_ms += rng.expovariate(1 / rng.choice(GAPS_MS))
+    return key
+
+
+def plan_race(cluster: Cluster, rng: random.Random, bucket: str, number: int, at_ms: float) -> bytes:
+    """Draws a key, updates of it within some milliseconds through the nodes of one data centre, and a later read."""
+    kind, datacenter = rng.choice(("string", "string", "set")), rng.choice(cluster.members).datacenter
+    key = f"{bucket}:{kind}:{number}".encode()
+
+    def send(words: str) -> None:
+        # A node that leaves ends its connections.
+        members = [node.topology.members.get(node.id) for node in cluster.nodes]
+        if names := [each.name for each in members if each and each.weight and each.dc == datacenter]:
+            Pipeline(cluster, cluster.machine(rng.choice(names)), [(key, words, "default")])
+
+    for step in range(rng.randint(3, 6)):
+        cluster.scheduler.at(at_ms + rng.expovariate(0.5), send, rng.choice(RACING[kind]).format(step + 1))
+    cluster.scheduler.at(at_ms + RACE_MS, send, READS[kind])
     return key
 
 

@@ -25,7 +25,7 @@ from ringwise.sim.checks.members import check_members, check_versions, check_vot
 from ringwise.sim.checks.operations import Ending, check, stale_reads
 from ringwise.sim.checks.tombstones import check_collection, suspend_collection
 from ringwise.sim.cluster import Cluster
-from ringwise.sim.history import Operation, Violation
+from ringwise.sim.history import N, Operation, Violation
 from ringwise.sim.nemesis import FAULTS_MIN, Nemesis
 from ringwise.sim.scenario import MIXES, Scenario
 from ringwise.sim.workload import REGISTERS, Client, Workload
@@ -139,6 +139,8 @@ class Simulation:
             self.violations += check_collection(cluster, keys + workload.typed_keys["lease"])
         self._acknowledged = sum(operation.outcome == "ok" for operation in self.history.operations)
         self.history.weaken_promises()
+        for ending in endings:  # it has to show every acknowledged write, also those that fallback nodes took
+            ending.reading.r = N + 1
         self.violations += check(self.history, cluster.witness, endings)
         for key in workload.typed_keys["call"]:
             self.violations += check_register(key, self.history)

@@ -23,6 +23,12 @@ Types and buckets:
     counted, member       counters, sets, hashes, sorted sets and HyperLogLogs (`merging_types`)
     policy, expired       buckets with rules of their own (`bucket_rules`)
 
+Mixed histories:
+
+    last, partial         a key shows its last acknowledged write (`last_write`)
+    restored              the same in a cluster that was restored from a backup
+    serial                racing updates fit one order (`serial_order`)
+
 The cluster, mostly when all faults are over:
 
     epoch                 no two nodes have different topologies of one epoch (T3)

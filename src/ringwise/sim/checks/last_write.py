@@ -16,7 +16,6 @@ from ringwise.sim.history import Operation, Violation
 
 VALUE = b"the value"
 PRESENT = b"present"
-CLOCK_STEP_MS = 1.0  # clocks cannot order what is closer
 
 Parts = dict[bytes, bytes]
 
@@ -38,7 +37,7 @@ def check_last_write(
     """`operations` are those of one key. `reading` came after all of them, and after all expiries in milliseconds."""
 
     def is_before(first: Effect, second: Effect) -> bool:
-        return first.ended_ms + skew_ms + CLOCK_STEP_MS < second.began_ms
+        return first.ended_ms + skew_ms < second.began_ms
 
     if reading.outcome != "ok":
         yield Violation("last", reading.key, "it cannot be read, although all faults are over", (reading,))
@@ -90,10 +89,22 @@ def _effects(writes: Sequence[Operation], part: bytes, skew_ms: float) -> Iterat
         elif name in (b"HDEL", b"SREM") and part in arguments:
             yield Effect(write, None, began_ms, ended_ms, certain and sum(part in parts for parts in found) == 1)
         elif value is not None or name in (b"SET", b"DEL"):
+            if value is None and any(part in _written(each) and _missed(each, write, writes) for each in writes):
+                yield Effect(write, None, began_ms, inf, False)
             if b"PX" in arguments:
                 yield Effect(write, None, began_ms, ended_ms, certain)
             if b"PX" not in arguments or prolonged:
                 yield Effect(write, value, began_ms, ended_ms, certain)
+
+
+def _missed(increment: Operation, reset: Operation, writes: Sequence[Operation]) -> bool:
+    """Whether the reply of an increment shows that it added to another value than the one that a SET or DEL left."""
+    if increment.call[0] != b"INCRBY":
+        return False
+    total = _shown("counter", increment.reply).keys() - _written(increment).keys()
+    if reset.call[0] == b"SET":
+        return total.isdisjoint(_written(reset))
+    return any(each.began_ms <= _ended_ms(reset) and not total.isdisjoint(_written(each)) for each in writes)
 
 
 def _ended_ms(write: Operation) -> float:

@@ -84,7 +84,7 @@ def _check_members(operations: list[Operation]) -> Iterator[Violation]:
     additions = {operation.value: operation for operation in operations if operation.kind in ADDITIONS}
     removals: defaultdict[bytes, list[Operation]] = defaultdict(list)
     for operation in operations:
-        if operation.kind in REMOVALS:
+        if operation.kind in REMOVALS and operation.outcome != "refused":
             removals[operation.value].append(operation)
     for reading in operations if additions else ():
         if reading.outcome != "ok" or reading.kind not in MEMBER_READS | {"inspect"}:
@@ -94,7 +94,8 @@ def _check_members(operations: list[Operation]) -> Iterator[Violation]:
             yield Violation("member", reading.key, f"{reading} shows {member!r}, which no client added", (reading,))
         for member, addition in additions.items():
             if member not in shown:
-                if member not in removals and must_see(reading, addition):
+                removed = any(removal.began_ms <= reading.ended_ms for removal in removals[member])
+                if not removed and must_see(reading, addition):
                     yield Violation("member", reading.key, f"{reading} misses {addition}", (addition, reading))
                 continue
             if addition.outcome == "refused":

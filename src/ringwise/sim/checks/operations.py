@@ -116,8 +116,14 @@ def _check_ending(key: KeyHistory, ending: Ending) -> Iterator[Violation]:
     for operation in key.operations:
         written = key.versions_of(operation)
         applied = any(covers(covered, version.dot) for version in written)
-        expected = operation.writes and (written or operation.kind != "delete")  # a DEL of an absent key writes nothing
-        if operation.outcome == "ok" and expected and not applied and not key.flushes.may_remove(operation, reading):
+        acknowledged = operation.writes and operation.outcome == "ok"
+        if (
+            acknowledged and operation.kind == "delete" and not written
+        ):  # its reply does not tell which tombstone is its own
+            since_ms = operation.began_ms - key.history.clock_difference_ms
+            later = [each for each in key.versions.by_dot.values() if each.time_ms >= since_ms]
+            applied = any(each.tombstone and covers(covered, each.dot) for each in later)
+        if acknowledged and not applied and not key.flushes.may_remove(operation, reading):
             yield key.violation("lost", f"{operation} was acknowledged, and is lost", operation)
         if operation.outcome == "refused" and applied:
             yield key.violation("ghost", f"{operation} was refused, but applied", operation)

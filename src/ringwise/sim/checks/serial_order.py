@@ -1,0 +1,47 @@
+"""Updates that race on a key while no fault is active.
+
+serial     all succeed, and one Redis would give their replies and the last state for some order of them
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from ringwise.sim.history import Operation, Violation
+
+
+def check_serial_order(operations: Sequence[Operation]) -> Iterator[Violation]:
+    """The few operations on a key that was absent before them."""
+    if any(each.outcome != "ok" for each in operations) or not _fits(None, operations):
+        yield Violation("serial", operations[0].key, "no order of the commands explains their replies")
+
+
+def _fits(state: Any, operations: Sequence[Operation]) -> bool:
+    for first in operations:
+        others = [each for each in operations if each is not first]
+        after, reply = _run(state, first.call)
+        shown = sorted(first.reply) if isinstance(first.reply, list) else first.reply
+        if reply == shown and not any(each.before(first) for each in others) and _fits(after, others):
+            return True
+    return not operations
+
+
+def _run(state: Any, call: tuple[bytes, ...]) -> tuple[Any, Any]:
+    """The next state, and the reply."""
+    match call:
+        case (b"GET",):
+            return state, state
+        case (b"SMEMBERS",):
+            return state, sorted(state or ())
+        case b"GETSET", value:
+            return value, state
+        case (b"GETDEL",):
+            return None, state
+        case (b"DEL",):
+            return None, int(state is not None)
+        case (b"INCR",):
+            return b"%d" % (number := int(state or 0) + 1), number
+        case b"APPEND", suffix:
+            return (value := (state or b"") + suffix), len(value)
+        case b"SADD", member:
+            return {*(state or ()), member}, int(member not in (state or ()))
+    raise ValueError(f"no model of {call}")
