@@ -3,21 +3,25 @@
 from __future__ import annotations
 
 import pytest
+from tests.core.cluster import Cluster, Heard
 from tests.storage.fakes import BUCKET, ManualWorker, row
 from tests.storage.test_store import Machine
 
 from ringwise.core.cluster.ring import slot_of
+from ringwise.core.consistency import ONE
+from ringwise.core.data.causal_context import DotSet
 from ringwise.core.data.collection_supplement import supplement
 from ringwise.core.data.collection_sync import as_sent
-from ringwise.core.data.deltas import is_delta
+from ringwise.core.data.deltas import decode_delta, is_delta
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.indexed_collection import IndexedCollection
-from ringwise.core.data.keys import storage_key
-from ringwise.core.data.record import encoded
+from ringwise.core.data.keys import key_of, storage_key
+from ringwise.core.data.record import encode, encoded, pack, with_checksum
+from ringwise.core.data.versions import merge
 from ringwise.core.operations.sets import AddMembers, RemoveMembers
 from ringwise.core.peers.messages import encode_chunk, encode_rows
 from ringwise.sim.engine import ModelEngine
-from ringwise.storage.errors import BlockDamaged, ReadFailed
+from ringwise.storage.errors import BlockDamaged, DataLost, ReadFailed, StorageError
 from ringwise.storage.store import Store, StoreConfig
 
 NOW_MS = 1_700_000_000_000
@@ -169,13 +173,56 @@ def test_a_damaged_block_does_not_prevent_the_start(scene: Scene) -> None:
         raise BlockDamaged("Corruption: block checksum mismatch")
 
     engine.get_many = get_many  # type: ignore[assignment,method-assign]
-    worker, loaded = ManualWorker(), list[bytes]()
+    worker = ManualWorker()
     store = Store(scene.machine.disk, engine, worker, scene.machine.config, scene.machine.clock_ms)
     assert store.find(SLOT, RKEY) is None
-    assert store.load(SLOT, RKEY, lambda: loaded.append(RKEY))
-    store.end_turn()
-    worker.drain()
-    assert loaded == [RKEY] and store.find(SLOT, RKEY) is None
+
+    cluster, heard = Cluster(), Heard()
+    for other in cluster.stores[1:]:
+        other.put(SLOT, RKEY, b"", scene.state)
+    cluster.stores[0] = store
+    node = cluster.restart(cluster.nodes[0], cluster.nodes[0].member.peer_port)
+    for other in cluster.nodes[1:]:
+        cluster.connect(node, other)
+    node.get(key_of(RKEY), ONE, heard, 0)
+    for _ in range(3):
+        store.end_turn()
+        worker.drain()
+        cluster.run()
+    assert node.loader.damaged == 1 and encoded(heard.outcomes[0][1]) == encoded(scene.state)
+    again = Store(scene.machine.disk, engine, worker, scene.machine.config, scene.machine.clock_ms)
+    assert encoded(again.find(SLOT, RKEY)) == encoded(scene.state), "the log has the fetched record"
+
+
+def first_form(delta):
+    """As release 0f4377a wrote it."""
+    content, dots = decode_delta(delta), DotSet()
+    dots.add(content.dots())
+    return with_checksum(b"\x04" + pack([content.names, *dots.lists(), content.siblings]))
+
+
+@pytest.mark.parametrize("is_missed", [False, True])
+def test_a_start_reads_the_deltas_of_the_first_release(scene, is_missed):
+    """The mark of the second removal covers that of the first, so its dot hides that this node has missed the first."""
+    for number in range(2):
+        before = scene.state
+        scene.state = RemoveMembers((b"member-%d" % number,)).apply(scene.dots, before, 2 + number, NOW_MS)
+        base, delta = as_sent(before[:8], scene.state)
+        if number or not is_missed:
+            scene.machine.store.append([encode_chunk([SLOT], [RKEY], [base], [first_form(delta)])])
+    scene.machine.open()
+    replayed = scene.machine.find(1)
+    assert len(replayed.rows) == 298 + is_missed and len(replayed.progress.missing) == is_missed
+    as_flushed_by_that_release = encode(replayed.state())
+    for record in (replayed, as_flushed_by_that_release):
+        assert encoded(merge(record, encoded(scene.state))) == encoded(scene.state)
+
+
+def test_an_intact_entry_of_an_unknown_form_is_not_called_damaged(scene):
+    scene.machine.store.append([encode_chunk([SLOT], [RKEY], [b""], [with_checksum(b"\x7f of a later version")])])
+    with pytest.raises(StorageError, match="is intact, but this version cannot read") as caught:
+        scene.machine.open()
+    assert not isinstance(caught.value, DataLost)
 
 
 def test_the_memory_of_changed_collections_causes_a_flush() -> None:

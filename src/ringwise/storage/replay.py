@@ -7,6 +7,7 @@ base), and is merged with any other.
 
 from __future__ import annotations
 
+from ringwise.core.data.deltas import from_first_form, is_first_form
 from ringwise.core.data.indexed_collection import indexed_if_large, is_excerpt
 from ringwise.core.data.keys import is_memory_row, key_of, split_storage_key, storage_key
 from ringwise.core.data.record import CHECKSUM_BYTES, DOT_AT, FORM_AT, PLAIN, STAMP_AT, Indexed, is_intact
@@ -58,6 +59,8 @@ class Replay:
             if present is None:
                 return
         present = present or b""
+        if is_first_form(record):
+            record = from_first_form(record, has_base=present[:CHECKSUM_BYTES] == base[:CHECKSUM_BYTES])
         if is_change(record):
             state = changed(present, record)
             if state is None:  # a flush or a purge was faster than the log

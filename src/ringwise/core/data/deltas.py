@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple, overload
 
+import msgspec
+
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import DotSet, Progress
 from ringwise.core.data.record import DELTA, FORM_AT, Delta, Dot, Sibling, dots_in
@@ -17,6 +19,11 @@ from ringwise.core.errors import RecordDamaged
 
 STEPS_MAX = 4096
 STEP_BYTES = 300  # of memory for a step, beside its delta
+
+# Release 0f4377a logged an array of four: names, the vector and the cloud of all dots in the delta, and siblings.
+_FIRST_FORM = bytes((DELTA, 0x94))
+_first_form_decoder = msgspec.msgpack.Decoder(tuple[list[bytes], list[Dot], list[Dot], list[Sibling]])
+_FIRST_FORM_DOTS_MAX = 2_000_000  # more than its largest collection had members
 
 
 def encode_delta(delta: Delta) -> bytes:
@@ -32,6 +39,24 @@ def decode_delta(record: bytes) -> Delta:
 
 def is_delta(record: bytes) -> bool:
     return len(record) > FORM_AT and record[FORM_AT] == DELTA
+
+
+def is_first_form(record: bytes) -> bool:
+    return record.startswith(_FIRST_FORM, FORM_AT)
+
+
+def from_first_form(record: bytes, has_base: bool) -> bytes:
+    """A delta from the log of release 0f4377a, in today's form. Raises one of `UNDECODABLE`.
+
+    That form does not say which changes are complete in it. For a node that has the state from which the delta was made
+    (`has_base`), all are. Any other node counts those as missing that have left only their dots.
+    """
+    names, vector, cloud, siblings = _first_form_decoder.decode(memoryview(record)[FORM_AT + 1 :])
+    if not records.is_intact(record) or sum(last for _, last in vector) > _FIRST_FORM_DOTS_MAX:
+        raise RecordDamaged("its checksum or its context is wrong")
+    seen = {*cloud, *((actor, counter) for actor, last in vector for counter in range(1, last + 1))}
+    gone = sorted(seen - dots_in(siblings))
+    return encode_delta(Delta(names, [], siblings, gone) if has_base else Delta(names, gone, siblings))
 
 
 def repetition(siblings: list[Sibling], names: Iterable[bytes] = (), covered: Iterable[Dot] = ()) -> bytes:

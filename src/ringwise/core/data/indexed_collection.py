@@ -511,6 +511,8 @@ def _merge_by_steps(mine: IndexedCollection, theirs: IndexedCollection) -> bytes
     """The join by the steps that one state lacks; None if the other one does not remember them."""
     if theirs.steps and theirs.steps[-1].base == mine[:CHECKSUM_BYTES]:
         return theirs  # the usual case: one step ahead
+    if mine.progress == theirs.progress:
+        return None  # they differ nevertheless: release 0f4377a did not note which changes a state lacks
     for state, other in ((mine, theirs), (theirs, mine)):
         if state.partial > other.partial:
             continue  # the join with a complete state is complete
