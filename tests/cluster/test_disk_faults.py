@@ -179,7 +179,7 @@ def flip_bit(file: Path, at: int, bit: int = 1) -> None:
 
 def flush(engine: LsmEngine) -> FlushFailed | None:
     writer, position = engine.flush(), engine.position + 1
-    writer.add([(bytes([0, slot, position]), LARGE) for slot in (1, 2)])
+    writer.add([(bytes([0, slot, position]) + bytes(16), LARGE) for slot in (1, 2)])
     try:
         writer.finish(position, 0)
     except FlushFailed as error:
@@ -276,6 +276,27 @@ def test_rocksdb_goes_on_after_a_compaction_without_room(disk: FileSystem) -> No
         filler.unlink()
         until(lambda: not flush(engine), "a flush")
         assert len(engine.scan(b"", b"\x80", 100)) == 10
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("room", [MEBIBYTE, 0], ids=["a compaction has failed", "a purge has failed"])
+def test_rocksdb_frees_void_rows_after_it_has_found_no_room(tmp_path, room):
+    void = [(bytes(6), b"\xff" * 6)]
+    with file_system(tmp_path) as disk:
+        disk.format()
+        with closing(LsmEngine(disk.path / "engine")) as engine:
+            assert not any(flush(engine) for _ in range(12))
+            (disk.path / "reserve").write_bytes(bytes(4 * MEBIBYTE))
+            disk.sync()
+            disk.fill(leave_bytes=room)
+            assert room or engine.drop(void, 0, 128)
+            with pytest.raises(Exception, match=r"compaction has failed|No space left"):
+                engine.reclaim()
+            (disk.path / "reserve").unlink()
+            assert engine.drop(void, 0, 128)
+            engine.reclaim()
+            assert shutil.disk_usage(disk.path).free > 14 * MEBIBYTE
+            assert not flush(engine) and len(engine.scan(b"", b"\x80", 100)) == 2
 
 
 def test_a_compaction_that_meets_damage_is_named(tmp_path: Path) -> None:

@@ -67,14 +67,15 @@ class DiskWatch:
     """Names a slow disk, and keeps a reserve of space.
 
     To delete data needs some room: FLUSHALL saves the topology, and writes range tombstones. So the reserve is given up when
-    the disk is full. A log that has failed does not use it, because it waits for much more room.
+    the disk is full. A log that has failed does not use it, because it waits for much more room. A purge that has
+    failed gets half of it, because the log may still use that up.
     """
 
     def __init__(self, disk: OsDisk, worker: Worker, conditions: Conditions) -> None:
         self._disk = disk
         self._worker = worker
         self._conditions = conditions
-        self._has_reserve = False
+        self._reserve_bytes = 0
         self._working = False
         self._timer: asyncio.TimerHandle | None = None
 
@@ -89,32 +90,39 @@ class DiskWatch:
             )
         else:
             self._conditions.clear("disk_slow")
-        is_wanted = not any(each.name in ("log_failed", "topology_unsaved") for each in self._conditions.all())
-        if is_wanted != self._has_reserve and not self._working:
+        names = {each.name for each in self._conditions.all()}
+        wanted = RESERVE_BYTES // 2 if "space_kept" in names else RESERVE_BYTES
+        if names & {"log_failed", "topology_unsaved"}:
+            wanted = 0
+        if wanted != self._reserve_bytes and not self._working:
             self._working = True
-            self._worker.submit(partial(self._set_reserve, is_wanted), self._reserve_set)
+            self._worker.submit(partial(self._set_reserve, wanted), self._reserve_set)
 
     def stop(self) -> None:
         """The reserve stays, because the disk may be full at the next start."""
         if self._timer is not None:
             self._timer.cancel()
 
-    def _set_reserve(self, is_wanted: bool) -> bool:
-        """Returns whether there is one now."""
+    def _set_reserve(self, wanted: int) -> int:
+        """Returns its bytes."""
         file = self._disk.path / RESERVE_FILE
-        if not is_wanted or self._disk.free_bytes() < ROOM_BYTES:
+        if not wanted:
             file.unlink(missing_ok=True)
-            return False
-        with file.open("wb") as stream:
-            if hasattr(os, "posix_fallocate"):  # not on macOS
-                os.posix_fallocate(stream.fileno(), 0, RESERVE_BYTES)
-            else:
-                stream.write(bytes(RESERVE_BYTES))
-        return True
+        elif wanted < self._reserve_bytes:
+            os.truncate(file, wanted)
+        elif self._disk.free_bytes() < ROOM_BYTES:
+            return self._reserve_bytes
+        else:
+            with file.open("wb") as stream:
+                if hasattr(os, "posix_fallocate"):  # not on macOS
+                    os.posix_fallocate(stream.fileno(), 0, wanted)
+                else:
+                    stream.write(bytes(wanted))
+        return wanted
 
-    def _reserve_set(self, result: bool | BaseException) -> None:
+    def _reserve_set(self, result: int | BaseException) -> None:
         self._working = False
-        if isinstance(result, bool):
-            self._has_reserve = result
+        if isinstance(result, int):
+            self._reserve_bytes = result
         elif not isinstance(result, OSError):  # the next check tries again; the commit log names a broken disk
             raise result

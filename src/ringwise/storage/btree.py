@@ -31,7 +31,7 @@ from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.errors import RecordDamaged
 from ringwise.storage.compression import Compressor, train
 from ringwise.storage.disk import sync_path
-from ringwise.storage.engine import Pairs
+from ringwise.storage.engine import READ_BYTES, Pairs
 from ringwise.storage.errors import BlockDamaged, EngineDamaged, FlushFailed, ReadFailed, UnknownFormat
 from ringwise.storage.walk import Rows, end_key, occupied_ranges, walk_engine
 
@@ -86,12 +86,16 @@ class BtreeEngine:
 
     def scan(self, start: bytes, end: bytes, limit: int) -> Pairs:
         pairs: Pairs = []
+        size = 0
         with self._reading(min(end, _ROWS_END)) as entries:
             # Long keys with the same beginning are in the order of their digests.
             entries.seek(start[:_KEY_BYTES])
-            while entries.valid() and (len(pairs) < limit or entries.key().startswith(pairs[-1][0][:_KEY_BYTES])):
+            while entries.valid() and (
+                (len(pairs) < limit and size < READ_BYTES) or entries.key().startswith(pairs[-1][0][:_KEY_BYTES])
+            ):
                 if (key := entries.key()) >= start:
                     pairs.append((key, self._record(key, entries.content())))
+                    size += len(pairs[-1][1])
                 entries.next()
         return sorted(pairs)[:limit]
 

@@ -24,7 +24,7 @@ from ringwise.storage.engine import Engine, Worker, read_each
 
 GROUP_KEYS = 256  # the callbacks of a group take the event loop about a millisecond
 GROUP_BYTES = 16 * 1024 * 1024  # then the rest of a group waits for the next one
-READ_KEYS = 32  # in one call of the engine, so a group has at most so many records above its bytes
+READ_KEYS = 32  # in one call of the engine, which reads fewer if they are large
 GROUPS_IN_FLIGHT = 2  # the worker's other threads are for the log's sync and for flushes
 
 

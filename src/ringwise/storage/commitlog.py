@@ -73,6 +73,7 @@ class CommitLog:
         self._number = _number_of(names[-1]) if names else 0
         self._full_files: list[File] = []  # of full segments that are not synced yet
         self.syncing = False
+        self._flushed = -1  # of the last `cut`
         self._closed = False
         self._creating = False  # the next segment
         self._next: tuple[str, File] | None = self._create_segment()
@@ -108,13 +109,18 @@ class CommitLog:
             raise WritingEnded(f"writing to the commit log failed: {error}") from error
         self.position = position
         if position - self._segment_start >= self._segment_bytes:
-            if self._next is not None:
-                self._full_files.append(self._file)
-                self._begin_segment()
-                self.sync()
-            elif not self._creating:
-                self._prepare_segment()
+            self.end_segment()
         return position
+
+    def end_segment(self) -> None:
+        """Go on in the next segment, if that is ready. A flush of all writes so far then frees the present one."""
+        if self._next is None:
+            if not self._creating:
+                self._prepare_segment()
+        elif self.position > self._segment_start:
+            self._full_files.append(self._file)
+            self._begin_segment()
+            self.sync()
 
     def resume(self) -> bool:
         """If the log waits for room, append the chunks that found none. Returns whether the log takes writes again."""
@@ -126,7 +132,11 @@ class CommitLog:
 
     def sync(self) -> None:
         """Begin to make everything durable that is written by now, unless a sync is under way."""
-        if self.syncing or self.failed is not None or self.synced == self.position:
+        if self._full_files:  # until they are synced and closed, their space cannot be freed
+            is_due = self.failed is None or self.waits_for_room
+        else:
+            is_due = self.failed is None and self.synced != self.position
+        if self.syncing or not is_due:
             return
         self.syncing = True
         full_files, self._full_files = self._full_files, []
@@ -135,6 +145,7 @@ class CommitLog:
 
     def cut(self, flushed: int) -> None:
         """Remove the segments below the position that the engine holds."""
+        self._flushed = flushed
         names = []
         kept = 1 if self._next is not None else 2  # the two newest files stay
         while len(self._segments) > kept and self._segments[1][1] <= flushed:
@@ -200,6 +211,7 @@ class CommitLog:
             segment[1].close()
         else:
             self._next = segment
+            self.cut(self._flushed)
 
     def _sync_done(self, position: int, full_files: list[File], error: BaseException | None) -> None:
         self.syncing = False

@@ -18,6 +18,8 @@ from ringwise.storage.errors import ReadFailed
 T = TypeVar("T")
 Pairs = list[tuple[bytes, bytes]]  # (storage key, record)
 
+READ_BYTES = 16 * 1024 * 1024  # with so many, a call of an engine need not read further records
+
 
 class Worker(Protocol):
     """Runs slow work beside the event loop. The loop then calls `done` with the result or the exception."""
@@ -51,7 +53,10 @@ class Engine(Protocol):
         """After a start: rows of the last flush that are durable, but that reads may lack. They have to be flushed again."""
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Records in the order of the keys, b"" where there is none. Called in a worker. Raises ReadFailed."""
+        """Records in the order of the keys, b"" where there is none; of large ones only the first (see `read_each`).
+
+        Called in a worker. Raises ReadFailed.
+        """
 
     def flush(self) -> FlushWriter:
         """Begin a flush. There is one at a time. Raises FlushFailed."""
@@ -63,7 +68,7 @@ class Engine(Protocol):
         """About how many records it has."""
 
     def scan(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-        """Up to `limit` (storage key, record) with start <= key < end, ascending. Raises ReadFailed."""
+        """Up to `limit` (storage key, record) with start <= key < end, ascending; fewer of large ones. Raises ReadFailed."""
 
     def rows(
         self, live: Collection[bytes], start: int, end: int, limit: int, wanted: bytes = b""
@@ -96,14 +101,15 @@ class Engine(Protocol):
 def read_each(engine: Engine, keys: Sequence[bytes], at_once: int = 32) -> Iterator[bytes | None]:
     """The records in the order of the keys; None for one that cannot be read.
 
-    `at_once` bounds the memory, because a record may have a megabyte.
+    `at_once` bounds the memory of small records, and the engine that of large ones.
     """
-    for at in range(0, len(keys), at_once):
-        group = keys[at : at + at_once]
+    at = 0
+    while group := keys[at : at + at_once]:
         try:
-            yield from engine.get_many(group)
-        except ReadFailed:
-            if len(group) == 1:
-                yield None
-            else:  # a damaged block fails the whole group
-                yield from read_each(engine, group, 1)
+            records = engine.get_many(group)
+        except ReadFailed:  # a damaged block fails the whole group
+            at += len(group)
+            yield from read_each(engine, group, 1) if len(group) > 1 else [None]
+        else:
+            at += len(records)
+            yield from records

@@ -23,7 +23,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import is_btree_row
 from ringwise.storage.btree import DATA_FILE, BtreeEngine
 from ringwise.storage.disk import sync_path
-from ringwise.storage.engine import Pairs
+from ringwise.storage.engine import READ_BYTES, Pairs
 from ringwise.storage.entries import header, read_entries
 from ringwise.storage.errors import EngineDamaged, FlushFailed
 from ringwise.storage.lsm import LsmEngine, LsmWriter
@@ -72,11 +72,15 @@ class Engines:
             yield from decode_journal(journal.read_bytes(), str(journal))
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes]:
+        keys = self.lsm.sizes.first_of(keys)
         if self.btree is None:
-            return self.lsm.get_many(keys)
-        of_btree = iter(self.btree.get_many([key for key in keys if _is_for_btree(key)]))
-        of_lsm = iter(self.lsm.get_many([key for key in keys if not _is_for_btree(key)]))
-        return [next(of_btree if _is_for_btree(key) else of_lsm) for key in keys]
+            records = self.lsm.get_many(keys)
+        else:
+            of_btree = iter(self.btree.get_many([key for key in keys if _is_for_btree(key)]))
+            of_lsm = iter(self.lsm.get_many([key for key in keys if not _is_for_btree(key)]))
+            records = [next(of_btree if _is_for_btree(key) else of_lsm) for key in keys]
+        self.lsm.sizes.note(zip(keys, records, strict=True))
+        return records
 
     def flush(self) -> _Writer:
         return _Writer(self, self.lsm.flush())
@@ -88,7 +92,13 @@ class Engines:
         return sum(engine.count() for engine in self._all)
 
     def scan(self, start: bytes, end: bytes, limit: int) -> Pairs:
-        return sorted(pair for engine in self._all for pair in engine.scan(start, end, limit))[:limit]
+        pairs: Pairs = []
+        for engine in self._all:
+            page = engine.scan(start, end, limit)
+            if sum(len(record) for _, record in page) >= READ_BYTES:  # this engine may have more behind them
+                end = page[-1][0] + b"\0"
+            pairs += page
+        return sorted(pair for pair in pairs if pair[0] < end)[:limit]
 
     def rows(self, live: Collection[bytes], start: int, end: int, limit: int, wanted: bytes = b"") -> tuple[Rows, int]:
         of_btree = set(filter(is_btree_row, live))
@@ -186,6 +196,7 @@ class _Writer:
         self._runs: deque[Pairs] = deque()
 
     def add(self, records: Sequence[tuple[bytes, bytes]]) -> None:
+        self._engines.lsm.sizes.note(records)
         run = [pair for pair in records if _is_for_btree(pair[0])]
         if run:
             self._runs.append(run)

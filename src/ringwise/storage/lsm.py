@@ -9,10 +9,14 @@ one edit of RocksDB's manifest, so records and position arrive together or not a
 In rocksdict 0.3, `SstFileWriter.finish` and `ingest_external_file` sync correctly, but hold the interpreter lock meanwhile. So
 filters and indexes have partitions, which are built while records are written, files have a limited size, and a sync saves most
 data before `finish`, without the lock. `get` with a list releases the lock.
+
+Once RocksDB has found the disk full, it waits for as much room as the input of a compaction takes, even if all of that is void.
+rocksdict has no `Resume`. So a purge that follows such an error first closes the database, and opens it again.
 """
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import re
@@ -43,6 +47,7 @@ from rocksdict import (
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.errors import RecordDamaged
 from ringwise.storage.disk import sync_path
+from ringwise.storage.engine import READ_BYTES
 from ringwise.storage.errors import (
     BlockDamaged,
     EngineDamaged,
@@ -51,12 +56,16 @@ from ringwise.storage.errors import (
     ReadFailed,
     UnknownFormat,
 )
+from ringwise.storage.record_sizes import RecordSizes
+from ringwise.storage.shared_lock import SharedLock
 from ringwise.storage.walk import Rows, end_key, occupied_ranges, walk_engine
 
 FORMAT = 1
 _META_KEY = b"\xffringwise"  # behind all storage keys, which begin with a slot below 0x8000
+_SIZES_KEY = _META_KEY + b"-sizes"  # record_sizes.py, for all engines; older versions do not look at it
 _meta = Struct(">HQQ")  # format, log position, greatest stamp; then `btree_position` as u64, if there is one
 _RECYCLED_TYPES = {5, 6, 7, 8, 11, 131}  # RocksDB's db/log_format.h
+_ERRORS = "rocksdb.background-errors"
 _STAGING = "staging"
 _CONFIG = "rocksdict-config.json"
 _ENGINE_FILES = re.compile(
@@ -68,6 +77,7 @@ _LEVEL_BASE_BYTES = 1024 * 1024 * 1024
 _COMPACTION_BYTES_PER_S = 64 * 1024 * 1024  # leaves most of a cheap SSD to reads and the commit log (S5)
 _COMPACTION_FILES = 16  # a flush of the default memtable makes up to four files
 _BUSY_FILES = 64  # with more files that are not compacted, reads are slow: flushes wait, then writers (S5)
+_REOPEN_BYTES = 1024 * 1024  # of free space, for the manifest and the options that RocksDB writes when it opens
 _BLOOM_BITS = 10  # for each key: 1% of the reads of absent keys read a block in vain
 
 
@@ -88,12 +98,14 @@ class LsmEngine:
             self._prepare_directory()
         for manifest in self._path.glob("MANIFEST-*"):
             _check_manifest(manifest)
-        access = AccessType.read_only() if read_only else AccessType.read_write()
         self._options = _options(cache_bytes)
+        self._limits = cache_bytes, open_files_max
         self._links = ExitStack()
-        directory = self._links.enter_context(_links_to(self._path)) if read_only else str(self._path)
+        self._lock = SharedLock()  # exclusive while the database is opened again
+        self._numbers: dict[str, int] = {}
+        self._is_open = self._must_reopen = self._is_paused = False
         try:
-            self._db = Rdict(directory, _options(cache_bytes, open_files_max), access_type=access)
+            self._open(read_only)
         except Exception as error:  # rocksdict raises bare Exception
             self._links.close()
             raise EngineDamaged(f"the storage engine in {self._path} does not open: {error}") from error
@@ -106,6 +118,9 @@ class LsmEngine:
         self._compaction.set_exclusive_manual_compaction(False)
         # `btree_position` is that of the last flush with rows for the B-tree (engines.py).
         self._position, self._stamp, self.btree_position = self._read_meta()
+        self.sizes = RecordSizes()
+        with suppress(ReadFailed):  # reads fill the table again
+            self.sizes = RecordSizes(*self.get_many([_SIZES_KEY]))
         self._flushes = 0
 
     @property
@@ -146,11 +161,13 @@ class LsmEngine:
 
     def scan(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         pairs: list[tuple[bytes, bytes]] = []
+        size = 0
         with self._iterate(end) as keys:
             keys.seek(start)
             while keys.valid():
                 pairs.append((keys.key(), keys.value()))
-                if len(pairs) >= limit:
+                size += len(pairs[-1][1])
+                if len(pairs) >= limit or size >= READ_BYTES:
                     break
                 keys.next()
         return pairs
@@ -160,23 +177,33 @@ class LsmEngine:
             return walk_engine(keys, live, start, end, limit, wanted)
 
     def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:
+        if not first and (self._must_reopen or (self._number(_ERRORS) and not self._is_damaged)):
+            self._reopen()  # only before the first slot, because it forgets the ranges that are not flushed
         try:
             with self._iterate(end.to_bytes(2, "big")) as keys:
                 ranges = occupied_ranges(keys, void, first)
         except ReadFailed:  # rows that cannot be read can still be removed
             slots = [slot.to_bytes(2, "big") for slot in range(first, end)]
             ranges = [(slot + low, slot + high) for slot in slots for low, high in void]
-        for low, high in ranges:
-            self._db.delete_range(low, high, self._unlogged)
-        return len(ranges)
+        with self._lock.shared():
+            for low, high in ranges:
+                self._db.delete_range(low, high, self._unlogged)
+        return len(ranges) or self._is_paused  # the failed compaction may have left rows below flushed ranges
 
     def reclaim(self, first: int = 0, end: int = ALL_SLOTS) -> None:
-        self._db.flush()
-        if not self._is_damaged:  # a compaction that meets damage would end all writing, so this space stays in use
-            errors = self._number("rocksdb.background-errors")  # `compact_range` reports none
-            self._db.compact_range(first.to_bytes(2, "big"), end.to_bytes(2, "big"), self._compaction)
-            if self._number("rocksdb.background-errors") > errors:
-                raise FlushFailed(f"a compaction has failed; {self._path / 'LOG'} has the reason")
+        with self._lock.shared():
+            try:
+                self._db.flush()
+                # A compaction that meets damage would end all writing, so this space stays in use.
+                if not self._is_damaged:
+                    errors = self._number(_ERRORS)  # `compact_range` reports none
+                    self._db.compact_range(first.to_bytes(2, "big"), end.to_bytes(2, "big"), self._compaction)
+                    if self._number(_ERRORS) > errors:
+                        raise FlushFailed(f"a compaction has failed; {self._path / 'LOG'} has the reason")
+            finally:
+                if self._is_paused:
+                    self._db.set_options({"disable_auto_compactions": "false"})
+                    self._is_paused = False
 
     def empty(self) -> bool:
         try:
@@ -186,28 +213,61 @@ class LsmEngine:
 
     def snapshot(self, directory: Path) -> None:
         """Makes a directory with hard links to the present SSTables. Raises FlushFailed."""
-        with _flushing():
+        with self._lock.shared(), _flushing():
             Checkpoint(self._db).create_checkpoint(str(directory))
 
     def close(self) -> None:
         """Raises FlushFailed if a compaction has ended all writing."""
-        with _flushing():
+        with self._links, _flushing():
             self._db.close()
-        self._links.close()
 
     def ingest(self, files: Sequence[Path], position: int, stamp: int, btree_position: int) -> None:
         """Take in the files of a flush, all in one step."""
-        self._db.ingest_external_file([str(file) for file in files], self._ingest_options)
+        with self._lock.shared():
+            self._db.ingest_external_file([str(file) for file in files], self._ingest_options)
         self._position, self._stamp, self.btree_position = position, stamp, btree_position
 
     def _number(self, name: str) -> int:
-        return self._db.property_int_value(name) or 0
+        """The event loop asks, too. So it gets the last value while the database is closed, and does not wait."""
+        with self._lock.shared(wait=False) as is_held:
+            if is_held and self._is_open:
+                self._numbers[name] = self._db.property_int_value(name) or 0
+        return self._numbers.get(name, 0)
+
+    def _open(self, read_only: bool) -> None:
+        directory = self._links.enter_context(_links_to(self._path)) if read_only else str(self._path)
+        options = _options(*self._limits)
+        options.set_disable_auto_compactions(self._is_paused)
+        self._db = Rdict(
+            directory, options, access_type=AccessType.read_only() if read_only else AccessType.read_write()
+        )
+        self._is_open = True
+
+    def _reopen(self) -> None:
+        """Compactions pause until `reclaim`: one that began before the void rows are dropped would fill the disk again.
+
+        If the database does not open, it serves reads until the next try.
+        """
+        if shutil.disk_usage(self._path).free < _REOPEN_BYTES:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        with self._lock.exclusive():
+            self._is_open, self._must_reopen, self._is_paused = False, True, True
+            with suppress(FlushFailed):  # it closes, and repeats the error that has stopped it
+                self.close()
+            try:
+                self._remove_half_config()
+                self._open(read_only=False)
+            except Exception:  # rocksdict raises bare Exception
+                self._open(read_only=True)
+                raise
+            self._must_reopen = False
 
     @contextmanager
     def _reading(self) -> Iterator[None]:
         """Raises ReadFailed if the engine cannot read."""
         try:
-            yield
+            with self._lock.shared():
+                yield
         except RecordDamaged as error:
             raise ReadFailed(f"a storage key is damaged: {error}") from error
         except Exception as error:  # rocksdict raises bare Exception
@@ -231,6 +291,9 @@ class LsmEngine:
                 raise ForeignDirectory(f"{self._path} holds {entry.name}, which is no file of a storage engine")
         shutil.rmtree(self._staging, ignore_errors=True)  # of flushes that a crash cut short
         self._staging.mkdir()
+        self._remove_half_config()
+
+    def _remove_half_config(self) -> None:
         config = self._path / _CONFIG
         if config.exists():  # a crash can leave half of it, and rocksdict writes it again at each start
             try:
@@ -280,6 +343,8 @@ class LsmWriter:
         btree_position = btree_position or self._engine.btree_position
         with _flushing():
             self._writer[_META_KEY] = _meta.pack(FORMAT, position, stamp) + btree_position.to_bytes(8, "big")
+            if sizes := self._engine.sizes.encode():
+                self._writer[_SIZES_KEY] = sizes
             for file, writer in self._writers.items():
                 sync_path(file)
                 writer.finish()

@@ -1,0 +1,45 @@
+"""The size of the largest record that each slot has had, so that one call of an engine reads only a few large ones (B4).
+
+RocksDB reads all keys of a call before it returns any, and tells no size beforehand. So each flush saves this table. Records of a
+version that kept none get into it when they are first read, which the Merkle trees do after a start.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.storage.engine import READ_BYTES
+
+UNIT_BYTES = 512 * 1024  # smaller records are limited by their number
+
+
+class RecordSizes:
+    """One byte for each slot, in units."""
+
+    def __init__(self, saved: bytes = b"") -> None:
+        self._units = bytearray(saved.ljust(ALL_SLOTS, b"\0"))
+
+    def encode(self) -> bytes:
+        """Empty if no record was large."""
+        return bytes(self._units.rstrip(b"\0"))
+
+    def note(self, pairs: Iterable[tuple[bytes, bytes]]) -> None:
+        """Takes (storage key, record)."""
+        for key, record in pairs:
+            if len(record) >= UNIT_BYTES:
+                slot = _slot_of(key)
+                self._units[slot] = max(self._units[slot], min(255, len(record) // UNIT_BYTES))
+
+    def first_of(self, keys: Sequence[bytes]) -> Sequence[bytes]:
+        """The keys up to the one with which the records may reach READ_BYTES."""
+        left = READ_BYTES // UNIT_BYTES
+        for count, key in enumerate(keys, 1):
+            left -= self._units[_slot_of(key)]
+            if left <= 0:
+                return keys[:count]
+        return keys
+
+
+def _slot_of(key: bytes) -> int:
+    return int.from_bytes(key[:2], "big") % ALL_SLOTS

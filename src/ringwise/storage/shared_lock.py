@@ -1,0 +1,48 @@
+"""A lock that many threads hold together, or one alone. Python's library has none."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+WAIT_S = 0.5  # for the holders to leave; reads of clients wait meanwhile
+
+
+class SharedLock:
+    def __init__(self) -> None:
+        self._changed = threading.Condition()
+        self._holders = 0
+        self._is_wanted = self._is_exclusive = False
+
+    @contextmanager
+    def shared(self, *, wait: bool = True) -> Iterator[bool]:
+        """Gives whether it is held. Without `wait`, it is not while a thread holds it alone."""
+        with self._changed:
+            while wait and self._is_wanted:
+                self._changed.wait()
+            is_held = not self._is_exclusive
+            self._holders += is_held
+        try:
+            yield is_held
+        finally:
+            with self._changed:
+                self._holders -= is_held
+                if self._is_wanted:
+                    self._changed.notify_all()
+
+    @contextmanager
+    def exclusive(self) -> Iterator[None]:
+        """Raises TimeoutError if a holder stays for long."""
+        with self._changed:
+            self._changed.wait_for(lambda: not self._is_wanted)
+            self._is_wanted = True
+            self._is_exclusive = self._changed.wait_for(lambda: not self._holders, WAIT_S)
+        try:
+            if not self._is_exclusive:
+                raise TimeoutError("the storage engine is busy")
+            yield
+        finally:
+            with self._changed:
+                self._is_wanted = self._is_exclusive = False
+                self._changed.notify_all()
