@@ -22,6 +22,8 @@ from ringwise.sim.scenario import LONG_TURN_MS, MIXES, Scenario
 from ringwise.sim.simulator import run
 from ringwise.storage.replay import Replay
 
+pytestmark = pytest.mark.long
+
 FIRST = len(MIXES)  # the first seed in which all collections are indexed (simulator.run)
 
 MEMBERS = replace(ADDING, mix=ADDING_MEMBERS)

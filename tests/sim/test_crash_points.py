@@ -10,6 +10,7 @@ EVERY = 61  # `python -m ringwise.sim --crash-points` runs all
 
 
 @pytest.mark.parametrize("change", CHANGES)
+@pytest.mark.long
 def test_a_change_ends_and_loses_nothing(change: str) -> None:
     points = crash_points(change, EVERY)
     assert points
@@ -18,6 +19,7 @@ def test_a_change_ends_and_loses_nothing(change: str) -> None:
         assert not report.violations, str(report)
 
 
+@pytest.mark.long
 def test_a_new_owner_that_does_not_log_its_copies_is_found(monkeypatch: Patch) -> None:
     end_step = RecordFetch._end_step
 

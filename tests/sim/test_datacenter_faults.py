@@ -19,6 +19,8 @@ from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import run
 from ringwise.sim.workload import Mix
 
+pytestmark = pytest.mark.long
+
 MIX = Mix(kinds=(("set", 1), ("inspect", 1)), levels=(("local_quorum", 1), ("each_quorum", 1)), keys=30)
 TWO = Scenario(nodes=6, datacenters=2, mix=MIX, faults=("partition", "loss"))
 WITH_NON_OWNERS = replace(TWO, nodes=8)

@@ -64,6 +64,8 @@ from ringwise.storage.purge import Purge
 from ringwise.storage.replay import Replay
 from ringwise.storage.store import Store
 
+pytestmark = pytest.mark.long
+
 KILLS = Scenario(faults=("crash", "crash all", "crash all after a reply", "crash while writing", "break", "partition"))
 WRITES = Mix(kinds=(("set", 3), ("inspect", 1)), levels=(("one", 1), ("quorum", 1)), stampede=0.5, keys=10)
 POWER = Scenario(power=True, work_ms=100.0, faults=("crash all after a reply",), mix=WRITES)

@@ -1,11 +1,19 @@
-"""The check of mixed histories, on histories that are written by hand."""
+"""The check of mixed histories, on histories of a few commands."""
 
 import pytest
 
 from ringwise.sim.checks.last_write import check_last_write
 from ringwise.sim.history import Operation
 
-REPLIES = {"": 1, "0": 0, "nil": None, "refused": Exception("TRYAGAIN"), "unknown": Exception("UNKNOWN")}
+REPLIES = {
+    "": 1,
+    "0": 0,
+    "17": 17,
+    "20": 20,
+    "nil": None,
+    "refused": Exception("TRYAGAIN"),
+    "unknown": Exception("UNKNOWN"),
+}
 
 
 def violations(kind, commands, shown, **options):
@@ -72,3 +80,8 @@ def test_a_key_of_a_cache_may_be_absent_but_not_old_or_partial():
 
 def test_a_key_that_cannot_be_read_is_a_violation():
     assert violations("string", "DEL", REPLIES["refused"]) == ["last"]
+
+
+@pytest.mark.parametrize(("reply", "found"), [("17", []), ("20", ["last"])])
+def test_an_increment_gives_way_to_an_earlier_set_only_if_it_missed_it(reply, found):
+    assert violations("counter", f"INCRBY 1; SET 4; INCRBY 16 > {reply}", b"4") == found

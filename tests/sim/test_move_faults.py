@@ -18,6 +18,8 @@ from ringwise.core.repair.bootstrap import Bootstrap
 from ringwise.sim.network import Quality
 from ringwise.sim.scenario import Scenario
 
+pytestmark = pytest.mark.long
+
 READS_AND_WRITES = replace(WRITES, kinds=(("set", 1), ("inspect", 1)), levels=(("strong", 1),), keys=100, stampede=0.0)
 MOVES = replace(NETWORK, spares=2, faults=("partition", "one way", "loss", "crash"), mix=READS_AND_WRITES)
 # Copying takes some time.

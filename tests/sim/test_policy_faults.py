@@ -28,6 +28,8 @@ from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import run
 from ringwise.sim.workload import POLICIES
 
+pytestmark = pytest.mark.long
+
 PARTITIONS = replace(NETWORK, mix=POLICIES)
 CRASHES = replace(KILLS, mix=POLICIES)
 

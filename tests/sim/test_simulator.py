@@ -13,10 +13,22 @@ from ringwise.sim import quorum_pairs
 from ringwise.sim.nemesis import FAULTS_MIN
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import OPERATIONS_MIN, Report, Simulation, run
+from ringwise.sim.small_ring import small_ring
 from ringwise.sim.workload import FLUSHES, LEVELS
 
 
+@pytest.mark.parametrize(
+    ("seed", "options"),
+    [*((seed, {}) for seed in range(1, 6)), (6, {"linearizable": True}), (7, {"datacenters": True})],
+)
+def test_each_kind_of_history_passes_on_the_small_ring(seed, options):
+    with small_ring():
+        report = run(seed, **options)
+    assert not report.violations and report.counts, str(report)
+
+
 @pytest.mark.parametrize("seed", range(1, 7))
+@pytest.mark.long
 def test_a_history_passes_and_counts(seed: int) -> None:
     report = run(seed)
     assert not report.violations, str(report)
@@ -26,6 +38,7 @@ def test_a_history_passes_and_counts(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(1, 7))
+@pytest.mark.long
 def test_a_history_with_flushes_passes_and_counts(seed: int) -> None:
     scenario = Scenario(
         nodes=(3, 5)[seed % 2],
@@ -46,6 +59,7 @@ def test_a_history_with_flushes_passes_and_counts(seed: int) -> None:
 @pytest.mark.parametrize(
     "pair", [(r, w) for r in (1, 2, 3) for w in (1, 2, 3)], ids=lambda pair: "r{},w{}".format(*pair)
 )
+@pytest.mark.long
 def test_reads_are_stale_exactly_where_quorums_need_not_meet(pair: tuple[int, int]) -> None:
     stale = 0
     for seed in range(1, 7):
@@ -68,6 +82,7 @@ def test_clients_and_nodes_agree_on_levels() -> None:
 
 
 @pytest.mark.parametrize("history", ["--seed=11", "--crash-point=join"])
+@pytest.mark.long
 def test_a_seed_is_the_same_history_under_any_hash_seed(history: str) -> None:
     """In seed 11, the bytes of a message depend on the order of an immutable map. In the other history, slots move."""
     command = [sys.executable, "-m", "ringwise.sim", history, "--trace"]
@@ -78,11 +93,13 @@ def test_a_seed_is_the_same_history_under_any_hash_seed(history: str) -> None:
     assert len(traces) == 1
 
 
+@pytest.mark.long
 def test_other_seeds_are_other_histories() -> None:
     small = Scenario(faults=("break",))
     assert run(1, small).digest != run(2, small).digest
 
 
+@pytest.mark.long
 def test_a_failing_history_shows_what_happened_and_how_to_repeat_it(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -106,6 +123,7 @@ def test_the_command_prints_every_event_on_request(capsys: pytest.CaptureFixture
     assert all("k3" in line for line in output.splitlines() if "Write(" in line)
 
 
+@pytest.mark.long
 def test_the_command_runs_seeds_in_processes(capsys: pytest.CaptureFixture[str]) -> None:
     assert command.main(["--seeds", "2", "--jobs", "2"]) == 0
     output = capsys.readouterr().out
@@ -144,5 +162,6 @@ def test_a_long_run_goes_on_where_it_stopped(tmp_path: Path, capsys: pytest.Capt
         619,  # a node in bootstrap did not trust its clock after it was set right, because no write showed it the time
     ],
 )
+@pytest.mark.long
 def test_seeds_that_found_a_bug(seed: int) -> None:
     assert run(seed, nodes=5).violations == []

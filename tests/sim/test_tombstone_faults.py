@@ -22,6 +22,8 @@ from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import Simulation, run
 from ringwise.sim.workload import DELETIONS, Mix
 
+pytestmark = pytest.mark.long
+
 COLLECTION = Scenario(
     nodes=5,
     hints=True,

@@ -1,0 +1,67 @@
+"""Mixed histories pass, and random ones find a lost write when its remedy is taken out."""
+
+import pytest
+
+from ringwise.core.cluster import ring
+from ringwise.core.operations.strings import DeleteUnseen
+from ringwise.core.repair.anti_entropy import PeerRepair
+from ringwise.core.replica.eviction import Eviction
+from ringwise.core.replica.late_writes import LateWrites
+from ringwise.sim import __main__ as command
+from ringwise.sim.mixed import MixedSimulation, run_mixed
+from ringwise.storage import backup
+
+
+def late_writes_are_dropped(patch):
+    patch.setattr(LateWrites, "keep", lambda self, _rkey, state: self._dots.retire(state))
+
+
+def a_del_that_finds_nothing_writes_nothing(patch):
+    patch.setattr(DeleteUnseen, "apply", lambda _self, _dots, record, *_: record)
+
+
+def a_cache_that_missed_writes_keeps_its_keys(patch):
+    patch.setattr(Eviction, "evict_slot", lambda _self, _prefix, _slot, then: then())
+    patch.setattr(PeerRepair, "_caches", property(lambda _: None, lambda *_: None), raising=False)
+
+
+def a_restore_takes_one_copy(patch):
+    patch.setattr(backup, "merge_copies", lambda copies, *_: next(iter(copies.values()), b""))
+
+
+@pytest.mark.parametrize(
+    ("fault", "feature", "check"),
+    [
+        (late_writes_are_dropped, "nodes", "last"),
+        (a_del_that_finds_nothing_writes_nothing, "data centres", "last"),
+        (a_cache_that_missed_writes_keeps_its_keys, "memory, 3 hints", "last: memory"),
+        pytest.param(a_restore_takes_one_copy, "backup", "restored", marks=pytest.mark.long),
+    ],
+)
+def test_random_seeds_find_a_planted_fault(fault, feature, check, monkeypatch):
+    seeds = (seed for seed in range(1, 300) if feature in MixedSimulation(seed).report().scenario)
+    with monkeypatch.context() as patch:
+        fault(patch)
+        seed = next((seed for seed in seeds if any(each.startswith(check) for each in run_mixed(seed).violations)), 0)
+    assert seed, "no seed finds it"
+    assert not run_mixed(seed).violations, "the seed fails without the fault, too"
+
+
+@pytest.mark.parametrize("seed", range(1, 9))
+def test_a_mixed_history_passes_and_counts(seed):
+    report = run_mixed(seed)
+    assert not report.violations and report.counts, str(report)
+
+
+def test_a_history_leaves_nothing_behind_in_its_process():
+    first, other, again = (run_mixed(seed).digest for seed in (1, 2, 1))
+    assert first == again != other
+    assert (ring.SLOTS, ring.slot_of(b"foo")) == (16384, 12182)
+
+
+def test_the_command_prints_the_history_of_a_failing_key(monkeypatch, capsys):
+    monkeypatch.setattr("ringwise.core.operations.strings.delete_present", lambda *_: None)
+    a_del_that_finds_nothing_writes_nothing(monkeypatch)
+    assert command.main(["--mixed", "--seed", "1"]) == 1
+    _, _, story = capsys.readouterr().out.partition("what happened")
+    assert ": DEL " in story and "fault: " in story and "--seed 1 --mixed" in story
