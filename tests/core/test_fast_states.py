@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from tests.core.cluster import Heard
-from tests.core.moves import FORGETFUL, KEY, NEW, OLD, Moves
+from tests.core.moves import FORGETFUL, KEY, NEW, OLD, SLOT, Moves
+from tests.core.test_bucket_rules import create, view
 from tests.core.test_replace import lose
 
+from ringwise.core.cluster.bucket_rules import Settings
 from ringwise.core.consistency import LINEARIZABLE, STRONG
 from ringwise.core.operations.change import NX
 
@@ -43,3 +45,30 @@ def test_a_new_node_does_not_vote_for_a_first_state_that_it_has_only_copied():
     cluster.until(lambda: not a.topology.bootstrapping)
     cluster.split(b)
     assert cluster.shows(OLD, a, LINEARIZABLE)
+
+
+def test_an_owner_does_not_take_such_a_state_for_its_damaged_record():
+    cluster = accepted_by_one()
+    a, b, c = cluster.owners
+    rkey = c.bucket.row_key(KEY)
+    c.store.damaged.add(rkey)
+    c.loader.load(SLOT, rkey, lambda: None, lambda _: None)
+    c.store.loaded()
+    cluster.until(lambda: not c.store.damaged)
+    cluster.split(b)
+    assert cluster.shows(OLD, a, LINEARIZABLE)
+
+
+def test_two_of_five_owners_do_not_outvote_a_write_that_three_have():
+    cluster, heard = Moves(5, FORGETFUL), Heard()
+    create(cluster, "own", Settings(n=5))
+    slot = view(cluster.nodes[0], "own").bucket.slot_of(KEY)
+    a, b, c, d, e = (cluster.by_id[owner] for owner in cluster.nodes[0].topology.owners[slot])
+    cluster.split(a, b)
+    assert cluster.write(view(c, "own"), OLD, STRONG)
+    cluster.heal()
+    cluster.pass_time(10)
+    view(a, "own").update(KEY, "set_if", (NX, b"", NEW, 0, 0, 0), LINEARIZABLE, heard, 0)
+    cluster.step(a)
+    cluster.split(d, e)
+    assert cluster.is_acknowledged(heard) and cluster.shows(OLD, view(a, "own"), LINEARIZABLE)

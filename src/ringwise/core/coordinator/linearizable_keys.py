@@ -337,7 +337,8 @@ class Registers(NodeProtocol):
 
     def _has_all_owners(self, key: PendingKey) -> bool:
         replicas = self._topology.in_scope(self._topology.owner_set[key.slot], self._first_scope(key))
-        return not replicas.special and all(map(self._peers.is_up, replicas.owners))
+        may_begin = not replicas.special and registers.may_begin_fast(len(replicas.owners))
+        return may_begin and all(map(self._peers.is_up, replicas.owners))
 
     def _first_scope(self, key: PendingKey) -> int:
         """V10: an ordinary key may have writes that only one data centre knows, and each one must stop taking more."""

@@ -9,6 +9,7 @@ So reads at `strong` and `all` never go back to an older value.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import reduce
 from typing import NamedTuple
 
 from ringwise.core.coordinator.linearizable_keys import Registers
@@ -16,7 +17,7 @@ from ringwise.core.coordinator.read_batch import Names, ReadBatch
 from ringwise.core.data import deltas, versions
 from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed, is_excerpt
 from ringwise.core.data.keys import key_of
-from ringwise.core.data.register import is_register
+from ringwise.core.data.register import NO_BALLOT, Register, decode, is_fast, is_register, votes_needed
 from ringwise.core.errors import Failure, ReadNotAnswered
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import NULL_SINK, NullSink, Sink
@@ -63,6 +64,8 @@ class ReadRepair(NodeProtocol):
         merge = versions.copy_merge if batch.level is None else versions.merge  # S4: the record of this node was lost
         for other in others:
             record = merge(record, other)
+        if batch.level is None:
+            record = _without_failed_state(record, others, len(batch.replicas.owners))
         if is_register(record) and not (batch.level is None or position in batch.raw):  # V10
             sink.found_linearizable(index)
             self._registers.read(key_of(rkey), sink, index, batch.bucket, ordered=False)
@@ -108,6 +111,17 @@ class ReadRepair(NodeProtocol):
             len(kept) > REMOTE_COLLECTIONS_MAX or sum(each.memory_size for each in kept.values()) > REMOTE_BYTES_MAX
         ):
             del kept[next(iter(kept))]
+
+
+def _without_failed_state(record: bytes, others: list[bytes], owners: int) -> bytes:
+    """R7: a fast state in the place of a lost record counts as a vote. So it is left out if too many owners cannot accept it."""
+    fast, theirs = decode(record), list(map(decode, others))
+    if not is_fast(fast.accepted):
+        return record
+    refusing = [each.ordinary for each in theirs if not versions.covers(fast.base, each.ordinary)]
+    if owners - len(refusing) >= votes_needed(fast.accepted, owners):
+        return record
+    return Register(fast.promised, NO_BALLOT, reduce(versions.merge, refusing, fast.base)).encode()
 
 
 def _confirms(batch: ReadBatch, position: int, others: list[bytes]) -> bool:

@@ -105,6 +105,15 @@ def votes_needed(ballot: bytes, owners: int) -> int:
     return owners - (majority - 1) // 2 if is_fast(ballot) else majority
 
 
+def may_begin_fast(owners: int) -> bool:
+    """Whether a fast state is certain to fail if it lacks a write that a majority has.
+
+    With five owners, two may accept it, and two others be absent from the next round, which then has to go on from it.
+    """
+    majority = owners // 2 + 1
+    return 2 * (owners - majority) < owners - (majority - 1) // 2
+
+
 def is_register(record: bytes) -> bool:
     """Whether the key is linearizable. HOT"""
     return record[_FORM] == b"\x08"

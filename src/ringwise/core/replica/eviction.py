@@ -58,7 +58,9 @@ class Eviction(NodeProtocol):
 
     def may_lack_upto(self, slot: int) -> int:
         """No key with a greater stamp is absent from this slot because it was evicted."""
-        return max(self._stamps.get(slot, 0), self._unknown_upto)
+        return max(
+            self._stamps.get(slot, 0), min(self._unknown_upto, self._clock.last)
+        )  # V7: it may have been set back
 
     def may_be_overwritten(self, slot: int, record: bytes) -> bool:
         """Whether this node has evicted a later write, which may have been of the same key."""
