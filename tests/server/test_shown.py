@@ -90,7 +90,10 @@ def test_nothing_is_kept_when_the_turn_has_ended(looked: list[bytes]) -> None:
 @pytest.mark.parametrize(
     ("between", "as_well"),
     [
-        (lambda many: many[0].session.receive(request("ZADD", "z", "0", "first")), b"*1\r\n$5\r\nfirst\r\n"),
+        (
+            lambda many: Connection(many[0].node).session.receive(request("ZADD", "z", "0", "first")),
+            b"*1\r\n$5\r\nfirst\r\n",
+        ),
         (lambda many: many[1].session.set_protocol(3), b"*1\r\n$1\r\na\r\n"),
         (lambda many: setattr(many[1].node.now, "wall_ms", many[1].node.now.wall_ms + 1), b"*1\r\n$1\r\na\r\n"),
     ],

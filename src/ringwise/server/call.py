@@ -121,6 +121,13 @@ class CommandTable:
         command = self.find(arguments[0])
         return command.keys_of(arguments) if command is not None else []
 
+    def only_reads(self, arguments: Request) -> bool:
+        """Whether a command line reads keys, and changes none."""
+        command = self.find(arguments[0])
+        if command is not None and command.name == "rw.at" and len(arguments) > 2:
+            command = self.find(arguments[2])
+        return command is not None and "readonly" in command.flags
+
     def is_barrier(self, arguments: Sequence[bytes]) -> bool:
         """Whether a command line waits until everything before it on the connection is answered."""
         command = self.find(arguments[0])

@@ -7,7 +7,8 @@
 Results fill the slots in any order, and the replies are written in the order of the requests (B2). The hot path, plain `SET` and
 `GET`, creates no object for an operation: the batch is the sink, and the index names the slot (bench/session.py measures it).
 
-In three cases a connection waits. What the client sends next then stays in the backlog, and its socket is not read:
+In four cases a connection waits. What the client sends next then stays in the backlog, and its socket is not read:
+* B1: a write of a key with an unanswered read of this connection, which the write could overtake by way of a third node;
 * B2: a command on a key with an unfinished multi-phase operation (DEL, SET ... GET) of this connection;
 * a barrier: WAIT and commands that change the form of replies (HELLO, RESET) wait until everything before is answered;
 * the window: it limits how many operations are unanswered at once; and none begins while the client does not read.
@@ -80,6 +81,8 @@ class Session(Client):
         self._resume_reading = resume_reading
         self._batches: deque[ReplyBatch] = deque()
         self._open = 0  # slots in batches
+        self._answered = 0  # the number of the first batch in `_batches`
+        self._reading: dict[bytes, int] = {}  # by key: the number of the last batch that reads it
         self._backlog: deque[Request] = deque()
         self._client_is_slow = False  # it does not read its replies
         self._is_reading = True
@@ -132,6 +135,7 @@ class Session(Client):
         batches = self._batches
         if len(batches) == 1 and None not in batches[0].replies:
             replies = batches.pop().replies
+            self._reading.clear()
             self._open -= len(replies)
             data = b"".join(replies)  # type: ignore[arg-type]
         else:
@@ -157,6 +161,11 @@ class Session(Client):
             parts.append(b"".join(replies))  # type: ignore[arg-type]
             batches.popleft()
             self._open -= len(replies)
+            self._answered += 1
+        if not batches:
+            self._reading.clear()
+        elif len(parts) > 1 and len(self._reading) > 2 * WINDOW_MAX:
+            self._reading = {key: number for key, number in self._reading.items() if number >= self._answered}
         return b"".join(parts)
 
     def pause_writing(self) -> None:
@@ -190,6 +199,7 @@ class Session(Client):
         put, get, written = node.put, node.get, self.written.append
         key_max, value_max = self._key_max, self._value_max
         level = self.level
+        reading, number = self._reading, self._answered + len(self._batches) - 1
         index = 0
         for arguments in requests:
             name = arguments[0]
@@ -197,18 +207,25 @@ class Session(Client):
             if count == 2 and (name == b"GET" or name == b"get"):
                 key = arguments[1]
                 if 0 < len(key) <= key_max:
+                    reading[key] = number
                     get(key, level, batch, index)
                     index += 1
                     continue
             elif count == 3 and (name == b"SET" or name == b"set"):
                 key = arguments[1]
                 value = arguments[2]
-                if 0 < len(key) <= key_max and len(value) <= value_max:
+                if 0 < len(key) <= key_max and len(value) <= value_max and not (reading and key in reading):
                     written(key)
                     put(key, value, level, batch, index)
                     index += 1
                     continue
             if self._must_wait(arguments, batch, index):
+                self._put_back(requests, batch, index)
+                break
+            if self._table.only_reads(arguments):
+                for key in self._table.keys_of(arguments):
+                    reading[key] = number
+            elif reading and self._follows_read(arguments):
                 self._put_back(requests, batch, index)
                 break
             self.clients.looked_up_total += 1
@@ -248,6 +265,11 @@ class Session(Client):
 
     def _must_wait(self, arguments: Request, batch: ReplyBatch, index: int) -> bool:
         return (index > 0 or self._batches[0] is not batch) and self._table.is_barrier(arguments)
+
+    def _follows_read(self, arguments: Request) -> bool:
+        """Whether a key of this command has an unanswered read. MULTI may be about any key."""
+        keys = self._reading if arguments[0].lower() == b"multi" else self._table.keys_of(arguments)
+        return any(self._reading.get(key, -1) >= self._answered for key in keys)
 
     def _put_back(self, requests: list[Request], batch: ReplyBatch, index: int) -> None:
         self._backlog.extendleft(reversed(requests[index:]))

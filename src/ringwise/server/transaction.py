@@ -144,13 +144,24 @@ def exec_(call: Call) -> None:
 class TransactionBatch(ReplyBatch):
     """The reply slots of a batch. It runs each command when those before it on the same keys are answered (B2)."""
 
-    __slots__ = ("_call", "_commands", "_last_is_barrier", "_next", "_resumes", "_room", "_running", "_unanswered")
+    __slots__ = (
+        "_call",
+        "_commands",
+        "_last_is_barrier",
+        "_next",
+        "_reads",
+        "_resumes",
+        "_room",
+        "_running",
+        "_unanswered",
+    )
 
     def __init__(self, call: Call, commands: list[Request]) -> None:
         super().__init__(call.client, len(commands))
         self._call = call
         self._commands = commands
         self._next = 0
+        self._reads: dict[bytes, list[int]] = {}  # by key: the commands that read it
         self._unanswered = len(commands)
         self._room = REPLY_BYTES_MAX
         self._running = False
@@ -175,7 +186,13 @@ class TransactionBatch(ReplyBatch):
             under_way = self._next - len(self._commands) + self._unanswered
             if under_way >= UNDER_WAY_MAX or (under_way and (barrier or self._last_is_barrier)):
                 break
-            if client.is_updating(table.keys_of(arguments)):
+            keys = table.keys_of(arguments)
+            if client.is_updating(keys):
+                break
+            if table.only_reads(arguments):
+                for key in keys:
+                    self._reads.setdefault(key, []).append(self._next)
+            elif self._reads and any(map(self._is_being_read, keys)):
                 break
             self._last_is_barrier = barrier
             self._next += 1
@@ -188,6 +205,13 @@ class TransactionBatch(ReplyBatch):
         if not self._unanswered:
             self._call.reply(b"*%d\r\n" % len(self.replies) + b"".join(self.replies))  # type: ignore[arg-type]
 
+    def _is_being_read(self, key: bytes) -> bool:
+        """B1: a write waits for earlier reads of its key."""
+        reads = self._reads.get(key)
+        while reads and self.replies[reads[-1]] is not None:
+            reads.pop()
+        return bool(reads)
+
     def _resume(self) -> None:
         self._resumes = False
         self.run_ready()
@@ -199,15 +223,11 @@ class TransactionBatch(ReplyBatch):
             if reply.startswith(REPEATS_BATCH) and len(self._commands) > 1:
                 reply = REFUSED_ALONE + reply[1:]
         elif self._room < 0 and len(reply) > len(TOO_LONG):  # errors and short replies are kept: they tell outcomes
-            reply = TOO_LONG_WRITTEN if self._writes(self._commands[index]) else TOO_LONG
+            reply = TOO_LONG if self._call.table.only_reads(self._commands[index]) else TOO_LONG_WRITTEN
         self.replies[index] = reply
         self._unanswered -= 1
         self.client.begin_update([b""])  # a command of the batch that held back all others has just ended that
         self.run_ready()
-
-    def _writes(self, arguments: Request) -> bool:
-        command = self._call.table.find(arguments[2] if arguments[0].lower() == b"rw.at" else arguments[0])
-        return command is not None and "readonly" not in command.flags
 
     def stored(self, index: int, record: bytes) -> None:
         self.fill(index, OK)

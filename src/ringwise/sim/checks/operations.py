@@ -286,15 +286,7 @@ def _check_pipelines(key: KeyHistory) -> Iterator[Violation]:
                     yield key.violation("order", f"{reading} misses {write}, which was sent before it", write, reading)
             # In this bucket, a read writes the merged value, and shows the state after that, which later writes may be in.
             elif write.value in reading.siblings and bucket_of(key.key) != MERGED:
-                # A read of another client may have brought the write to an owner before the owner got the question (B1).
-                alone = all(
-                    other.client == reading.client
-                    or other.began_ms > reading.ended_ms
-                    or 0 < other.ended_ms < reading.began_ms
-                    for other in key.operations
-                )
-                if alone:
-                    yield key.violation("order", f"{reading} shows {write}, which was sent after it", write, reading)
+                yield key.violation("order", f"{reading} shows {write}, which was sent after it", write, reading)
 
 
 def _check_scans(key: KeyHistory) -> Iterator[Violation]:
