@@ -51,6 +51,21 @@ def test_the_later_of_a_write_and_a_del_shows(write, is_deleted_last):
     assert (healed(scene) is None) == is_deleted_last
 
 
+@pytest.mark.parametrize("size", [1, 5000])
+@pytest.mark.parametrize(("add", "read"), [("set_add", versions.members), ("hash_set", versions.fields)])
+def test_an_unseen_member_stays_deleted_when_the_key_begins_anew(add, read, size):
+    scene = Moves(3)
+    near, _, far = scene.owners
+    scene.split(far)
+    run(scene, far, add, SIZE, b"old", b"old")
+    run(scene, near, "delete")
+    run(scene, near, add, SIZE, b"n" * size, b"n" * size)
+    healed(scene)
+    near.get(KEY, ALL, heard := Heard(), 0)
+    scene.until(lambda: heard.outcomes)
+    assert list(read(heard.outcomes[0][1], scene.wall_ms)) == [b"n" * size]
+
+
 @pytest.mark.parametrize("order", [1, -1])
 def test_the_later_of_two_sets_in_one_millisecond_wins(order):
     scene = Moves()

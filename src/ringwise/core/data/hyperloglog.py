@@ -26,8 +26,8 @@ from functools import reduce
 from math import floor, inf, sqrt
 from struct import Struct
 
-from ringwise.core.data.counter import EXPIRY, age_key, collection_expiry, deleted_stamp, has_expired
-from ringwise.core.data.or_set import MARK, expired_stamp
+from ringwise.core.data.counter import EXPIRY, age_key, collection_expiry, has_expired
+from ringwise.core.data.or_set import MARK, deleted_below, expired_stamp
 from ringwise.core.data.record import Sibling
 
 ESTIMATE = "\0p"  # for Philippe Flajolet, as in PFADD
@@ -258,7 +258,7 @@ def _registers_of(value: bytes) -> bytes:
 def unexpired(siblings: Sequence[Sibling], wall_ms: int) -> list[Sibling]:
     """The versions of a HyperLogLog that have not expired."""
     versions = [each for each in siblings if each.content_type == ESTIMATE]
-    expired_below = max(expired_stamp(siblings, wall_ms), deleted_stamp(siblings)) if versions else 0
+    expired_below = max(expired_stamp(siblings, wall_ms), deleted_below(siblings)) if versions else 0
     return [each for each in versions if each.stamp >= expired_below]
 
 
@@ -274,9 +274,11 @@ def as_version(siblings: Sequence[Sibling], wall_ms: int) -> Sibling | None:
 
 
 def replaced_versions(siblings: Sequence[Sibling], wall_ms: int) -> list[Sibling]:
-    """The versions that a write covers: all but the present expiry, and marks, in which other types keep a cut."""
+    """The versions that a write covers: all but the present expiry, the last DEL, and marks, in which other types keep a cut."""
+    deleted = deleted_below(siblings)
     return [
         each
         for each in siblings
         if not (each.content_type == MARK or (each.content_type == EXPIRY and not has_expired(each.expiry_ms, wall_ms)))
+        and not (each.tombstone and each.stamp == deleted)
     ]

@@ -227,7 +227,7 @@ class Fields(Members):
             else:
                 self.obsolete.append(each)
         values = [counters.cut_of_value(each) for each in self.obsolete if is_value(each)]
-        if values:
+        if values or self.marks:
             self._drop_deleted(by_name)
         self.cut = max([expired_below, *values, *map(cut_of_mark, self.marks)])
         if self.cut:
@@ -336,12 +336,6 @@ class Fields(Members):
         last = max((each.stamp for each in shown), default=0)
         return max((each for each in shown if each.stamp == last), key=age_key, default=None)
 
-    def mark(self, *, always: bool = False) -> tuple[list[tuple[str, bytes]], list[Sibling]]:
-        """(a version that keeps the cut, the marks that it replaces); nothing if a mark has this cut already."""
-        if not always and (not self.cut or any(cut_of_mark(each) == self.cut for each in self.marks)):
-            return [], []
-        return [(MARK, cut_value(self.cut))], self.marks
-
 
 class LazyMapping(Mapping[bytes, V]):
     """The values or scores of a large collection, each computed when it is asked for."""
@@ -370,11 +364,6 @@ class LazyMapping(Mapping[bytes, V]):
 
     def __iter__(self) -> Iterator[bytes]:
         return iter(self.fields)
-
-
-def cut_value(cut: int) -> bytes:
-    """The value of a mark that keeps a cut."""
-    return cut.to_bytes(8, "big") if cut else b""
 
 
 def as_text(kind: Kind, version: Sibling) -> bytes:

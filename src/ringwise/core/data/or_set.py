@@ -7,7 +7,8 @@ This is the set of Bieniusa et al. 2012, which needs no tombstones for members. 
 additions, so one that is in the context and not alive was removed. Sets merge like any siblings (V1).
 
 A removal leaves a *mark*, which replaces earlier marks, so that the greatest stamp of the record does not fall. Hashes and sorted
-sets also keep a cut in it (core/data/or_map.py).
+sets also keep a cut in it (core/data/or_map.py). A write that replaces the tombstone of a DEL keeps its stamp in a mark, behind
+the cut, so that earlier members which arrive later stay deleted.
 
 When a register has passed (core/data/counter.py), members with earlier stamps have expired. The next `SADD` covers them.
 """
@@ -23,6 +24,7 @@ from ringwise.core.hybrid_clock import stamp_above, stamp_at
 
 MEMBER = "\0s"
 MARK = "\0S"
+_STAMP_BYTES = 8
 
 
 class Rows(Protocol):
@@ -67,13 +69,13 @@ class Members:
                 self.registers.append(each)
             else:
                 self.obsolete.append(each)
-        if self.obsolete:
+        if self.obsolete or self.marks:
             self._drop_deleted(by_name)
         self.obsolete += obsolete_registers(self.registers, bool(by_name), wall_ms)
 
     def _drop_deleted(self, by_name: dict[bytes, list[Sibling]]) -> None:
         """A DEL also deletes earlier members that it has not seen."""
-        if stamp := deleted_stamp(self.obsolete):
+        if stamp := deleted_below([*self.obsolete, *self.marks]):
             self._drop(by_name, lambda version: version.stamp < stamp)
 
     def _drop(self, by_name: dict[bytes, list[Sibling]], is_void: Callable[[Sibling], bool]) -> None:
@@ -87,8 +89,10 @@ class Members:
 
     @classmethod
     def of_rows(cls, rows: Rows, wall_ms: int) -> Self | None:
-        """The same for a large collection, without a look at its members; None if some of them have expired."""
-        if rows.others and (not rows.is_pure or expired_stamp(rows.others, wall_ms) > rows.oldest_stamp):
+        """The same for a large collection, without a look at its members; None if some of them have expired or were deleted."""
+        if rows.others and (
+            not rows.is_pure or max(expired_stamp(rows.others, wall_ms), deleted_below(rows.others)) > rows.oldest_stamp
+        ):
             return None
         members = cls.__new__(cls)
         members.by_name = rows.rows
@@ -96,6 +100,13 @@ class Members:
         members.registers = [each for each in rows.others if each.content_type == EXPIRY]
         members.obsolete = obsolete_registers(members.registers, True, wall_ms)
         return members
+
+    def mark(self, cut: int = 0, *, always: bool = False) -> tuple[list[tuple[str, bytes]], list[Sibling]]:
+        """(a version that keeps the cut and the last DEL, the marks that it replaces); nothing if a mark has them already."""
+        value = mark_value([*self.obsolete, *self.marks], cut) if cut or self.obsolete or always else b""
+        if not always and (not value or any(each.value == value for each in self.marks)):
+            return [], []
+        return [(MARK, value)], self.marks
 
     def exists(self) -> bool:
         """Whether the set has any member."""
@@ -115,7 +126,21 @@ def expired_stamp(siblings: Iterable[Sibling], wall_ms: int) -> int:
 
 def cut_of_mark(mark: Sibling) -> int:
     """The cut that a hash or a sorted set keeps in a mark (core/data/or_map.py), or 0."""
-    return int.from_bytes(mark.value, "big")
+    return int.from_bytes(mark.value[:_STAMP_BYTES], "big")
+
+
+def deleted_below(siblings: Sequence[Sibling]) -> int:
+    """The stamp of the last DEL, from its tombstone or from a mark; or 0."""
+    kept = [int.from_bytes(each.value[_STAMP_BYTES:], "big") for each in siblings if each.content_type == MARK]
+    return max([deleted_stamp(siblings), *kept])
+
+
+def mark_value(replaced: Sequence[Sibling], cut: int = 0) -> bytes:
+    """The value of a mark in the place of these versions."""
+    cut = max([cut, *(cut_of_mark(each) for each in replaced if each.content_type == MARK)])
+    if deleted := deleted_below(replaced):
+        return cut.to_bytes(_STAMP_BYTES, "big") + deleted.to_bytes(_STAMP_BYTES, "big")
+    return cut.to_bytes(_STAMP_BYTES, "big") if cut else b""
 
 
 def as_version(siblings: Sequence[Sibling], wall_ms: int) -> Sibling | None:

@@ -49,7 +49,7 @@ def _is_valid(version: Sibling) -> bool:
     if counter.is_value(version) or role in _WITH_ANY_VALUE:
         return True
     if role == or_set.MARK:
-        return len(value) <= _CUT_BYTES
+        return len(value) <= _CUT_BYTES or len(value) == 2 * _CUT_BYTES
     if role == hyperloglog.ESTIMATE:
         return hyperloglog.is_valid(value)
     if role == counter.CONTRIBUTION:

@@ -121,7 +121,7 @@ class Forget(Change, frozen=True):
         if not any(is_value(each) and versions.is_live(each, wall_ms) for each in unseen(siblings, DotSet(self.seen))):
             return dots.write(record, Write(b"", tombstone=True, context=self.seen), stamp)
         marks = [each for each in siblings if each.content_type == sets.MARK]
-        cut = max((mark.value for mark in marks), default=b"")
+        cut = sets.mark_value(marks)
         mark = Write(cut, content_type=sets.MARK, context=versions.context_with_versions(self.seen, marks))
         return dots.write(record, mark, stamp)
 

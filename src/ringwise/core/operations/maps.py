@@ -101,7 +101,7 @@ def _write_entries(
 ) -> bytes:
     """Writes an entry for each field, which replaces the known versions of it."""
     kind = fields.kind
-    added, marks = fields.mark()
+    added, marks = fields.mark(fields.cut)
     replaced = [*fields.obsolete, *marks]
     for name, payload in payloads.items():
         entry, covered = fields.replaced_by(name, payload)
@@ -172,7 +172,7 @@ def _contribute(
     """Writes this actor's contribution to a field. It replaces the last ones, whose amounts `total` adds to the new one."""
     field, kind = fields.of(name), fields.kind
     own = field.of_actor(dots.last_actor(record))
-    added, marks = fields.mark()
+    added, marks = fields.mark(fields.cut)
     amounts = [maps.amount_of(each) for each in last_of_each_actor(own)]
     added.append((kind.contribution, pack_field(name, field.tag + total(amounts))))
     replaced = [*fields.obsolete, *marks, *own]
@@ -197,7 +197,7 @@ class RemoveFields(Change, frozen=True):
             replaced += fields.registers
         added = [(kind.removal, pack_field(name)) for name, field in removed.items() if field.was_added_to]
         if not added:  # a mark, because the greatest stamp must not fall
-            added, marks = fields.mark(always=True)
+            added, marks = fields.mark(fields.cut, always=True)
             replaced += marks
         return dots.write_each(record, added, covering(replaced), stamp)
 
@@ -219,7 +219,11 @@ class StoreAll(Change, frozen=True):
                 if versions.visible_version(record, wall_ms)
                 else record
             )
-        added = [(sets.MARK, maps.cut_value(versions.max_stamp(record)))] if record else []
+        added = (
+            [(sets.MARK, sets.mark_value(versions.living_versions(record), versions.max_stamp(record)))]
+            if record
+            else []
+        )
         added += [(self.entry, maps.entry_of(name, payload)) for name, payload in dict(self.items).items()]
         changed = dots.write_each(record, added, versions.context_of(record), stamp)
         return check_size(changed, self.bytes_max, maps.KINDS[self.entry].noun)

@@ -26,7 +26,10 @@ class AddMembers(Change, frozen=True):
         added = [(sets.MEMBER, member) for member in dict.fromkeys(self.members) if member not in present.by_name]
         if not added:
             return with_confirmation(record, self.members)
-        changed = check_size(dots.write_each(record, added, covering(present.obsolete), stamp), self.bytes_max)
+        mark, marks = present.mark()
+        changed = check_size(
+            dots.write_each(record, mark + added, covering(present.obsolete + marks), stamp), self.bytes_max
+        )
         return with_confirmation(changed, [member for member in self.members if member in present.by_name])
 
     def then(self, later: Change) -> Change | None:
@@ -48,7 +51,7 @@ class RemoveMembers(Change, frozen=True):
         replaced = [version for member in removed for version in present.by_name[member]]
         if len(removed) == len(present.by_name):  # a later set under this key begins without an expiry
             replaced += present.registers
-        cut = max((mark.value for mark in present.marks), default=b"")
+        cut = sets.mark_value(present.marks)
         return dots.write_each(record, [(sets.MARK, cut)], covering([*replaced, *present.marks]), stamp)
 
 
@@ -66,6 +69,8 @@ class StoreMembers(Change, frozen=True):
                 else record
             )
         added = [(sets.MEMBER, member) for member in dict.fromkeys(self.members)]
+        if sets.deleted_below(replaced := versions.living_versions(record)):
+            added.insert(0, (sets.MARK, sets.mark_value(replaced)))
         return check_size(dots.write_each(record, added, versions.context_of(record), stamp), self.bytes_max)
 
 
