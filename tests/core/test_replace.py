@@ -21,7 +21,7 @@ from ringwise.core.node import Node
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import decode
 from ringwise.core.topology_requests import LostMember
-from ringwise.server.commands.cluster import ranges
+from ringwise.server.cluster_map import ClusterMap
 from ringwise.wire.frame import FrameReader
 
 LIVE = BucketIncarnation(0, 1)
@@ -224,7 +224,7 @@ def test_a_node_in_bootstrap_coordinates_no_writes(monkeypatch: pytest.MonkeyPat
     assert isinstance(pages[0], Page) and isinstance(pages[1], Page)
     named, mine = sorted((page for page in pages if isinstance(page, Page)), key=lambda page: -len(page.found))
     assert len(named.found) == 4 and not mine.found
-    assert all(new.id not in owners for _, _, owners in ranges(cluster.nodes[0]))
+    assert all(new.id not in owners for _, _, owners in ClusterMap(cluster.nodes[0]).ranges())
 
 
 @pytest.mark.parametrize("level", [STRONG, QUORUM])

@@ -13,14 +13,10 @@ from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.consistency import LOCAL
 from ringwise.core.gossip.packets import State
 from ringwise.server.call import Call
-from ringwise.server.cluster_map import ClusterMap, Range, cluster_port
+from ringwise.server.cluster_map import ClusterMap, cluster_port
 from ringwise.server.errors import CommandError, printable
 from ringwise.server.node_interface import Node, is_up
 from ringwise.wire.replies import Encoded, Value, encode
-
-
-def ranges(node: Node) -> list[Range]:
-    return ClusterMap(node).ranges()
 
 
 def member_name(member: NodeId) -> str:
