@@ -12,7 +12,7 @@ from tests.core.test_hints import isolate, rejoin, settle
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.config import NodeConfig
-from ringwise.core.consistency import ALL, ONE, QUORUM
+from ringwise.core.consistency import ALL, LINEARIZABLE, ONE, QUORUM
 from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import BucketIncarnation, key_of
@@ -564,3 +564,49 @@ def test_a_node_is_quiescent_when_its_deletions_are_on_the_disk() -> None:
         cluster.pass_time(TICK_MS)
     assert store.synced < store.position and not answers
     until(cluster, lambda: bool(answers))
+
+
+@pytest.mark.parametrize("fields", [1, 200])
+def test_nothing_is_left_of_the_removed_fields_of_a_linearizable_key(fields):
+    """A queue may live for years."""
+    cluster = cluster_of()
+
+    def update(operation, *arguments):
+        cluster.nodes[0].update(b"k", operation, arguments, LINEARIZABLE, heard := Heard(), 0)
+        until(cluster, lambda: heard.outcomes)
+
+    def versions_held():
+        return max(len(versions.living_versions(record)) for record in held(cluster))
+
+    update("hash_set", 1 << 20, *(b"%d" % (number // 2) for number in range(2 * fields)))
+    for number in range(20):
+        update("hash_increment", 1 << 20, b"job-%d" % number, b"1", 0)
+        update("hash_remove", b"job-%d" % number)
+    until(cluster, lambda: versions_held() <= fields + 1, ticks=3000)
+    assert {len(versions.fields(record, cluster.wall_ms)) for record in held(cluster)} == {fields}
+
+
+@pytest.mark.parametrize("level", [ONE, QUORUM])
+def test_a_write_stays_while_the_register_of_its_key_is_collected(level):
+    """One owner has dropped the deleted register and takes an ordinary write; the others still have it."""
+    cluster = cluster_of()
+    first = first_of(cluster)
+    for operation, arguments in (("put", (b"old", b"", 0, 0)), ("delete", ())):
+        first.update(b"k", operation, arguments, LINEARIZABLE, Heard(), 0)
+        cluster.run()
+    deliver, heard, writers = cluster.deliver, Heard(), []
+
+    def write_at_the_first_drop():
+        records = held(cluster)
+        if not writers and any(records) and not all(records):
+            writers.append(node := cluster.nodes[records.index(b"")])
+            node.put(b"k", b"new", level, heard, 0)
+            node.end_turn()
+        return deliver()
+
+    cluster.deliver = write_at_the_first_drop
+    until(cluster, lambda: heard.outcomes, ticks=3000)
+    idle(cluster)
+    first.get(b"k", LINEARIZABLE, heard, 1)
+    until(cluster, lambda: 1 in heard.outcomes)
+    assert heard.outcomes[0][0] == "stored" and versions.value_of(heard.outcomes[1][1], cluster.wall_ms) == b"new"

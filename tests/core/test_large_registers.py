@@ -96,19 +96,6 @@ def test_an_owner_that_has_missed_a_change_gets_the_state(scene: Scene) -> None:
     assert {b"missed", b"last"} < scene.members(away)
 
 
-def test_nothing_is_left_of_removed_members(scene: Scene) -> None:
-    """A queue may live for years."""
-    scene, fields = Scene(), [b"field-%d" % each for each in range(200)]
-    node = scene.nodes[0]
-    scene.update(node, "hash_set", LIMIT, *[part for field in fields for part in (field, b"1")])
-    size = len(encoded(scene.records[0]))
-    for number in range(20):
-        job = b"job-%d" % number
-        scene.update(node, "hash_increment", LIMIT, job, b"1", 0)
-        scene.update(node, "hash_remove", job)
-    assert len(encoded(scene.records[0])) < size + 300
-
-
 def test_the_record_is_the_same_in_memory_and_as_bytes(scene: Scene) -> None:
     record = scene.records[0]
     stored = encoded(record)

@@ -287,7 +287,8 @@ def test_delete_reads_first_and_leaves_a_tombstone_everywhere() -> None:
     cluster.run()
     kind, states = heard.outcomes[1]
     assert kind == "updated" and isinstance(states, tuple) and states[0] != states[1]
-    assert heard.outcomes[2] == ("updated", (b"", b""))
+    before, after = heard.outcomes[2][1]
+    assert not before and versions.newest(after).tombstone, "an earlier write may still come"
     for store in cluster.stores:
         newest = versions.newest(store.records[row(b"k")])
         assert newest is not None and newest.tombstone

@@ -493,21 +493,6 @@ def test_a_read_asks_by_the_document_that_named_the_owners() -> None:
     assert state(heard, 6) == NEW
 
 
-def test_members_of_a_linearizable_collection_are_not_collected() -> None:
-    cluster, heard = Cluster(), Heard()
-    node = cluster.nodes[0]
-    node.update(b"k", "hash_increment", (1 << 20, b"f", b"1", 0), LINEARIZABLE, heard, 0)
-    cluster.run()
-    node.update(b"k", "hash_set", (1 << 20, b"g", b"1"), LINEARIZABLE, heard, 1)
-    cluster.run()
-    node.update(b"k", "hash_remove", (b"f",), LINEARIZABLE, heard, 2)
-    cluster.run()
-    assert [kind for kind, _ in heard.outcomes.values()] == ["updated"] * 3
-    record = cluster.stores[0].records[node.bucket.row_key(b"k")]
-    assert is_register(record) and versions.without_members(record, [b"f"]) == record
-    assert not versions.removed_members(record, cluster.wall_ms + 100_000)
-
-
 def value_after_a_restart() -> bytes | None:
     """A power failure takes from a proposer what it has just asked for, while another owner has accepted it. After a restart it
     writes again, with the help of the third owner. What do the first two show then?"""
