@@ -137,6 +137,7 @@ class Machine:
         self.clients = Clients()
         self.connections: list[ClientConnection] = []
         self.paused = False
+        self.stopping = False
         self._delayed_inputs: list[tuple[Callable[..., None], tuple[Any, ...]]] = []  # of a paused process
         self._turn_open = False
         self._links: dict[str, LinkEnd | None] = {}  # by machine: the link that was dialled, None while there is none
@@ -370,6 +371,7 @@ class Machine:
     def _stop(self) -> None:
         """Stop as `runtime` does, but disconnect the clients at once."""
         self.begin_turn()
+        self.stopping = True
         self._node.leave()
         for connection in self.connections:
             connection.end("the node stops")

@@ -126,8 +126,6 @@ class MixedSimulation(Simulation):
         cluster.tick_ms *= 2  # from now on, nearly all ticks are idle
 
         def left() -> list[str]:
-            for machine in cluster.members:  # a clean stop may have ended after the faults
-                machine.start()
             waiting = [f"{each} has no reply" for each in self.history.operations if each.outcome == "open"]
             backup = ["no backup succeeds"] if self._backups and not self._backups.backup else []
             return waiting or backup or unsettled(cluster)

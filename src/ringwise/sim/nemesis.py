@@ -101,7 +101,8 @@ class Nemesis:
             if abs(machine.skew_ms) > SKEW_MS_MAX:
                 machine.skew_ms = 0
             machine.resume()
-            if machine.node is not None and machine.node.store.failed:  # only a restart ends this (S3)
+            # Only a restart ends the failure of a store (S3). Nobody would start a machine that stops later.
+            if machine.node is not None and (machine.node.store.failed or machine.stopping):
                 machine.crash(power=False)
             machine.start()
 

@@ -82,6 +82,10 @@ def _effects(writes: Sequence[Operation], part: bytes, skew_ms: float) -> Iterat
         prolonged = any(each.call[0] == b"EXPIRE" and _ended_ms(each) + skew_ms >= began_ms for each in writes)
         # A removal or an expiry acts on the writes that it finds. Its reply tells which only if there is just one.
         found = [parts for each in writes if each.began_ms <= ended_ms and (parts := _written(each))]
+        if name in (b"SET", b"DEL", b"PEXPIRE") and any(
+            part in _written(each) and _missed(each, write, writes) for each in writes
+        ):
+            yield Effect(write, None, began_ms, inf, False)
         if name == b"PEXPIRE":
             if write.kind != "string":  # members that come meanwhile expire, too
                 ended_ms += int(arguments[0])
@@ -89,8 +93,6 @@ def _effects(writes: Sequence[Operation], part: bytes, skew_ms: float) -> Iterat
         elif name in (b"HDEL", b"SREM") and part in arguments:
             yield Effect(write, None, began_ms, ended_ms, certain and sum(part in parts for parts in found) == 1)
         elif value is not None or name in (b"SET", b"DEL"):
-            if value is None and any(part in _written(each) and _missed(each, write, writes) for each in writes):
-                yield Effect(write, None, began_ms, inf, False)
             if b"PX" in arguments:
                 yield Effect(write, None, began_ms, ended_ms, certain)
             if b"PX" not in arguments or prolonged:
@@ -98,12 +100,14 @@ def _effects(writes: Sequence[Operation], part: bytes, skew_ms: float) -> Iterat
 
 
 def _missed(increment: Operation, reset: Operation, writes: Sequence[Operation]) -> bool:
-    """Whether the reply of an increment shows that it added to another value than the one that a SET or DEL left."""
+    """Whether an increment may have added to another value than the one that a SET, DEL or expiry left (V9)."""
     if increment.call[0] != b"INCRBY":
         return False
     total = _shown("counter", increment.reply).keys() - _written(increment).keys()
     if reset.call[0] == b"SET":
         return total.isdisjoint(_written(reset))
+    if reset.reply != 0 and reset.node != increment.node:  # a node that never had the key begins at zero, too
+        return True
     return any(each.began_ms <= _ended_ms(reset) and not total.isdisjoint(_written(each)) for each in writes)
 
 
