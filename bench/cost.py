@@ -36,7 +36,7 @@ from ringwise.core.peers.messages import Message, NodeId, decode
 from ringwise.runtime.memory import tune_garbage_collector
 from ringwise.runtime.turn import Turn
 from ringwise.server.clients import Clients
-from ringwise.server.commands.table import TABLE
+from ringwise.server.commands.table import TABLE, forwarded_commands
 from ringwise.server.session import Session
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.disk import OsDisk
@@ -125,6 +125,7 @@ class Machine:
             config,
             rng,
             0,
+            commands=forwarded_commands,
         )
         self.loop = Loop()
         self.turn = Turn(self.loop, self.node, self.store, lambda: None, _fail)  # type: ignore[arg-type]

@@ -28,6 +28,7 @@ from ringwise.core.peers.messages import Message, NodeId, decode
 from ringwise.core.replica.merkle_tree import MerkleTree
 from ringwise.core.replica.store_interface import DigestsCallback, LogFailed, NamesCallback
 from ringwise.core.sink import Sink
+from ringwise.server.commands.table import forwarded_commands
 from ringwise.storage.walk import cut
 from ringwise.wire.frame import FrameReader
 
@@ -317,7 +318,19 @@ class Cluster:
         rng = random.Random(member.name)
         dots = DotSource(member.id, b"inc" + member.id[:1])
         clock = HybridClock(config.max_clock_offset_ms)
-        node = Node(member, topology, None, store, dots, clock, lambda _: None, config, rng, self.wall_ms)
+        node = Node(
+            member,
+            topology,
+            None,
+            store,
+            dots,
+            clock,
+            lambda _: None,
+            config,
+            rng,
+            self.wall_ms,
+            commands=forwarded_commands,
+        )
         self.begin(node)
         return node
 

@@ -9,7 +9,7 @@ from tests.core.test_replace import lose
 
 from ringwise.core.cluster.bucket_rules import Settings
 from ringwise.core.consistency import LINEARIZABLE, STRONG
-from ringwise.core.operations.change import NX
+from ringwise.core.operations.draft import NX
 
 
 def accepted_by_one() -> Moves:

@@ -28,9 +28,9 @@ from ringwise.core.data.or_map import HASH, SORTED
 from ringwise.core.data.sorted_index import SortedIndex
 from ringwise.core.data.sorted_ranges import LEX, RANK, SCORE, Range, ranked
 from ringwise.core.errors import Failure, RecordDamaged, WrongType
-from ringwise.core.operations.change import NX, Change
 from ringwise.core.operations.copy import Forget
 from ringwise.core.operations.counters import Increment
+from ringwise.core.operations.draft import NX, Change
 from ringwise.core.operations.expiry import Expire
 from ringwise.core.operations.maps import AddToField, AddToScore, RemoveFields, SetFields, SetScores, StoreAll
 from ringwise.core.operations.sets import AddMembers, RemoveMembers, StoreMembers

@@ -10,7 +10,7 @@ from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import LINEARIZABLE, ONE, QUORUM
 from ringwise.core.data import record as records
 from ringwise.core.data import versions
-from ringwise.core.operations.change import NX
+from ringwise.core.operations.draft import NX
 
 SIZE = 1 << 25
 

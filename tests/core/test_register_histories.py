@@ -25,8 +25,8 @@ from ringwise.core.data import versions
 from ringwise.core.data.register import NO_BALLOT
 from ringwise.core.errors import Failure, Refused, Relayed, UnknownOutcome
 from ringwise.core.node import Node
-from ringwise.core.operations.change import NX
 from ringwise.core.operations.conditional import EQUAL
+from ringwise.core.operations.draft import NX
 from ringwise.core.replica import register_acceptor
 from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.sink import Sink

@@ -19,7 +19,7 @@ from ringwise.core.data.register import Register, ballot_of, decode, is_register
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import QuorumNotReached
 from ringwise.core.node import Node
-from ringwise.core.operations.change import NX
+from ringwise.core.operations.draft import NX
 from ringwise.core.operations.table import READ_LATEST
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import AcceptStates, Answer, Forward, Message, Question

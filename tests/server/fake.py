@@ -27,9 +27,9 @@ from ringwise.core.data.keys import position_of
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, Refused
 from ringwise.core.gossip.packets import State
-from ringwise.core.operations.change import Change
-from ringwise.core.operations.strings import if_current_operation
-from ringwise.core.operations.table import OPERATIONS
+from ringwise.core.hybrid_clock import HybridClock
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.table import Step, step_of
 from ringwise.core.repair.bootstrap import Donor
 from ringwise.core.repair.tally import RepairTally
 from ringwise.core.sink import Sink
@@ -180,14 +180,14 @@ class FakeNode:
         self.fail: dict[bytes, Failure] = {}  # by key
         self.fail_level: dict[str, Failure] = {}  # by level name
         self._dots = DotSource(self.id, b"fake")
-        self._stamp = self.now.wall_ms << 16
+        self._clock = HybridClock(self.config.max_clock_offset_ms, self.now.wall_ms << 16)
 
     def put(self, key: bytes, value: bytes, level: Level, sink: Sink, index: int) -> None:
         self.write(key, Write(value=value), level, sink, index)
 
     def write(self, key: bytes, write: Write, level: Level, sink: Sink, index: int) -> None:
         if write.if_current:
-            self.update(key, *if_current_operation(write), level, sink, index)
+            self.run(key, step_of(write), level, sink, index)
             return
         self.log.append(("write", key, level.name))
         if not self._failed(key, level, sink, index):
@@ -204,23 +204,24 @@ class FakeNode:
                 sink.fallback_counted(index)
             self._answer(lambda: sink.found(index, record))
 
-    def update(
-        self, key: bytes, operation: str, arguments: tuple[bytes | int, ...], level: Level, sink: Sink, index: int
-    ) -> None:
+    def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int) -> None:
         """Reads when it is asked and writes when it is answered: what comes between them sees the old state (B2)."""
-        self.log.append((operation, key, level.name))
+        self.log.append((step.name, key, level.name))
         if self._failed(key, level, sink, index):
             return
         before = self.records.get(key, b"")
 
         def second() -> None:
+            wall_ms = self.now.wall_ms
+            draft = Draft(before, wall_ms, wall_ms, self._dots, self._clock, self.bucket)
             try:
-                write = OPERATIONS[operation](before, arguments, self.now.wall_ms)
-                after = before if write is None else self._change(key, write)
+                reply = step.run(draft)
             except Failure as refusal:
                 sink.failed(index, refusal)
                 return
-            sink.updated(index, before, after)
+            if draft.record is not before:
+                self.records[key] = draft.record
+            sink.updated(index, before, draft.record) if reply is None else sink.replied(index, reply)
 
         self._answer(second)
 
@@ -328,17 +329,8 @@ class FakeNode:
     def is_up(self, node: NodeId) -> bool:
         return node != self.id and node not in self.down
 
-    def _change(self, key: bytes, change: Write | Change) -> bytes:
-        if isinstance(change, Write):
-            return self._write(key, change)
-        self._stamp += 1
-        held = self.records.get(key, b"")
-        self.records[key] = change.apply(self._dots, held, self._stamp, self.now.wall_ms)
-        return self.records[key]
-
     def _write(self, key: bytes, write: Write) -> bytes:
-        self._stamp += 1
-        self.records[key] = self._dots.write(self.records.get(key, b""), write, self._stamp)
+        self.records[key] = self._dots.write(self.records.get(key, b""), write, self._clock.issue())
         return self.records[key]
 
     def _failed(self, key: bytes, level: Level, sink: Sink, index: int) -> bool:

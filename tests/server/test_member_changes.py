@@ -8,7 +8,7 @@ import pytest
 from tests.server.fake import Connection, FakeNode
 
 from ringwise.core.errors import UnknownOutcome
-from ringwise.server.member_changes import MEMBERS_AT_ONCE
+from ringwise.server.run import MEMBERS_AT_ONCE
 
 COUNT = 2 * MEMBERS_AT_ONCE + 100
 NAMES = [b"m%d" % number for number in range(COUNT)]

@@ -64,6 +64,11 @@ class HybridClock:
         self.last = stamp
         return stamp
 
+    def issue(self) -> int:
+        """The stamp of a write in this turn. The one before it is left for the result of a merge function (V6). HOT"""
+        self.last = stamp = self.last + 2
+        return stamp
+
     def observe(self, stamp: int, wall_ms: int) -> None:
         """Advances the clock past a stamp of another node or client, or raises StampTooFar."""
         ahead_ms = (stamp >> LOGICAL_BITS) - wall_ms

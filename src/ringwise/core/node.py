@@ -33,9 +33,9 @@ from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.coordinator.merge_functions import MergeFunctions, Merger, NoMerger
 from ringwise.core.coordinator.read import Get, ReadCoordinator
 from ringwise.core.coordinator.read_batch import About
-from ringwise.core.coordinator.read_modify_write import ReadModifyWrite
 from ringwise.core.coordinator.recent_reads import RecentReads
 from ringwise.core.coordinator.scan import Done, ScanCoordinator
+from ringwise.core.coordinator.updates import Updates
 from ringwise.core.coordinator.write import WriteCoordinator
 from ringwise.core.coordinator.write_relay import Relay
 from ringwise.core.data.dots import DotSource
@@ -47,7 +47,7 @@ from ringwise.core.gossip.presets import PRESETS
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.hybrid_clock import HybridClock
-from ringwise.core.operations.strings import if_current_operation
+from ringwise.core.operations.table import COMMANDS, Arguments, Step, step_of
 from ringwise.core.peers import messages
 from ringwise.core.peers.clock_skew import STEP_MS, ClockSkew
 from ringwise.core.peers.link import Link
@@ -62,6 +62,7 @@ from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.replica.replica import Replica
+from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.restore import RestoreReceiver
 from ringwise.core.replica.shared_state import SharedState, TopologyChange
 from ringwise.core.replica.store_interface import Store
@@ -101,9 +102,11 @@ class Node:
         started_ms: int,
         conditions: Conditions | None = None,
         merger: Merger | None = None,
+        commands: Callable[[Any, Arguments], Step] = lambda _node, arguments: Step(COMMANDS, arguments),
     ) -> None:
         """`save_topology` writes its argument to the disk, or raises OSError. `saved_topology` is what it has last written,
-        before a restart, and goes into `topology`, which is empty. `started_ms` is the time by the wall clock.
+        before a restart, and goes into `topology`, which is empty. `started_ms` is the time by the wall clock. `commands` makes
+        the step of commands that another node has forwarded (server/steps.py).
         """
         self.member = member
         self.id: NodeId = member.id
@@ -162,14 +165,17 @@ class Node:
         self.reads = reads = ReadCoordinator(shared, forming, forwarding, registers, self.fallbacks, self.catch_up)
         self.writes = WriteCoordinator(shared, forming, forwarding, registers, reads, self.hints, self.fallbacks)
         self.relays = self.writes.quorum.relays
-        self.updates = ReadModifyWrite(shared, forming, forwarding, registers, reads, self.writes, self.eviction)
-        self.forward_receiver = ForwardReceiver(shared, self.writes, self.updates, registers)
+        self.reservations = reservations = Reservations(shared)
+        self.updates = Updates(shared, forming, forwarding, registers, reads, self.writes, reservations, self.eviction)
+        self.reserving = self.updates.reserving
+        steps = partial(commands, self)
+        self.forward_receiver = ForwardReceiver(shared, reads, self.writes, self.updates, registers, steps)
         self.scans = ScanCoordinator(shared, self.reads)
         self.merging = MergeFunctions(shared, self.reads, self.writes, merger or NoMerger())
         self.key_estimate = KeyEstimate(shared)
         self._explanations = Explanations(shared, self.hints, self.fallbacks)
 
-        self.repair = AntiEntropy(shared, self.catch_up, self.eviction, registers.settle)
+        self.repair = AntiEntropy(shared, self.catch_up, self.eviction, reservations, registers.settle)
         self.bootstrap = Bootstrap(shared, self.repair.responder, self.catch_up)
         self.surplus_copies = SurplusCopies(shared, self.hints)
         self.given_up = GivenUpSlots(shared, self.hints, registers.settle)
@@ -191,6 +197,7 @@ class Node:
             self.hints,
             registers,
             self.acceptor,
+            self.reserving,
         )
 
         self.put: Callable[[bytes, bytes, Level, Sink, int], None]
@@ -214,6 +221,8 @@ class Node:
             messages.Write: self.replica.write,
             messages.RelayWrite: self._relay.receive,
             messages.Read: self.replica.read,
+            messages.Reserve: reservations.receive,
+            messages.Granted: self.reserving.receive,
             messages.Fetch: self.catch_up.serve,
             messages.AskRegisters: self.acceptor.answer,
             messages.AcceptStates: self.acceptor.accept_from,
@@ -255,20 +264,16 @@ class Node:
             view = self._views[bucket.number] = BucketView(self, bucket)
         return view
 
-    def update(
-        self,
-        key: bytes,
-        operation: str,
-        arguments: tuple[bytes | int, ...],
-        level: Level,
-        sink: Sink,
-        index: int,
-        bucket: Bucket | None = None,
-    ) -> None:
-        """A read-modify-write, by its name in `OPERATIONS` (core/operations/table.py)."""
-        if (bucket or self.bucket).rules.cache_ms:
-            self.view(bucket or self.bucket).recent.forget(key)
-        self.updates.update(key, operation, arguments, level, sink, index, bucket)
+    def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket | None = None) -> None:
+        """Runs a step when it is its turn (R11)."""
+        bucket = bucket or self.bucket
+        if bucket.rules.cache_ms:
+            self.view(bucket).recent.forget(key)
+        self.updates.run(key, step, level, sink, index, bucket)
+
+    def update(self, key: bytes, operation: str, arguments: Arguments, level: Level, sink: Sink, index: int) -> None:
+        """The same for an operation by its name (core/operations/table.py)."""
+        self.run(key, Step(operation, arguments), level, sink, index)
 
     def keep_records(self, keep: bool) -> None:
         """S8: while `keep` is set, this node deletes no tombstone, and no copy that it has for other nodes."""
@@ -344,6 +349,8 @@ class Node:
         self._explanations.tick()
         self.scans.tick()
         self.forwarding.tick()
+        self.reservations.tick()
+        self.updates.tick()
         self.registers.tick()
         self.hints.tick()
         self._late_handover.tick()
@@ -415,6 +422,8 @@ class Node:
         self.peers.link_down(link)
         self.eviction.doubt()
         if link.peer not in self.peers.links:
+            self.reserving.link_down(link.peer)
+            self.reservations.link_down(link.peer)
             self.linked_since.pop(link.peer, None)
             self.liveness.link_down(link.peer, self.now.now_ms)
         if self.peers.incoming.get(link.peer) is link:
@@ -508,7 +517,15 @@ class Node:
         self.eviction.apply_rules(begun)
         change = TopologyChange(ended, topology.changed_max != self._changed)
         self._changed = topology.changed_max
-        for protocol in (self.writes, self.hints, self.reads, self.scans, self.registers, self.eviction):
+        for protocol in (
+            self.writes,
+            self.hints,
+            self.reads,
+            self.scans,
+            self.registers,
+            self.eviction,
+            self.reserving,
+        ):
             protocol.apply_topology(change)
         self._serve_home()
         self.restore.update_condition()
@@ -561,14 +578,15 @@ class BucketView:
         if ttl_s and not (write.expiry_ms or write.tombstone):
             write = structs.replace(write, expiry_ms=self._node.wall_ms + 1000 * ttl_s)
         if write.if_current:
-            self.update(key, *if_current_operation(write), level, sink, index)
+            self.run(key, step_of(write), level, sink, index)
             return
         self._node.writes.write(key, write, level, sink, index, self.bucket)
 
-    def update(
-        self, key: bytes, operation: str, arguments: tuple[bytes | int, ...], level: Level, sink: Sink, index: int
-    ) -> None:
-        self._node.update(key, operation, arguments, level, sink, index, self.bucket)
+    def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int) -> None:
+        self._node.run(key, step, level, sink, index, self.bucket)
+
+    def update(self, key: bytes, operation: str, arguments: Arguments, level: Level, sink: Sink, index: int) -> None:
+        self.run(key, Step(operation, arguments), level, sink, index)
 
     def scan(self, cursor: int, count: int, level: Level, done: Done, first_only: bool = False) -> None:
         self._node.scan(cursor, count, level, done, first_only, self.bucket)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
 from typing import Protocol
 
 from ringwise.core.errors import Failure
@@ -44,69 +43,44 @@ class Sink(Protocol):
         """A read-modify-write has reached its level: the states before and after. They are equal if nothing was written."""
         raise AssertionError("nothing was updated for this sink")
 
+    def replied(self, index: int, reply: bytes) -> None:
+        """A step of commands has reached its level (R11)."""
+        raise AssertionError("no commands were run for this sink")
+
     def failed(self, index: int, error: Failure) -> None:
         """An operation was refused, or its outcome is unknown."""
         raise NotImplementedError
 
 
-class BatchReader:
-    """A sink that computes one result for several readers of the same key (B5)."""
-
-    __slots__ = ()
-
-    def found_together(self, asked: Sequence[BatchReader], record: bytes) -> None:
-        """A read has reached its level for all of these sinks, of which this is the first."""
-        raise NotImplementedError
-
-
 class FanOut(Sink):
-    """Passes one outcome on to several sinks. After a write, each gets the state that its own write has made."""
+    """Passes the outcome of one read on to several sinks (B5)."""
 
     __slots__ = ("_sinks",)
 
-    def __init__(self, asked: Iterable[tuple[Sink, int, bytes]]) -> None:
-        self._sinks = list(asked)
+    def __init__(self, sink: Sink, index: int) -> None:
+        self._sinks = [(sink, index)]
 
-    def add(self, sink: Sink, index: int, record: bytes = b"") -> None:
-        self._sinks.append((sink, index, record))
-
-    @property
-    def records(self) -> list[bytes]:
-        """The states that the writes have made."""
-        return [record for _, _, record in self._sinks]
+    def add(self, sink: Sink, index: int) -> None:
+        self._sinks.append((sink, index))
 
     def fallback_counted(self, _index: int) -> None:
-        for sink, index, _ in self._sinks:
+        for sink, index in self._sinks:
             sink.fallback_counted(index)
 
     def owners_differ(self, _index: int) -> None:
-        for sink, index, _ in self._sinks:
+        for sink, index in self._sinks:
             sink.owners_differ(index)
 
     def found_linearizable(self, _index: int) -> None:
-        for sink, index, _ in self._sinks:
+        for sink, index in self._sinks:
             sink.found_linearizable(index)
 
-    def stored(self, _index: int, _record: bytes) -> None:
-        for sink, index, record in self._sinks:
-            sink.stored(index, record)
-
     def found(self, _index: int, record: bytes) -> None:
-        together: list[BatchReader] = []
-        for sink, index, _ in self._sinks:
-            if isinstance(sink, BatchReader):
-                together.append(sink)
-            else:
-                sink.found(index, record)
-        if together:
-            together[0].found_together(together, record)
-
-    def updated(self, _index: int, before: bytes, after: bytes) -> None:
-        for sink, index, _ in self._sinks:
-            sink.updated(index, before, after)
+        for sink, index in self._sinks:
+            sink.found(index, record)
 
     def failed(self, _index: int, error: Failure) -> None:
-        for sink, index, _ in self._sinks:
+        for sink, index in self._sinks:
             sink.failed(index, error)
 
 

@@ -18,6 +18,7 @@ from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.coordinator.read import ReadCoordinator
 from ringwise.core.coordinator.read_batch import ReadBatch
+from ringwise.core.coordinator.reserving import Reserving
 from ringwise.core.coordinator.write import WriteCoordinator
 from ringwise.core.coordinator.write_batch import WriteBatch
 from ringwise.core.handoff.hints import HintedHandoff
@@ -53,6 +54,7 @@ class TurnEnd(NodeProtocol):
         hints: HintedHandoff,
         registers: Registers,
         acceptor: RegisterAcceptor,
+        reserving: Reserving,
     ) -> None:
         super().__init__(shared)
         self._writes, self._write_quorum = writes, writes.quorum
@@ -64,6 +66,7 @@ class TurnEnd(NodeProtocol):
         self._hints = hints
         self._registers = registers
         self._acceptor = acceptor
+        self._reserving = reserving
         self._unsynced: deque[_Acknowledgements] = deque()
 
     def run(self) -> None:
@@ -94,6 +97,8 @@ class TurnEnd(NodeProtocol):
             for record in merged:
                 writes.repair(*record)
         writes.seal()
+        if self._reserving.open:  # behind the writes, so that the checksums of the owners include them
+            self._reserving.seal()
         if self._hints.unneeded and not writes.open:
             self._hints.drop_copies()
         self._hints.seal()

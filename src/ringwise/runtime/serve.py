@@ -70,6 +70,7 @@ from ringwise.runtime.turn import Turn
 from ringwise.runtime.worker import ThreadWorker
 from ringwise.server.clients import Clients, Usage
 from ringwise.server.cluster_session import ClusterSession
+from ringwise.server.commands.table import forwarded_commands
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines import Engines
 from ringwise.storage.errors import DataLost, StorageError
@@ -223,6 +224,7 @@ class Process:
             started_ms,
             conditions,
             self._merger,
+            commands=forwarded_commands,
         )
         node.liveness.watchers.append(self._log_member_change)
         self._epoch = 0  # of the saved topology that `_apply_topology` has seen

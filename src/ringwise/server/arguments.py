@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable
 
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.data.counter import decimal_of
 from ringwise.core.errors import CollectionTooLarge, KeyTooLong, NotANumber, ValueTooLong
 from ringwise.server.call import Call
 from ringwise.server.errors import CommandError
+from ringwise.server.view import View
 
 NOT_AN_INTEGER = "ERR value is not an integer or out of range"
 CONTENT_TYPE_BYTES_MAX = 255  # longer media types are a mistake, and each version carries its own
@@ -45,48 +46,44 @@ def check_decimal(text: bytes, infinite: str) -> None:
         raise CommandError(error.reply()) from error
 
 
-def can_be(call: Call, key: bytes) -> bool:
+def can_be(view: View | Call, key: bytes) -> bool:
     """Whether there can be such a key."""
-    return 0 < len(key) <= call.node.config.key_bytes_max
+    return 0 < len(key) <= view.node.config.key_bytes_max
 
 
-def check_key(call: Call, key: bytes) -> None:
-    limit = call.node.config.key_bytes_max
+def check_key(view: View | Call, key: bytes) -> bytes:
+    limit = view.node.config.key_bytes_max
     if not key:
         raise CommandError(f"ERR the key is empty; a key has 1 to {limit} bytes")
     if len(key) > limit:
         raise KeyTooLong(len(key), limit)
+    return key
 
 
-def check_value(call: Call, value: bytes) -> None:
-    limit = call.node.config.value_bytes_max
-    if len(value) > limit:
-        raise ValueTooLong(len(value), limit)
+def check_value(view: View, value: bytes) -> bytes:
+    if len(value) > view.node.config.value_bytes_max:
+        raise ValueTooLong(len(value), view.node.config.value_bytes_max)
+    return value
 
 
-def check_size(call: Call, parts: Iterable[bytes], noun: str) -> None:
-    """Refuses a collection here whose bytes alone are too many, instead of sending it to an owner that would refuse it."""
-    limit, size = call.node.config.collection_bytes_max, sum(map(len, parts))
+def limit_for(view: View, parts: Iterable[bytes], noun: str) -> int:
+    """The limit of a collection. Refuses parts here whose bytes alone are too many, instead of sending them to an owner."""
+    limit, size = view.node.config.collection_bytes_max, sum(map(len, parts))
     if size > limit:
         raise CollectionTooLarge(size, limit, noun)
+    return limit
 
 
-def check_parts(call: Call, given: Sequence[bytes], stored: Collection[bytes], noun: str) -> None:
-    """Each of the given parts by itself, and together those that are stored."""
-    config = call.node.config
-    if sum(map(len, given)) > min(config.value_bytes_max, config.collection_bytes_max):
-        for part in given:
-            check_value(call, part)
-        check_size(call, stored, noun)
+def distinct(names: Iterable[bytes]) -> list[bytes]:
+    return list(dict.fromkeys(names))
 
 
-def expiry_of(call: Call, option: bytes, text: bytes, *, past: bool = False) -> int:
+def expiry_of(view: View, option: bytes, text: bytes, *, past: bool = False) -> int:
     """The absolute expiry, in wall-clock milliseconds, that an option such as EX asks for; `past`: it may be over already."""
     unit_ms, relative = EXPIRY_OPTIONS[option]
-    now_ms = call.node.now.wall_ms if relative else 0
+    now_ms = view.now_ms if relative else 0
     number = integer_of(text)
     least = -_INTEGER_MAX - 1 if past else 1
     if not least <= number * unit_ms <= _INTEGER_MAX or number * unit_ms + now_ms > _INTEGER_MAX:
-        name = call.arguments[0].decode("ascii", "replace").lower()
-        raise CommandError(f"ERR invalid expire time in '{name}' command")
+        raise CommandError(f"ERR invalid expire time in '{view.name}' command")
     return number * unit_ms + now_ms

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure, ValueTooLong
+from ringwise.core.sink import Sink
 from ringwise.server.clients import Client
 from ringwise.server.errors import CommandError, wrong_arity
 from ringwise.server.reply_batch import ReplyBatch
@@ -15,15 +16,23 @@ from ringwise.wire.replies import Simple, Value, encode
 from ringwise.wire.resp import DEFAULT_LIMITS, Oversized, Request
 
 
-class Call:
-    """One command that came on a connection."""
+class Call(Sink):
+    """One command that came on a connection, and the sink of its step."""
 
-    __slots__ = ("arguments", "batch", "client", "index", "level", "node", "table", "updating")
+    __slots__ = ("arguments", "batch", "client", "command", "index", "level", "node", "table", "updating")
 
     def __init__(
-        self, client: Client, table: CommandTable, arguments: Request, level: Level, batch: ReplyBatch, index: int
+        self,
+        client: Client,
+        table: CommandTable,
+        command: Command,
+        arguments: Request,
+        level: Level,
+        batch: ReplyBatch,
+        index: int,
     ) -> None:
         self.client = client
+        self.command = command
         self.node = client.node
         self.table = table
         self.arguments = arguments
@@ -53,6 +62,12 @@ class Call:
         if self.updating:
             self.client.end_update(self.updating)
         self.batch.failed(self.index, failure)
+
+    def replied(self, index: int, reply: bytes) -> None:
+        self.reply(reply)
+
+    def failed(self, index: int, error: Failure) -> None:
+        self.fail(error)
 
 
 Handler = Callable[[Call], None]
@@ -110,7 +125,7 @@ class CommandTable:
         if command is None or not command.accepts(len(arguments)):
             batch.failed(index, misfit(client, command, arguments))
             return
-        call = Call(client, self, arguments, level, batch, index)
+        call = Call(client, self, command, arguments, level, batch, index)
         try:
             command.handler(call)
         except Failure as failure:
@@ -150,7 +165,7 @@ def misfit(client: Client, command: Command | None, arguments: Request) -> Failu
         limit = DEFAULT_LIMITS.request_bytes_max
         return CommandError(f"ERR a request has at most {limit} bytes; send it in several")
     if command.name == "exec":  # ends the batch that is being queued; other commands spoil it
-        client.queue = None
+        client.queue = client.watch = None
         return CommandError("EXECABORT Transaction discarded because of: " + wrong_arity("exec").removeprefix("ERR "))
     if client.queue is not None:
         client.queue.failed = True

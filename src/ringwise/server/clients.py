@@ -10,7 +10,7 @@ from typing import NamedTuple, Protocol, TypeVar
 from ringwise.core.cluster.document import BucketRules, Document
 from ringwise.core.consistency import Level
 from ringwise.server.cluster_map import ClusterMap, view_of
-from ringwise.server.command_queue import CommandQueue
+from ringwise.server.command_queue import CommandQueue, Watch
 from ringwise.server.errors import printable
 from ringwise.server.hot_keys import HotKeys
 from ringwise.server.node_interface import Node, default_level
@@ -130,6 +130,7 @@ class Client:
         self.name = b""
         self.reads_replicas = False  # since READONLY
         self.queue: CommandQueue | None = None  # since MULTI
+        self.watch: Watch | None = None
         self._own_level: Level | None = None  # by RW.CONSISTENCY
         self.wrote_elsewhere = False  # some of the writes since the last WAIT are in other buckets
         self.level = self.node.bucket.level or default_level(self.node)
@@ -283,7 +284,7 @@ class Clients:
     next_sample_ms: float = 0.0
     slots_paused: dict[int, float] = field(default_factory=dict)
     # By SHA-1: the scripts that clients have sent (commands/scripts.py).
-    scripts: dict[bytes, object] = field(default_factory=dict)
+    scripts: dict[bytes, bytes] = field(default_factory=dict)
     replies: ReplyCache = field(default_factory=ReplyCache)
     hot_keys: HotKeys = field(default_factory=HotKeys)
     sessions: dict[int, Client] = field(default_factory=dict)  # by connection number, in order of arrival

@@ -2,10 +2,22 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
+from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.server.errors import CommandError
 from ringwise.wire.resp import ARGUMENT_OVERHEAD_BYTES, DEFAULT_LIMITS, Request
 
 BYTES_MAX = DEFAULT_LIMITS.request_bytes_max  # of memory, as for one request
+
+
+class Watch(NamedTuple):
+    """A key as it was at WATCH."""
+
+    bucket: Bucket
+    key: bytes
+    fingerprint: bytes
+    since_ms: float
 
 
 class CommandQueue:

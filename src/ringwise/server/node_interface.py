@@ -23,6 +23,7 @@ from ringwise.core.errors import Failure, NotReady
 from ringwise.core.gossip.liveness import Liveness
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
+from ringwise.core.operations.table import Step
 from ringwise.core.repair.anti_entropy import AntiEntropy
 from ringwise.core.repair.bootstrap import Bootstrap
 from ringwise.core.replica.restore import RestoreReceiver
@@ -63,10 +64,7 @@ class Node(Protocol):
     def put(self, key: bytes, value: bytes, level: Level, sink: Sink, index: int) -> None: ...
     def get(self, key: bytes, level: Level, sink: Sink, index: int, *, about: About | None = None) -> None: ...
     def write(self, key: bytes, write: Write, level: Level, sink: Sink, index: int) -> None: ...
-    def update(
-        self, key: bytes, operation: str, arguments: tuple[bytes | int, ...], level: Level, sink: Sink, index: int
-    ) -> None: ...
-
+    def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int) -> None: ...
     def scan(self, cursor: int, count: int, level: Level, done: Done, first_only: bool = False) -> None: ...
     def select(
         self, label: str

@@ -14,7 +14,6 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from xxhash import xxh3_64_intdigest
 
 from ringwise.server.arguments import integer_of
-from ringwise.server.call import Call
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.glob import PATTERN_BYTES_MAX, Matches, matcher
 from ringwise.wire.replies import Value
@@ -57,16 +56,15 @@ def scan_options(options: list[bytes], *, typed: bool = False) -> tuple[int, Mat
     return count, matches, kind
 
 
-def answer_page(
-    call: Call, names: Collection[bytes], cursor: int, options: list[bytes], parts: Callable[[bytes], Sequence[Value]]
-) -> None:
+def page_reply(
+    names: Collection[bytes], cursor: int, options: Sequence[bytes], parts: Callable[[bytes], Sequence[Value]]
+) -> Value:
     """The next cursor, and for each name of the page its parts."""
     if not names:
-        call.answer([b"0", []])  # Redis does not check the options if the key does not exist
-        return
-    count, matches, _ = scan_options(options)
+        return [b"0", []]  # Redis does not check the options if the key does not exist
+    count, matches, _ = scan_options(list(options))
     following, page = page_of(names, cursor, count, matches)
-    call.answer([following, [part for name in page for part in parts(name)]])
+    return [following, [part for name in page for part in parts(name)]]
 
 
 def page_of(names: Collection[bytes], cursor: int, count: int, matches: Matches | None) -> tuple[bytes, list[bytes]]:

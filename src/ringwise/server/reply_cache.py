@@ -11,41 +11,31 @@ from typing import Any, TypeVar
 
 V = TypeVar("V")
 # A record at a wall-clock time, seen as a type, as versions.fields; None: of another type.
-View = Callable[[bytes, int], V | None]
+Decoder = Callable[[bytes, int], V | None]
 
 
 class ReplyCache:
     """Shared by all sessions of a node, and emptied at the end of the turn: a decoded sorted set that stays also keeps what has
     changed since (core/data/sorted_index.py)."""
 
-    __slots__ = ("_answered", "_arguments", "_protocol", "_record", "_reply", "_value", "_view", "_wall_ms", "in_use")
-
     def __init__(self) -> None:
-        self._protocol = self._wall_ms = 0
         self.flush()
 
     def flush(self) -> None:
         """The turn ends."""
         self.in_use = False  # in node.dirty
         self._record: bytes | None = None
-        self._view: object = None
+        self._decoded: tuple[object, int] | None = None
         self._value: Any = None
-        self._answered: bytes | None = None
-        self._arguments: list[bytes] = []
-        self._reply = b""
+        self.answered: bytes | None = None  # the record
+        self.question: object = None  # all else that the reply depends on
+        self.reply = b""
 
-    def value(self, record: bytes, view: View[V], wall_ms: int) -> V | None:
+    def value(self, record: bytes, decoder: Decoder[V], wall_ms: int) -> V | None:
         """The record, seen as a type; None if it is of another."""
-        if self._record is not record or self._view is not view or self._wall_ms != wall_ms:
-            self._record, self._view, self._value = record, view, view(record, wall_ms)
-            self._answered, self._wall_ms = None, wall_ms
+        if not self.in_use:
+            return decoder(record, wall_ms)
+        if self._record is not record or self._decoded != (decoder, wall_ms):
+            self._record, self._decoded, self._value = record, (decoder, wall_ms), decoder(record, wall_ms)
         value: V | None = self._value
         return value
-
-    def reply(self, record: bytes, arguments: list[bytes], protocol: int, wall_ms: int) -> bytes | None:
-        """The last reply, if it was to the same command at the same time."""
-        same = self._answered is record and self._arguments == arguments
-        return self._reply if same and self._protocol == protocol and self._wall_ms == wall_ms else None
-
-    def keep(self, record: bytes, arguments: list[bytes], protocol: int, reply: bytes) -> None:
-        self._answered, self._arguments, self._protocol, self._reply = record, arguments, protocol, reply

@@ -1,23 +1,31 @@
-"""MULTI, EXEC, DISCARD: a batch of commands in order, on one connection. No isolation, and no all-or-nothing.
+"""MULTI, EXEC, DISCARD and WATCH.
 
-Clients send them because their libraries do by default (redis-py's `pipeline()`). A store without a leader can promise only the
-order: each command runs as if it had been sent alone, and they are answered together. Commands of other connections may come
-between them, and one that fails does not undo the others; so WATCH, which promises that nothing comes between, is refused. A node
-can refuse MULTI as well (`--no-multi`).
+Commands on one key are one step (one_step.py). Those on several keys are a batch in order: each runs as if it had been sent
+alone, and they are answered together. Clients send such batches because their libraries do by default (redis-py's `pipeline()`).
+Commands of other connections may come between them, so WATCH is refused for them. A node can refuse MULTI as well (`--no-multi`).
 
 As in Redis, a command that cannot even be queued (unknown, wrong number of arguments) makes EXEC refuse the whole batch.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
+
+from msgspec import msgpack
+
+from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.consistency import Level
 from ringwise.core.data.versions import value_of
 from ringwise.core.errors import Failure
+from ringwise.server.arguments import check_key
 from ringwise.server.call import Call, CommandTable, misfit, subcommand_of
 from ringwise.server.clients import Client
-from ringwise.server.command_queue import CommandQueue
+from ringwise.server.command_queue import CommandQueue, Watch
 from ringwise.server.errors import CommandError
+from ringwise.server.gather import Gather
+from ringwise.server.one_step import NOT_ONE_STEP, OneStep
 from ringwise.server.reply_batch import ReplyBatch
+from ringwise.server.steps import Commands
 from ringwise.wire.replies import OK, bulk, error
 from ringwise.wire.resp import Request
 
@@ -36,17 +44,13 @@ REFUSED_ALONE = b"-ERR this command was refused, but others of its batch may hav
 
 QUEUED = b"+QUEUED\r\n"
 ABORTED = "EXECABORT Transaction discarded because of previous errors."
-SWITCHED_OFF = (
-    "ERR MULTI is switched off on this node (rw.multi no): batches here are neither isolated nor all-or-nothing"
-)
+SWITCHED_OFF = "ERR MULTI is switched off on this node (rw.multi no): a batch on several keys is not isolated"
 EXEC_SWITCHED_OFF = (
     "ERR EXEC without MULTI, which is switched off on this node (rw.multi no): what was sent between the two has run, command by "
     "command; with redis-py, call pipeline(transaction=False)"
 )
-NO_WATCH = (
-    "ERR WATCH is not served: other clients may write between the commands of a batch; to change one key only if it is "
-    "still as you read it, use SET with IFEQ, or read with RW.GET and write with its CONTEXT and IFCURRENT"
-)
+NO_WATCH = "ERR WATCH takes one key here, because several keys have no common order"
+NO_WATCH_YET = "ERR WATCH is served when all members have been upgraded"
 # These run at once also between MULTI and EXEC.
 IMMEDIATE = frozenset(("exec", "discard", "multi", "watch", "quit", "reset"))
 
@@ -115,18 +119,31 @@ def multi(call: Call) -> None:
 def discard(call: Call) -> None:
     if call.client.queue is None:
         raise CommandError("ERR DISCARD without MULTI")
-    call.client.queue = None
+    call.client.queue = call.client.watch = None
     call.reply(OK)
 
 
 def watch(call: Call) -> None:
     if call.client.queue is not None:
         raise CommandError("ERR WATCH inside MULTI is not allowed")
-    raise CommandError(NO_WATCH)
+    client, node, key, since_ms = call.client, call.node, check_key(call, call.arguments[1]), call.node.now.now_ms
+    if set(call.arguments[1:]) != {key} or (client.watch and client.watch[:2] != (node.bucket, key)):
+        raise CommandError(NO_WATCH)
+    if not client.clients.multi:
+        raise CommandError(SWITCHED_OFF)
+    if node.topology.epoch and node.topology.format < FORMAT_STEPS:
+        raise CommandError(NO_WATCH_YET)
+
+    def note(gather: Gather) -> None:
+        client.watch = client.watch or Watch(node.bucket, key, msgpack.decode(gather.records[0])[0], since_ms)
+        call.reply(OK)
+
+    call.hold_back_others()
+    node.run(key, Commands(node, call.table, 2, 0, [], b""), call.level, Gather(call, 1, note), 0)
 
 
 def unwatch(call: Call) -> None:
-    """Nothing is watched, so nothing is left to do."""
+    call.client.watch = None
     call.reply(OK)
 
 
@@ -136,25 +153,22 @@ def exec_(call: Call) -> None:
     if queue is None:
         # Libraries that send a whole batch at once show this error rather than MULTI's.
         raise CommandError("ERR EXEC without MULTI" if client.clients.multi else EXEC_SWITCHED_OFF)
+    watched, client.watch = client.watch, None
     if queue.failed:
         raise CommandError(ABORTED)
-    TransactionBatch(call, queue.commands).run_ready()
+    batch, step = TransactionBatch(call, queue.commands), OneStep(call, watched)
+    lines = (
+        parts_of_at(client, call.table, line) if line[0].lower() == b"rw.at" else (client.level, line)
+        for line in queue.commands
+    )
+    if not (all(step.add(*each) for each in lines) and step.run(batch.go_on_with)):
+        if watched is not None:
+            raise CommandError(NOT_ONE_STEP)
+        batch.run_ready()
 
 
 class TransactionBatch(ReplyBatch):
     """The reply slots of a batch. It runs each command when those before it on the same keys are answered (B2)."""
-
-    __slots__ = (
-        "_call",
-        "_commands",
-        "_last_is_barrier",
-        "_next",
-        "_reads",
-        "_resumes",
-        "_room",
-        "_running",
-        "_unanswered",
-    )
 
     def __init__(self, call: Call, commands: list[Request]) -> None:
         super().__init__(call.client, len(commands))
@@ -167,7 +181,13 @@ class TransactionBatch(ReplyBatch):
         self._running = False
         self._resumes = False  # in a coming turn
         self._last_is_barrier = False
+        self._known: Mapping[int, Callable[[], bytes]] = {}
         call.hold_back_others()
+
+    def go_on_with(self, known: Mapping[int, Callable[[], bytes]]) -> None:
+        """The step has ended, with the replies to the commands at these positions."""
+        self._known = known
+        self.run_ready()
 
     def run_ready(self) -> None:
         """Runs commands until one has to wait."""
@@ -197,7 +217,10 @@ class TransactionBatch(ReplyBatch):
             self._last_is_barrier = barrier
             self._next += 1
             try:
-                table.run(client, arguments, client.level, self, self._next - 1)
+                if (known := self._known.get(self._next - 1)) is not None:
+                    self.fill(self._next - 1, known())
+                else:
+                    table.run(client, arguments, client.level, self, self._next - 1)
             except Exception as mistake:
                 client.crash(mistake)
                 return  # `_running` stays set, so the rest of the batch is never run

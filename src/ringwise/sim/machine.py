@@ -24,6 +24,7 @@ from ringwise.core.gossip.packets import State
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.peers.messages import Hello, Message, NodeId, encode
 from ringwise.server.clients import Clients
+from ringwise.server.commands.table import forwarded_commands
 from ringwise.sim.checks.bucket_rules import FAILURES, FUNCTION, union
 from ringwise.sim.connection import Client, ClientConnection
 from ringwise.sim.disk import Crash, PowerFailure, TornDisk
@@ -334,6 +335,7 @@ class Machine:
             rng,
             self._wall_ms(),
             merger=VirtualMerger(world, self._worker, rng),
+            commands=forwarded_commands,
         )
         node.witness = world.witness
         node.liveness.watchers.append(partial(world.member_changed, self))

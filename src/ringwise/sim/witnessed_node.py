@@ -12,6 +12,7 @@ from ringwise.core.data.register import is_register
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure
 from ringwise.core.node import Node
+from ringwise.core.operations.table import Step
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.sink import Sink
 from ringwise.sim.history import Operation
@@ -80,24 +81,15 @@ class WitnessedNode(Node):
     witness: Witness
     deletes: deque[Operation] | None = None  # of the connection whose commands the node gets at present
 
-    def update(
-        self,
-        key: bytes,
-        operation: str,
-        arguments: tuple[bytes | int, ...],
-        level: Level,
-        sink: Sink,
-        index: int,
-        bucket: Bucket | None = None,
-    ) -> None:
-        if operation == "delete" and self.deletes is not None:
+    def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket | None = None) -> None:
+        if step.name == "delete" and self.deletes is not None:
             open_ = [each for each in self.deletes if each.key == key and each.outcome == "open"]
             # Another one in the same pipeline may have been refused, because its level needs more owners than there are.
             delete = min(open_, key=lambda each: each.level != level.name, default=None)
             if delete is not None:
                 self.deletes.remove(delete)
                 sink = DeleteSink(sink, delete, self.witness.keys[key])
-        super().update(key, operation, arguments, level, sink, index, bucket)
+        super().run(key, step, level, sink, index, bucket)
 
 
 class DeleteSink(Sink):

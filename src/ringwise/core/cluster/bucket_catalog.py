@@ -21,7 +21,7 @@ from ringwise.core.cluster.bucket_rules import LWW, MERGE, level_of
 from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules
 from ringwise.core.cluster.ring import OWN_NUMBERS, OWN_NUMBERS_EACH, slot_in, slot_of, slots_of_bucket
 from ringwise.core.cluster.topology import Topology
-from ringwise.core.consistency import LOCAL_QUORUM, QUORUM, Level
+from ringwise.core.consistency import LINEARIZABLE, LOCAL_QUORUM, QUORUM, Level
 from ringwise.core.data import versions
 from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, BucketIncarnation, position_of
 from ringwise.core.data.record import Sibling
@@ -77,6 +77,10 @@ class Bucket:
     @property
     def last_wins(self) -> bool:
         return self.rules.policy == LWW
+
+    def conditional(self, level: Level) -> Level:
+        """The level of a command with a condition, for a client that asks for this one."""
+        return level if self.rules.conditions == "ordered" else LINEARIZABLE
 
     def check(self) -> None:
         """Raises NoSuchBucket if the bucket was dropped."""

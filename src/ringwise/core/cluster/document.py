@@ -43,6 +43,7 @@ FORMAT_CACHE = 8  # buckets have `cache_ms`
 FORMAT_DATACENTERS = 9  # members are in several data centres (T7), with their levels and the message `RelayWrite`
 FORMAT_ENGINES = 10  # buckets can have the engines `btree` and `memory` (S6, S7)
 FORMAT_LATE_WRITES = 11  # registers merge ordinary states (V10), and a DEL that finds nothing leaves a tombstone (V5)
+FORMAT_STEPS = 11  # owners reserve keys, and run the commands of clients as steps (R11)
 FORMAT = 11  # the newest that this version can read
 NODE_ID_BYTES = 6
 PLANNED, COPYING, SWITCHED = range(3)  # the phases of a move (slot_moves.py)
@@ -95,6 +96,9 @@ class BucketRules(msgspec.Struct, array_like=True, frozen=True):
     max_mb: int = 0  # on each node
     eviction: str = ""
     log: bool = True  # the commit log gets the values
+    conditions: str = (
+        "agreed"  # how SET NX and its kin run: "agreed" by Paxos (R7), or "ordered" as other updates (R11)
+    )
 
     @property
     def evicts(self) -> bool:

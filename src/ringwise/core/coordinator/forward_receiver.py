@@ -1,27 +1,29 @@
 """Forwarded operations (R1): an owner coordinates them, and tells the sender their outcomes.
 
 Another owner may have coordinated an operation before it died. Such an operation comes with `again`, and this owner reads before
-it writes (read_modify_write.py). An owner that was paused, or gets a Forward late, refuses plain SETs and deletes, because the
+it writes (repeated_writes.py). An owner that was paused, or gets a Forward late, refuses plain SETs and deletes, because the
 sender may have given them to another owner.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from functools import partial
 
 from ringwise.core.consistency import level_named
 from ringwise.core.coordinator.forwarding import is_repeatable
 from ringwise.core.coordinator.linearizable_keys import Registers
-from ringwise.core.coordinator.read_modify_write import ReadModifyWrite
+from ringwise.core.coordinator.read import ReadCoordinator
+from ringwise.core.coordinator.repeated_writes import RepeatedWrite
+from ringwise.core.coordinator.updates import Updates
 from ringwise.core.coordinator.write import WriteCoordinator
 from ringwise.core.data import collection_sync
 from ringwise.core.data.record import size_of
 from ringwise.core.errors import Failure, NoSuchBucket, OwnersChanged, TooLate, UnknownOutcome
-from ringwise.core.operations.strings import DELETE_KEY
-from ringwise.core.operations.table import POPS, names_in
+from ringwise.core.operations.strings import tombstone_for
+from ringwise.core.operations.table import COMMANDS, POPS, Arguments, Step, names_in
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Forward, ForwardedUpdate, ForwardedWrite, ForwardReply, Outcome, encode
@@ -50,7 +52,7 @@ class _Outcomes(Sink):
     _receiver: ForwardReceiver
     link: Link
     id: int
-    pops: set[int] = field(default_factory=set)  # linearizable operations whose client needs only what they remove
+    pops: set[int] = field(default_factory=set)  # operations whose client needs only what they remove
     _names: dict[int, Collection[bytes]] = field(default_factory=dict)
     outcomes: list[Outcome] = field(default_factory=list)
     _sloppy: set[int] = field(default_factory=set)
@@ -61,6 +63,8 @@ class _Outcomes(Sink):
         names = names_in(operation.operation, operation.arguments)
         if names is not None:
             self._names[index] = names
+        elif operation.operation in POPS:
+            self.pops.add(index)
 
     def fallback_counted(self, index: int) -> None:
         self._sloppy.add(index)
@@ -82,6 +86,9 @@ class _Outcomes(Sink):
             before, after = collection_sync.select_members(before, names), collection_sync.select_members(after, names)
         self._add(Outcome(index, before, after, "", "", index in self._sloppy, self._promises.pop(index, b"")))
 
+    def replied(self, index: int, reply: bytes) -> None:
+        self._add(Outcome(index, b"", b"", "", "", index in self._sloppy, self._promises.pop(index, b""), reply))
+
     def failed(self, index: int, error: Failure) -> None:
         unknown = error.code == UnknownOutcome.code  # it may be that of another node
         self._add(Outcome(index, b"", b"\x01" if unknown else b"", error.code, str(error)))
@@ -91,9 +98,17 @@ class ForwardReceiver(NodeProtocol):
     """Coordinates forwarded operations, on an owner of their keys."""
 
     def __init__(
-        self, shared: SharedState, writes: WriteCoordinator, updates: ReadModifyWrite, registers: Registers
+        self,
+        shared: SharedState,
+        reads: ReadCoordinator,
+        writes: WriteCoordinator,
+        updates: Updates,
+        registers: Registers,
+        commands: Callable[[Arguments], Step],
     ) -> None:
         super().__init__(shared)
+        self._commands = commands
+        self._reads = reads
         self._writes = writes
         self._updates = updates
         self._registers = registers
@@ -127,21 +142,25 @@ class ForwardReceiver(NodeProtocol):
                 outcomes.failed(position, OwnersChanged())  # the sender gives it to another owner
             elif is_given_up or (is_late and is_repeatable(operation) and not operation.again):
                 outcomes.failed(position, TooLate())
-            elif level.linearizable and isinstance(operation, ForwardedUpdate):
-                name, arguments = operation.operation, operation.arguments
-                outcomes.about(position, operation)
-                if name in POPS:
-                    outcomes.pops.add(position)
-                self._registers.run(key, name, arguments, outcomes, position, bucket, link.peer)
-            elif operation.again:
-                write = operation.write if isinstance(operation, ForwardedWrite) else DELETE_KEY
-                self._updates.repeat(key, write, operation.stamp, level, outcomes, position, bucket)
+            elif operation.again and not level.linearizable:
+                write = (
+                    operation.write if isinstance(operation, ForwardedWrite) else tombstone_for(self._topology.format)
+                )
+                repeated = RepeatedWrite(
+                    self._shared, self._writes, key, write, operation.stamp, level, outcomes, bucket
+                )
+                self._reads.get(key, level, repeated, position, bucket, ordered=False, raw=True)
             elif isinstance(operation, ForwardedWrite):
                 stamp, blind = operation.stamp, operation.blind
                 self._writes.write(key, operation.write, level, outcomes, position, bucket, stamp=stamp, blind=blind)
             else:
                 outcomes.about(position, operation)
-                self._updates.run(key, operation.operation, operation.arguments, level, outcomes, position, bucket)
+                name, arguments = operation.operation, operation.arguments
+                step = self._commands(arguments) if name == COMMANDS else Step(name, arguments)
+                if level.linearizable:
+                    self._registers.run(key, step, outcomes, position, bucket, link.peer)
+                else:
+                    self._updates.run(key, step, level, outcomes, position, bucket)
 
     def _is_new(self, sender: _Sender, request_id: int) -> bool:
         """R1: a frame that comes twice is coordinated once."""
@@ -171,7 +190,7 @@ class ForwardReceiver(NodeProtocol):
             size = 0
             for outcome in outcomes:
                 part.append(outcome)
-                size += size_of(outcome.before) + size_of(outcome.after)
+                size += size_of(outcome.before) + size_of(outcome.after) + len(outcome.reply)
                 if size > self._config.frame_bytes_max or outcome is outcomes[-1]:
                     self._peers.post(reply.link, encode(ForwardReply(reply.id, part, 0)))
                     part, size = [], 0

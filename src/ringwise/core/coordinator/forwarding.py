@@ -16,9 +16,9 @@ from typing import TypeAlias
 
 from msgspec import structs
 
+from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.ring import slot_in
-from ringwise.core.consistency import LINEARIZABLE, LOCAL, level_named
-from ringwise.core.coordinator.joint_updates import JointUpdate, is_joinable
+from ringwise.core.consistency import LINEARIZABLE, LOCAL, Level, level_named
 from ringwise.core.errors import (
     ClockSkewed,
     Failure,
@@ -30,7 +30,7 @@ from ringwise.core.errors import (
     WritesStopped,
     as_unknown,
 )
-from ringwise.core.operations.table import READ_LATEST
+from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, Forward, ForwardedUpdate, ForwardedWrite, ForwardReply, NodeId, encode
@@ -127,6 +127,10 @@ class _InOrder(Sink):
         self._sink.updated(index, before, after)
         self._forwarding.finish(self._key, self._kind)
 
+    def replied(self, index: int, reply: bytes) -> None:
+        self._sink.replied(index, reply)
+        self._forwarding.finish(self._key, self._kind)
+
     def failed(self, index: int, error: Failure) -> None:
         self._sink.failed(index, error)
         self._forwarding.finish(self._key, self._kind)
@@ -142,8 +146,19 @@ class Forwarding(NodeProtocol):
         self._sent: dict[int, ForwardBatch] = {}  # unanswered, by id
         self._unfinished: dict[bytes, int] = {}  # by key: operations under way
         self._waiting: dict[bytes, deque[Callable[[], None]]] = {}  # by key: operations that start after these
-        # Keys of this turn with several writes under way: whether these may be joined (B5).
-        self._hot: dict[bytes, bool] = {}
+
+    def send_step(
+        self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket, ordered: bool = True
+    ) -> None:
+        try:
+            self._topology.check_member(self._peers.me)
+            bucket.check()
+        except Failure as error:
+            sink.failed(index, error)
+            return
+        arguments, stamp = list(step.arguments()), self._clock.issue()
+        update = ForwardedUpdate(key, level.name.encode(), step.name, arguments, stamp, False, bucket.number)
+        self.send(update, bucket.slot_of(key), sink, index, ordered=ordered)
 
     def send(self, operation: Operation, slot: int, sink: Sink, index: int, *, ordered: bool = True) -> None:
         """Sends an operation to an owner of its slot. `ordered`: after the reads of its key that are under way (B1)."""
@@ -171,8 +186,6 @@ class Forwarding(NodeProtocol):
         if key in self._waiting or unfinished * kind < 0:
             self._waiting.setdefault(key, deque()).append(again)
             return None
-        if unfinished > 0:
-            self._hot.setdefault(key, True)
         self._unfinished[key] = unfinished + kind
         return _InOrder(self, key, sink, kind)
 
@@ -237,36 +250,7 @@ class Forwarding(NodeProtocol):
             batches = [*self._full, *self.open.values()]
             self.open, self._full = {}, []
             for batch in batches:
-                if self._hot and not batch.is_second:
-                    self._join(batch)
                 self._send(batch)
-            if not self.open:
-                self._hot.clear()
-
-    def _join(self, batch: ForwardBatch) -> None:
-        """B5: successive increments of a key, or additions to a set, become one update."""
-        rows = zip(batch.operations, batch.sinks, batch.indexes, strict=True)
-        batch.operations, batch.sinks, batch.indexes = [], [], []
-        joints: dict[int, JointUpdate] = {}  # by position
-        last: dict[bytes, JointUpdate] = {}  # by key, unless another operation on it has followed
-        for operation, sink, index in rows:
-            key = operation.key
-            if not (self._hot.get(key) and isinstance(operation, ForwardedUpdate) and is_joinable(operation)):
-                last.pop(key, None)
-            elif key in last and last[key].add(operation, sink, index):
-                continue
-            else:
-                last[key] = joints[len(batch.sinks)] = JointUpdate(operation, sink, index, self._now, self._send_alone)
-            batch.operations.append(operation)
-            batch.sinks.append(sink)
-            batch.indexes.append(index)
-        for position, joint in joints.items():
-            if joint.has_several:
-                batch.operations[position], batch.sinks[position] = joint.as_update(), joint
-
-    def _send_alone(self, update: ForwardedUpdate, sink: Sink, index: int) -> None:
-        self._hot[update.key] = False
-        self._add(update, slot_in(update.bucket, update.key), sink, index, None)
 
     def _send(self, batch: ForwardBatch) -> None:
         batch.id = self._peers.next_id()
@@ -312,6 +296,8 @@ class Forwarding(NodeProtocol):
             is_unknown = bool(outcome.code and outcome.after)
             if not outcome.code and isinstance(operation, ForwardedWrite):
                 sink.stored(index, outcome.after)
+            elif outcome.reply:
+                sink.replied(index, outcome.reply)
             elif not outcome.code:
                 sink.updated(index, outcome.before, outcome.after)
             elif outcome.code in OWNER_TROUBLE and not (is_unknown or batch.is_second):

@@ -20,7 +20,7 @@ from ringwise.core.data import record as records
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, HINTS, key_of
 from ringwise.core.data.versions import has_seen_all
 from ringwise.core.errors import Failure
-from ringwise.core.operations.table import MERGE_LATE
+from ringwise.core.operations.table import MERGE_LATE, Step
 from ringwise.core.replica.late_writes import written_row
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import Sink
@@ -84,7 +84,7 @@ class LateHandover(NodeProtocol):
             self.end(handover, is_done=False)
             return
         arguments = bucket.prefix, records.encoded(handover.state)
-        self._registers.update(key_of(rkey), MERGE_LATE, arguments, handover, 0, bucket, ordered=False)
+        self._registers.update(key_of(rkey), Step(MERGE_LATE, arguments), handover, 0, bucket, ordered=False)
 
     def end(self, handover: _Handover, *, is_done: bool) -> None:
         self._bytes -= records.size_of(handover.state)

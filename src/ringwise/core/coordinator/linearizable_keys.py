@@ -40,23 +40,20 @@ from ringwise.core.coordinator.linearizable_rounds import Operation, PendingKey,
 from ringwise.core.data import record as records
 from ringwise.core.data import register as registers
 from ringwise.core.data import versions
-from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.data.record import BALLOT_BYTES, UNKNOWN, Sibling
 from ringwise.core.data.register import NO_BALLOT, NODE_BYTES, ballot_of, is_fast, node_in, stamp_of, votes_needed
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, Flushed, Overloaded, QuorumNotReached, UnknownOutcome, as_unknown
 from ringwise.core.hybrid_clock import wall_of
-from ringwise.core.operations.change import Arguments, as_bytes
-from ringwise.core.operations.conditional import extended_from_now
+from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.strings import DELETE, write_arguments
-from ringwise.core.operations.table import MERGE_LATE, READ_LATEST, run_operation
+from ringwise.core.operations.table import COMMANDS, MERGE_LATE, READ_LATEST, Step, outcome_of, step_of
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import (
     Answer,
     AskRegisters,
-    ForwardedUpdate,
     NodeId,
     Question,
     RegisterVotes,
@@ -133,33 +130,22 @@ class Registers(NodeProtocol):
 
     # -- operations
 
-    def update(
-        self,
-        key: bytes,
-        name: str,
-        arguments: Arguments,
-        sink: Sink,
-        index: int,
-        bucket: Bucket | None = None,
-        ordered: bool = True,
-    ) -> None:
-        """Runs an operation of `OPERATIONS` on the proposer of the key. The sink gets the states before and after.
+    def update(self, key: bytes, step: Step, sink: Sink, index: int, bucket: Bucket, ordered: bool = True) -> None:
+        """Runs a step on the proposer of the key.
 
         `ordered`: it waits for earlier operations of this node on the key, which go another way (B1).
         """
-        self._send(key, name, arguments, _Shown(sink, self._now), index, bucket or self._buckets.home, ordered)
+        self._send(key, step, sink if step.name == COMMANDS else _Shown(sink, self._now), index, bucket, ordered)
 
-    def _send(
-        self, key: bytes, name: str, arguments: Arguments, sink: Sink, index: int, bucket: Bucket, ordered: bool = True
-    ) -> None:
+    def _send(self, key: bytes, step: Step, sink: Sink, index: int, bucket: Bucket, ordered: bool = True) -> None:
         reads = self._agreed_reads
-        if reads.under_way and name != READ_LATEST and (rkey := bucket.row_key(key)) in reads.under_way:
-            again = partial(self._send, key, name, arguments, sink, index, bucket, ordered)
+        if reads.under_way and step.name != READ_LATEST and (rkey := bucket.row_key(key)) in reads.under_way:
+            again = partial(self._send, key, step, sink, index, bucket, ordered)
             reads.waiting.setdefault(rkey, deque()).append(again)
             return
         topology, slot = self._topology, bucket.slot_of(key)
         if self._forming.holds_writes:
-            self._forming.wait(partial(self._send, key, name, arguments, sink, index, bucket, ordered), sink, index)
+            self._forming.wait(partial(self._send, key, step, sink, index, bucket, ordered), sink, index)
             return
         try:
             topology.check_member(self._peers.me)
@@ -169,18 +155,16 @@ class Registers(NodeProtocol):
             sink.failed(index, error)
             return
         if is_first(topology.serving[slot], self._peers.me, self._peers.is_up):
-            self.run(key, name, arguments, sink, index, bucket)
+            self.run(key, step, sink, index, bucket)
             return
         if self._has_key(slot, bucket.row_key(key)):
-            again = partial(self._send, key, name, arguments, sink, index, bucket)
+            again = partial(self._send, key, step, sink, index, bucket)
             in_order = self._forwarding.read(key, sink, again) if ordered else sink
             if in_order is not None:
-                self.run(key, name, arguments, in_order, index, bucket)
+                self.run(key, step, in_order, index, bucket)
             return
-        stamp = self._clock.last = self._clock.last + 2
-        forwarded = ForwardedUpdate(key, LINEARIZABLE.name.encode(), name, list(arguments), stamp, False, bucket.number)
         sink = _Forwarded(sink, self, slot, bucket.row_key(key), topology.epoch)
-        self._forwarding.send(forwarded, slot, sink, index, ordered=ordered)
+        self._forwarding.send_step(key, step, LINEARIZABLE, sink, index, bucket, ordered)
 
     def _has_key(self, slot: int, rkey: bytes) -> bool:
         """Whether this node may be the last proposer of the key, or has got it from that one."""
@@ -195,9 +179,7 @@ class Registers(NodeProtocol):
         if self._topology.changed[slot] <= epoch and ballots.startswith(ballot):
             self._remember(rkey, ballots)
 
-    def run(
-        self, key: bytes, name: str, arguments: Arguments, sink: Sink, index: int, bucket: Bucket, origin: NodeId = b""
-    ) -> None:
+    def run(self, key: bytes, step: Step, sink: Sink, index: int, bucket: Bucket, origin: NodeId = b"") -> None:
         """Runs an operation on this node. `origin`: the node that has forwarded it."""
         rkey = bucket.row_key(key)
         register = self._keys.get(rkey)
@@ -209,7 +191,7 @@ class Registers(NodeProtocol):
             return
         deadline_ms = self._now.now_ms + self._config.request_timeout_ms
         number = self._last_operation = self._last_operation + 1
-        register.waiting.append(Operation(number, name, arguments, sink, index, deadline_ms, origin))
+        register.waiting.append(Operation(number, step, sink, index, deadline_ms, origin))
         self._origins[origin] += 1
 
     def read(self, key: bytes, sink: Sink, index: int, bucket: Bucket | None = None, *, ordered: bool = True) -> None:
@@ -220,7 +202,7 @@ class Registers(NodeProtocol):
             self._agreed_reads.waiting[rkey].append(partial(self.read, key, sink, index, bucket, ordered=ordered))
             return
         found = _Found(sink, self._now)
-        ask_proposer = partial(self._send, key, READ_LATEST, (), found, index, bucket, ordered)
+        ask_proposer = partial(self._send, key, Step(READ_LATEST), found, index, bucket, ordered)
         record = None if rkey in self._keys or self._forwarding.is_busy(key) else self._unexpired_record(slot, rkey)
         if record is None or not self._agreed_reads.add(slot, rkey, record, (found, index, ask_proposer)):
             ask_proposer()
@@ -237,19 +219,18 @@ class Registers(NodeProtocol):
     def put(self, key: bytes, value: bytes, sink: Sink, index: int, bucket: Bucket | None = None) -> None:
         """A plain SET. The sink hears of the new state with `stored`."""
         arguments = value, *_NO_OPTIONS
-        self._send(key, "put", arguments, _Stored(sink, self._now), index, bucket or self._buckets.home)
+        self._send(key, Step("put", arguments), _Stored(sink, self._now), index, bucket or self._buckets.home)
 
     def write(self, key: bytes, write: Write, sink: Sink, index: int, bucket: Bucket | None = None) -> None:
         """The sink hears of the new state with `stored`."""
-        name, arguments = ("delete", ()) if write.tombstone else ("put", write_arguments(write))
-        self._send(key, name, arguments, _Stored(sink, self._now), index, bucket or self._buckets.home)
+        self._send(key, step_of(write), _Stored(sink, self._now), index, bucket or self._buckets.home)
 
     def write_again(self, key: bytes, version: Sibling, sink: Sink, index: int, bucket: Bucket | None) -> None:
         """Writes a version that some owners have as an ordinary one, unless the first state of the register has it (V10)."""
         write = Write(version.value, version.content_type, version.flags, version.expiry_ms)
         arguments = *write_arguments(write), version.actor, version.counter
         self._send(
-            key, "put_unless_seen", arguments, _StoredAgain(sink, self._now), index, bucket or self._buckets.home
+            key, Step("put_unless_seen", arguments), _StoredAgain(sink, self._now), index, bucket or self._buckets.home
         )
 
     # -- rounds
@@ -296,7 +277,7 @@ class Registers(NodeProtocol):
             return
         reads = not key.changes
         for operation in key.operations() if key.runs else key.waiting:  # faster than `all`
-            reads = reads and operation.name == READ_LATEST
+            reads = reads and operation.step.name == READ_LATEST
         promise = self._promised.pop(key.rkey, None) if not reads else None
         if promise is not None and promise == registers.ballots_in(record) and self._has_majority(key.slot):
             same = record if not (key.runs or key.tries) else None  # others may have changed it since
@@ -530,7 +511,7 @@ class Registers(NodeProtocol):
         if accepted in key.runs or accepted <= min(key.runs) or is_fast(accepted):
             return results, again, set()
         ran = {each.operation for run in key.runs.values() for each in run}
-        return results, again, {operation for operation in ran if operation.name != READ_LATEST}
+        return results, again, {operation for operation in ran if operation.step.name != READ_LATEST}
 
     def _change(self, key: PendingKey) -> None:
         """A round without a ballot was not enough."""
@@ -538,34 +519,11 @@ class Registers(NodeProtocol):
         self.ready.append(key)
 
     def _run_one(self, key: PendingKey, operation: Operation, state: bytes) -> Result:
-        if operation.name == "put" and tuple(operation.arguments[1:]) == _NO_OPTIONS and not key.bucket.rules.ttl_s:
-            self._clock.last = stamp = self._clock.last + 2
-            return Result(operation, state, self._dots.put(state, as_bytes(operation.arguments[0]), stamp))
-        try:
-            wall_ms = self._certain_ms(state)
-            arguments = operation.arguments
-            if operation.name == "expire_if":
-                arguments = extended_from_now(arguments, self._now.wall_ms - wall_ms)
-            result = run_operation(
-                operation.name, arguments, state, wall_ms, key.bucket.rules.ttl_s, self._topology.format
-            )
-            if result is None:
-                return Result(operation, state, state)
-            if operation.name == MERGE_LATE and operation.arguments[0] != key.bucket.prefix:
-                raise Flushed
-            self._clock.last = stamp = self._clock.last + 2
-            if isinstance(result, Write):
-                write = structs.replace(
-                    result, context=versions.context_with_record(result.context or Context(), state)
-                )
-                return Result(operation, state, self._dots.write(state, write, stamp))
-            after = result.apply(self._dots, state, stamp, wall_ms)
-            if operation.name == MERGE_LATE:
-                self._clock.follow(versions.max_stamp(after), self._now.wall_ms)
-                after = self._without_expired(after, wall_ms)
-            return Result(operation, state, after)
-        except Failure as error:
-            return Result(operation, state, state, error)
+        wall_ms = self._certain_ms(state)
+        draft = Draft(state, wall_ms, self._now.wall_ms, self._dots, self._clock, key.bucket, self._topology.format)
+        outcome = outcome_of(operation.step, draft, self._conditions)
+        after = self._without_expired(draft.record, wall_ms) if operation.step.name == MERGE_LATE else draft.record
+        return Result(operation, state, after, outcome)
 
     def _certain_ms(self, state: bytes) -> int:
         """A time that has come on all clocks, also on a slow one that computed this expiry and was set right since."""
@@ -587,7 +545,7 @@ class Registers(NodeProtocol):
         results = key.runs[ballot]
         key.runs = {}
         key.tries, key.changes = 0, False
-        last = results[-1].operation if results and results[-1].error is None else None
+        last = results[-1].operation if results and not isinstance(results[-1].outcome, Failure) else None
         if last is not None and last.origin and last.origin == node_in(next_ballot) and not key.waiting:
             last.sink.promised(last.index, next_ballot)
         elif next_ballot:
@@ -598,10 +556,12 @@ class Registers(NodeProtocol):
             del self._keys[key.rkey]
         for result in results:
             operation = result.operation
-            if result.error is not None:
-                operation.sink.failed(operation.index, result.error)
-            else:
+            if result.outcome is None:
                 operation.sink.updated(operation.index, result.before, result.after)
+            elif isinstance(result.outcome, Failure):
+                operation.sink.failed(operation.index, result.outcome)
+            else:
+                operation.sink.replied(operation.index, result.outcome)
 
     def _remember(self, rkey: bytes, ballots: bytes) -> None:
         while len(self._promised) >= PROMISES_MAX:
@@ -679,7 +639,7 @@ class Registers(NodeProtocol):
         """Lets all owners accept the newest state. Repair cannot bring it to one that has promised a greater ballot."""
         bucket = self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big"))
         if bucket is not None:
-            self.run(key_of(rkey), READ_LATEST, (), sink, 0, bucket)
+            self.run(key_of(rkey), Step(READ_LATEST), sink, 0, bucket)
             self._keys[rkey].changes = True
 
     def apply_topology(self, change: TopologyChange) -> None:
@@ -727,6 +687,9 @@ class _Forwarded(Sink):
 
     def updated(self, index: int, before: bytes, after: bytes) -> None:
         self._sink.updated(index, before, after)
+
+    def replied(self, index: int, reply: bytes) -> None:
+        self._sink.replied(index, reply)
 
     def failed(self, index: int, error: Failure) -> None:
         self._sink.failed(index, error)

@@ -8,7 +8,7 @@ from typing import Protocol
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.topology import Replicas
 from ringwise.core.errors import Failure
-from ringwise.core.operations.change import Arguments
+from ringwise.core.operations.table import Step
 from ringwise.core.peers.messages import NodeId, Question, Vote
 from ringwise.core.sink import Sink
 
@@ -18,8 +18,7 @@ class Operation:
     """An operation that has no answer yet."""
 
     number: int  # in the order of arrival
-    name: str
-    arguments: Arguments
+    step: Step
     sink: Sink
     index: int
     deadline_ms: float
@@ -33,7 +32,7 @@ class Result:
     operation: Operation
     before: bytes
     after: bytes
-    error: Failure | None = None
+    outcome: bytes | Failure | None  # bytes: the reply of commands
 
 
 @dataclass(eq=False, slots=True)

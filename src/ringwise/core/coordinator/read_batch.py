@@ -74,7 +74,7 @@ class ReadBatch(QuorumBatch):
                 self.about[position].append(about)
         readers = self.sinks[position]
         if not isinstance(readers, FanOut):
-            readers = self.sinks[position] = FanOut([(readers, self.indexes[position], b"")])
+            readers = self.sinks[position] = FanOut(readers, self.indexes[position])
         readers.add(sink, index)
         return True
 

@@ -35,7 +35,6 @@ from ringwise.core.errors import (
     Failure,
     Flushed,
     Overloaded,
-    OwnersChanged,
     QuorumNotReached,
     Replaced,
     UnknownOutcome,
@@ -44,8 +43,6 @@ from ringwise.core.errors import (
 )
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
-from ringwise.core.operations.change import Change
-from ringwise.core.operations.expiry import WithExpiry
 from ringwise.core.peers import messages
 from ringwise.core.peers.tally import votes_up
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
@@ -82,8 +79,6 @@ class WriteCoordinator(NodeProtocol):
         self._make_record = self._dots.put
         self._name_rows()
         self._behind_reads = False  # whether an open write must not overtake a read in another data centre (B1)
-        # The last change: the record that its reader had, and the record that it left on this node.
-        self._last_read = self._last_state = b""
 
     def _name_rows(self) -> None:
         """Row keys of the default bucket begin with these, by the length of the key."""
@@ -143,12 +138,11 @@ class WriteCoordinator(NodeProtocol):
         stamp: int = 0,
         blind: bool = False,
         exact: bool = False,
-        was_read: bool = False,
     ) -> None:
         """A write with a context, an expiry or a content type, or one that another node has forwarded with its stamp.
 
         `exact`: it must get this very stamp (R1). If the key has a greater one already, nobody can say which write came first.
-        `was_read`: its context is from the owners. That of a client may be from the future only if the key is, too (V7).
+        The context of a client may be from the future only if the key is, too (V7).
         """
         if level.linearizable:
             self.let_reads_pass(key, bucket)
@@ -158,10 +152,8 @@ class WriteCoordinator(NodeProtocol):
         slot = bucket.slot_of(key)
         rkey = bucket.row_key(key)
         blind = blind or (write.context is None and not write.tombstone)
-        again = partial(
-            self.write, key, write, level, sink, index, bucket, stamp=stamp, blind=blind, exact=exact, was_read=was_read
-        )
-        batch = self._batch_for(slot, rkey, level, blind, again, sink, index, bucket)
+        again = partial(self.write, key, write, level, sink, index, bucket, stamp=stamp, blind=blind, exact=exact)
+        batch = self.batch_for(slot, rkey, level, blind, again, sink, index, bucket)
         if batch is None:
             return
         if not batch.local and not exact:
@@ -177,7 +169,7 @@ class WriteCoordinator(NodeProtocol):
         try:
             if stamp:
                 self._clock.observe(stamp, self._now.wall_ms)
-            if context is not None and (was_read or write.derived or context.stamp <= versions.max_stamp(local_record)):
+            if context is not None and (exact or write.derived or context.stamp <= versions.max_stamp(local_record)):
                 self._clock.follow(context.stamp, self._now.wall_ms)
             elif context is not None:
                 self._clock.observe(context.stamp, self._now.wall_ms)
@@ -197,40 +189,6 @@ class WriteCoordinator(NodeProtocol):
             self._clock.last = stamp = self._clock.last + 2
         record = self._dots.write(local_record, write, stamp)
         self.batches.add(batch, slot, rkey, local_record, record, sink, index)
-
-    def change(
-        self, key: bytes, read_record: bytes, change: Change, level: Level, sink: Sink, index: int, bucket: Bucket
-    ) -> None:
-        """The second phase of an update: changes this node's record, merged with the one that was read."""
-        slot, rkey = bucket.slot_of(key), bucket.row_key(key)
-        again = partial(self.change, key, read_record, change, level, sink, index, bucket)
-        batch = self._batch_for(slot, rkey, level, False, again, sink, index, bucket)
-        if batch is None:
-            return
-        if not batch.local:  # this node was an owner when the update began
-            sink.failed(index, OwnersChanged())
-            return
-        local_record = self._local_record(slot, rkey, again, sink, index)
-        if local_record is None:
-            return
-        if is_register(local_record):  # since the read (V10): the update begins anew
-            sink.failed(index, OwnersChanged())
-            return
-        clock = self._clock
-        try:
-            record = local_record
-            if local_record is not self._last_state or read_record is not self._last_read:  # else it is merged already
-                record = versions.merge(local_record, read_record)
-            clock.follow(versions.max_stamp(record), self._now.wall_ms)
-            clock.last = stamp = clock.last + 2
-            record = change.apply(self._dots, record, stamp, self._now.wall_ms)
-            if isinstance(change, WithExpiry):  # it has made two versions, the second one above the first
-                clock.last = stamp + 1
-        except Failure as error:
-            sink.failed(index, error)
-            return
-        self._last_read = read_record
-        self._last_state = self.batches.add(batch, slot, rkey, local_record, record, sink, index)
 
     # -- records that were read
 
@@ -294,7 +252,7 @@ class WriteCoordinator(NodeProtocol):
             self.seal()
         self._behind_reads |= self._reads.quorum.ask_all(rkey)
 
-    def _batch_for(
+    def batch_for(
         self,
         slot: int,
         rkey: bytes,

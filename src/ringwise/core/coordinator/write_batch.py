@@ -12,7 +12,6 @@ from typing import NamedTuple, Protocol, TypeAlias
 from ringwise.core.cluster.bucket_catalog import code_of
 from ringwise.core.cluster.document import NODE_ID_BYTES
 from ringwise.core.consistency import EVERYWHERE, MAJORITY
-from ringwise.core.coordinator.coalescing import Row, coalesce
 from ringwise.core.data import collection_sync, versions
 from ringwise.core.data.counter import is_value
 from ringwise.core.data.indexed_collection import IndexedCollection
@@ -23,8 +22,10 @@ from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Answer, NodeId, WriteReply
 from ringwise.core.peers.tally import QuorumBatch, Tally
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
-from ringwise.core.sink import FanOut, Sink
+from ringwise.core.sink import Sink
 
+# Slot, row key, checksum of the record before, record, and the sink with the writer's index.
+Row: TypeAlias = tuple[int, bytes, bytes, bytes, Sink, int]
 WriteId: TypeAlias = tuple[bytes, Dot]  # the row key, and the dot that the write got
 
 
@@ -103,9 +104,6 @@ class WriteBatch(QuorumBatch):
         """Turns the rows into columns. No row comes after that."""
         self.slots, self.rkeys, self.bases, self.records, self.sinks, self.indexes = zip(*self.rows, strict=True)
         self.tally = Tally(len(self.rows), self.need)
-        if not self.blind:  # rows may have been coalesced
-            self._indexed_rows = 0
-            self._writes.clear()
 
     def find_write(self, rkey: bytes, dot: Dot, actor_prefix: bytes) -> IssuedWrite | None:
         """The write that got the dot, if it is in this batch and has no answer yet."""
@@ -119,12 +117,10 @@ class WriteBatch(QuorumBatch):
         return write if not self.rkeys or self.tally.is_open(position) else None
 
     def writes_at(self, position: int, actor_prefix: bytes) -> Iterator[tuple[WriteId, IssuedWrite]]:
-        """The writes of values in a row: several if it was coalesced."""
-        _, rkey, _, record, sink, _ = self.rows[position]
-        for written in () if self.is_repair else sink.records if isinstance(sink, FanOut) else (record,):
-            dot = dot_of(written, actor_prefix)
-            if dot is not None:
-                yield (rkey, dot), IssuedWrite(written, self.blind)
+        """The write of a value in a row, if it has one."""
+        _, rkey, _, record, _, _ = self.rows[position]
+        if not self.is_repair and (dot := dot_of(record, actor_prefix)) is not None:
+            yield (rkey, dot), IssuedWrite(record, self.blind)
 
     def answer(self, link: Link, message: Answer) -> None:
         if isinstance(message, WriteReply) and link.peer in self.pending:
@@ -224,8 +220,6 @@ class WriteBatches(NodeProtocol):
         size_max = self._config.frame_bytes_max
         if batch.in_pages:
             return [batch]
-        if not batch.blind and len(batch.rows) > 1:
-            batch.rows = coalesce(batch.rows, size_max)
         if batch.has_collections:
             sizes = [len(collection_sync.as_sent(row[2], row[3])[1]) for row in batch.rows]
         else:

@@ -197,8 +197,6 @@ def as_sent(base: bytes, record: bytes) -> tuple[bytes, bytes]:
     """(base, record) in a chunk: the complete state, or the changes since the base, which then has one more byte."""
     if not isinstance(record, IndexedCollection):
         return base, record
-    if record.combined_delta:
-        return base + b"\1", record.combined_delta
     changes = changes_since(base, record)
     if changes:
         return base + b"\1", deltas.combine_encoded(changes)

@@ -126,7 +126,6 @@ class IndexedCollection(Indexed):
         b""  # the versions that `with_confirmation` sends again: a delta, or an excerpt if there are none
     )
     unconfirmed: IndexedCollection | None = None  # this state without `confirmation`
-    combined_delta: bytes = b""  # of several writes that are sent as one
 
     @property
     def vector(self) -> Mapping[bytes, int]:
@@ -349,13 +348,6 @@ def with_confirmation(record: bytes, names: Collection[bytes]) -> bytes:
     same = _copy(state)
     same.unconfirmed = state.unconfirmed or state
     same.confirmation = deltas.repetition(siblings) if siblings else excerpt(state, sorted(names))
-    return same
-
-
-def with_combined_delta(state: IndexedCollection, encoded_deltas: Sequence[bytes]) -> IndexedCollection:
-    """The state after several writes, which are sent as one."""
-    same = _copy(state)
-    same.combined_delta = deltas.combine_encoded(encoded_deltas)
     return same
 
 

@@ -15,10 +15,10 @@ from ringwise.core.data import indexed_collection, versions
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import DotSet
 from ringwise.core.data.counter import CONTRIBUTION, EXPIRY, age_key, base_tag, is_value, newest_of, register_of
-from ringwise.core.data.dots import DotSource
 from ringwise.core.data.or_set import MARK
 from ringwise.core.data.record import Sibling
-from ringwise.core.operations.change import Arguments, Change, as_bytes
+from ringwise.core.errors import Flushed
+from ringwise.core.operations.draft import Draft
 
 
 def with_late(state: bytes, late: bytes) -> bytes:
@@ -70,32 +70,16 @@ def _of_last_type(siblings: list[Sibling]) -> list[Sibling]:
     return siblings if last is None else [each for each in siblings if _type_of(each) in ("", _type_of(last))]
 
 
-class MergeLate(Change, frozen=True):
+def merge_late(draft: Draft, incarnation: bytes, late: bytes) -> None:
     """The versions keep their dots and stamps."""
-
-    late: bytes
-
-    def apply(self, dots: DotSource, record: bytes, stamp: int, wall_ms: int) -> bytes:
-        return with_late(record, self.late)
-
-
-class DropRemoved(Change, frozen=True):
-    """Drops what is left of removed members, once no late increment can come (V8)."""
-
-    names: list[bytes]
-
-    def apply(self, dots: DotSource, record: bytes, stamp: int, wall_ms: int) -> bytes:
-        return versions.without_members(record, self.names)
+    if incarnation != draft.bucket.prefix:
+        raise Flushed
+    draft.record = with_late(draft.record, late)
+    draft.clock.follow(versions.max_stamp(draft.record), draft.now_ms)
 
 
-def merge_late(_record: bytes, arguments: Arguments, _wall_ms: int) -> Change:
-    """(incarnation of the bucket, ordinary state)."""
-    _, late = arguments
-    return MergeLate(as_bytes(late))
-
-
-def drop_removed(record: bytes, arguments: Arguments, _wall_ms: int) -> Change | None:
-    """(member, digest of its versions, …)."""
-    pairs = zip(map(as_bytes, arguments[::2]), arguments[1::2], strict=True)
-    names = [name for name, digest in pairs if versions.digest_of_member(record, name) == digest]
-    return DropRemoved(names) if names else None
+def drop_removed(draft: Draft, *pairs: bytes) -> None:
+    """Drops what is left of removed members, once no late increment can come (V8). `pairs`: member, digest of its versions, …"""
+    digests = zip(pairs[::2], pairs[1::2], strict=True)
+    if names := [name for name, digest in digests if versions.digest_of_member(draft.record, name) == digest]:
+        draft.record = versions.without_members(draft.record, names)

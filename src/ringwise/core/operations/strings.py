@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
-from msgspec import structs
-
+from ringwise.core.cluster.document import FORMAT_LATE_WRITES
 from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.counter import DELETES_EARLIER, VisibleValue, cut_tag
-from ringwise.core.data.dots import DotSource
 from ringwise.core.data.hyperloglog import ESTIMATE
 from ringwise.core.data.or_map import HASH, Fields
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.versions import Write
-from ringwise.core.errors import ContextOvertaken, OwnersChanged, ValueTooLong, WrongType
-from ringwise.core.operations.change import Arguments, Change, as_bytes, as_int
+from ringwise.core.errors import ContextOvertaken, ValueTooLong, WrongType
+from ringwise.core.operations.draft import Draft
 
 DELETE = Write(value=b"", tombstone=True)  # of the versions in a context
 DELETE_KEY = Write(value=DELETES_EARLIER, tombstone=True)
+
+
+def tombstone_for(format_: int) -> Write:
+    """Of a DEL. Older members would misread the mark in which a collection keeps its stamp (core/data/or_set.py)."""
+    return DELETE_KEY if format_ >= FORMAT_LATE_WRITES else DELETE
 
 
 def tombstone_of_absent(record: bytes, wall_ms: int) -> Write:
@@ -25,134 +28,108 @@ def tombstone_of_absent(record: bytes, wall_ms: int) -> Write:
     return Write(cut_tag(Fields(HASH, living, wall_ms).cut) + VisibleValue(living, wall_ms).tag, tombstone=True)
 
 
-class DeleteUnseen(Change, frozen=True):
-    """The key is absent, but an earlier write may wait on a fallback node, or in another data centre (V5)."""
-
-    def apply(self, dots: DotSource, record: bytes, stamp: int, wall_ms: int) -> bytes:
-        if versions.visible_version(record, wall_ms):
-            raise OwnersChanged  # a write has come since the read: the DEL begins anew, so that it counts the key
-        return dots.write(record, tombstone_of_absent(record, wall_ms), stamp)
-
-
-def delete(record: bytes, _arguments: Arguments, wall_ms: int) -> Write | Change:
-    """DEL: a tombstone, even if the key is absent."""
-    return delete_present(record, wall_ms) or DeleteUnseen()
+def delete(draft: Draft) -> bool:
+    """DEL: whether the key existed. If not, an earlier write may wait on a fallback node, or in another data centre (V5)."""
+    exists = draft.visible() is not None
+    if draft.format >= FORMAT_LATE_WRITES:
+        draft.write(DELETE_KEY if exists else tombstone_of_absent(draft.record, draft.wall_ms))
+    elif exists or versions.siblings(draft.record, draft.wall_ms):
+        draft.write(DELETE)
+    return exists
 
 
-def delete_present(record: bytes, wall_ms: int) -> Write | None:
-    """A tombstone, or nothing if the key is absent."""
-    return DELETE_KEY if versions.visible_version(record, wall_ms) else None
-
-
-def take(record: bytes, _arguments: Arguments, wall_ms: int) -> Write | None:
+def take(draft: Draft) -> bytes | None:
     """GETDEL. If it finds nothing, it deletes nothing: no client has got the value that may still come."""
-    check_plain(versions.visible_version(record, wall_ms))
-    return delete_present(record, wall_ms)
+    old = draft.string()
+    if old is None:
+        return None
+    draft.write(tombstone_for(draft.format))
+    return old.value
 
 
-def set_(record: bytes, arguments: Arguments, wall_ms: int) -> Write:
-    """SET with GET or KEEPTTL: (value, absolute expiry in wall ms or 0, 1 to keep the expiry, 1 to return the old value)."""
-    value, expiry_ms, keeps_expiry, returns_old = arguments
-    old = versions.visible_version(record, wall_ms)
-    if returns_old:
-        check_plain(old)
-    if keeps_expiry and old is not None:
-        expiry_ms = old.expiry_ms
-    return Write(value=as_bytes(value), expiry_ms=as_int(expiry_ms))
+def set_(
+    draft: Draft, value: bytes, expiry_ms: int = 0, keeps_expiry: bool = False, returns_old: bool = False
+) -> bytes | None:
+    """SET with GET or KEEPTTL. Returns the old value."""
+    old = draft.string() if returns_old else draft.visible()
+    draft.write(Write(value, expiry_ms=old.expiry_ms if keeps_expiry and old else expiry_ms or draft.default_expiry_ms))
+    return old.value if old else None
 
 
-def write_arguments(write: Write) -> tuple[bytes | int, ...]:
+def write_arguments(write: Write) -> tuple[bytes, bytes, int, int]:
     """The arguments of `put`."""
     return write.value, write.content_type.encode(), write.flags, write.expiry_ms
 
 
-def put(_record: bytes, arguments: Arguments, _wall_ms: int) -> Write:
-    """Replaces the value: (value, content type, flags, absolute expiry in wall ms or 0)."""
-    value, content_type, flags, expiry_ms = arguments
-    return Write(as_bytes(value), as_bytes(content_type).decode("ascii"), as_int(flags), as_int(expiry_ms))
+def put(draft: Draft, value: bytes, content_type: bytes, flags: int, expiry_ms: int) -> None:
+    """Replaces the value."""
+    if content_type or flags or expiry_ms:
+        draft.write(Write(value, content_type.decode("ascii"), flags, expiry_ms))
+    else:
+        draft.record = draft.dots.put(draft.record, value, draft.clock.issue())
 
 
-def put_unless_seen(record: bytes, arguments: Arguments, wall_ms: int) -> Write | None:
-    """The same for a version that was stored before: (value, content type, flags, expiry, its actor and counter).
-
-    If the record has seen it, the write has taken effect already, and was perhaps replaced since.
-    """
-    *write, actor, counter = arguments
-    dot = as_bytes(actor), as_int(counter)
-    if versions.seen_dots(record).has(*dot):
-        return None
-    return structs.replace(put(record, write, wall_ms), context=Context([dot]))  # so it is no late write (V10)
+def put_unless_seen(
+    draft: Draft, value: bytes, content_type: bytes, flags: int, expiry_ms: int, actor: bytes, counter: int
+) -> None:
+    """The same for a version that was stored before. If the record has seen its dot, it has taken effect already. Afterwards it
+    has, so the version is no late write (V10)."""
+    if not versions.seen_dots(draft.record).has(actor, counter):
+        context = versions.context_with_record(Context([(actor, counter)]), draft.record)
+        draft.write(Write(value, content_type.decode("ascii"), flags, expiry_ms, context=context))
 
 
-def if_current_operation(write: Write) -> tuple[str, tuple[bytes | int, ...]]:
-    """The operation for a write that is refused if its context was overtaken, and its arguments."""
-    assert write.context is not None
-    token = write.context.token()
-    return ("delete_if_current", (token,)) if write.tombstone else ("put_if_current", (*write_arguments(write), token))
+def put_if_current(draft: Draft, value: bytes, content_type: bytes, flags: int, expiry_ms: int, token: bytes) -> None:
+    """IFCURRENT (V1). Raises ContextOvertaken."""
+    context = _current_context(draft, token)
+    draft.write(Write(value, content_type.decode("ascii"), flags, expiry_ms, context=context))
 
 
-def put_if_current(record: bytes, arguments: Arguments, _wall_ms: int) -> Write:
-    """IFCURRENT: (value, content type, flags, absolute expiry in wall ms or 0, context). Raises ContextOvertaken.
-
-    This is a compare-and-set only on a linearizable key. Otherwise, two writes that read at the same moment both succeed, and
-    leave siblings (V1).
-    """
-    value, content_type, flags, expiry_ms, token = arguments
-    context = _current_context(record, token)
-    type_name = as_bytes(content_type).decode("ascii")
-    return Write(as_bytes(value), type_name, as_int(flags), as_int(expiry_ms), context=context)
+def delete_if_current(draft: Draft, token: bytes) -> None:
+    draft.write(Write(b"", tombstone=True, context=_current_context(draft, token)))
 
 
-def delete_if_current(record: bytes, arguments: Arguments, _wall_ms: int) -> Write:
-    """The same for a deletion: (context)."""
-    return structs.replace(DELETE, context=_current_context(record, arguments[0]))
+def check_stamp(draft: Draft, context: Context) -> None:
+    """V7: the context of a client may be from the future only if the key is, too. Raises StampTooFar."""
+    if context.stamp > versions.max_stamp(draft.record):
+        draft.clock.observe(context.stamp, draft.now_ms)
 
 
-def _current_context(record: bytes, token: bytes | int) -> Context:
-    context = Context.parse(as_bytes(token))
-    if versions.is_overtaken(context, record):
+def _current_context(draft: Draft, token: bytes) -> Context:
+    context = Context.parse(token)
+    if versions.is_overtaken(context, draft.record):
         raise ContextOvertaken
+    check_stamp(draft, context)
     return context
 
 
-def append(record: bytes, arguments: Arguments, wall_ms: int) -> Write:
-    """APPEND: (bytes to add, longest value)."""
-    suffix, bytes_max = arguments
-    old = _old_value(record, wall_ms)
-    return _with_value(old, old.value + as_bytes(suffix), as_int(bytes_max))
+def append(draft: Draft, suffix: bytes, bytes_max: int) -> int:
+    """Returns the new length."""
+    old = _old_value(draft)
+    return _rewrite(draft, old, old.value + suffix, bytes_max)
 
 
-def set_range(record: bytes, arguments: Arguments, wall_ms: int) -> Write | None:
-    """SETRANGE: (offset, bytes to put there, longest value). Zero bytes fill a gap. Without bytes, nothing changes."""
-    offset, part, bytes_max = as_int(arguments[0]), as_bytes(arguments[1]), as_int(arguments[2])
+def set_range(draft: Draft, offset: int, part: bytes, bytes_max: int) -> int:
+    """Returns the new length. Zero bytes fill a gap. Without bytes, nothing changes."""
     if not part:
-        check_plain(versions.visible_version(record, wall_ms))
-        return None
+        return len((draft.string() or DELETE).value)
     if offset + len(part) > bytes_max:
         raise ValueTooLong(offset + len(part), bytes_max)
-    old = _old_value(record, wall_ms)
-    value = old.value[:offset].ljust(offset, b"\0") + part + old.value[offset + len(part) :]
-    return _with_value(old, value, bytes_max)
+    old = _old_value(draft)
+    return _rewrite(
+        draft, old, old.value[:offset].ljust(offset, b"\0") + part + old.value[offset + len(part) :], bytes_max
+    )
 
 
-def check_plain(value: Sibling | None) -> None:
-    """Raises WrongType if the value is a collection."""
-    if value is not None and not versions.is_plain(value):
-        raise WrongType
-
-
-def _old_value(record: bytes, wall_ms: int) -> Write:
-    """The present value with its expiry, type and flags; an empty one if the key is absent."""
-    old = versions.visible_version(record, wall_ms)
-    check_plain(old)
-    if old is None:
-        return Write(b"")
+def _old_value(draft: Draft) -> Sibling | Write:
+    old = draft.string() or Write(b"", expiry_ms=draft.default_expiry_ms)
     if old.content_type == ESTIMATE:
         raise WrongType  # its bytes are not those that a client reads
-    return Write(old.value, old.content_type, old.flags, old.expiry_ms)
+    return old
 
 
-def _with_value(old: Write, value: bytes, bytes_max: int) -> Write:
+def _rewrite(draft: Draft, old: Sibling | Write, value: bytes, bytes_max: int) -> int:
     if len(value) > bytes_max:
         raise ValueTooLong(len(value), bytes_max)
-    return structs.replace(old, value=value)
+    draft.write(Write(value, old.content_type, old.flags, old.expiry_ms))
+    return len(value)

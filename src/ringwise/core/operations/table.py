@@ -1,97 +1,106 @@
-"""The operations by name. A node that owns no copy of a key forwards an update to an owner by this name."""
+"""Steps (R11), and the operations by name.
+
+Nodes forward an operation by the name of its function, with its arguments in their order. So neither may change (T6).
+"""
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Sequence
+from typing import TypeAlias
 
-from msgspec import structs
-
-from ringwise.core.cluster.document import FORMAT, FORMAT_LATE_WRITES
-from ringwise.core.data import versions
 from ringwise.core.data.versions import Write
+from ringwise.core.errors import Failure, Refused
 from ringwise.core.operations import conditional, copy, counters, expiry, hyperloglogs, late, maps, sets, strings
-from ringwise.core.operations.change import Arguments, Change, Operation
-from ringwise.core.operations.expiry import WithExpiry
+from ringwise.core.operations.draft import Draft
+from ringwise.core.status_conditions import Conditions
+
+Arguments: TypeAlias = Sequence[bytes | int]
 
 READ_LATEST = "read"  # changes nothing
+COMMANDS = "commands"  # no operation, but commands of a client (server/steps.py)
 MERGE_LATE, DROP_REMOVED = "merge_late", "drop_removed"  # of registers, and not from clients (V10)
 POPS = {"set_pop", "score_pop"}  # remove members that they choose themselves
 
-OPERATIONS: dict[str, Operation] = {
-    READ_LATEST: lambda _record, _arguments, _wall_ms: None,
-    MERGE_LATE: late.merge_late,
-    DROP_REMOVED: late.drop_removed,
-    "put": strings.put,
-    "put_unless_seen": strings.put_unless_seen,
-    "delete": strings.delete,
-    "set": strings.set_,
-    "set_if": conditional.set_if,
-    "delete_if": conditional.delete_if,
-    "expire_if": conditional.expire_if,
-    "hash_set_new": conditional.hash_set_new,
-    "increment_present": conditional.increment_present,
-    "append": strings.append,
-    "put_if_current": strings.put_if_current,
-    "delete_if_current": strings.delete_if_current,
-    "set_range": strings.set_range,
-    "take": strings.take,
-    "expire": expiry.expire,
-    "increment": counters.increment,
-    "increment_once": counters.increment_once,
-    "set_add": sets.set_add,
-    "set_remove": sets.set_remove,
-    "set_pop": sets.set_pop,
-    "set_store": sets.set_store,
-    "estimate_add": hyperloglogs.estimate_add,
-    "hash_set": maps.hash_set,
-    "hash_increment": maps.hash_increment,
-    "hash_remove": maps.hash_remove,
-    "score_set": maps.score_set,
-    "score_increment": maps.score_increment,
-    "score_remove": maps.score_remove,
-    "score_pop": maps.score_pop,
-    "score_remove_range": maps.score_remove_range,
-    "place": copy.place,
-    "forget": copy.forget,
+
+def read(_draft: Draft) -> None: ...
+
+
+def name_of(operation: Callable[..., object]) -> str:
+    return operation.__name__.removesuffix("_")
+
+
+_ALL: Sequence[Callable[..., object]] = (
+    *(read, late.merge_late, late.drop_removed, expiry.expire, copy.place, copy.forget, hyperloglogs.estimate_add),
+    *(strings.put, strings.put_unless_seen, strings.put_if_current, strings.set_, strings.append, strings.set_range),
+    *(strings.delete, strings.delete_if_current, strings.take, counters.increment, counters.increment_once),
+    *(conditional.set_if, conditional.delete_if, conditional.expire_if, conditional.hash_set_new),
+    *(conditional.increment_present, sets.set_add, sets.set_remove, sets.set_pop, sets.set_store),
+    *(maps.hash_set, maps.hash_increment, maps.hash_remove),
+    *(maps.score_set, maps.score_increment, maps.score_remove, maps.score_pop, maps.score_remove_range),
+)
+OPERATIONS = {name_of(each): each for each in _ALL}
+_NAMES_AT = {  # the arguments that are members or fields
+    **dict.fromkeys(("set_remove", "hash_remove", "score_remove"), slice(None)),
+    **dict.fromkeys(("score_set", "score_increment"), slice(2, None, 2)),
+    **dict.fromkeys(("hash_increment", "hash_set_new"), slice(1, 2)),
+    "set_add": slice(1, None),
+    "hash_set": slice(1, None, 2),
+    MERGE_LATE: slice(0),
 }
 
 
-def run_operation(
-    name: str, arguments: Arguments, record: bytes, wall_ms: int, ttl_s: int, known_format: int = FORMAT
-) -> Write | Change | None:
-    """What an operation does to a record; None: nothing. Raises a Failure.
-
-    In a bucket with a time to live (`ttl_s`), a new key and a value that a SET replaces get it, unless the command names another.
-    """
-    result = OPERATIONS[name](record, arguments, wall_ms)
-    if isinstance(result, strings.DeleteUnseen):
-        return result if known_format >= FORMAT_LATE_WRITES else None  # T6
-    if result is None or not ttl_s or name in (MERGE_LATE, DROP_REMOVED):
-        return result
-    replaces = name in ("set", "set_if") and not arguments[-2]
-    if not replaces and versions.visible_version(record, wall_ms) is not None:
-        return result
-    expiry_ms = wall_ms + 1000 * ttl_s
-    if not isinstance(result, Write):
-        return WithExpiry(result, expiry_ms)
-    return result if result.tombstone or result.expiry_ms else structs.replace(result, expiry_ms=expiry_ms)
+def names_in(operation: str, arguments: Sequence[object]) -> Collection[bytes] | None:
+    """The members or fields that an operation is about; None if it may be about others than its arguments name."""
+    at = _NAMES_AT.get(operation)
+    return None if at is None else {name for name in arguments[at] if isinstance(name, bytes)}
 
 
-def names_in(operation: str, arguments: Arguments) -> Collection[bytes] | None:
-    """The members or fields that an update is about; None if it may be about others than its arguments name."""
-    match operation:
-        case "set_add":
-            names = arguments[1:]
-        case "set_remove" | "hash_remove" | "score_remove":
-            names = arguments
-        case "hash_set":
-            names = arguments[1::2]
-        case "hash_increment":
-            names = arguments[1:2]
-        case "score_set" | "score_increment":
-            names = arguments[2::2]
-        case "merge_late":
-            names = ()
-        case _:
-            return None
-    return {name for name in names if isinstance(name, bytes)}
+class Step:
+    """What runs on a key in one piece. This one is an operation, whose sink gets the records before and after."""
+
+    __slots__ = ("_arguments", "name", "outcome")
+
+    def __init__(self, name: str, arguments: Arguments = ()) -> None:
+        self.name = name
+        self._arguments = arguments
+        self.outcome: tuple[bytes, object] | None = (
+            None  # if it has run on this node: the record that it left, and its result
+        )
+
+    def arguments(self) -> Arguments:
+        """For another node."""
+        return self._arguments
+
+    def names(self) -> Collection[bytes] | None:
+        return names_in(self.name, self._arguments)
+
+    def parts(self) -> Sequence[bytes]:
+        """The values and names in it, by which its work is estimated."""
+        return [each for each in self._arguments if isinstance(each, bytes)]
+
+    def run(self, draft: Draft) -> bytes | None:
+        """A step of commands returns its reply. Raises a Failure only if it has changed nothing."""
+        operation = OPERATIONS[self.name]
+        is_late = self.name == MERGE_LATE
+        result = operation(draft, *self._arguments) if is_late else draft.apply(operation, *self._arguments)
+        self.outcome = draft.record, result
+        return None
+
+
+def outcome_of(step: Step, draft: Draft, conditions: Conditions) -> bytes | Failure | None:
+    """Runs a step. A mistake in it must not cost the other steps of the turn, or the link that brought it."""
+    try:
+        return step.run(draft)
+    except Failure as failure:
+        return failure
+    except (ArithmeticError, AttributeError, LookupError, TypeError, ValueError) as error:
+        conditions.set("step_failed", f"a command has failed in the program: {error!r}", "report this as a bug")
+        return Refused(f"internal error: {type(error).__name__}; see 'ringwise status'")
+
+
+def step_of(write: Write) -> Step:
+    """A write as an operation."""
+    name, arguments = ("delete", ()) if write.tombstone else ("put", strings.write_arguments(write))
+    if write.if_current and write.context is not None:
+        return Step(f"{name}_if_current", (*arguments, write.context.token()))
+    return Step(name, arguments)

@@ -163,6 +163,7 @@ class Outcome(msgspec.Struct, array_like=True, frozen=True):
     text: str
     sloppy: bool = False  # a fallback counted (R2)
     promise: bytes = b""  # the ballot with which the receiver may change this key next (R7)
+    reply: bytes = b""  # of a step of commands, in the place of the states
 
 
 class ForwardReply(Answer, frozen=True, tag=7):
@@ -374,6 +375,21 @@ class CompareStates(_Request, frozen=True, tag=27):
     checksums: bytes  # in one string
 
 
+class Reserve(_Request, frozen=True, tag=30):
+    """Releases the keys that the sender has reserved with a smaller id, and then reserves keys (R11). Both by row key."""
+
+    slots: dict[bytes, int]
+    released: dict[bytes, bytes]  # the checksum of what the sender has written, or b""
+
+
+class Granted(msgspec.Struct, array_like=True, frozen=True, tag=31):
+    """The sender of a Reserve holds these keys. It waits for the others, which later messages with this id grant."""
+
+    id: int
+    checksums: dict[bytes, bytes]  # by row key
+    refused: int = 0  # why it does not wait for some
+
+
 Message: TypeAlias = (
     Hello
     | Write
@@ -402,6 +418,8 @@ Message: TypeAlias = (
     | RegisterVotes
     | AcceptStates
     | CompareStates
+    | Reserve
+    | Granted
     | RelayWrite
     | RelayReply
     | PaxosMessage

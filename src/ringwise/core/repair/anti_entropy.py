@@ -38,6 +38,7 @@ from ringwise.core.repair.tally import RepairTally
 from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.merkle_tree import GROUP_SLOTS, LEAF_BITS, LEAF_SHIFT
+from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 SLOTS_AT_ONCE = 16  # of 64 leaves: an answer of 9 KB
@@ -185,7 +186,12 @@ class AntiEntropy(NodeProtocol):
     """The rounds that this node begins: each is a comparison with every peer, one after another."""
 
     def __init__(
-        self, shared: SharedState, catch_up: CatchUp, eviction: Eviction, settle_register: Callable[[bytes], None]
+        self,
+        shared: SharedState,
+        catch_up: CatchUp,
+        eviction: Eviction,
+        reservations: Reservations,
+        settle_register: Callable[[bytes], None],
     ) -> None:
         """`settle_register` gets the row key of a linearizable key whose owners cannot be repaired (V10)."""
         super().__init__(shared)
@@ -193,7 +199,7 @@ class AntiEntropy(NodeProtocol):
         self.eviction = eviction
         self.settle_register = settle_register
         self.tally = RepairTally()
-        self.responder = HashResponder(shared, self.tally)
+        self.responder = HashResponder(shared, self.tally, reservations)
         self._due_ms: float | None = None  # the next round
         self.slot: int | None = None  # the only one that this round compares
         self._waiting: list[NodeId] = []  # peers that the round has still to come to

@@ -16,6 +16,7 @@ from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import DIGEST_BYTES, DigestsReply, GetDigests, GetHashes, HashesReply, NodeId, encode
 from ringwise.core.repair.tally import RepairTally
 from ringwise.core.replica.merkle_tree import GROUP_SLOTS, LEAVES
+from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 PAGE_KEYS = 200  # 6 KB of usual keys, and a millisecond or two of the event loop, during which requests wait
@@ -45,8 +46,9 @@ def unpack_slots(packed: bytes, first: int, last: int) -> bytes:
 class HashResponder(NodeProtocol):
     """Knows the hashes of this node, for its peers and for its own comparisons."""
 
-    def __init__(self, shared: SharedState, tally: RepairTally) -> None:
+    def __init__(self, shared: SharedState, tally: RepairTally, reservations: Reservations) -> None:
         super().__init__(shared)
+        self._reservations = reservations
         self._tally = tally
         self._shared_slots: dict[NodeId, bytes] = {}  # under this epoch:
         self._shared_slots_epoch = 0
@@ -89,6 +91,8 @@ class HashResponder(NodeProtocol):
     def send_digests(self, link: Link, question: GetDigests) -> None:
         """Answers with the keys of a range, when the store has listed them."""
         refusal = self._refuse_epoch(question.epoch)
+        if not refusal and self._reservations.has_older():  # R11
+            refusal = messages.OVERLOADED
         if not refusal:
             limit = max(1, min(question.limit, self.page_keys))
             start, end = question.start, question.end

@@ -22,7 +22,7 @@ from ringwise.core.data import versions
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.data.register import has_promise_after, is_register, without_state
 from ringwise.core.errors import Failure
-from ringwise.core.operations.table import DROP_REMOVED
+from ringwise.core.operations.table import DROP_REMOVED, Step
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import (
@@ -207,7 +207,7 @@ class LocalTombstones(NodeProtocol):
         bucket = self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big"))
         if bucket is not None and self._topology.owners[slot][0] == self._peers.me:
             arguments = [part for name in names for part in (name, versions.digest_of_member(record, name))]
-            self._registers.run(key_of(rkey), DROP_REMOVED, arguments, NULL_SINK, 0, bucket)
+            self._registers.run(key_of(rkey), Step(DROP_REMOVED, arguments), NULL_SINK, 0, bucket)
 
     # -- questions of other nodes
 

@@ -18,6 +18,7 @@ from ringwise.server.arguments import integer_of
 from ringwise.server.call import Call
 from ringwise.server.errors import SYNTAX, CommandError, printable
 from ringwise.server.node_interface import Node
+from ringwise.server.view import View
 from ringwise.wire.replies import OK, Value
 
 INT_MAX = 2**31 - 1  # Redis's own limit, which its error names
@@ -30,7 +31,7 @@ def select(call: Call) -> None:
     call.reply(OK)
 
 
-def numbered_bucket(call: Call, text: bytes) -> Node:
+def numbered_bucket(call: Call | View, text: bytes) -> Node:
     """The node with the bucket of that number."""
     number = integer_of(text)
     if not -INT_MAX - 1 <= number <= INT_MAX:
@@ -40,7 +41,7 @@ def numbered_bucket(call: Call, text: bytes) -> Node:
     return _bucket(call, str(number))
 
 
-def _bucket(call: Call, label: str) -> Node:
+def _bucket(call: Call | View, label: str) -> Node:
     node: Node | None = call.node.select(label)
     if node is None:
         raise NoSuchBucket(label)

@@ -2,71 +2,76 @@
 
 from __future__ import annotations
 
-from ringwise.core.consistency import EVERYWHERE, LOCAL, LOCAL_QUORUM, LOCAL_STRONG, QUORUM, STRONG
-from ringwise.core.data import versions
-from ringwise.core.data.counter import INTEGER_MAX, session_actor
+from ringwise.core.consistency import EVERYWHERE, LOCAL, LOCAL_QUORUM, LOCAL_STRONG, QUORUM, STRONG, Level
+from ringwise.core.data.counter import INTEGER_MAX
 from ringwise.core.data.record import COUNTER_MAX
-from ringwise.server.arguments import check_decimal, check_key, integer_of
-from ringwise.server.call import Call
+from ringwise.core.operations import counters
+from ringwise.server.arguments import (
+    check_decimal,
+    integer_of,
+)
 from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.gather import Gather, update, value_after
+from ringwise.server.function import Key
+from ringwise.server.run import command
+from ringwise.server.view import View
+from ringwise.wire.replies import Value
 
 SESSION_BYTES_MAX = 255
 
 
-def incr(call: Call) -> None:
-    _add(call, 1)
+@command
+def incr(view: View, key: Key) -> Value:
+    return _add(view, key, 1)
 
 
-def decr(call: Call) -> None:
-    _add(call, -1)
+@command
+def decr(view: View, key: Key) -> Value:
+    return _add(view, key, -1)
 
 
-def incrby(call: Call) -> None:
-    _add(call, integer_of(call.arguments[2]))
+@command
+def incrby(view: View, key: Key, amount: int) -> Value:
+    return _add(view, key, amount)
 
 
-def decrby(call: Call) -> None:
-    amount = integer_of(call.arguments[2])
+@command
+def decrby(view: View, key: Key, amount: int) -> Value:
     if amount == -INTEGER_MAX - 1:
         raise CommandError("ERR decrement would overflow")
-    _add(call, -amount)
+    return _add(view, key, -amount)
 
 
-def incrbyfloat(call: Call) -> None:
-    check_decimal(call.arguments[2], "ERR increment would produce NaN or Infinity")
-    update(call, call.arguments[1], "increment", (call.arguments[2], 1), _answer_text)
+@command
+def incrbyfloat(view: View, key: Key, amount: bytes) -> Value:
+    check_decimal(amount, "ERR increment would produce NaN or Infinity")
+    view.apply(key, counters.increment, amount, is_decimal=True)
+    return view.number(key)
 
 
-def _add(call: Call, amount: int) -> None:
-    update(call, call.arguments[1], "increment", (b"%d" % amount, 0), _answer_number)
+def _add(view: View, key: Key, amount: int) -> int:
+    view.apply(key, counters.increment, b"%d" % amount)
+    return int(view.number(key))
 
 
-def _answer_number(gather: Gather) -> None:
-    gather.call.answer(int(value_after(gather) or 0))
-
-
-def _answer_text(gather: Gather) -> None:
-    gather.call.answer(value_after(gather) or b"0")
-
-
-def rw_incr(call: Call) -> None:
+@command
+def rw_incr(view: View, key: Key, amount: int, *options: bytes) -> Value:
     """RW.INCR key amount SESSION s SEQ n: however often it is sent, it counts once."""
-    key, text, *options = call.arguments[1:]
     if len(options) != 4 or [options[0].upper(), options[2].upper()] != [b"SESSION", b"SEQ"]:
         raise CommandError(SYNTAX)
-    amount, session, counter = integer_of(text), options[1], integer_of(options[3])
+    session, counter = options[1], integer_of(options[3])
     if not 1 <= len(session) <= SESSION_BYTES_MAX:
         raise CommandError(f"ERR a session's name has 1 to {SESSION_BYTES_MAX} bytes")
     if not 1 <= counter <= COUNTER_MAX:
         raise CommandError(f"ERR SEQ is a number from 1 to {COUNTER_MAX}")
-    check_key(call, key)
-    if call.level is QUORUM:
-        call.level = STRONG
-    elif call.level is LOCAL_QUORUM:
-        call.level = LOCAL_STRONG
-    level, topology = call.level, call.node.topology
-    number = topology.owner_set[call.node.bucket.slot_of(key)]
+    view.need(lambda level: _overlapping(view, key, level))
+    again = view.apply(key, counters.increment_once, amount, session, counter)
+    return {"value": int(view.number(key)), "again": int(again)}
+
+
+def _overlapping(view: View, key: Key, level: Level) -> Level:
+    level = STRONG if level is QUORUM else LOCAL_STRONG if level is LOCAL_QUORUM else level
+    topology = view.node.topology
+    number = topology.owner_set[view.bucket.slot_of(key)]
     reads, writes = topology.in_scope(number, level.read_scope), topology.in_scope(number, level.write_scope)
     if EVERYWHERE not in (level.read_scope, level.write_scope):  # they have to meet in this data centre
         reads = writes = topology.in_scope(number, LOCAL)
@@ -76,9 +81,4 @@ def rw_incr(call: Call) -> None:
             f"ERR RW.INCR must see what it has done before, so it needs R + W > {copies} owners, and {level.name} has less; "
             "use quorum or strong"
         )
-
-    def show(gather: Gather) -> None:
-        counted = versions.last_counter(gather.records[0], session_actor(session))
-        call.answer({"value": int(value_after(gather) or 0), "again": int(counted >= counter)})
-
-    update(call, key, "increment_once", (amount, session, counter), show)
+    return level

@@ -6,32 +6,29 @@ from ringwise.core.data import versions
 from ringwise.core.data.hyperloglog import ESTIMATE
 from ringwise.core.data.indexed_collection import as_indexed
 from ringwise.core.data.record import Sibling
-from ringwise.server.call import Call
 from ringwise.server.commands.string_parts import type_of
-from ringwise.server.gather import Gather, read
+from ringwise.server.function import Key
+from ringwise.server.run import command
+from ringwise.server.view import View
 from ringwise.wire.replies import Value
 
 
-def rw_dump(call: Call) -> None:
+@command
+def rw_dump(view: View, key: Key) -> Value:
     """Replies with the context, the visible version if the key exists, and its older siblings.
 
     A version is [type, value, expiry in wall ms or 0, content type, flags]. The value of a collection is a list as in the reply
     of its scan command. For an indexed collection it is null, and the client reads the members in pages.
     """
-    read(call, _answer)
-
-
-def _answer(gather: Gather) -> None:
-    call, record = gather.call, gather.records[0]
-    bucket, wall_ms = call.node.bucket, call.node.now.wall_ms
-    reply: list[Value] = [versions.context_of(record).token(bucket.context_key(call.arguments[1]))]
+    record, bucket, wall_ms = view.read(key), view.bucket, view.wall_ms
+    reply: list[Value] = [versions.context_of(record).token(bucket.context_key(key))]
     visible = versions.visible_version(record, wall_ms)
     if visible is not None:
         reply.append(_visible(visible, record, wall_ms))
         indexed = as_indexed(record)
         if indexed is None or not indexed.is_pure:
             reply += [_string(each) for each in bucket.visible_siblings(record, wall_ms) if each.dot != visible.dot]
-    call.answer(reply)
+    return reply
 
 
 def _string(version: Sibling) -> Value:

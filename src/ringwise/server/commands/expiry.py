@@ -6,29 +6,29 @@ time is not hidden by an older value with a new expiry (core/data/counter.py).
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
-from ringwise.core.data import versions
-from ringwise.core.data.record import Sibling
-from ringwise.core.errors import WrongType
-from ringwise.core.operations.change import GT, LT, NX, XX
+from ringwise.core.operations import expiry
+from ringwise.core.operations.draft import GT, LT, NX, XX
 from ringwise.core.operations.expiry import PLAIN
-from ringwise.server.arguments import EXPIRY_OPTIONS, expiry_of
-from ringwise.server.call import Call
-from ringwise.server.commands.strings import get, value_before
+from ringwise.server.arguments import (
+    EXPIRY_OPTIONS,
+    expiry_of,
+)
 from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.gather import Gather, read, update
+from ringwise.server.function import Key
+from ringwise.server.run import command
+from ringwise.server.view import View
+from ringwise.wire.replies import Value
 
-_UNITS = {b"expire": b"EX", b"pexpire": b"PX", b"expireat": b"EXAT", b"pexpireat": b"PXAT"}
+_UNITS = {"expire": b"EX", "pexpire": b"PX", "expireat": b"EXAT", "pexpireat": b"PXAT"}
 _CONDITIONS = {b"NX": NX, b"XX": XX, b"GT": GT, b"LT": LT}
 NO_KEY, NO_EXPIRY = -2, -1
 
 
-def expire(call: Call) -> None:
-    """EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT: key, time, conditions."""
-    key, text = call.arguments[1:3]
+@command
+def expire(view: View, key: Key, time: bytes, *options: bytes) -> Value:
+    """EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT."""
     conditions = 0
-    for option in call.arguments[3:]:
+    for option in options:
         condition = _CONDITIONS.get(option.upper())
         if condition is None:
             raise CommandError(f"ERR Unsupported option {option.decode('utf-8', 'replace')}")
@@ -37,74 +37,39 @@ def expire(call: Call) -> None:
         raise CommandError("ERR NX and XX, GT or LT options at the same time are not compatible")
     if conditions & GT and conditions & LT:
         raise CommandError("ERR GT and LT options at the same time are not compatible")
-    expiry_ms = expiry_of(call, _UNITS[call.arguments[0].lower()], text, past=True)
-    update(call, key, "expire", (max(1, expiry_ms), conditions), _has_changed)
+    is_set, _ = view.apply(key, expiry.expire, max(1, expiry_of(view, _UNITS[view.name], time, past=True)), conditions)
+    return int(is_set)
 
 
-def persist(call: Call) -> None:
-    update(call, call.arguments[1], "expire", (0, 0), _has_changed)
+@command
+def persist(view: View, key: Key) -> Value:
+    is_set, _ = view.apply(key, expiry.expire, expiry_ms=0)
+    return int(is_set)
 
 
-def _has_changed(gather: Gather) -> None:
-    gather.call.answer(int(gather.after[0] != gather.records[0]))
-
-
-def getex(call: Call) -> None:
+@command
+def getex(view: View, key: Key, *options: bytes) -> Value:
     """GETEX: the value, and another expiry."""
-    options = call.arguments[2:]
     if not options:
-        get(call)
-        return
-    option, expiry_ms = options[0].upper(), 0
+        return view.string(key)
+    option = options[0].upper()
     if len(options) != (1 if option == b"PERSIST" else 2) or option not in (b"PERSIST", *EXPIRY_OPTIONS):
         raise CommandError(SYNTAX)
-    if option != b"PERSIST":
-        try:
-            expiry_ms = expiry_of(call, option, options[1])
-        except CommandError as error:
-            _fail_if_present(call, error)
-            return
-    update(call, call.arguments[1], "expire", (expiry_ms, PLAIN), value_before)
+    try:
+        expiry_ms = 0 if option == b"PERSIST" else expiry_of(view, option, options[1])
+    except CommandError:
+        if view.string(key) is None:  # Redis does not check the time then
+            return None
+        raise
+    _, value = view.apply(key, expiry.expire, expiry_ms, PLAIN)
+    return value
 
 
-def _fail_if_present(call: Call, error: CommandError) -> None:
-    """Redis does not check the time if the key does not exist."""
-
-    def answer(gather: Gather) -> None:
-        live = versions.visible_version(gather.records[0], call.node.now.wall_ms)
-        if live is None:
-            call.answer(None)
-        else:
-            call.fail(error if versions.is_plain(live) else WrongType())
-
-    read(call, answer)
-
-
-def ttl(call: Call) -> None:
-    """TTL: the seconds that are left, rounded."""
-    _show(call, lambda live, wall_ms: (max(0, live.expiry_ms - wall_ms) + 500) // 1000)
-
-
-def pttl(call: Call) -> None:
-    _show(call, lambda live, wall_ms: max(0, live.expiry_ms - wall_ms))
-
-
-def expiretime(call: Call) -> None:
-    """EXPIRETIME: Unix time in seconds, rounded."""
-    _show(call, lambda live, _: (live.expiry_ms + 500) // 1000)
-
-
-def pexpiretime(call: Call) -> None:
-    _show(call, lambda live, _: live.expiry_ms)
-
-
-def _show(call: Call, time_of: Callable[[Sibling, int], int]) -> None:
-    def answer(gather: Gather) -> None:
-        wall_ms = call.node.now.wall_ms
-        live = versions.visible_version(gather.records[0], wall_ms)
-        if live is None:
-            call.answer(NO_KEY)
-        else:
-            call.answer(time_of(live, wall_ms) if live.expiry_ms else NO_EXPIRY)
-
-    read(call, answer)
+@command
+def ttl(view: View, key: Key) -> Value:
+    """TTL, PTTL, EXPIRETIME and PEXPIRETIME. Seconds are rounded."""
+    live, name = view.visible(key), view.name
+    if live is None or not live.expiry_ms:
+        return NO_KEY if live is None else NO_EXPIRY
+    time_ms = max(0, live.expiry_ms - view.now_ms) if name.endswith("ttl") else live.expiry_ms
+    return time_ms if name.startswith("p") else (time_ms + 500) // 1000

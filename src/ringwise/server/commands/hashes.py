@@ -2,119 +2,105 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-
-from ringwise.core.consistency import LINEARIZABLE
 from ringwise.core.data import versions
-from ringwise.core.errors import WrittenBeside
-from ringwise.server.arguments import check_decimal, check_key, check_parts, check_value, integer_of
-from ringwise.server.call import Call
-from ringwise.server.commands.random_members import answer_members, answer_random
-from ringwise.server.commands.strings import answer_applied
+from ringwise.core.operations import conditional, maps
+from ringwise.server.arguments import (
+    check_decimal,
+    distinct,
+    limit_for,
+)
+from ringwise.server.commands.random_members import by_chance, members_reply
 from ringwise.server.errors import CommandError, wrong_arity
-from ringwise.server.gather import Gather, read_as, show, update
-from ringwise.server.member_changes import MembersChange, distinct, removed
-from ringwise.server.pages import answer_page, cursor_of
-from ringwise.wire.replies import OK, Value
+from ringwise.server.function import Data, Key
+from ringwise.server.pages import cursor_of, page_reply
+from ringwise.server.run import command
+from ringwise.server.view import DONE, View
+from ringwise.wire.replies import Value
 
-Fields = Mapping[bytes, bytes]
 
-
-def hset(call: Call) -> None:
-    """HSET and HMSET: key field value …"""
-    pairs = call.arguments[2:]
-    name = call.arguments[0].decode("ascii", "replace").lower()
+@command
+def hset(view: View, key: Key, *pairs: Data) -> Value:
+    """HSET and HMSET."""
     if len(pairs) % 2:
-        raise CommandError(wrong_arity(name))
-    last = dict(zip(pairs[::2], pairs[1::2], strict=True))
-    flat = [part for pair in last.items() for part in pair]
-    check_parts(call, pairs, flat, "hash")
-
-    def added(present: Fields, part: Sequence[bytes]) -> int:
-        return sum(field not in present for field in part[::2])
-
-    answer = (lambda _: call.reply(OK)) if name == "hmset" else None
-    limit = call.node.config.collection_bytes_max
-    MembersChange(call, "hash_set", (limit,), flat, 2, versions.fields, added, answer).run()
+        raise CommandError(wrong_arity(view.name))
+    if len(pairs) > 2:  # the last value of a field counts
+        pairs = tuple(part for pair in dict(zip(pairs[::2], pairs[1::2], strict=True)).items() for part in pair)
+    reply = DONE if view.name == "hmset" else None
+    return view.change_members(key, maps.hash_set, (limit_for(view, pairs, "hash"),), pairs, width=2, reply=reply)
 
 
-def hsetnx(call: Call) -> None:
-    key, field, value = call.arguments[1:]
-    check_parts(call, [field, value], [field, value], "hash")
-    arguments = (call.node.config.collection_bytes_max, field, value)
-    update(call, key, "hash_set_new", arguments, answer_applied, LINEARIZABLE)
+@command
+def hsetnx(view: View, key: Key, field: Data, value: Data) -> Value:
+    return int(view.apply_if(key, conditional.hash_set_new, limit_for(view, [field, value], "hash"), field, value))
 
 
-def hdel(call: Call) -> None:
-    MembersChange(call, "hash_remove", (), distinct(call.arguments[2:]), 1, versions.fields, removed).run()
+@command
+def hdel(view: View, key: Key, *fields: bytes) -> Value:
+    return view.change_members(key, maps.hash_remove, (), distinct(fields))
 
 
-def hincrby(call: Call) -> None:
-    _increment(call, b"%d" % integer_of(call.arguments[3]), 0, int)
+@command
+def hincrby(view: View, key: Key, field: Data, amount: int) -> Value:
+    return int(_increment(view, key, field, b"%d" % amount, is_decimal=False))
 
 
-def hincrbyfloat(call: Call) -> None:
-    check_decimal(call.arguments[3], "ERR value is NaN or Infinity")
-    _increment(call, call.arguments[3], 1, bytes)
+@command
+def hincrbyfloat(view: View, key: Key, field: Data, amount: bytes) -> Value:
+    check_decimal(amount, "ERR value is NaN or Infinity")
+    return _increment(view, key, field, amount, is_decimal=True)
 
 
-def _increment(call: Call, amount: bytes, real: int, as_reply: Callable[[bytes], Value]) -> None:
-    key, field = call.arguments[1:3]
-    check_value(call, field)
-
-    def answer(gather: Gather) -> None:
-        after = versions.fields(gather.after[0], call.node.now.wall_ms)
-        if after is None:
-            raise WrittenBeside
-        call.answer(as_reply(after.get(field, b"0")))
-
-    update(call, key, "hash_increment", (call.node.config.collection_bytes_max, field, amount, real), answer)
+def _increment(view: View, key: Key, field: bytes, amount: bytes, is_decimal: bool) -> bytes:
+    view.apply(key, maps.hash_increment, view.node.config.collection_bytes_max, field, amount, is_decimal)
+    return view.after(versions.fields, key).get(field, b"0")
 
 
-def hget(call: Call) -> None:
-    show(call, versions.fields, lambda fields: fields.get(call.arguments[2]), call.arguments[2:])
+@command
+def hget(view: View, key: Key, field: bytes) -> Value:
+    return view.fields(key, [field]).get(field)
 
 
-def hmget(call: Call) -> None:
-    names = call.arguments[2:]
-    read_as(call, versions.fields, lambda fields: answer_members(call, [fields.get(name) for name in names]), names)
+@command
+def hmget(view: View, key: Key, *names: bytes) -> Value:
+    return members_reply(list(map(view.fields(key, names).get, names)))
 
 
-def hgetall(call: Call) -> None:
-    show(call, versions.fields, lambda fields: dict[bytes | str, Value](sorted(fields.items())))
+@command
+def hgetall(view: View, key: Key) -> Value:
+    return dict[bytes | str, Value](sorted(view.fields(key).items()))
 
 
-def hkeys(call: Call) -> None:
-    show(call, versions.fields, lambda fields: list[Value](sorted(fields)))
+@command
+def hkeys(view: View, key: Key) -> Value:
+    return list[Value](sorted(view.fields(key)))
 
 
-def hvals(call: Call) -> None:
-    show(call, versions.fields, lambda fields: [fields[name] for name in sorted(fields)])
+@command
+def hvals(view: View, key: Key) -> Value:
+    return [value for _, value in sorted(view.fields(key).items())]
 
 
-def hlen(call: Call) -> None:
-    show(call, versions.fields, len)
+@command
+def hlen(view: View, key: Key) -> Value:
+    return len(view.fields(key))
 
 
-def hexists(call: Call) -> None:
-    show(call, versions.fields, lambda fields: int(call.arguments[2] in fields), call.arguments[2:])
+@command
+def hexists(view: View, key: Key, field: bytes) -> Value:
+    return int(field in view.fields(key, [field]))
 
 
-def hstrlen(call: Call) -> None:
-    show(call, versions.fields, lambda fields: len(fields.get(call.arguments[2], b"")), call.arguments[2:])
+@command
+def hstrlen(view: View, key: Key, field: bytes) -> Value:
+    return len(view.fields(key, [field]).get(field, b""))
 
 
-def hscan(call: Call) -> None:
-    """A page of fields with their values."""
-    cursor, options = cursor_of(call.arguments[2]), call.arguments[3:]
-
-    def answer(fields: Fields) -> None:
-        answer_page(call, fields, cursor, options, lambda name: [name, fields[name]])
-
-    read_as(call, versions.fields, answer)
+@command
+def hscan(view: View, key: Key, cursor: bytes, *options: bytes) -> Value:
+    start, fields = cursor_of(cursor), view.fields(key)
+    return page_reply(fields, start, options, lambda name: [name, fields[name]])
 
 
-def hrandfield(call: Call) -> None:
-    """HRANDFIELD key [count [WITHVALUES]]."""
-    check_key(call, call.arguments[1])
-    answer_random(call, versions.fields, b"WITHVALUES", lambda fields, name: fields[name])
+@command
+def hrandfield(view: View, key: Key, *options: bytes) -> Value:
+    return by_chance(view, versions.fields, key, options, b"WITHVALUES", lambda fields, name: fields[name])

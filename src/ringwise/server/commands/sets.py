@@ -1,197 +1,138 @@
-"""Sets (V9): a member that one client adds while another removes it stays; of two removals at once both may count it.
+"""Sets (V9): a member that one side of a partition adds while the other removes it stays.
 
 Commands on several sets read each by itself, at the level of the command; those that store the result replace the whole set.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 
 from ringwise.core.data import versions
-from ringwise.core.errors import WrongType
-from ringwise.core.operations.sets import members_to_pop
-from ringwise.server.arguments import check_key, check_value, integer_of
-from ringwise.server.call import Call
-from ringwise.server.commands.random_members import answer_random
+from ringwise.core.operations import sets
+from ringwise.server.arguments import distinct, integer_of
+from ringwise.server.commands.random_members import by_chance
 from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.gather import (
-    Arguments,
-    Gather,
-    before,
-    fail_second,
-    read_all,
-    read_all_as,
-    show,
-    update,
-    update_next,
-)
-from ringwise.server.member_changes import MembersChange, distinct, removed
-from ringwise.server.pages import answer_page, cursor_of
+from ringwise.server.function import Data, Key
+from ringwise.server.pages import cursor_of, page_reply
+from ringwise.server.run import command
+from ringwise.server.view import View
+from ringwise.wire.replies import Value
 
 NOT_POSITIVE = "ERR value is out of range, must be positive"
 
-Sets = Sequence[Collection[bytes]]
+
+@command
+def sadd(view: View, key: Key, *members: Data) -> Value:
+    return view.change_members(key, sets.set_add, (view.node.config.collection_bytes_max,), distinct(members))
 
 
-def sadd(call: Call) -> None:
-    members = distinct(call.arguments[2:])
-    for member in members:
-        check_value(call, member)
-
-    def added(present: Collection[bytes], part: Sequence[bytes]) -> int:
-        return len(part) - removed(present, part)
-
-    limit = call.node.config.collection_bytes_max
-    MembersChange(call, "set_add", (limit,), members, 1, versions.members, added).run()
+@command
+def srem(view: View, key: Key, *members: bytes) -> Value:
+    return view.change_members(key, sets.set_remove, (), distinct(members))
 
 
-def srem(call: Call) -> None:
-    MembersChange(call, "set_remove", (), distinct(call.arguments[2:]), 1, versions.members, removed).run()
+@command
+def spop(view: View, key: Key, *count: bytes) -> Value:
+    members = view.apply(key, sets.set_pop, count_to_pop(count), seed=view.rng.getrandbits(62))
+    return set(members) if count else members[0] if members else None
 
 
-def spop(call: Call) -> None:
-    """SPOP key [count]."""
-    single, count = count_to_pop(call)
-    seed = call.node.rng.getrandbits(62)
-
-    def answer(gather: Gather) -> None:
-        members = members_to_pop(before(gather, versions.members) or [], count, seed)
-        call.answer((members[0] if members else None) if single else set(members))
-
-    update(call, call.arguments[1], "set_pop", (count, seed), answer)
-
-
-def count_to_pop(call: Call) -> tuple[bool, int]:
-    """Of SPOP, ZPOPMIN, ZPOPMAX: whether there is no count, and the count."""
-    if len(call.arguments) > 3:
+def count_to_pop(count: Sequence[bytes]) -> int:
+    """Of SPOP, ZPOPMIN, ZPOPMAX."""
+    if len(count) > 1:
         raise CommandError(SYNTAX)
-    if len(call.arguments) == 2:
-        return True, 1
-    return False, integer_of(call.arguments[2], NOT_POSITIVE, 0)
+    return integer_of(count[0], NOT_POSITIVE, 0) if count else 1
 
 
-def smembers(call: Call) -> None:
-    show(call, versions.members, lambda members: set(members))
+@command
+def smembers(view: View, key: Key) -> Value:
+    return set(view.members(key))
 
 
-def scard(call: Call) -> None:
-    show(call, versions.members, len)
+@command
+def scard(view: View, key: Key) -> Value:
+    return len(view.members(key))
 
 
-def sismember(call: Call) -> None:
-    show(call, versions.members, lambda members: int(call.arguments[2] in members), call.arguments[2:])
+@command
+def sismember(view: View, key: Key, member: bytes) -> Value:
+    return int(member in view.members(key, [member]))
 
 
-def smismember(call: Call) -> None:
-    names = call.arguments[2:]
-    show(call, versions.members, lambda members: [int(name in members) for name in names], names)
+@command
+def smismember(view: View, key: Key, *names: bytes) -> Value:
+    members = view.members(key, names)
+    return [int(name in members) for name in names]
 
 
-def srandmember(call: Call) -> None:
-    """SRANDMEMBER key [count]."""
-    answer_random(call, versions.members)
+@command
+def srandmember(view: View, key: bytes, *count: bytes) -> Value:
+    return by_chance(view, versions.members, key, count)
 
 
-def sscan(call: Call) -> None:
-    """A page of members in the order of their hashes, so that a cursor means the same on every node and after any change."""
-    cursor, options = cursor_of(call.arguments[2]), call.arguments[3:]
-
-    def answer(sets: Sets) -> None:
-        answer_page(call, sets[0], cursor, options, lambda member: [member])
-
-    read_all_as(call, versions.members, call.arguments[1:2], answer)
+@command
+def sscan(view: View, key: bytes, cursor: bytes, *options: bytes) -> Value:
+    start = cursor_of(cursor)
+    return page_reply(view.members(key), start, options, lambda member: [member])
 
 
 # -- several sets
 
 
-def _union(sets: Sets) -> set[bytes]:
-    return set().union(*sets)
-
-
-def _intersection(sets: Sets) -> set[bytes]:
-    return set(sets[0]).intersection(*sets[1:])
-
-
-def _difference(sets: Sets) -> set[bytes]:
-    return set(sets[0]).difference(*sets[1:])
-
-
-_COMBINED: dict[bytes, Callable[[Sets], set[bytes]]] = {
-    b"sunion": _union,
-    b"sinter": _intersection,
-    b"sdiff": _difference,
+_COMBINED: dict[str, Callable[..., set[bytes]]] = {
+    "sunion": set.union,
+    "sinter": set.intersection,
+    "sdiff": set.difference,
 }
 
 
-def combine(call: Call) -> None:
+def _combined(view: View, name: str, keys: Sequence[bytes]) -> set[bytes]:
+    first, *others = view.each(versions.members, keys)
+    return _COMBINED[name](set(first), *others)
+
+
+@command
+def combine(view: View, *keys: bytes) -> Value:
     """SUNION, SINTER, SDIFF."""
-    combined = _COMBINED[call.arguments[0].lower()]
-    read_all_as(call, versions.members, call.arguments[1:], lambda sets: call.answer(combined(sets)))
+    return _combined(view, view.name, keys)
 
 
-def store(call: Call) -> None:
-    """SUNIONSTORE, SINTERSTORE, SDIFFSTORE: destination, sets."""
-    target, *keys = call.arguments[1:]
-    combined = _COMBINED[call.arguments[0].lower().removesuffix(b"store")]
-    check_key(call, target)
-    call.begin_update([target, *keys])
-
-    def write(sets: Sets) -> None:
-        members = sorted(combined(sets))
-        arguments: Arguments = (call.node.config.collection_bytes_max, *members)
-        update_next(call, target, "set_store", arguments, lambda _: call.answer(len(members)))
-
-    read_all_as(call, versions.members, keys, write)
+@command
+def store(view: View, target: Key, *keys: bytes) -> Value:
+    """SUNIONSTORE, SINTERSTORE, SDIFFSTORE."""
+    members = sorted(_combined(view, view.name.removesuffix("store"), keys))
+    view.send(target, sets.set_store, view.node.config.collection_bytes_max, *members)
+    return len(members)
 
 
-def sintercard(call: Call) -> None:
+@command
+def sintercard(view: View, number: bytes, *rest: bytes) -> Value:
     """SINTERCARD numkeys key … [LIMIT n]."""
-    options = call.arguments[2:]
-    count = integer_of(call.arguments[1], "ERR numkeys should be greater than 0", 1)
-    if count > len(options):
+    count = integer_of(number, "ERR numkeys should be greater than 0", 1)
+    if count > len(rest):
         raise CommandError("ERR Number of keys can't be greater than number of args")
-    keys, options = options[:count], options[count:]
-    limit = 0
+    keys, options, limit = rest[:count], rest[count:], 0
     for at in range(0, len(options), 2):
         if options[at].upper() != b"LIMIT" or len(options) == at + 1:
             raise CommandError(SYNTAX)
         limit = limit_in(options[at + 1])
-
-    def answer(sets: Sets) -> None:
-        size = len(_intersection(sets))
-        call.answer(min(size, limit) if limit else size)
-
-    read_all_as(call, versions.members, keys, answer)
+    size = len(_combined(view, "sinter", keys))
+    return min(size, limit or size)
 
 
 def limit_in(text: bytes) -> int:
     return integer_of(text, "ERR LIMIT can't be negative", 0)
 
 
-def smove(call: Call) -> None:
-    """SMOVE source destination member: removed from one, then added to the other; in between it is in neither."""
-    source, target, member = call.arguments[1:]
-    check_key(call, source)
-    check_key(call, target)
-    call.begin_update([source, target])
-
-    def remove(gather: Gather) -> None:
-        present, others = (versions.members(record, call.node.now.wall_ms) for record in gather.records)
-        if present is not None and not present:
-            call.answer(0)
-        elif present is None or others is None:
-            raise WrongType
-        elif source == target or member not in present:
-            call.answer(int(member in present))
-        else:
-            update_next(call, source, "set_remove", (member,), add)
-
-    def add(gather: Gather) -> None:
-        if member not in (before(gather, versions.members) or []):
-            call.answer(0)
-            return
-        arguments = (call.node.config.collection_bytes_max, member)
-        update_next(call, target, "set_add", arguments, lambda _: call.answer(1), fail_second)
-
-    read_all(call, (source, target), remove)
+@command
+def smove(view: View, source: Key, target: Key, member: bytes) -> Value:
+    """Removed from one set, then added to the other; in between it is in neither."""
+    here, there = view.read_all((source, target))
+    present = view.decode(versions.members, here)
+    if present:
+        view.decode(versions.members, there)
+    if source == target or member not in present:
+        return int(member in present)
+    if removed := view.apply(source, sets.set_remove, member):
+        view.send(target, sets.set_add, view.node.config.collection_bytes_max, member)
+    return removed

@@ -10,13 +10,14 @@ from math import isnan
 
 from ringwise.core.data import versions
 from ringwise.core.data.sorted_ranges import ranked
-from ringwise.server.arguments import check_key, integer_of
-from ringwise.server.call import Call
 from ringwise.server.commands import sorted_ranges
 from ringwise.server.commands.sets import limit_in
 from ringwise.server.commands.sorted_sets import Scores, in_order, score_in
 from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.gather import read_all_as
+from ringwise.server.function import Key
+from ringwise.server.run import command
+from ringwise.server.view import View
+from ringwise.wire.replies import Value
 
 
 def _sum(a: float, b: float) -> float:
@@ -30,35 +31,23 @@ _AGGREGATES: dict[bytes, Callable[[float, float], float]] = {b"SUM": _sum, b"MIN
 class _Combination:
     """One command line. As in Redis, its options are checked only after the keys have proved to be of the right type."""
 
-    def __init__(self, call: Call, at: int) -> None:
-        self._call = call
-        self._name = call.arguments[0].decode("ascii", "replace").lower()
-        self._stored = self._name.endswith("store")
-        self._kind = self._name.removesuffix("store")
-        count = integer_of(call.arguments[at])
+    def __init__(self, view: View, count: int, rest: Sequence[bytes]) -> None:
+        self._stored, self._kind = view.name.endswith("store"), view.name.removesuffix("store")
         if count < 1:
-            raise CommandError(f"ERR at least 1 input key is needed for '{self._name}' command")
-        arguments = call.arguments[at + 1 :]
-        if count > len(arguments):
+            raise CommandError(f"ERR at least 1 input key is needed for '{view.name}' command")
+        if count > len(rest):
             raise CommandError(SYNTAX)
-        self.keys, self._options = arguments[:count], arguments[count:]
+        inputs, options = view.each(_scores_of, rest[:count]), list(rest[count:])
         self._weights = [1.0] * count
         self._aggregate: Callable[[float, float], float] = _sum
         self.scores = False
         self.limit = 0
-
-    def read(self, done: Callable[[list[Scores]], None]) -> None:
-        """`done` gets the scores of each key; members of a set have the score 1."""
-
-        def check_options(scores: list[Scores]) -> None:
-            while self._options:
-                self._option(self._options)
-            done(scores)
-
-        read_all_as(self._call, _scores_of, self.keys, check_options)
+        while options:
+            self._option(options)
+        self.result = self.of(inputs)
 
     def _option(self, options: list[bytes]) -> None:
-        option, count = options.pop(0).upper(), len(self.keys)
+        option, count = options.pop(0).upper(), len(self._weights)
         weighs = self._kind in ("zunion", "zinter")
         if option == b"WEIGHTS" and weighs and len(options) >= count:
             self._weights = [score_in(text, "ERR weight value is not a float") for text in options[:count]]
@@ -112,30 +101,24 @@ def _scores_of(record: bytes, wall_ms: int) -> Scores | None:
     return versions.scores(record, wall_ms) if members is None else dict.fromkeys(members, 1.0)
 
 
-def combine(call: Call) -> None:
+@command
+def combine(view: View, count: int, *rest: bytes) -> Value:
     """ZUNION, ZINTER, ZDIFF: numkeys key … [WEIGHTS …] [AGGREGATE …] [WITHSCORES]."""
-    combination = _Combination(call, 1)
-    combination.read(lambda sets: call.reply(in_order(call, ranked(combination.of(sets)), scores=combination.scores)))
+    combination = _Combination(view, count, rest)
+    return in_order(view, ranked(combination.result), scores=combination.scores)
 
 
-def store(call: Call) -> None:
-    """ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE: destination numkeys key …"""
-    target = call.arguments[1]
-    combination = _Combination(call, 2)
-    check_key(call, target)
-    call.begin_update([target, *combination.keys])
-    combination.read(lambda sets: sorted_ranges.store(call, target, ranked(combination.of(sets))))
+@command
+def store(view: View, target: Key, count: int, *rest: bytes) -> Value:
+    """ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE."""
+    return sorted_ranges.store(view, target, ranked(_Combination(view, count, rest).result))
 
 
-def zintercard(call: Call) -> None:
+@command
+def zintercard(view: View, count: int, *rest: bytes) -> Value:
     """ZINTERCARD numkeys key … [LIMIT n]."""
-    combination = _Combination(call, 1)
-
-    def answer(sets: list[Scores]) -> None:
-        size = len(combination.of(sets))
-        call.answer(min(size, combination.limit) if combination.limit else size)
-
-    combination.read(answer)
+    combination = _Combination(view, count, rest)
+    return min(len(combination.result), combination.limit or len(combination.result))
 
 
 def keys_of(arguments: list[bytes]) -> list[bytes]:

@@ -7,32 +7,36 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ringwise.core.data import versions
 from ringwise.core.data.or_map import SORTED, score_bytes
 from ringwise.core.data.sorted_ranges import LEX, RANK, SCORE, Range, Ranked, rank_of, ranked
-from ringwise.core.operations.copy import replacement
-from ringwise.server.arguments import check_key, check_size, integer_of
-from ringwise.server.call import Call
-from ringwise.server.commands.sorted_sets import Scores, in_order
+from ringwise.core.operations import maps
+from ringwise.core.operations.copy import place
+from ringwise.server.arguments import (
+    integer_of,
+    limit_for,
+)
+from ringwise.server.commands.sorted_sets import in_order
 from ringwise.server.errors import SYNTAX, CommandError, wrong_arity
-from ringwise.server.gather import Gather, before, read_as, show, show_encoded, update, update_next
+from ringwise.server.function import Key
+from ringwise.server.run import command
+from ringwise.server.view import View
 from ringwise.wire.replies import NULL_ARRAY, Double, Value
 
 _LEGACY = {
-    b"zrevrange": (RANK, True),
-    b"zrangebyscore": (SCORE, False),
-    b"zrevrangebyscore": (SCORE, True),
-    b"zrangebylex": (LEX, False),
-    b"zrevrangebylex": (LEX, True),
+    "zrevrange": (RANK, True),
+    "zrangebyscore": (SCORE, False),
+    "zrevrangebyscore": (SCORE, True),
+    "zrangebylex": (LEX, False),
+    "zrevrangebylex": (LEX, True),
 }
-_REMOVED_BY = {b"zremrangebyrank": RANK, b"zremrangebyscore": SCORE, b"zremrangebylex": LEX}
+_REMOVED_BY = {"zremrangebyrank": RANK, "zremrangebyscore": SCORE, "zremrangebylex": LEX}
 
 
-def zrange(call: Call) -> None:
+@command
+def zrange(view: View, key: Key, *words: bytes) -> Value:
     """ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES], and the older commands."""
-    by, reverse = _LEGACY.get(call.arguments[0].lower(), (b"", False))
-    range_, scores = _parsed(call.arguments[2:], by, reverse)
-    show_encoded(call, versions.scores, lambda all_: in_order(call, range_.of(ranked(all_)), scores=scores))
+    range_, scores = _parsed(words, *_LEGACY.get(view.name, (b"", False)))
+    return in_order(view, range_.of(ranked(view.scores(key))), scores=scores)
 
 
 def _parsed(arguments: Sequence[bytes], by: bytes, reverse: bool, *, stored: bool = False) -> tuple[Range, bool]:
@@ -63,59 +67,47 @@ def _parsed(arguments: Sequence[bytes], by: bytes, reverse: bool, *, stored: boo
     return range_, scores
 
 
-def zrangestore(call: Call) -> None:
-    """ZRANGESTORE destination source min max …: stores the range under the first key."""
-    target, source, *rest = call.arguments[1:]
-    range_, _ = _parsed(rest, b"", False, stored=True)
-    check_key(call, target)
-    check_key(call, source)
-    call.begin_update([target, source])
-    read_as(call, versions.scores, lambda scores: store(call, target, range_.of(ranked(scores))), key=source)
+@command
+def zrangestore(view: View, target: Key, source: Key, *words: bytes) -> Value:
+    range_, _ = _parsed(words, b"", False, stored=True)
+    return store(view, target, range_.of(ranked(view.scores(source))))
 
 
-def store(call: Call, target: bytes, members: Ranked) -> None:
-    """Replaces what is under the key by a sorted set, and answers with the number of its members."""
-    check_size(call, [member for _, member in members], "sorted set")
+def store(view: View, target: Key, members: Ranked) -> int:
+    """Replaces what is under the key by a sorted set, and returns the number of its members."""
+    limit = limit_for(view, [member for _, member in members], "sorted set")
     flat = [part for score, member in members for part in (member, score_bytes(score))]
-    arguments = replacement(SORTED.entry, flat, call.node.config.collection_bytes_max)
-    update_next(call, target, "place", arguments, lambda _: call.answer(len(members)))
+    replaces, expiry_ms, flags = True, 0, 0
+    view.send(target, place, replaces, limit, expiry_ms, flags, SORTED.entry.encode(), *flat)
+    return len(members)
 
 
-def zrank(call: Call) -> None:
+@command
+def zrank(view: View, key: Key, member: bytes, *options: bytes) -> Value:
     """ZRANK and ZREVRANK: key member [WITHSCORE]"""
-    name = call.arguments[0].lower()
-    reverse = name == b"zrevrank"
-    member, *options = call.arguments[2:]
     if len(options) > 1:
-        raise CommandError(wrong_arity(name.decode()))
+        raise CommandError(wrong_arity(view.name))
     if options and options[0].upper() != b"WITHSCORE":
         raise CommandError(SYNTAX)
-
-    def rank(scores: Scores) -> Value:
-        score = scores.get(member)
-        if score is None:
-            return NULL_ARRAY[call.client.protocol] if options else None
-        place = rank_of(ranked(scores), (score, member))
-        place = len(scores) - 1 - place if reverse else place
-        return [place, Double(score)] if options else place
-
-    show(call, versions.scores, rank)
+    scores = view.scores(key)
+    score = scores.get(member)
+    if score is None:
+        return NULL_ARRAY[view.protocol] if options else None
+    rank = rank_of(ranked(scores), (score, member))
+    rank = len(scores) - 1 - rank if view.name == "zrevrank" else rank
+    return [rank, Double(score)] if options else rank
 
 
-def zcount(call: Call) -> None:
-    """ZCOUNT and ZLEXCOUNT: key min max."""
-    by = SCORE if call.arguments[0].lower() == b"zcount" else LEX
-    range_ = Range(by, call.arguments[2], call.arguments[3])
+@command
+def zcount(view: View, key: Key, start: bytes, stop: bytes) -> Value:
+    """ZCOUNT and ZLEXCOUNT."""
+    range_ = Range(SCORE if view.name == "zcount" else LEX, start, stop)
     range_.check()
-    show(call, versions.scores, lambda scores: len(range_.of(ranked(scores))))
+    return len(range_.of(ranked(view.scores(key))))
 
 
-def zremrange(call: Call) -> None:
-    """ZREMRANGEBYRANK, ZREMRANGEBYSCORE, ZREMRANGEBYLEX: key, lower end, upper end."""
-    range_ = Range(_REMOVED_BY[call.arguments[0].lower()], call.arguments[2], call.arguments[3])
-    range_.check()
-
-    def answer(gather: Gather) -> None:
-        call.answer(len(range_.of(ranked(before(gather, versions.scores) or {}))))
-
-    update(call, call.arguments[1], "score_remove_range", (range_.by, range_.start, range_.stop), answer)
+@command
+def zremrange(view: View, key: Key, start: bytes, stop: bytes) -> Value:
+    """ZREMRANGEBYRANK, ZREMRANGEBYSCORE, ZREMRANGEBYLEX."""
+    Range(by := _REMOVED_BY[view.name], start, stop).check()
+    return view.apply(key, maps.score_remove_range, by, start, stop)

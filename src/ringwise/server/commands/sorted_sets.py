@@ -5,70 +5,52 @@ Ranges are in sorted_ranges.py, commands on several sorted sets in sorted_combin
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 
 from ringwise.core.data import versions
-from ringwise.core.data.or_map import score_bytes, score_from
-from ringwise.core.data.sorted_ranges import Ranked, ranked, score_of
-from ringwise.core.errors import WrittenBeside
-from ringwise.core.operations.change import GT, LT, NX, XX
-from ringwise.core.operations.maps import apply_conditions, new_score, scores_to_pop
-from ringwise.server.arguments import check_key, check_parts, check_value
-from ringwise.server.call import Call
-from ringwise.server.commands.random_members import answer_random, pairs
+from ringwise.core.data.or_map import score_bytes
+from ringwise.core.data.sorted_ranges import Ranked, score_of
+from ringwise.core.operations import maps
+from ringwise.core.operations.draft import GT, LT, NX, XX
+from ringwise.server.arguments import (
+    distinct,
+    limit_for,
+)
+from ringwise.server.commands.random_members import by_chance, pairs
 from ringwise.server.commands.sets import count_to_pop
 from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.gather import Gather, before, read_as, show, update
-from ringwise.server.member_changes import MembersChange, distinct, removed
-from ringwise.server.pages import answer_page, cursor_of
-from ringwise.wire.replies import Double, Value, encode
+from ringwise.server.function import Data, Key
+from ringwise.server.pages import cursor_of, page_reply
+from ringwise.server.run import command
+from ringwise.server.view import View
+from ringwise.wire.replies import Double, Value
 
 NOT_A_FLOAT = "ERR value is not a valid float"
-_CONDITIONS = {b"NX": NX, b"XX": XX, b"GT": GT, b"LT": LT}
+_CONDITIONS = {b"NX": NX, b"XX": XX, b"GT": GT, b"LT": LT, b"CH": maps.COUNTS_CHANGED, b"INCR": 0}
 
 Scores = Mapping[bytes, float]
 
 
-def zadd(call: Call) -> None:
+@command
+def zadd(view: View, key: Key, *words: Data) -> Value:
     """ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member …"""
-    conditions, options, rest = _add_options(call.arguments[2:])
+    conditions, increments, at = 0, False, 0
+    while at < len(words) and (option := words[at].upper()) in _CONDITIONS:
+        conditions, increments, at = conditions | _CONDITIONS[option], increments or option == b"INCR", at + 1
+    rest = words[at:]
     if len(rest) % 2 or not rest:
         raise CommandError(SYNTAX)
     if conditions & NX and conditions & XX:
         raise CommandError("ERR XX and NX options at the same time are not compatible")
     if (conditions & NX and conditions & (GT | LT)) or (conditions & GT and conditions & LT):
         raise CommandError("ERR GT, LT, and/or NX options at the same time are not compatible")
-    if b"INCR" in options and len(rest) > 2:
+    if increments and len(rest) > 2:
         raise CommandError("ERR INCR option supports a single increment-element pair")
-    scores = [score_in(text) for text in rest[::2]]
-    new_scores = list(zip(rest[1::2], scores, strict=True))
-    check_parts(call, rest[1::2], {member for member, _ in new_scores}, "sorted set")
-    if b"INCR" in options:
-        _increment(call, *new_scores[0], conditions)
-        return
-
-    def changed(present: Scores, part: Sequence[bytes]) -> int:
-        scored = [(member, score_from(score)) for member, score in zip(part[::2], part[1::2], strict=True)]
-        outcome = apply_conditions(present, scored, conditions)
-        return outcome.added + (outcome.updated if b"CH" in options else 0)
-
-    flat = [part for member, score in new_scores for part in (member, score_bytes(score))]
-    head = call.node.config.collection_bytes_max, conditions
-    MembersChange(call, "score_set", head, flat, 2, versions.scores, changed).run()
-
-
-def _add_options(arguments: list[bytes]) -> tuple[int, set[bytes], list[bytes]]:
-    """The conditions, the other options, and the rest."""
-    conditions, options = 0, set[bytes]()
-    for at, text in enumerate(arguments):
-        option = text.upper()
-        if option in _CONDITIONS:
-            conditions |= _CONDITIONS[option]
-        elif option in (b"CH", b"INCR"):
-            options.add(option)
-        else:
-            return conditions, options, arguments[at:]
-    return conditions, options, []
+    if increments:
+        return _increment(view, key, rest[1], rest[0], conditions)
+    flat = [part for at in range(0, len(rest), 2) for part in (rest[at + 1], score_bytes(score_in(rest[at])))]
+    head = limit_for(view, set(rest[1::2]), "sorted set"), conditions
+    return view.change_members(key, maps.score_set, head, flat, width=2)
 
 
 def score_in(text: bytes, trouble: str = NOT_A_FLOAT) -> float:
@@ -78,44 +60,27 @@ def score_in(text: bytes, trouble: str = NOT_A_FLOAT) -> float:
     return score
 
 
-def zincrby(call: Call) -> None:
-    text, member = call.arguments[2:]
-    check_value(call, member)
-    _increment(call, member, score_in(text), 0)
+@command
+def zincrby(view: View, key: Key, amount: bytes, member: Data) -> Value:
+    return _increment(view, key, member, amount, conditions=0)
 
 
-def _increment(call: Call, member: bytes, amount: float, conditions: int) -> None:
-    def answer(gather: Gather) -> None:
-        after = versions.scores(gather.after[0], call.node.now.wall_ms)
-        present = before(gather, versions.scores) or {} if conditions else {}
-        if conditions and new_score(present.get(member), amount, conditions) is None:
-            call.answer(None)
-        elif after is None:
-            raise WrittenBeside
-        else:
-            call.answer(Double(after.get(member, 0.0)))
-
-    arguments = (call.node.config.collection_bytes_max, conditions, member, score_bytes(amount))
-    update(call, call.arguments[1], "score_increment", arguments, answer)
+def _increment(view: View, key: Key, member: bytes, amount: bytes, conditions: int) -> Value:
+    limit = view.node.config.collection_bytes_max
+    is_met = view.apply(key, maps.score_increment, limit, conditions, member, score_bytes(score_in(amount)))
+    return Double(view.after(versions.scores, key).get(member, 0.0)) if is_met else None
 
 
-def zrem(call: Call) -> None:
-    MembersChange(call, "score_remove", (), distinct(call.arguments[2:]), 1, versions.scores, removed).run()
+@command
+def zrem(view: View, key: Key, *members: bytes) -> Value:
+    return view.change_members(key, maps.score_remove, (), distinct(members))
 
 
-def zpop(call: Call) -> None:
-    """ZPOPMIN and ZPOPMAX: key [count]."""
-    highest = int(call.arguments[0].lower() == b"zpopmax")
-    single, count = count_to_pop(call)
-
-    def answer(gather: Gather) -> None:
-        members = scores_to_pop(ranked(before(gather, versions.scores) or {}), count, highest)
-        if single:
-            call.answer([part for pair in with_scores(members) for part in pair])
-        else:
-            call.reply(pairs(call, with_scores(members)))
-
-    update(call, call.arguments[1], "score_pop", (count, highest), answer)
+@command
+def zpop(view: View, key: Key, *count: bytes) -> Value:
+    """ZPOPMIN and ZPOPMAX."""
+    members = with_scores(view.apply(key, maps.score_pop, count_to_pop(count), highest=view.name == "zpopmax"))
+    return pairs(view, members) if count else [part for pair in members for part in pair]
 
 
 def with_scores(members: Ranked) -> list[tuple[bytes, Value]]:
@@ -127,37 +92,33 @@ def _score(scores: Scores, member: bytes) -> Value:
     return Double(score) if score is not None else None
 
 
-def zscore(call: Call) -> None:
-    show(call, versions.scores, lambda scores: _score(scores, call.arguments[2]), call.arguments[2:])
+@command
+def zscore(view: View, key: Key, member: bytes) -> Value:
+    return _score(view.scores(key, [member]), member)
 
 
-def zmscore(call: Call) -> None:
-    members = call.arguments[2:]
-    show(call, versions.scores, lambda scores: [_score(scores, member) for member in members], members)
+@command
+def zmscore(view: View, key: Key, *members: bytes) -> Value:
+    scores = view.scores(key, members)
+    return [_score(scores, member) for member in members]
 
 
-def zcard(call: Call) -> None:
-    show(call, versions.scores, len)
+@command
+def zcard(view: View, key: Key) -> Value:
+    return len(view.scores(key))
 
 
-def zscan(call: Call) -> None:
-    """A page of members with their scores."""
-    cursor, options = cursor_of(call.arguments[2]), call.arguments[3:]
-
-    def answer(scores: Scores) -> None:
-        answer_page(call, scores, cursor, options, lambda member: [member, Double(scores[member]).text])
-
-    read_as(call, versions.scores, answer)
+@command
+def zscan(view: View, key: Key, cursor: bytes, *options: bytes) -> Value:
+    start, scores = cursor_of(cursor), view.scores(key)
+    return page_reply(scores, start, options, lambda member: [member, Double(scores[member]).text])
 
 
-def zrandmember(call: Call) -> None:
-    """ZRANDMEMBER key [count [WITHSCORES]]."""
-    check_key(call, call.arguments[1])
-    answer_random(call, versions.scores, b"WITHSCORES", _score)
+@command
+def zrandmember(view: View, key: Key, *options: bytes) -> Value:
+    return by_chance(view, versions.scores, key, options, b"WITHSCORES", _score)
 
 
-def in_order(call: Call, members: Ranked, *, scores: bool) -> bytes:
+def in_order(view: View, members: Ranked, *, scores: bool) -> Value:
     """A reply with members, alone or with their scores."""
-    if scores:
-        return pairs(call, with_scores(members))
-    return encode([member for _, member in members], call.client.protocol)
+    return pairs(view, with_scores(members)) if scores else [member for _, member in members]

@@ -2,76 +2,65 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from ringwise.core.data import versions
 from ringwise.core.data.or_map import KINDS
 from ringwise.core.data.record import Sibling, size_of
-from ringwise.server.arguments import check_value, expiry_of, integer_of
+from ringwise.core.operations import strings
+from ringwise.server.arguments import expiry_of, integer_of
 from ringwise.server.call import Call
-from ringwise.server.commands.strings import put, value_before
 from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.gather import Gather, read, update, value_after
+from ringwise.server.function import Data, Key
+from ringwise.server.run import command
+from ringwise.server.view import DONE, View
 from ringwise.wire.replies import Simple, Value
 
 
-def append(call: Call) -> None:
-    key, added = call.arguments[1:]
-    check_value(call, added)
-    update(call, key, "append", (added, call.node.config.value_bytes_max), _length_after)
+@command
+def append(view: View, key: Key, suffix: Data) -> Value:
+    return view.apply(key, strings.append, suffix, view.node.config.value_bytes_max)
 
 
-def setrange(call: Call) -> None:
-    key, offset, part = call.arguments[1:]
-    start = integer_of(offset)
-    if start < 0:
+@command
+def setrange(view: View, key: Key, offset: int, part: Data) -> Value:
+    if offset < 0:
         raise CommandError("ERR offset is out of range")
-    check_value(call, part)
-    update(call, key, "set_range", (start, part, call.node.config.value_bytes_max), _length_after)
+    return view.apply(key, strings.set_range, offset, part, view.node.config.value_bytes_max)
 
 
-def _length_after(gather: Gather) -> None:
-    gather.call.answer(len(value_after(gather)))
+@command
+def getset(view: View, key: Key, value: Data) -> Value:
+    return view.apply(key, strings.set_, value, returns_old=True)
 
 
-def getset(call: Call) -> None:
-    key, value = call.arguments[1:]
-    check_value(call, value)
-    update(call, key, "set", (value, 0, 0, 1), value_before)
+@command
+def getdel(view: View, key: Key) -> Value:
+    return view.apply(key, strings.take)
 
 
-def getdel(call: Call) -> None:
-    update(call, call.arguments[1], "take", (), value_before)
+@command
+def setex(view: View, key: Key, lifetime: bytes, value: Data) -> Value:
+    """SETEX and PSETEX."""
+    view.put(key, value, expiry_of(view, b"PX" if view.name == "psetex" else b"EX", lifetime))
+    return DONE
 
 
-def setex(call: Call) -> None:
-    """SETEX and PSETEX: key, time to live, value."""
-    key, lifetime, value = call.arguments[1:]
-    unit = b"PX" if call.arguments[0].lower() == b"psetex" else b"EX"
-    put(call, key, value, expiry_of(call, unit, lifetime))
+@command
+def strlen(view: View, key: Key) -> Value:
+    return len(view.string(key) or b"")
 
 
-def strlen(call: Call) -> None:
-    _of_value(call, lambda value: len(value or b""))
-
-
-def getrange(call: Call) -> None:
+@command
+def getrange(view: View, key: Key, first: int, last: int) -> Value:
     """From the first to the last byte, both included; negative positions count from the end."""
-    first, last = integer_of(call.arguments[2]), integer_of(call.arguments[3])
-    _of_value(call, lambda value: _part(value or b"", first, last))
+    value = view.string(key) or b""
+    start = max(0, first + len(value) if first < 0 else first)
+    end = max(0, last + len(value) if last < 0 else last)
+    return b"" if last < first < 0 else value[start : end + 1]
 
 
-def _part(value: bytes, first: int, last: int) -> bytes:
-    size = len(value)
-    if first < 0 and last < 0 and first > last:
-        return b""
-    start = max(0, first + size if first < 0 else first)
-    end = max(0, last + size if last < 0 else last)
-    return value[start : end + 1]
-
-
-def type_(call: Call) -> None:
-    _of_key(call, call.arguments[1], lambda live: Simple(type_of(live)))
+@command
+def type_(view: View, key: Key) -> Value:
+    return Simple(type_of(view.visible(key)))
 
 
 def type_of(live: Sibling | None) -> str:
@@ -81,12 +70,14 @@ def type_of(live: Sibling | None) -> str:
     return kind.name if kind is not None else "string" if versions.is_plain(live) else "set"
 
 
-def object_encoding(call: Call) -> None:
-    _of_key(call, call.arguments[2], lambda live: None if live is None else "raw")
+@command
+def object_encoding(view: View, _name: bytes, key: Key) -> Value:
+    return None if view.visible(key) is None else "raw"
 
 
-def object_refcount(call: Call) -> None:
-    _of_key(call, call.arguments[2], lambda live: None if live is None else 1)
+@command
+def object_refcount(view: View, _name: bytes, key: Key) -> Value:
+    return None if view.visible(key) is None else 1
 
 
 def object_freq(_call: Call) -> None:
@@ -101,33 +92,11 @@ def object_idletime(_call: Call) -> None:
 _OVERHEAD_BYTES = 33 + 33 + 100
 
 
-def memory_usage(call: Call) -> None:
+@command
+def memory_usage(view: View, _name: bytes, key: Key, *options: bytes) -> Value:
     """MEMORY USAGE key [SAMPLES n]: the size of the key's record in the memory of one owner."""
-    key, *options = call.arguments[2:]
     if options and (len(options) != 2 or options[0].upper() != b"SAMPLES" or integer_of(options[1]) < 0):
         raise CommandError(SYNTAX)
-
-    def show(gather: Gather) -> None:
-        record = gather.records[0]
-        live = versions.visible_version(record, call.node.now.wall_ms)
-        call.answer(None if live is None else len(key) + size_of(record) + _OVERHEAD_BYTES)
-
-    read(call, show, key)
-
-
-def _of_value(call: Call, reply: Callable[[bytes | None], Value]) -> None:
-    """Answers from the newest value."""
-
-    def show(gather: Gather) -> None:
-        call.answer(reply(versions.value_of(gather.records[0], call.node.now.wall_ms)))
-
-    read(call, show)
-
-
-def _of_key(call: Call, key: bytes, reply: Callable[[Sibling | None], Value]) -> None:
-    """Answers from what the key holds, of whatever type."""
-
-    def show(gather: Gather) -> None:
-        call.answer(reply(versions.visible_version(gather.records[0], call.node.now.wall_ms)))
-
-    read(call, show, key)
+    record = view.read(key)
+    is_absent = versions.visible_version(record, view.wall_ms) is None
+    return None if is_absent else len(key) + size_of(record) + _OVERHEAD_BYTES

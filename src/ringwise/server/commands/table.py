@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from ringwise.server import transaction
 from ringwise.server.call import Call, Command, CommandTable, with_subcommands
 from ringwise.server.commands import (
@@ -34,6 +36,7 @@ from ringwise.server.commands import (
     versions,
     wait,
 )
+from ringwise.server.steps import Commands
 
 NO_KEYS = (0, 0, 0)
 ONE_KEY = (1, 1, 1)
@@ -176,14 +179,15 @@ TABLE = CommandTable((
     Command("echo", 2, FREE, NO_KEYS, connection.echo, CONNECTION, "Returns the argument"),
     Command("eval", -3, "write movablekeys noscript", NO_KEYS, scripts.eval_, "scripting",
             "Runs one of the scripts of lock and cache libraries that Ringwise knows", find_keys=_script_keys),
-    Command("evalsha", -3, "write movablekeys noscript", NO_KEYS, scripts.evalsha, "scripting",
+    Command("evalsha", -3, "write movablekeys noscript", NO_KEYS, scripts.eval_, "scripting",
             "Does what EVAL does, with the SHA-1 of a script that this node has seen", find_keys=_script_keys),
-    Command("exec", 1, ABOUT, NO_KEYS, transaction.exec_, "transactions", "Runs the commands since MULTI, in order"),
+    Command("exec", 1, ABOUT, NO_KEYS, transaction.exec_, "transactions",
+            "Runs the commands since MULTI: as one step if they are about one key, else in order"),
     Command("exists", -2, "readonly fast", ALL_KEYS, strings.exists, "generic", "Returns how many of the keys exist"),
     Command("expire", -3, "write fast", ONE_KEY, expiry.expire, "generic",
             "Sets the time to live in seconds: key seconds [NX | XX | GT | LT]"),
     Command("expireat", -3, "write fast", ONE_KEY, expiry.expire, "generic", "Sets the expiry as a Unix time in seconds"),
-    Command("expiretime", 2, "readonly fast", ONE_KEY, expiry.expiretime, "generic",
+    Command("expiretime", 2, "readonly fast", ONE_KEY, expiry.ttl, "generic",
             "Returns the expiry as a Unix time in seconds"),
     Command("flushall", -1, "write", NO_KEYS, buckets.flushall, "server", "Empties all buckets, on every node", barrier=True),
     Command("flushdb", -1, "write", NO_KEYS, buckets.flushdb, "server",
@@ -240,7 +244,7 @@ TABLE = CommandTable((
     Command("pexpire", -3, "write fast", ONE_KEY, expiry.expire, "generic", "Sets the time to live in milliseconds"),
     Command("pexpireat", -3, "write fast", ONE_KEY, expiry.expire, "generic",
             "Sets the expiry as a Unix time in milliseconds"),
-    Command("pexpiretime", 2, "readonly fast", ONE_KEY, expiry.pexpiretime, "generic",
+    Command("pexpiretime", 2, "readonly fast", ONE_KEY, expiry.ttl, "generic",
             "Returns the expiry as a Unix time in milliseconds"),
     Command("pfadd", -2, "write denyoom fast", ONE_KEY, hyperloglog.pfadd, "hyperloglog",
             "Adds elements to a HyperLogLog, and returns 1 if the count may have changed"),
@@ -251,7 +255,7 @@ TABLE = CommandTable((
     Command("ping", -1, FREE, NO_KEYS, connection.ping, CONNECTION, "Returns PONG, or the argument"),
     Command("psetex", 4, "write denyoom", ONE_KEY, string_parts.setex, "string",
             "Sets a value with a time to live in milliseconds"),
-    Command("pttl", 2, "readonly fast", ONE_KEY, expiry.pttl, "generic", "Returns the time to live in milliseconds"),
+    Command("pttl", 2, "readonly fast", ONE_KEY, expiry.ttl, "generic", "Returns the time to live in milliseconds"),
     Command("quit", -1, HANDSHAKE, NO_KEYS, connection.quit_, CONNECTION, "Closes the connection"),
     Command("randomkey", 1, "readonly", NO_KEYS, listing.randomkey, "generic",
             "Returns a random key", all_keys=True, barrier=True),
@@ -353,12 +357,12 @@ TABLE = CommandTable((
     Command("ttl", 2, "readonly fast", ONE_KEY, expiry.ttl, "generic", "Returns the time to live in seconds"),
     Command("type", 2, "readonly fast", ONE_KEY, string_parts.type_, "generic", "Returns string, set, hash, zset or none"),
     Command("unlink", -2, "write fast", ALL_KEYS, strings.delete, "generic", "Does what DEL does"),
-    Command("unwatch", 1, FREE, NO_KEYS, transaction.unwatch, "transactions", "Accepted. No key is watched"),
+    Command("unwatch", 1, FREE, NO_KEYS, transaction.unwatch, "transactions", "Ends WATCH"),
     Command("wait", 3, "noscript", NO_KEYS, wait.wait, "generic",
             "Returns how many other replicas have the writes of this connection",
             barrier=True),
     Command("watch", -2, FREE, ALL_KEYS, transaction.watch, "transactions",
-            "Refused: it needs isolated batches, and other clients may write between the commands of a batch; use SET with IFEQ"),
+            "Lets the next EXEC do nothing if the key has changed. Takes one key"),
     Command("zadd", -4, "write denyoom fast", ONE_KEY, sorted_sets.zadd, "sorted-set",
             "Sets scores, and returns how many are new: key [NX | XX] [GT | LT] [CH] [INCR] score member [score member …]"),
     Command("zcard", 2, "readonly fast", ONE_KEY, sorted_sets.zcard, "sorted-set", "Returns the number of members"),
@@ -421,3 +425,5 @@ TABLE = CommandTable((
             "Stores the result of ZUNION under the first key", find_keys=sorted_combined.stored_keys_of),
 ))
 # fmt: on
+
+forwarded_commands = partial(Commands.forwarded, TABLE)  # for `Node`

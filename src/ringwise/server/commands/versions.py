@@ -6,61 +6,45 @@ exactly what the client has seen; writes that other clients have made since stay
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial
-
-from ringwise.core.consistency import LINEARIZABLE
 from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.versions import Write, version_name
+from ringwise.core.operations import conditional
 from ringwise.core.operations.conditional import SAME_VERSION
 from ringwise.server.arguments import (
     CONTENT_TYPE_BYTES_MAX,
     FLAGS_MAX,
-    check_key,
-    check_value,
     expiry_of,
     integer_of,
 )
-from ringwise.server.call import Call
 from ringwise.server.clock_text import clock_of
 from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.gather import Gather, read, update, was_applied
+from ringwise.server.function import Data, Key
+from ringwise.server.run import command
+from ringwise.server.view import View
 from ringwise.wire.replies import Value
 
 
-def rw_get(call: Call) -> None:
-    read(call, _answer_versions)
-
-
-def _answer_versions(gather: Gather) -> None:
-    call, record = gather.call, gather.records[0]
-    wall_ms = call.node.now.wall_ms
-    siblings: list[Value] = [
-        _sibling(sibling, wall_ms) for sibling in call.node.bucket.visible_siblings(record, wall_ms)
-    ]
+@command
+def rw_get(view: View, key: Key) -> Value:
+    record, bucket = view.read(key), view.bucket
+    siblings = [_sibling(each, view.now_ms) for each in bucket.visible_siblings(record, view.wall_ms)]
     context = versions.context_of(record)
-    call.answer(
-        {
-            "siblings": siblings,
-            "context": context.token(call.node.bucket.context_key(call.arguments[1])),
-            "clock": clock_of(call.node.topology, context),
-            **_fallback(gather),
-            **_merge_failure(call, len(siblings)),
-        }
-    )
+    reply: dict[bytes | str, Value] = {
+        "siblings": siblings,
+        "context": context.token(bucket.context_key(key)),
+        "clock": clock_of(view.node.topology, context),
+        **_fallback(view),
+    }
+    if len(siblings) > 1 and bucket.merge:
+        reply["merge"] = f"failed: {bucket.merge_failure}"
+    return reply
 
 
-def _merge_failure(call: Call, count: int) -> dict[bytes | str, Value]:
-    """Why there are siblings although the bucket has a merge function."""
-    bucket = call.node.bucket
-    return {"merge": f"failed: {bucket.merge_failure}"} if count > 1 and bucket.merge else {}
-
-
-def _fallback(gather: Gather) -> dict[bytes | str, Value]:
+def _fallback(view: View) -> dict[bytes | str, Value]:
     """R2: if a fallback node counted, a read at this level may miss a write."""
-    return {"stand_in": 1} if gather.sloppy else {}
+    return {"stand_in": 1} if view.sloppy else {}
 
 
 def _sibling(sibling: Sibling, wall_ms: int) -> Value:
@@ -74,20 +58,18 @@ def _sibling(sibling: Sibling, wall_ms: int) -> Value:
     }
 
 
-def rw_put(call: Call) -> None:
-    key, value = call.arguments[1:3]
-    check_key(call, key)
-    check_value(call, value)
+@command
+def rw_put(view: View, key: Key, value: Data, *words: bytes) -> Value:
     context: Context | None = None
     content_type, flags, expiry_ms = "", 0, 0
-    options = call.arguments[3:]
+    options = list(words)
     if_current = _remove_flag(options, b"IFCURRENT")
     if len(options) % 2:
         raise CommandError(SYNTAX)
     for option, text in zip(options[::2], options[1::2], strict=True):
         match option.upper():
             case b"CONTEXT":
-                context = Context.parse(text, call.node.bucket.context_key(key))
+                context = Context.parse(text, view.bucket.context_key(key))
             case b"TYPE":
                 content_type = _content_type(text)
             case b"FLAGS":
@@ -95,37 +77,24 @@ def rw_put(call: Call) -> None:
                 if not 0 <= flags <= FLAGS_MAX:
                     raise CommandError(f"ERR flags are a number from 0 to {FLAGS_MAX}")
             case (b"EX" | b"PX" | b"PXAT") as unit if not expiry_ms:
-                expiry_ms = expiry_of(call, unit, text)
+                expiry_ms = expiry_of(view, unit, text)
             case _:
                 raise CommandError(SYNTAX)
     if if_current and context is None:
         raise CommandError("ERR IFCURRENT needs the CONTEXT of a read: RW.GET gives it")
     write = Write(value, content_type, flags, expiry_ms, context=context, if_current=if_current)
-    if if_current:
-        call.begin_update([key])
-    _write(call, write, partial(_answer_outcome, context=context))
+    return _outcome(view, key, view.write(key, write), context)
 
 
-def rw_cas(call: Call) -> None:
-    """RW.CAS key version value [EX s | PX ms]. An empty version is that of a key that does not exist."""
-    key, version, value, *lifetime = call.arguments[1:]
-    check_value(call, value)
+@command
+def rw_cas(view: View, key: Key, version: bytes, value: Data, *lifetime: bytes) -> Value:
+    """Returns the new version, or nothing if the key had another one. An empty version is that of a key that does not exist."""
     if lifetime and (len(lifetime) != 2 or lifetime[0].upper() not in (b"EX", b"PX")):
         raise CommandError(SYNTAX)
-    expiry_ms = expiry_of(call, lifetime[0].upper(), lifetime[1]) if lifetime else 0
-    update(call, key, "set_if", (SAME_VERSION, version, value, expiry_ms, 0, 0), _answer_version, LINEARIZABLE)
-
-
-def _answer_version(gather: Gather) -> None:
-    """The new version, or nothing if the key had another one."""
-    written = versions.newest(gather.after[0]) if was_applied(gather) else None
-    gather.call.answer(version_name(written) if written is not None else None)
-
-
-def _write(call: Call, write: Write, done: Callable[[Gather], None]) -> None:
-    key = call.arguments[1]
-    call.client.note_write(call.node, key, call.level)
-    call.node.write(key, write, call.level, Gather(call, 1, done), 0)
+    expiry_ms = expiry_of(view, lifetime[0].upper(), lifetime[1]) if lifetime else 0
+    is_met, _ = view.apply_if(key, conditional.set_if, SAME_VERSION, version, value, expiry_ms)
+    written = versions.newest(view.read(key)) if is_met else None
+    return version_name(written) if written is not None else None
 
 
 def _remove_flag(options: list[bytes], name: bytes) -> bool:
@@ -143,57 +112,35 @@ def _content_type(text: bytes) -> str:
     return text.decode("ascii")
 
 
-def _answer_outcome(gather: Gather, context: Context | None = None) -> None:
-    record = gather.after[0] or gather.records[0]  # of an update, or of a write
-    outcome = {**_outcome(gather.call, record), **_fallback(gather)}
-    if was_overtaken(context, record):
-        outcome["overtaken"] = 1
-    gather.call.answer(outcome)
-
-
 def was_overtaken(context: Context | None, record: bytes) -> bool:
     """Whether the put's coordinator had seen more than the context. (The record has one more write in any case: the put
     itself.)"""
     return context is not None and versions.unseen_dots(context, record) > 1
 
 
-def _outcome(call: Call, record: bytes) -> dict[bytes | str, Value]:
+def _outcome(view: View, key: Key, record: bytes, context: Context | None = None) -> Value:
     """The state after a write.
 
     It has a context only if there are no siblings. The context would cover siblings that the client has not seen, and its next
     put would silently replace them.
     """
-    count = len(call.node.bucket.visible_siblings(record, call.node.now.wall_ms))
-    newest = versions.newest(record)
+    count, newest = len(view.bucket.visible_siblings(record, view.wall_ms)), versions.newest(record)
     return {
         "version": version_name(newest) if newest is not None else None,
         "siblings": count,
-        "context": versions.context_of(record).token(call.node.bucket.context_key(call.arguments[1]))
-        if count <= 1
-        else None,
+        "context": versions.context_of(record).token(view.bucket.context_key(key)) if count <= 1 else None,
+        **_fallback(view),
+        **({"overtaken": 1} if was_overtaken(context, record) else {}),
     }
 
 
-def rw_del(call: Call) -> None:
-    """Without a context it deletes what a read at this level returns, including siblings that a plain GET hides."""
-    key = call.arguments[1]
-    check_key(call, key)
-    if len(call.arguments) == 2:
-        call.begin_update([key])
-        read(call, _delete_seen)
-        return
-    if len(call.arguments) != 4 or call.arguments[2].upper() != b"CONTEXT":
+@command
+def rw_del(view: View, key: Key, *options: bytes) -> Value:
+    """Without a context it deletes as DEL does, including siblings that a plain GET hides."""
+    if not options:
+        view.delete([key])
+        return _outcome(view, key, view.read(key))
+    if len(options) != 2 or options[0].upper() != b"CONTEXT":
         raise CommandError(SYNTAX)
-    _delete(call, Context.parse(call.arguments[3], call.node.bucket.context_key(key)))
-
-
-def _delete_seen(gather: Gather) -> None:
-    call, record = gather.call, gather.records[0]
-    if call.node.bucket.visible_siblings(record, call.node.now.wall_ms):
-        _delete(call, versions.context_of(record))
-    else:  # V5: an earlier write may wait on a fallback node
-        update(call, call.arguments[1], "delete", (), _answer_outcome)
-
-
-def _delete(call: Call, context: Context) -> None:
-    _write(call, Write(value=b"", tombstone=True, context=context), _answer_outcome)
+    context = Context.parse(options[1], view.bucket.context_key(key))
+    return _outcome(view, key, view.write(key, Write(value=b"", tombstone=True, context=context)))

@@ -9,7 +9,7 @@ from __future__ import annotations
 from msgspec import structs
 from xxhash import xxh3_64_hexdigest
 
-from ringwise.core.consistency import LINEARIZABLE, Level
+from ringwise.core.consistency import Level
 from ringwise.core.data import versions
 from ringwise.core.data.collection_json import COLLECTION_TYPES
 from ringwise.core.data.record import Sibling
@@ -62,18 +62,19 @@ async def put(operations: Operations, request: Request) -> Answer:
     key, level = key_of(request.key, config), level_of(request, operations.node)
     write = write_of(request, operations.node.bucket.context_key(key), config, operations.node.now.wall_ms)
     if has_conditions(request):
-        write, level = await _with_conditions(operations, request, key, write), LINEARIZABLE
+        level = operations.node.bucket.conditional(level)
+        write = await _with_conditions(operations, request, key, write, level)
     record = await operations.write(key, write, level)
     reply = written(operations, record, key, write)
     return json_answer(reply, headers={"ETag": f'W/"{reply["version"]}"'})
 
 
-async def _with_conditions(operations: Operations, request: Request, key: bytes, write: Write) -> Write:
+async def _with_conditions(operations: Operations, request: Request, key: bytes, write: Write, level: Level) -> Write:
     """The write, to be refused if the key is no longer as If-Match and If-None-Match want it (RFC 9110, 13.1). Raises Refusal if
     it is not so now."""
     if write.context is not None:
         raise Refusal(409, "bad_context", "send the context of a read, or If-Match with its ETag, but not both")
-    record = await operations.get(key, LINEARIZABLE)
+    record = await operations.get(key, level)
     siblings = operations.node.bucket.visible_siblings(record, operations.node.now.wall_ms)
     etag = etag_of(siblings) if siblings else ""
     wanted, unwanted = request.headers.get("If-Match"), request.headers.get("If-None-Match")
@@ -175,17 +176,11 @@ async def delete(operations: Operations, request: Request) -> Answer:
     config = operations.node.config
     key, level = key_of(request.key, config), level_of(request, operations.node)
     context = context_of(context_header(request), operations.node.bucket.context_key(key))
+    deletion = structs.replace(DELETE, context=context)
     if has_conditions(request):
-        deletion = await _with_conditions(operations, request, key, structs.replace(DELETE, context=context))
-        await operations.write(key, deletion, LINEARIZABLE)
-        return Answer(204)
-    if context is None:
-        record = await operations.get(key, level)
-        if not operations.node.bucket.visible_siblings(record, operations.node.now.wall_ms):
-            await operations.delete(key, level)  # V5: an earlier write may wait on a fallback node
-            return Answer(204)
-        context = versions.context_of(record)
-    await operations.write(key, structs.replace(DELETE, context=context), level)
+        level = operations.node.bucket.conditional(level)
+        deletion = await _with_conditions(operations, request, key, deletion, level)
+    await (operations.delete(key, level) if deletion.context is None else operations.write(key, deletion, level))
     return Answer(204)
 
 

@@ -13,6 +13,7 @@ from ringwise.core.consistency import Level
 from ringwise.core.coordinator.scan import Page
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, NoSuchBucket
+from ringwise.core.operations.table import Step
 from ringwise.core.sink import Sink
 from ringwise.server.errors import printable
 from ringwise.server.node_interface import Node
@@ -82,7 +83,7 @@ class Operations:
 
     async def delete(self, key: bytes, level: Level) -> None:
         """As DEL; raises Failure."""
-        record_of(*await self._all(self.node.update, [(key, "delete", ())], level))
+        record_of(*await self._all(self.node.run, [(key, Step("delete"))], level))
 
     async def get_many(self, keys: Sequence[bytes], level: Level) -> list[Outcome]:
         """A record or a failure for each key."""

@@ -1,0 +1,222 @@
+"""A coordinator's part in reservations (R11): it reserves a key at a majority of its owners, itself included.
+
+It asks them one after another, in the order of their ids. So no two coordinators wait for each other, and they are served in the
+order in which they come. With three owners, one of the two is this node, so that takes one round trip. The grants have the
+checksums of the owners: if they agree, no other read is needed.
+
+Nothing is applied before all are held. So a coordinator can give up an owner that is slow or dead, and begin again.
+tests/core/test_reservation_model.py checks these rules.
+"""
+
+from __future__ import annotations
+
+from ringwise.core.peers.messages import Answer
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from ringwise.core.cluster.document import FORMAT_STEPS
+from ringwise.core.consistency import MAJORITY, Level
+from ringwise.core.peers import messages
+from ringwise.core.peers.link import Link, Request
+from ringwise.core.peers.messages import Granted, NodeId, Reserve, encode
+from ringwise.core.peers.topology_sync import sync_topology
+from ringwise.core.replica.reservations import Reservations
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
+
+KEYS_MAX = 1_000  # in a frame (B3)
+
+
+class Claim:
+    """The reservation of one key by this node. A subclass says what it is for."""
+
+    reserving: Reserving
+    slot: int
+    rkey: bytes
+    tries: int  # that a slow owner has ended
+    peer: NodeId  # this node. It and the following are set by `Reserving.reserve`
+    id: int
+    epoch: int
+    level: Level
+    began_ms: float
+    owners: Sequence[NodeId]
+    asked: int  # how many of them
+    request: _Request | None  # to the last of these
+    told: set[bytes | None]  # the checksums of the others; None: the owners have to be read
+
+    def granted(self, slot: int, rkey: bytes) -> None:
+        self.reserving.go_on(self)
+
+    def held(self) -> None:
+        """All of its owners have granted it."""
+        raise NotImplementedError
+
+    def begin(self) -> None:
+        """It was released before it was held, and has to be made anew."""
+        raise NotImplementedError
+
+
+@dataclass(eq=False, slots=True)
+class _Request(Request):
+    """What one turn asks of one owner."""
+
+    peer: NodeId
+    slots: dict[bytes, int] = field(default_factory=dict)
+    released: dict[bytes, bytes] = field(default_factory=dict)
+    id: int = 0
+    started_ms: float = 0.0
+
+    @property
+    def rkeys(self) -> list[bytes]:
+        return list(self.slots)
+
+    def answer(self, link: Link, message: Answer) -> None:
+        """Grants go to `Reserving.receive`, because they also come after the request has ended."""
+        return
+
+
+class Reserving(NodeProtocol):
+    """Reserves keys for this node."""
+
+    def __init__(self, shared: SharedState, reservations: Reservations) -> None:
+        super().__init__(shared)
+        self._me = self._peers.me
+        self._local = reservations
+        self.open: dict[NodeId, _Request] = {}  # of this turn
+        self._claims: dict[bytes, Claim] = {}  # that are not held yet, by row key
+        self._answered: dict[NodeId, int] = {}  # the last request that each owner has taken
+        self._slow_ms: dict[NodeId, float] = {}  # when an owner was given up, unless it has answered since
+        self._choices: dict[int, tuple[Sequence[NodeId], bool]] = {}  # of this turn, by owners and level
+        self._chosen_ms = 0.0
+        self.unreserved = 0  # turns without a majority of the owners
+
+    def reserve(self, claim: Claim, level: Level) -> None:
+        """Calls `claim.held` or `claim.begin`, now or in a later turn. HOT"""
+        topology, now_ms = self._topology, self._now.now_ms
+        if self._chosen_ms != now_ms:
+            self._chosen_ms, self._choices = now_ms, {}
+        number = topology.owner_set[claim.slot]
+        choice = self._choices.get(number << 20 | level.code)
+        if choice is None:
+            choice = self._choices[number << 20 | level.code] = self._choose(number, level)
+        claim.level, claim.owners, claim.told = level, choice[0], set() if choice[1] else {None}
+        claim.peer, claim.id, claim.epoch, claim.began_ms, claim.asked = self._me, 0, topology.epoch, now_ms, 0
+        self._claims[claim.rkey] = claim
+        self.go_on(claim)
+
+    def _choose(self, number: int, level: Level) -> tuple[Sequence[NodeId], bool]:
+        """The owners to reserve at, and whether their checksums are a read at this level."""
+        replicas = self._topology.in_scope(number, level.read_scope)
+        need = replicas.needed(level.r)
+        if need < replicas.needed(MAJORITY) or self._topology.format < FORMAT_STEPS:
+            return (), False
+        others = self._nearest(sorted(filter(replicas.has_vote, self._peers.up(replicas.writers))))
+        chosen = [self._me]
+        for owner in sorted(others, key=lambda each: self._slow_ms.get(each, 0.0)):
+            if not replicas.is_majority(chosen):
+                chosen.append(owner)
+        if not replicas.is_majority(chosen):
+            self.unreserved += 1
+            return (), False
+        for owner in chosen[-2:0:-1]:  # half of a shared vote (T4), or one too many of a data centre (R10)
+            if replicas.is_majority(set(chosen) - {owner}):
+                chosen.remove(owner)
+        needs_disk = level.repair and self._store.sync_mode == "batch"  # R3
+        return sorted(chosen), len(chosen) >= need and replicas.extra is None and not needs_disk
+
+    def go_on(self, claim: Claim) -> None:
+        """Asks the next owner. HOT"""
+        claim.request = None
+        for owner in claim.owners[claim.asked :]:
+            claim.asked += 1
+            if owner != self._me:
+                claim.request = request = self._request_to(owner)
+                request.slots[claim.rkey] = claim.slot
+                return
+            if not self._local.reserve(claim, claim.slot, claim.rkey):
+                return
+        del self._claims[claim.rkey]
+        claim.held()
+
+    def _request_to(self, owner: NodeId) -> _Request:
+        request = self.open.get(owner)
+        if request is None or len(request.slots) + len(request.released) >= KEYS_MAX:
+            if request is not None:
+                self._send(request)
+            request = self.open[owner] = _Request(owner)
+        return request
+
+    def release(self, claim: Claim, written: bytes = b"") -> None:
+        """`written`: the checksum of the record that W owners have, if the holder has written one. HOT"""
+        asked, claim.asked = claim.asked, 0
+        for owner in claim.owners[:asked]:
+            if owner == self._me:
+                self._local.release(owner, 0, claim.rkey, written)
+            elif (request := self._request_to(owner)).slots.pop(claim.rkey, None) is None:
+                request.released[claim.rkey] = written
+
+    def seal(self) -> None:
+        """Sends the requests of this turn."""
+        requests, self.open = self.open, {}
+        for request in requests.values():
+            self._send(request)
+
+    def _send(self, request: _Request) -> None:
+        """A frame that cannot be sent is like one that is lost: `tick` gives the owner up."""
+        request.id, request.started_ms = self._peers.next_id(), self._now.now_ms
+        frame = encode(Reserve(request.id, self._topology.epoch, request.slots, request.released))
+        if request.slots:
+            self._peers.ask(request.peer, request, frame)
+        elif (link := self._peers.links.get(request.peer)) is not None:
+            self._peers.post(link, frame)
+
+    def receive(self, link: Link, message: Granted) -> None:
+        """HOT"""
+        self._peers.answered(link.peer, message.id)
+        self._slow_ms.pop(link.peer, None)
+        if message.refused:
+            sync_topology(self._peers, self._topology, link, {message.refused})
+        else:
+            self._answered[link.peer] = max(message.id, self._answered.get(link.peer, 0))
+        for rkey, checksum in message.checksums.items():
+            claim = self._claims.get(rkey)
+            if claim is not None and claim.request is not None and claim.request.id == message.id:
+                claim.told.add(checksum)
+                self.go_on(claim)
+        if message.refused == messages.BEHIND:  # it has got the topology now
+            self._begin_again(
+                [each for each in self._claims.values() if each.request and each.request.id == message.id]
+            )
+
+    def link_down(self, peer: NodeId) -> None:
+        self._begin_again([claim for claim in self._claims.values() if peer in claim.owners])
+
+    def apply_topology(self, change: TopologyChange) -> None:
+        changed, claims = self._topology.changed, self._claims.values()
+        self._begin_again([each for each in claims if change.ended or changed[each.slot] > each.epoch])
+
+    def tick(self) -> None:
+        """Gives up an owner that is silent, after twice the time with each try. No claim gets older than half the time for
+        which its first owner keeps it."""
+        now_ms, late = self._now.now_ms, []
+        for claim in self._claims.values():
+            if now_ms - claim.began_ms < self._config.hedge_ms:
+                break
+            request = claim.request
+            is_old = now_ms - claim.began_ms >= self._config.request_timeout_ms / 2
+            is_silent = request is not None and request.id > self._answered.get(request.peer, 0)
+            if request and is_silent and now_ms - request.started_ms >= self._hedge_ms([request.peer]) * 2**claim.tries:
+                self._slow_ms[request.peer] = now_ms
+                claim.tries += 1
+            elif not is_old:
+                continue
+            late.append(claim)
+        if late:
+            self._begin_again(late)
+
+    def _begin_again(self, claims: list[Claim]) -> None:
+        self._choices = {}
+        for claim in claims:
+            del self._claims[claim.rkey]
+            self.release(claim)
+        for claim in claims:
+            claim.begin()

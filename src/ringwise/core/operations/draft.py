@@ -1,0 +1,111 @@
+"""A key while a step changes it (R11).
+
+An operation is a function of a draft and its arguments. It changes the draft, and returns what its command has to reply. The
+executor stores the record when the step has ended, so all operations of a step have one time, and take effect together.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
+from typing import Concatenate, ParamSpec, Protocol, TypeVar
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.document import FORMAT
+from ringwise.core.data import record as records
+from ringwise.core.data import versions
+from ringwise.core.data.causal_context import Context
+from ringwise.core.data.counter import EXPIRY, Number
+from ringwise.core.data.dots import DotSource
+from ringwise.core.data.indexed_collection import covering
+from ringwise.core.data.record import Sibling
+from ringwise.core.data.versions import Write
+from ringwise.core.errors import CollectionTooLarge, WrongType
+from ringwise.core.hybrid_clock import HybridClock
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+NX, XX, GT, LT = 1, 2, 4, 8  # conditions of SET, EXPIRE and ZADD
+
+
+class Sum(Protocol):
+    """Successive increments, which become one version (counters.py, B5)."""
+
+    number: Number
+
+    def write(self, draft: Draft) -> None: ...
+
+
+@dataclass(eq=False, slots=True)
+class Draft:
+    """The record of a key, with the changes so far."""
+
+    _record: bytes
+    wall_ms: int  # values have expired up to this time
+    now_ms: int  # a time to live counts from here. In a register, `wall_ms` is that of the slowest clock (R7)
+    dots: DotSource
+    clock: HybridClock
+    bucket: Bucket
+    format: int = FORMAT  # that all members know (T6)
+    evicted_stamp: int = 0  # an absent key may have had writes up to this one (S7)
+    sum: Sum | None = None  # that is not in the record yet
+
+    @property
+    def record(self) -> bytes:
+        if self.sum is not None:
+            pending, self.sum = self.sum, None
+            pending.write(self)
+        return self._record
+
+    @record.setter
+    def record(self, record: bytes) -> None:
+        self._record, self.sum = record, None
+
+    @property
+    def default_expiry_ms(self) -> int:
+        """Of a new value, by the rules of its bucket; 0: never."""
+        ttl_s = self.bucket.rules.ttl_s
+        return ttl_s and self.now_ms + 1000 * ttl_s
+
+    def apply(self, operation: Callable[Concatenate[Draft, P], T], /, *arguments: P.args, **named: P.kwargs) -> T:
+        """Runs an operation of a client. If it creates the key, this gets the time to live of its bucket."""
+        if not self.bucket.rules.ttl_s or self.sum is not None or self.visible() is not None:
+            return operation(self, *arguments, **named)
+        result = operation(self, *arguments, **named)
+        if (created := self.visible()) is not None and not created.expiry_ms:
+            self.expire(self.default_expiry_ms)
+        return result
+
+    def visible(self) -> Sibling | None:
+        """What the key shows, of any type; None if it is absent."""
+        return versions.visible_version(self.record, self.wall_ms)
+
+    def string(self) -> Sibling | None:
+        """The same, but raises WrongType for a collection."""
+        version = self.visible()
+        if version is not None and not versions.is_plain(version):
+            raise WrongType
+        return version
+
+    def write(self, write: Write) -> None:
+        """One new version. Without a context, it replaces all others."""
+        self._record = self.dots.write(self.record, write, self.clock.issue())
+
+    def write_each(
+        self,
+        new: Sequence[tuple[str, bytes]],
+        replaced: Collection[Sibling] | None,
+        bytes_max: int = 0,
+        noun: str = "set",
+    ) -> None:
+        """New versions (content type, value) in the place of some, or of all. Raises CollectionTooLarge."""
+        context: Context = versions.context_of(self.record) if replaced is None else covering(replaced)
+        record = self.dots.write_each(self.record, new, context, self.clock.issue())
+        if bytes_max and (size := records.size_of(record)) > bytes_max:
+            raise CollectionTooLarge(size, bytes_max, noun)
+        self._record = record
+
+    def expire(self, expiry_ms: int) -> None:
+        """A new expiry in the place of the others (V7). 0: never."""
+        self.write(Write(b"", EXPIRY, expiry_ms=expiry_ms, context=covering(versions.registers(self.record))))

@@ -1,0 +1,172 @@
+"""Commands as a step (R11): they run where their key is reserved, or in its register, at one time and with one write."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any, TypeVar
+
+from msgspec import msgpack
+from xxhash import xxh3_128_digest
+
+from ringwise.core.consistency import Level
+from ringwise.core.data import versions
+from ringwise.core.data.versions import Write
+from ringwise.core.errors import Failure
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.table import COMMANDS, Arguments, Step, name_of, names_in
+from ringwise.server.call import CommandTable
+from ringwise.server.errors import CommandError
+from ringwise.server.function import Function, function_of
+from ringwise.server.node_interface import Node
+from ringwise.server.unsupported import unknown_command
+from ringwise.server.view import Names, Suspended, View
+from ringwise.wire.replies import encode, error
+from ringwise.wire.resp import Request
+
+T = TypeVar("T")
+
+# A step holds the event loop until it ends. It goes to another node in one frame, and so do its replies.
+COMMANDS_MAX, ARGUMENTS_MAX, BYTES_MAX = 256, 2_000, 8 * 1024 * 1024
+REPLIES_BYTES_MAX = 32 * 1024 * 1024
+TOO_LONG = f"EXECABORT Transaction discarded because its replies have more than {REPLIES_BYTES_MAX} bytes"
+ABSENT = b"-"  # begins the fingerprint of a key without a record
+
+
+class RecordView(View):
+    """Of one key whose record was read."""
+
+    def __init__(self, node: Node, protocol: int, record: bytes) -> None:
+        self.node, self.bucket, self.protocol, self._record = node, node.bucket, protocol, record
+        self.wall_ms = self.now_ms = node.now.wall_ms
+
+    def read_all(self, keys: Sequence[bytes], names: Names = None) -> Sequence[bytes]:
+        return [self._record] * len(keys)
+
+
+class DraftView(View):
+    """Of one key that a step changes."""
+
+    def __init__(self, node: Node, protocol: int, draft: Draft, sent_ms: int) -> None:
+        self.node, self.bucket, self.protocol, self._draft = node, draft.bucket, protocol, draft
+        self.wall_ms, self.now_ms = draft.wall_ms, max(sent_ms, draft.now_ms)  # by neither clock does a lock end early
+
+    def read_all(self, keys: Sequence[bytes], names: Names = None) -> Sequence[bytes]:
+        return [self._draft.record] * len(keys)
+
+    def change(self, key: bytes, operation: Callable[..., T], arguments: Any, named: Any, conditional: bool) -> T:
+        return self._draft.apply(operation, *arguments, **named)
+
+    def number(self, key: bytes) -> bytes:
+        pending = self._draft.sum
+        return b"%d" % pending.number if pending and isinstance(pending.number, int) else super().number(key)
+
+
+class Probe(RecordView):
+    """Finds out what commands need, from their first use of the view."""
+
+    conditional = reads = False
+    runs_alone = False  # a command makes siblings on purpose, or has refused the level
+
+    def __init__(self, node: Node, table: CommandTable, lines: Sequence[Request], level: Level | None = None) -> None:
+        super().__init__(node, 2, b"")
+        self.level = level
+        self.names: set[bytes] | None = set()
+        for line in lines:
+            self._names: Names = None
+            with suppress(Suspended):
+                reply_to(self, function_of(table, line), line)
+            self.names = None if self.names is None or self._names is None else self.names.union(self._names)
+
+    def read_all(self, keys: Sequence[bytes], names: Names = None) -> Sequence[bytes]:
+        self._names, self.reads = names, True
+        raise Suspended
+
+    def change(self, key: bytes, operation: Callable[..., T], arguments: Any, named: Any, conditional: bool) -> T:
+        self._names, self.conditional = names_in(name_of(operation), arguments), self.conditional or conditional
+        raise Suspended
+
+    def need(self, choose: Callable[[Level], Level]) -> None:
+        try:
+            super().need(choose)
+        except Failure:
+            self.runs_alone = True
+            raise
+
+    def write(self, key: bytes, write: Write) -> bytes:
+        self.runs_alone |= write.context is not None and not write.if_current
+        raise Suspended
+
+
+def reply_to(view: View, function: Function | None, line: Request, values: list[Any] | None = None) -> bytes:
+    """Runs a command. `values`: its arguments, if they are parsed already. HOT"""
+    if function is None:  # it comes from a later version
+        return error(unknown_command(line))
+    view.arguments = line
+    try:
+        reply = function.body(view, *(values or function.parse(view)))
+    except Failure as failure:
+        return error(failure.reply())
+    return b":%d\r\n" % reply if type(reply) is int else encode(reply, view.protocol)
+
+
+class Commands(Step):
+    """One command with its reply; or, with `watch`, a transaction.
+
+    The reply to that is packed: the fingerprint of the key, and the replies of the commands. They run only if the fingerprint
+    is `watch`, or that is empty.
+    """
+
+    __slots__ = ("_lines", "_node", "_protocol", "_sent_ms", "_table", "_watch", "function", "values")
+
+    def __init__(
+        self,
+        node: Node,
+        table: CommandTable,
+        protocol: int,
+        sent_ms: int,
+        lines: list[Request],
+        watch: bytes | None = None,
+    ) -> None:
+        self.name, self._node, self._table = COMMANDS, node, table
+        self._protocol, self._sent_ms, self._lines, self._watch = protocol, sent_ms, lines, watch
+        self.function: Function | None = None  # of one command that this node has parsed already
+        self.values: list[Any] | None = None
+
+    def arguments(self) -> Arguments:
+        return (msgpack.encode((self._protocol, self._sent_ms, self._lines, self._watch)),)
+
+    @staticmethod
+    def forwarded(table: CommandTable, node: Node, arguments: Any) -> Step:
+        return Commands(
+            node, table, *msgpack.decode(arguments[0], type=tuple[int, int, list[list[bytes]], bytes | None])
+        )
+
+    def names(self) -> Names:
+        return Probe(self._node, self._table, self._lines).names if self._lines and not self._watch else None
+
+    def parts(self) -> Sequence[bytes]:
+        return [part for line in self._lines for part in line[1:]]
+
+    def run(self, draft: Draft) -> bytes:
+        view, lines = DraftView(self._node, self._protocol, draft, self._sent_ms), self._lines
+        if self._watch is None:
+            return reply_to(view, self.function or function_of(self._table, lines[0]), lines[0], self.values)
+        fingerprint = _fingerprint(draft) if self._watch or not lines else b""
+        before, room, replies = draft.record, REPLIES_BYTES_MAX, []
+        try:
+            for line in lines if fingerprint == self._watch else ():
+                replies.append(reply_to(view, function_of(self._table, line), line))
+                if (room := room - len(replies[-1])) < 0:
+                    raise CommandError(TOO_LONG)
+        except Exception:
+            draft.record = before
+            raise
+        return msgpack.encode((fingerprint, replies))
+
+
+def _fingerprint(draft: Draft) -> bytes:
+    """It changes with each write of the key, at its expiry, and when its bucket is emptied."""
+    if not draft.record:
+        return ABSENT + draft.bucket.row_key(b"")
+    return b"+" + xxh3_128_digest(msgpack.encode((versions.seen_dots(draft.record).lists(), draft.visible() is None)))
