@@ -135,3 +135,27 @@ def test_explain_shows_a_copy_whose_actors_the_register_lacks():
     scene.run()
     reply = _as_reply(explanations[0], near.topology, scene.wall_ms)
     assert [copy["versions"][0]["value"] for copy in reply["owners"]] == [b"mine", b"mine", b"other"]
+
+
+@pytest.mark.parametrize("increment", INCREMENTS)
+@pytest.mark.parametrize("expires", [False, True])
+@pytest.mark.parametrize("is_later", [False, True])
+def test_a_counter_that_begins_after_an_unseen_end_counts(increment, expires, is_later):
+    scene = Moves()
+    near, _, far = scene.owners
+    scene.split(far)
+    run(scene, near, *increment)
+    if not is_later:
+        run(scene, far, *increment)
+        scene.pass_time(10)
+    run(scene, near, *(("expire", scene.wall_ms + 50, 0) if expires else ("delete",)))
+    scene.pass_time(100)
+    if is_later:
+        run(scene, far, *increment)
+    assert (healed(scene) is not None) == is_later
+    for node in (far, near):
+        node.update(KEY, increment[0], increment[1:], ALL, heard := Heard(), 0)
+        assert scene.is_acknowledged(heard)
+    after = heard.outcomes[0][1][1]
+    fields = versions.fields(after, scene.wall_ms)
+    assert int(fields[b"f"] if fields else versions.value_of(after, scene.wall_ms)) == 2 + is_later

@@ -39,8 +39,10 @@ class WitnessedDots(DotSource):
         self._witness.dots_issued(self._name, self._node_id, old, new, write.context)
         return new
 
-    def write_each(self, old: bytes, made: Sequence[tuple[str, bytes]], covered: Context, stamp: int) -> bytes:
-        new = super().write_each(old, made, covered, stamp)
+    def write_each(
+        self, old: bytes, made: Sequence[tuple[str, bytes]], covered: Context, stamp: int, flags: int = 0
+    ) -> bytes:
+        new = super().write_each(old, made, covered, stamp, flags)
         self._witness.dots_issued(self._name, self._node_id, old, new, covered, len(made))
         return new
 

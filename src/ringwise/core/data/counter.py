@@ -17,6 +17,9 @@ A contribution begins with a *tag*, which names its base by the dot. If there is
 the previous value expired, in wall milliseconds, or 0. So two nodes that add to the same expired counter use the same tag. Only
 the contributions to the present base, or to the greatest cut, count.
 
+So do those of a counter that began at zero after a DEL or an expiry which it had not seen. For that, the flags of a contribution
+are its *origin*: the stamp at which its counter began at zero, or 0.
+
 The value of a tombstone says what it deletes beside the versions that it has seen:
 
     empty              nothing: it was written with a context
@@ -40,6 +43,7 @@ from msgspec import structs
 
 from ringwise.core.data.record import ACTOR_BYTES, Sibling, entries, order
 from ringwise.core.errors import NotANumber, NumberOverflow
+from ringwise.core.hybrid_clock import stamp_at
 
 EXPIRY = "\0e"
 CONTRIBUTION = "\0c"
@@ -174,6 +178,18 @@ def last_of_each_actor(contributions: list[Sibling]) -> list[Sibling]:
     return list(last.values())
 
 
+def _last_end(siblings: Sequence[Sibling], wall_ms: int) -> int:
+    """The stamp of the last DEL or expiry that the versions tell of."""
+    base, register = newest_of(siblings), register_of(siblings)
+    ends = [stamp_at(cut_in(each.value) or 0) for each in siblings if each.content_type == CONTRIBUTION]
+    if register is not None and has_expired(register.expiry_ms, wall_ms):
+        ends += [register.stamp, stamp_at(register.expiry_ms)]
+    if base is not None:
+        expiry_ms = expiry_of(base, siblings)
+        ends += [base.stamp, stamp_at(expiry_ms) if has_expired(expiry_ms, wall_ms) else 0]
+    return max(ends)
+
+
 class VisibleValue:
     """The visible value of a key at `wall_ms`, collections aside. `GET` shows it, and `INCR` adds to it."""
 
@@ -197,7 +213,11 @@ class VisibleValue:
             cut = max([ended_ms if has_expired(ended_ms, wall_ms) else 0, *cuts])
             self.expiry_ms = register_ms if register_ms > cut else 0
             self.tag = cut_tag(cut)
-        self.contributions = last_of_each_actor([each for each in contributions if each.value.startswith(self.tag)])
+        counted = [each for each in contributions if each.value.startswith(self.tag)]
+        if len(counted) < len(contributions) and (self.base is None or self.base.tombstone):
+            end = _last_end(siblings, wall_ms)
+            counted += [each for each in contributions if each.flags > end]
+        self.contributions = last_of_each_actor(counted)
 
     @property
     def version(self) -> Sibling | None:

@@ -153,9 +153,11 @@ class DotSource:
         version = write.expiry_ms, write.flags, write.content_type, write.tombstone, write.value
         return self._write(old, [version], write.context, stamp, derived=write.derived)
 
-    def write_each(self, old: bytes, new: Sequence[tuple[str, bytes]], covered: Context, stamp: int) -> bytes:
+    def write_each(
+        self, old: bytes, new: Sequence[tuple[str, bytes]], covered: Context, stamp: int, flags: int = 0
+    ) -> bytes:
         """The record after a write of several versions, (content type, value), with one stamp, and a dot for each."""
-        return self._write(old, [(0, 0, role, False, value) for role, value in new], covered, stamp)
+        return self._write(old, [(0, flags, role, False, value) for role, value in new], covered, stamp)
 
     def _write(
         self, old: bytes, new: Sequence[_Version], context: Context | None, stamp: int, *, derived: bool = False

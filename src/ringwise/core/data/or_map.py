@@ -9,8 +9,8 @@
 
 A sorted set is the same, with a score for each member. A contribution begins with a tag (core/data/counter.py), which names the
 entry by its dot. If the field has no entry, the tag has a *cut*: the greatest stamp of all plain values, tombstones and passed
-expiries of the key, and of the removal of the field. Contributions with an earlier cut do not count. So an increment that a
-removal has not seen counts as earlier than the removal, and does not bring back the old total.
+expiries of the key, and of the removal of the field. Contributions with an earlier cut do not count, unless their origin is
+later. So an increment that a removal has not seen does not bring back the old total.
 
 A field that was never incremented is removed without a trace. To know this, an entry remembers whether it covers contributions
 (`_ADDED_TO`). A removal stays until the key is deleted or stored anew, or until it is collected (V8): before that, some owner may
@@ -110,8 +110,11 @@ class Field:
             self.tag = counters.base_tag(self.base)
         else:
             removals = [each.stamp for each in versions if each.content_type == kind.removal]
-            self.tag = counters.cut_tag(max([cut, *removals, *(cut_in(tagged) or 0 for _, tagged in added)]))
-        self._contributions = [each for each, tagged in added if tagged.startswith(self.tag)]
+            cut = max([cut, *removals, *(cut_in(tagged) or 0 for _, tagged in added)])
+            self.tag = counters.cut_tag(cut)
+        self._contributions = [
+            each for each, tagged in added if tagged.startswith(self.tag) or (not entries and each.flags > cut)
+        ]
         self.counted = counters.last_of_each_actor(self._contributions)
 
     def of_actor(self, actor: bytes) -> list[Sibling]:
@@ -239,7 +242,7 @@ class Fields(Members):
         if version.content_type != self.kind.contribution:
             return False
         cut = cut_in(unpack_field(version.value)[1])
-        return cut is not None and cut < self.cut
+        return cut is not None and cut < self.cut and version.flags <= self.cut
 
     @classmethod
     def of_rows(cls, rows: FieldRows, wall_ms: int) -> Self | None:  # type: ignore[override]  # of rows with a kind

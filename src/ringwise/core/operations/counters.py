@@ -46,7 +46,11 @@ class _Sum:
         for each in replaced:
             total = add(total, number_of(amount_in(each.value)))
         replaced += _leftovers(self.siblings, value, draft.wall_ms)
-        draft.write_each([(CONTRIBUTION, value.tag + amount_text(total))], replaced)
+        draft.write_each(
+            [(CONTRIBUTION, value.tag + amount_text(total))],
+            replaced,
+            origin=draft.origin(value.base, value.contributions),
+        )
 
 
 def increment(draft: Draft, amount: bytes, is_decimal: bool = False) -> None:
@@ -79,8 +83,9 @@ def increment_once(draft: Draft, amount: int, session: bytes, counter: int) -> b
     checked_sum(value, amount)
     total = amount + sum(int(amount_in(each.value)) for each in value.contributions if each.actor == actor)
     replaced = [each for each in siblings if each.actor == actor] + _leftovers(siblings, value, draft.wall_ms)
+    origin = draft.origin(value.base, value.contributions)
     stamp = stamp_above(versions.max_stamp(record), draft.clock.issue())
-    version = Sibling(actor, counter, stamp, 0, 0, CONTRIBUTION, False, value.tag + b"%d" % total)
+    version = Sibling(actor, counter, stamp, 0, origin, CONTRIBUTION, False, value.tag + b"%d" % total)
     draft.record = versions.with_session_version(record, version, covering(replaced))
     return False
 

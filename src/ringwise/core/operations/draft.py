@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Concatenate, ParamSpec, Protocol, TypeVar
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.document import FORMAT
+from ringwise.core.cluster.document import FORMAT, FORMAT_LATE_WRITES
 from ringwise.core.data import record as records
 from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
@@ -98,13 +98,19 @@ class Draft:
         replaced: Collection[Sibling] | None,
         bytes_max: int = 0,
         noun: str = "set",
+        origin: int = 0,
     ) -> None:
         """New versions (content type, value) in the place of some, or of all. Raises CollectionTooLarge."""
         context: Context = versions.context_of(self.record) if replaced is None else covering(replaced)
-        record = self.dots.write_each(self.record, new, context, self.clock.issue())
+        record = self.dots.write_each(self.record, new, context, self.clock.issue(), origin)
         if bytes_max and (size := records.size_of(record)) > bytes_max:
             raise CollectionTooLarge(size, bytes_max, noun)
         self._record = record
+
+    def origin(self, base: Sibling | None, counted: Sequence[Sibling]) -> int:
+        """Of a new contribution to a counter (V9)."""
+        has_none = (base is not None and not base.tombstone) or self.format < FORMAT_LATE_WRITES
+        return 0 if has_none else min([each.flags for each in counted]) if counted else self.clock.issue()
 
     def expire(self, expiry_ms: int) -> None:
         """A new expiry in the place of the others (V7). 0: never."""

@@ -100,7 +100,9 @@ def _contribute(
     added, marks = fields.mark(fields.cut)
     amounts = [maps.amount_of(each) for each in last_of_each_actor(own)]
     added.append((kind.contribution, pack_field(name, field.tag + total(amounts))))
-    draft.write_each(added, [*fields.obsolete, *marks, *own], bytes_max, kind.noun)
+    draft.write_each(
+        added, [*fields.obsolete, *marks, *own], bytes_max, kind.noun, draft.origin(field.base, field.counted)
+    )
 
 
 def hash_remove(draft: Draft, *names: bytes) -> int:
@@ -145,7 +147,11 @@ def _remove(draft: Draft, fields: Fields, names: Iterable[bytes]) -> int:
 def store_all(draft: Draft, kind: Kind, bytes_max: int, *pairs: bytes) -> None:
     """Replaces everything that is known by this collection. A mark with the greatest stamp is the cut, so that no late
     contribution is added to it."""
-    added = [(MARK, mark_value(versions.living_versions(draft.record), versions.max_stamp(draft.record)))] if draft.record else []
+    added = (
+        [(MARK, mark_value(versions.living_versions(draft.record), versions.max_stamp(draft.record)))]
+        if draft.record
+        else []
+    )
     payloads = dict(zip(pairs[::2], pairs[1::2], strict=True))
     added += [(kind.entry, maps.entry_of(name, payload)) for name, payload in payloads.items()]
     draft.write_each(added, None, bytes_max, kind.noun)

@@ -19,7 +19,7 @@ from ringwise.core.coordinator.explain import ANSWERED, Copy, Explanation
 from ringwise.core.data import hyperloglog, versions
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context
-from ringwise.core.data.counter import CONTRIBUTION, EXPIRY, amount_in
+from ringwise.core.data.counter import CONTRIBUTION, EXPIRY, amount_in, is_value
 from ringwise.core.data.or_map import KINDS, as_text
 from ringwise.core.data.or_set import MARK, MEMBER
 from ringwise.core.data.record import Sibling
@@ -132,7 +132,7 @@ def _sibling(sibling: Sibling, names: Names, wall_ms: int) -> Value:
         "stamp": sibling.stamp,
         "ttl_ms": sibling.expiry_ms - wall_ms if sibling.expiry_ms else -1,
         "type": content_type,
-        "flags": sibling.flags,
+        "flags": sibling.flags if is_value(sibling) else 0,
     }
 
 
