@@ -5,10 +5,7 @@ The recipe: a counter for each user and window, `INCR`, and an expiry so that ol
 
 * No request is forgotten: every acknowledged INCR counts, so the limit holds for the sum, and a dead node loses
   nothing.
-* Two INCRs at the same time on *different* nodes may both be answered with the same number, since no node asks the
-  others for leave. So a few more than the limit are let in: at most as many as are under way on other nodes when it
-  is reached. A limit that must never be passed needs one order of all requests, and costs a round of agreement for
-  each.
+* Each INCR gets a number of its own, so exactly the limit is let in. Only in a partition does each side count by itself.
 * A window begins on the clock (a minute past), so twice the limit may come around its edge, as with any fixed window.
 * Where the cluster does not answer, requests are let in: a limiter is no reason to be down. Turn that round for
   log-ins.

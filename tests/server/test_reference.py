@@ -12,7 +12,7 @@ from tests.server.test_differential import redis as redis_fixture
 
 from ringwise.server.commands.table import TABLE
 from ringwise.server.redis_commands import REDIS_COMMANDS
-from ringwise.server.reference import CONCURRENCY, GROUPS, reference
+from ringwise.server.reference import GROUPS, reference
 from ringwise.server.unsupported import LATER, NEVER
 
 redis = redis_fixture
@@ -30,7 +30,6 @@ def test_every_command_of_redis_is_served_or_comes_later_or_is_refused_and_only_
     own = {name for name in TABLE.commands if name.startswith("rw.")}
     newer = {"delex", "delifeq"}  # of Redis 8.4 and Valkey 9.0
     assert {name for name in TABLE.commands if name not in GROUPS} == own | newer
-    assert set(CONCURRENCY) <= set(TABLE.commands)
 
 
 def test_the_list_is_that_of_a_real_redis_server(redis: Path) -> None:

@@ -12,67 +12,6 @@ from ringwise.server.commands.table import TABLE
 from ringwise.server.redis_commands import REDIS_COMMANDS
 from ringwise.server.unsupported import LATER, NEVER, SUBCOMMANDS
 
-# What happens if another client writes the same key at the same time. Commands that only read are not here.
-CONCURRENCY = {
-    "append": "The key gets siblings: GET shows the newer value, RW.GET both.",
-    "copy": "*Linearizable* without REPLACE: only one of them creates the key.",
-    "decr": "As INCR.",
-    "decrby": "As INCR.",
-    "del": "What the other client writes stays.",
-    "delex": "*Linearizable*: only one of them deletes the key.",
-    "delifeq": "As DELEX.",
-    "eval": "*Linearizable*, as the commands that the script stands for.",
-    "evalsha": "As EVAL.",
-    "exec": "Commands of other clients may run in between. A command that fails undoes nothing.",
-    "expire": "The newer expiry counts. A value that the other client sets stays.",
-    "expireat": "As EXPIRE.",
-    "flushdb": "Each write of another client counts as before or after the flush.",
-    "getdel": "Both may get the value.",
-    "getex": "As EXPIRE.",
-    "getset": "Both may get the same old value.",
-    "hdel": "If the other client sets the same field, it stays. If both remove it, both may count it.",
-    "hincrby": "Every acknowledged increment counts once. Both may get the same number. HSET of the field replaces the sum.",
-    "hincrbyfloat": "As HINCRBY.",
-    "hmset": "As HSET.",
-    "hset": "If both set the same field, the newer value is shown. If they set different fields, both stay.",
-    "hsetnx": "*Linearizable*: only one of them sets the field.",
-    "incr": "Every acknowledged increment counts once. Both may get the same number. SET replaces the sum.",
-    "incrby": "As INCR.",
-    "incrbyfloat": "As INCR.",
-    "mset": "Other clients may see some of the keys set, and others not yet.",
-    "msetnx": "As SETNX.",
-    "persist": "As EXPIRE.",
-    "pexpire": "As EXPIRE.",
-    "pexpireat": "As EXPIRE.",
-    "rename": "A value that the other client writes to the source stays there. But an increment of the source may be lost.",
-    "renamenx": "*Linearizable*: only one of them creates the key.",
-    "rw.del": "What the other client writes stays.",
-    "rw.incr": "As INCR. Needs `quorum` or more.",
-    "rw.put": "The other value stays as a sibling.",
-    "sadd": "If the other client removes the same member, the member stays in the set.",
-    "sdiffstore": "As SUNIONSTORE.",
-    "set": "The newer value is shown. *Linearizable* with NX, XX, IFEQ or IFNE: each sees the value that the one before it left.",
-    "rw.cas": "*Linearizable*: only one of them sets the key.",
-    "setnx": "*Linearizable*: only one of them sets the key.",
-    "setrange": "As APPEND.",
-    "sinterstore": "As SUNIONSTORE.",
-    "smove": "Other clients may see the member in neither set. If the node dies, it may stay in neither.",
-    "spop": "Both may get the same member.",
-    "srem": "If the other client adds the same member, it stays. If both remove it, both may count it.",
-    "sunionstore": "A member that the other client adds to the first key may stay beside the result.",
-    "zadd": "If both set the same member, the newer score is shown. Each coordinator checks NX, XX, GT and LT by what it knows.",
-    "zdiffstore": "As ZUNIONSTORE.",
-    "zincrby": "Every acknowledged increment counts once. Both may get the same number. ZADD of the member replaces the sum.",
-    "zinterstore": "As ZUNIONSTORE.",
-    "zpopmax": "Both may get the same member.",
-    "zpopmin": "Both may get the same member.",
-    "zrangestore": "As ZUNIONSTORE.",
-    "zrem": "If the other client adds the same member, it stays. If both remove it, both may count it.",
-    "zremrangebylex": "As ZREM.",
-    "zremrangebyrank": "As ZREM.",
-    "zremrangebyscore": "As ZREM.",
-    "zunionstore": "A member that the other client adds to the first key may stay beside the result.",
-}
 REFUSED = "Refused: it "  # so begin the summaries of commands that the command table has, but refuses
 GROUPS = {command: group for group, names in REDIS_COMMANDS.items() for command in names.split()}
 
@@ -88,10 +27,7 @@ def _lines() -> Iterator[str]:
     yield "Every command of Redis 7.0 is on this page: [served](#served), [coming later](#coming-later) or [refused](#refused)."
     yield "A refused command gets an error with the reason that stands here."
     yield ""
-    yield "The last column says what happens if another client writes the same key at the same time. Commands marked as"
-    yield "*linearizable* take effect one after another. The first such command makes its key linearizable: after that, **all**"
-    yield "commands on this key take effect one after another, and the rest of this column does not apply to this key"
-    yield "([locks and compare-and-set](locks.md))."
+    yield "[Differences](differences.md#two-clients-at-the-same-time) says what happens if two clients write one key."
     yield ""
     yield "`python -m ringwise.server.reference` makes this page from the tables that the node uses."
     yield ""
@@ -100,8 +36,8 @@ def _lines() -> Iterator[str]:
     for group in sorted({command.group for command in TABLE.commands.values()}):
         yield f"### {group}"
         yield ""
-        yield "| command | what it does | at the same time |"
-        yield "| --- | --- | --- |"
+        yield "| command | what it does |"
+        yield "| --- | --- |"
         for command in sorted(TABLE.commands.values(), key=lambda each: each.name):
             if command.group == group and not command.summary.startswith(REFUSED):
                 yield from _rows(command)
@@ -122,10 +58,10 @@ def _refused_in_table() -> Iterator[tuple[str, str]]:
 
 
 def _rows(command: Command) -> Iterator[str]:
-    yield f"| `{command.name.upper()}` | {_cell(command.summary)}. | {CONCURRENCY.get(command.name, '')} |"
+    yield f"| `{command.name.upper()}` | {_cell(command.summary)}. |"
     for subcommand in sorted(command.subcommands, key=lambda each: each.name):
         if not subcommand.summary.startswith(REFUSED):
-            yield f"| `{command.name.upper()} {subcommand.name.upper()}` | {_cell(subcommand.summary)}. | |"
+            yield f"| `{command.name.upper()} {subcommand.name.upper()}` | {_cell(subcommand.summary)}. |"
 
 
 def _table(title: str, commands: dict[str, str]) -> Iterator[str]:

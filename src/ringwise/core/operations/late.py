@@ -49,7 +49,7 @@ def with_late(state: bytes, late: bytes) -> bytes:
 def _is_after(version: Sibling, value: Sibling) -> bool:
     """Whether a version still has a meaning beside the newest value."""
     if version.content_type == CONTRIBUTION and not version.value.startswith((base_tag(value), b"\0")):
-        return False
+        return value.tombstone and version.flags > value.stamp  # its counter began later (V9)
     return not is_value(version) and version.stamp >= value.stamp
 
 
