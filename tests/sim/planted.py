@@ -7,12 +7,24 @@ from typing import TypeAlias
 
 import pytest
 
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.table import OPERATIONS
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import run
 
 Patch: TypeAlias = pytest.MonkeyPatch
 # The fault, its scenario, the checks that may find it, and how many seeds they may need.
 Fault: TypeAlias = tuple[Callable[[Patch], None], Scenario, set[str], int]
+
+
+def replace_operation(patch: Patch, name: str, faulty: Callable[..., object]) -> None:
+    """Wherever a command or a step applies this operation, the faulty one runs."""
+    apply, right = Draft.apply, OPERATIONS[name]
+
+    def applied(draft, operation, *arguments, **named):
+        return apply(draft, faulty if operation is right else operation, *arguments, **named)
+
+    patch.setattr(Draft, "apply", applied)
 
 
 def expect_caught(

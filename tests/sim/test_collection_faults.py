@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from msgspec import structs
-from tests.sim.planted import Fault, Patch, expect_caught
+from tests.sim.planted import Fault, Patch, expect_caught, replace_operation
 from tests.sim.test_faults import ADDING, ADDING_MEMBERS, FIELDS, KILLS, NETWORK, SCORED
 
 from ringwise.core.data import indexed_collection as rows
@@ -17,7 +17,7 @@ from ringwise.core.data.causal_context import DotSet
 from ringwise.core.data.deltas import Steps
 from ringwise.core.data.indexed_collection import Covered, IndexedCollection
 from ringwise.core.data.record import Dot
-from ringwise.core.operations.sets import AddMembers
+from ringwise.core.operations.sets import set_add
 from ringwise.sim.scenario import LONG_TURN_MS, MIXES, Scenario
 from ringwise.sim.simulator import run
 from ringwise.storage.replay import Replay
@@ -80,7 +80,15 @@ def changes_of_the_other_side_lost_in_a_merge(patch: Patch) -> None:
 
 def second_writer_of_a_turn_lost(patch: Patch) -> None:
     """B5: if several clients add members in one turn, only those of the first are written."""
-    patch.setattr(AddMembers, "then", lambda self, _later: self)
+    drafts = set()
+
+    def add(draft, *arguments):
+        if draft in drafts:
+            return 1
+        drafts.add(draft)
+        return set_add(draft, *arguments)
+
+    replace_operation(patch, "set_add", add)
 
 
 FAULTS: list[Fault] = [

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from tests.sim.planted import Fault, Patch, expect_caught
+from tests.sim.planted import Fault, Patch, expect_caught, replace_operation
 
 from ringwise.core import topology_requests
 from ringwise.core.cluster.bucket_catalog import Bucket
@@ -40,10 +40,6 @@ from ringwise.core.gossip.presets import PRESETS
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import Handover, HintedHandoff, OwnerHints
 from ringwise.core.node import Node
-from ringwise.core.operations.counters import Increment
-from ringwise.core.operations.hyperloglogs import AddElements
-from ringwise.core.operations.maps import RemoveFields, SetFields
-from ringwise.core.operations.sets import RemoveMembers
 from ringwise.core.operations.table import OPERATIONS
 from ringwise.core.peers import tally
 from ringwise.core.repair import hash_responder
@@ -405,11 +401,11 @@ def copy_of_a_fallback_dropped_when_sent(patch: Patch) -> None:
 def increment_written_as_a_sum(patch: Patch) -> None:
     """V9: the coordinator writes the new sum, so one of two increments at the same time is lost."""
 
-    def put(before: bytes, arguments: Any, wall_ms: int) -> Write:
-        shown = versions.value_of(before, wall_ms)
-        return Write(b"%d" % (int(shown or b"0") + int(arguments[0])))
+    def put(draft, amount, *_):
+        shown = versions.value_of(draft.record, draft.wall_ms)
+        draft.write(Write(b"%d" % (int(shown or b"0") + int(amount))))
 
-    patch.setitem(OPERATIONS, "increment", put)
+    replace_operation(patch, "increment", put)
 
 
 def increment_sent_to_a_second_owner(patch: Patch) -> None:
@@ -426,12 +422,14 @@ def increment_sent_to_a_second_owner(patch: Patch) -> None:
 
 def repeated_increment_with_a_new_dot(patch: Patch) -> None:
     """V9: an increment that a client repeats counts twice."""
-    patch.setitem(OPERATIONS, "increment_once", lambda _before, arguments, _wall_ms: Increment(int(arguments[0])))
+    increment = OPERATIONS["increment"]
+    replace_operation(patch, "increment_once", lambda draft, amount, *_: bool(increment(draft, b"%d" % amount)))
 
 
-def remove_all(_self: Any, dots: DotSource, record: bytes, stamp: int, _wall_ms: int) -> bytes:
+def remove_all(draft, *_):
     """A removal that covers everything in the record."""
-    return dots.write_each(record, [(sets.MARK, b"")], versions.context_of(record), stamp)
+    draft.write_each([(sets.MARK, b"")], None)
+    return 1
 
 
 def merge_all(patch: Patch, types: Container[str]) -> None:
@@ -446,7 +444,7 @@ def merge_all(patch: Patch, types: Container[str]) -> None:
 
 def removal_of_a_member_removes_all(patch: Patch) -> None:
     """V9: SREM removes all members that it has seen, and not only its own."""
-    patch.setattr(RemoveMembers, "apply", remove_all)
+    replace_operation(patch, "set_remove", remove_all)
 
 
 def members_merged_without_their_context(patch: Patch) -> None:
@@ -460,12 +458,11 @@ def members_merged_without_their_context(patch: Patch) -> None:
 def field_increment_written_as_a_sum(patch: Patch) -> None:
     """V9: the coordinator writes the new sum, so one of two increments at the same time is lost."""
 
-    def put(before: bytes, arguments: Any, wall_ms: int) -> SetFields:
-        bytes_max, field, amount, _ = arguments
-        shown = (versions.fields(before, wall_ms) or {}).get(field, b"0")
-        return SetFields(((field, b"%d" % (int(shown) + int(amount))),), bytes_max)
+    def put(draft, bytes_max, field, amount, *_):
+        shown = (versions.fields(draft.record, draft.wall_ms) or {}).get(field, b"0")
+        OPERATIONS["hash_set"](draft, bytes_max, field, b"%d" % (int(shown) + int(amount)))
 
-    patch.setitem(OPERATIONS, "hash_increment", put)
+    replace_operation(patch, "hash_increment", put)
 
 
 def contributions_of_others_replaced(patch: Patch) -> None:
@@ -474,8 +471,8 @@ def contributions_of_others_replaced(patch: Patch) -> None:
 
 
 def removal_of_a_field_removes_all(patch: Patch) -> None:
-    """V9: HDEL removes all fields that it has seen, and not only its own."""
-    patch.setattr(RemoveFields, "apply", remove_all)
+    """V9: ZREM removes all members that it has seen, and not only its own."""
+    replace_operation(patch, "score_remove", remove_all)
 
 
 def fields_merged_without_their_context(patch: Patch) -> None:
@@ -489,10 +486,11 @@ def fields_merged_without_their_context(patch: Patch) -> None:
 def estimate_replaces_unread_versions(patch: Patch) -> None:
     """V9: PFADD replaces all versions that its coordinator has, and not only those that it has read."""
 
-    def apply(self: AddElements, dots: DotSource, held: bytes, stamp: int, _wall_ms: int) -> bytes:
-        return dots.write(held, Write(self.value, content_type=ESTIMATE), stamp)
+    def add(draft, added):
+        draft.write(Write(added, content_type=ESTIMATE))
+        return True
 
-    patch.setattr(AddElements, "apply", apply)
+    replace_operation(patch, "estimate_add", add)
 
 
 def newest_estimate_shown_alone(patch: Patch) -> None:

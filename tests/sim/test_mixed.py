@@ -1,9 +1,11 @@
 """Mixed histories pass, and random ones find a lost write when its remedy is taken out."""
 
 import pytest
+from tests.sim.planted import replace_operation
 
 from ringwise.core.cluster import ring
-from ringwise.core.operations.strings import DeleteUnseen
+from ringwise.core.coordinator.updates import Updates
+from ringwise.core.operations.strings import delete
 from ringwise.core.repair.anti_entropy import PeerRepair
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.late_writes import LateWrites
@@ -17,12 +19,17 @@ def late_writes_are_dropped(patch):
 
 
 def a_del_that_finds_nothing_writes_nothing(patch):
-    patch.setattr(DeleteUnseen, "apply", lambda _self, _dots, record, *_: record)
+    replace_operation(patch, "delete", lambda draft: draft.visible() is not None and delete(draft))
 
 
 def a_cache_that_missed_writes_keeps_its_keys(patch):
     patch.setattr(Eviction, "evict_slot", lambda _self, _prefix, _slot, then: then())
     patch.setattr(PeerRepair, "_caches", property(lambda _: None, lambda *_: None), raising=False)
+
+
+def a_key_is_released_before_its_update(patch):
+    read = Updates.read
+    patch.setattr(Updates, "read", lambda self, turn: (self.reserving.release(turn), read(self, turn)))
 
 
 def a_restore_takes_one_copy(patch):
@@ -35,6 +42,7 @@ def a_restore_takes_one_copy(patch):
         (late_writes_are_dropped, "nodes", "last"),
         (a_del_that_finds_nothing_writes_nothing, "data centres", "last"),
         (a_cache_that_missed_writes_keeps_its_keys, "memory, 3 hints", "last: memory"),
+        (a_key_is_released_before_its_update, "nodes", "serial"),
         pytest.param(a_restore_takes_one_copy, "backup", "restored", marks=pytest.mark.long),
     ],
 )
@@ -60,8 +68,7 @@ def test_a_history_leaves_nothing_behind_in_its_process():
 
 
 def test_the_command_prints_the_history_of_a_failing_key(monkeypatch, capsys):
-    monkeypatch.setattr("ringwise.core.operations.strings.delete_present", lambda *_: None)
-    a_del_that_finds_nothing_writes_nothing(monkeypatch)
+    replace_operation(monkeypatch, "delete", lambda _draft: False)
     assert command.main(["--mixed", "--seed", "1"]) == 1
     _, _, story = capsys.readouterr().out.partition("what happened")
     assert ": DEL " in story and "fault: " in story and "--seed 1 --mixed" in story

@@ -12,15 +12,13 @@ from tests.sim.planted import Fault, Patch, expect_caught
 from tests.sim.test_faults import KILLS, NETWORK
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.coordinator import read_modify_write as update
 from ringwise.core.coordinator.merge_functions import MergeFunctions
 from ringwise.core.coordinator.write import WriteCoordinator
 from ringwise.core.data import versions
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.versions import Write
 from ringwise.core.node import BucketView
-from ringwise.core.operations.change import Arguments, Change
-from ringwise.core.operations.table import run_operation
+from ringwise.core.operations.draft import Draft
 from ringwise.sim import machine
 from ringwise.sim.checks.bucket_rules import union
 from ringwise.sim.history import EXPIRING
@@ -47,11 +45,7 @@ def oldest_version_wins(patch: Patch) -> None:
 
 def no_expiry_for_updates(patch: Patch) -> None:
     """`SET … GET` ignores the time to live of the bucket."""
-
-    def run(name: str, arguments: Arguments, record: bytes, wall_ms: int, _ttl_s: int) -> Write | Change | None:
-        return run_operation(name, arguments, record, wall_ms, 0)
-
-    patch.setattr(update, "run_operation", run)
+    patch.setattr(Draft, "default_expiry_ms", 0)
 
 
 def no_expiry_for_writes_with_a_context(patch: Patch) -> None:

@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 
-from ringwise.sim import mixed
 from ringwise.sim.checks.serial_order import check_serial_order
 from ringwise.sim.history import Operation
 
@@ -26,16 +25,3 @@ def test_replies_and_the_last_value_have_to_fit_one_order(racing, shown, fits):
     operations = [replace(update, call=tuple(words.split()), reply=reply) for words, reply in racing]
     operations.append(replace(update, call=(b"GET",), reply=shown, began_ms=2.0, ended_ms=3.0))
     assert (not list(check_serial_order(operations))) == fits
-
-
-def test_racing_updates_of_a_linearizable_key_fit_one_order(monkeypatch):
-    send = mixed.Pipeline.__init__
-
-    def agreed(self, cluster, machine, commands):
-        send(self, cluster, machine, [(key, words, "linearizable") for key, words, _ in commands])
-
-    monkeypatch.setattr(mixed, "RACES", 20)
-    monkeypatch.setattr(mixed.Pipeline, "__init__", agreed)
-    simulation = mixed.MixedSimulation(1)
-    assert simulation.run_and_report().violations == []
-    assert any(operation.call[0] == b"GETSET" for operation in simulation.history.operations)

@@ -28,7 +28,7 @@ from ringwise.sim.small_ring import replaced, small_ring
 from ringwise.storage import memory
 
 KEYS = 120
-RACES = 0  # keys with racing updates. None, because updates through different nodes do not take turns
+RACES = 20  # keys with racing updates
 CALM_MS = 500.0  # before the first fault. Half of the keys begin in it
 FAULTS_MS = 8_000.0
 AFTER_MS = 1_000.0  # clients go on for so long after the last fault
@@ -89,8 +89,7 @@ class MixedSimulation(Simulation):
             self.history.operations = operations
             if self._backups is not None:
                 self._check_restore(self._backups)
-            if RACES:
-                self._check_races()
+            self._check_races()
 
     def _prepare(self) -> None:
         rng = self._rng

@@ -28,7 +28,14 @@ COMMANDS = {
     "set": {"SADD {new} {new}b": 6, "SADD {new}": 6, "SREM {old}": 4},
     "counter": {"INCRBY {bit}": 12, "SET {bit} NX": 2, "SET {bit}": 2},
 }
-RACING = {"string": ("GETSET {}00", "GETDEL", "INCR", "APPEND {}", "DEL"), "set": ("SADD a", "SADD {}", "DEL")}
+RACING = {
+    "string": ("GETSET {}00", "GETDEL", "INCR", "APPEND {}", "DEL", "MULTI {}000", "WATCH {}0000"),
+    "set": ("SADD a", "SADD {}", "DEL"),
+}
+TRANSACTIONS = {  # each counts as one command, whose reply is the list of all replies
+    "MULTI": "MULTI; GET {key}; SET {key} {rest}; EXEC",
+    "WATCH": "WATCH {key}; GET {key}; MULTI; SET {key} {rest}; EXEC",
+}
 
 
 class Pipeline:
@@ -38,32 +45,36 @@ class Pipeline:
         """Each command is a key, the other words, and a level or "default"."""
         self._scheduler, history = cluster.scheduler, cluster.history.operations
         self._replies = hiredis.Reader()
-        self._selected: object = None  # the reply to the last SELECT
+        self._received: list[object] = []  # for the first open operation
         self.number = len(history)
         self.open: deque[list[Operation]] = deque()
-        requests: list[tuple[bytes, ...]] = []
+        requests: list[str] = []
         for key, words, level in commands:
             bucket, kind, _ = key.decode().split(":")
             now_ms = self._scheduler.now_ms
             operation = Operation(len(history), self.number, machine.name, kind, key, level, 0, 0, now_ms)
             operation.call = tuple(words.encode().split())
-            request = (operation.call[0], key, *operation.call[1:])
-            operation.command = b" ".join(request).decode()
-            at_level = () if level == "default" else (b"RW.AT", level.encode())
-            requests += [(b"SELECT", bucket.encode()), (*at_level, *request)]
-            self.open += [[], [operation]]
+            name, _, rest = words.partition(" ")
+            text = TRANSACTIONS.get(name, name + " {key} {rest}")
+            operation.command = text.format(key=key.decode(), rest=rest).strip()
+            at_level = "" if level == "default" else f"RW.AT {level} "
+            requests += f"SELECT {bucket}; {at_level}{operation.command}".split(";")
+            self.open.append([operation])
             history.append(operation)
         self.operations = history[self.number :]
-        machine.connect(self).send(b"".join(encode_command(*request) for request in requests))
+        machine.connect(self).send(b"".join(encode_command(*request.encode().split()) for request in requests))
 
     def received(self, connection: Connection, data: bytes) -> None:
         self._replies.feed(data)
         while self.open and (reply := self._replies.gets()) is not False:
-            operations = self.open.popleft()
-            if not operations:
-                self._selected = reply
-            for operation in operations:  # a new node may not know the bucket yet. Then the command went to another one
-                operation.end(self._scheduler.now_ms, reply if self._selected == b"OK" else self._selected)
+            self._received.append(reply)
+            (operation,), (selected, *replies) = self.open[0], self._received
+            if len(replies) > operation.command.count(";"):
+                reply = replies if len(replies) > 1 else reply
+                # A new node may not know the bucket yet. Then the command went to another one.
+                operation.end(self._scheduler.now_ms, reply if selected == b"OK" else selected)
+                self.open.popleft()
+                self._received = []
         if not self.open:
             connection.close()
 

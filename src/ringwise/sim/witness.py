@@ -112,9 +112,8 @@ class Witness:
         self._collection = collection
         self.keys: defaultdict[bytes, KeyVersions] = defaultdict(KeyVersions)
         self.violations: list[Violation] = []
-        self._issued: dict[
-            bytes, list[Version]
-        ] = {}  # by record. They count when the record is stored, which tells their key
+        # By actor and counter. They count when their node stores a record that has seen them, which tells their key.
+        self._issued: defaultdict[bytes, dict[int, Version]] = defaultdict(dict)
         # By row key: the records that were stored.
         self._decoded: defaultdict[bytes, dict[bytes, Record]] = defaultdict(dict)
 
@@ -130,8 +129,8 @@ class Witness:
         ]
         if len(added) != count:
             raise AssertionError(f"{node} wrote {count} versions with {len(added)} new dots")
-        self._issued[new] = [
-            Version(
+        for sibling in added:
+            self._issued[sibling.actor][sibling.counter] = Version(
                 (sibling.actor, sibling.counter),
                 node,
                 self._now_ms(),
@@ -142,8 +141,6 @@ class Witness:
                 frozenset() if context is None else frozenset(context.cloud),
                 "" if is_value(sibling) else sibling.content_type,
             )
-            for sibling in sorted(added, key=lambda sibling: (sibling.actor, sibling.counter))
-        ]
 
     def record_stored(self, node: str, rkey: bytes, new: bytes) -> None:
         if rkey.startswith(HINTS.prefix):
@@ -156,8 +153,10 @@ class Witness:
 
     def _add_versions(self, node: str, key: bytes, new: bytes, state: Record) -> None:
         """Look at a record that no node has stored before."""
-        for version in self._issued.pop(new, ()):
-            self._add_version(key, version)
+        for actor, last in (*state.vector, *state.cloud):
+            issued = self._issued.get(actor, {})
+            for counter in sorted(each for each in issued if each <= last and issued[each].node == node):
+                self._add_version(key, issued.pop(counter))
         for sibling in state.siblings:
             if is_session(sibling.actor):
                 continue  # a client numbers these writes. If it repeats one, two nodes may write it at different times

@@ -100,14 +100,12 @@ def _effects(writes: Sequence[Operation], part: bytes, skew_ms: float) -> Iterat
 
 
 def _missed(increment: Operation, reset: Operation, writes: Sequence[Operation]) -> bool:
-    """Whether an increment may have added to another value than the one that a SET, DEL or expiry left (V9)."""
+    """Whether the reply of an increment shows that it added to another value than the one that a SET, DEL or expiry left (V9)."""
     if increment.call[0] != b"INCRBY":
         return False
     total = _shown("counter", increment.reply).keys() - _written(increment).keys()
     if reset.call[0] == b"SET":
         return total.isdisjoint(_written(reset))
-    if reset.reply != 0 and reset.node != increment.node:  # a node that never had the key begins at zero, too
-        return True
     return any(each.began_ms <= _ended_ms(reset) and not total.isdisjoint(_written(each)) for each in writes)
 
 

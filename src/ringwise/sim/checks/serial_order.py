@@ -19,7 +19,9 @@ def _fits(state: Any, operations: Sequence[Operation]) -> bool:
     for first in operations:
         others = [each for each in operations if each is not first]
         after, reply = _run(state, first.call)
-        shown = sorted(first.reply) if isinstance(first.reply, list) else first.reply
+        if first.call[0] == b"WATCH" and first.reply[-1] is None:  # the transaction did not run
+            after, reply = state, first.reply
+        shown = sorted(first.reply) if first.call[0] == b"SMEMBERS" else first.reply
         if reply == shown and not any(each.before(first) for each in others) and _fits(after, others):
             return True
     return not operations
@@ -34,6 +36,10 @@ def _run(state: Any, call: tuple[bytes, ...]) -> tuple[Any, Any]:
             return state, sorted(state or ())
         case b"GETSET", value:
             return value, state
+        case b"MULTI", value:  # `TRANSACTIONS` in sim/mixed_workload.py
+            return value, [b"OK", b"QUEUED", b"QUEUED", [state, b"OK"]]
+        case b"WATCH", value:
+            return value, [b"OK", state, b"OK", b"QUEUED", [b"OK"]]
         case (b"GETDEL",):
             return None, state
         case (b"DEL",):
