@@ -148,6 +148,7 @@ class Machine:
         self._join_ms = -JOIN_PAUSE_MS  # when it last asked to join
         self._clock_reads = 0
         self._slicing = False
+        self._dialing = True  # it has not tried its links to all members yet
 
     @property
     def node(self) -> WitnessedNode | None:
@@ -338,6 +339,7 @@ class Machine:
             commands=forwarded_commands,
         )
         node.witness = world.witness
+        node.set_dialing(True)
         node.liveness.watchers.append(partial(world.member_changed, self))
         node.fallbacks.watchers.append(self._fallback_counted)
         if node.replaced is not None:
@@ -361,6 +363,10 @@ class Machine:
         for name in (self.seed, *(member.name for member in self._node.topology.members.values())):
             if name != self.name and name not in self._links:
                 self._dial(name)
+        members = {member.name for member in self._node.topology.members.values()}
+        if self._dialing and members and members <= {self.name, *self._pauses_ms}:
+            self._dialing = False
+            self._node.set_dialing(False)
         self.later(self.world.tick_ms, self._tick)
 
     def _slice(self) -> None:
