@@ -5,16 +5,18 @@ from __future__ import annotations
 from functools import partial
 
 import pytest
+from tests.core.changes import Change
 from tests.core.cluster import Cluster, Heard
 from tests.core.test_collector import cluster_of, first_of, gone, held, until
 
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.document import BucketRules
 from ringwise.core.consistency import LINEARIZABLE, QUORUM, Level
 from ringwise.core.data import versions
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.versions import Write
-from ringwise.core.operations.change import XX
-from ringwise.core.operations.conditional import EQUAL
-from ringwise.core.operations.table import run_operation
+from ringwise.core.operations.conditional import EQUAL, set_if
+from ringwise.core.operations.draft import XX
 from ringwise.core.peers.messages import decode
 from ringwise.wire.frame import FrameReader
 
@@ -22,9 +24,9 @@ from ringwise.wire.frame import FrameReader
 @pytest.mark.parametrize(("condition", "keeps", "expiry_ms"), [(XX, 0, 8000), (EQUAL, 0, 8000), (XX, 1, 3000)])
 def test_a_replaced_value_gets_the_time_to_live_of_its_bucket(condition: int, keeps: int, expiry_ms: int) -> None:
     record = DotSource(b"owner1", b"fake").write(b"", Write(b"old", expiry_ms=3000), 1)
-    result = run_operation("set_if", (condition, b"old", b"new", 0, keeps, 0), record, 1000, 7)
-    assert isinstance(result, Write)
-    assert result.expiry_ms == expiry_ms
+    change, bucket = Change(set_if, condition, b"old", b"new", 0, keeps), Bucket(BucketRules(ttl_s=7))
+    after = change.apply(DotSource(b"owner2", b"fake"), record, 2, 1000, bucket)
+    assert versions.visible_version(after, 1000).expiry_ms == expiry_ms
 
 
 @pytest.mark.parametrize(("before", "level"), [(LINEARIZABLE, QUORUM), (QUORUM, LINEARIZABLE)])

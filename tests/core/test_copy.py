@@ -5,17 +5,13 @@ from __future__ import annotations
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.core.changes import AddElements, AddMembers, AddToField, Copy, SetFields, SetScores
 from tests.core.test_counter import NOW_MS, Replica, meet, merge_keeps_its_laws, replicas
 
 from ringwise.core.data import hyperloglog, record, versions
 from ringwise.core.data.hyperloglog import of_elements
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import CollectionTooLarge
-from ringwise.core.operations import copy as copying
-from ringwise.core.operations.copy import Place, place
-from ringwise.core.operations.hyperloglogs import AddElements
-from ringwise.core.operations.maps import AddToField, SetFields, SetScores
-from ringwise.core.operations.sets import AddMembers
 
 MEGABYTE = 1 << 20
 
@@ -31,12 +27,9 @@ def add_elements(node: Replica, *elements: bytes) -> None:
 
 def copied(source: bytes, target: Replica, *, replace: int = 1, bytes_max: int = MEGABYTE) -> None:
     """As a coordinator of the destination does it."""
-    shown = copying.copied_value(source, NOW_MS)
-    assert shown is not None
-    change = place(target.state, (replace, bytes_max, *shown), NOW_MS)
-    if change is not None:
-        assert isinstance(change, Place)
-        target.state = change.apply(target.dots, target.state, target.next_stamp(), NOW_MS)
+    target.state = Copy(source, NOW_MS, bytes_max, replace).apply(
+        target.dots, target.state, target.next_stamp(), NOW_MS
+    )
 
 
 def filled(target: Replica, kind: str) -> None:
@@ -132,13 +125,6 @@ def test_without_replace_a_present_key_stays_and_an_absent_one_is_written() -> N
     target.set(b"", tombstone=True)
     copied(source.state, target, replace=0)
     assert target.value() == b"v"
-
-
-def test_an_absent_key_has_nothing_to_copy() -> None:
-    source, _, _ = replicas()
-    assert copying.copied_value(b"", NOW_MS) is None
-    source.set(b"v", expiry_ms=NOW_MS)
-    assert copying.copied_value(source.state, NOW_MS) is None
 
 
 def test_a_set_that_would_be_too_large_is_refused() -> None:

@@ -9,6 +9,7 @@ from itertools import pairwise, permutations
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.core.changes import Change, Expire, Increment
 
 from ringwise.core.data import counter as counters
 from ringwise.core.data import record, versions
@@ -17,8 +18,7 @@ from ringwise.core.data.dots import DotSource
 from ringwise.core.data.record import alarms
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import NotANumber, NumberOverflow, SequenceGap, TooManySessions
-from ringwise.core.operations.counters import IdempotentIncrement, Increment
-from ringwise.core.operations.expiry import Expire
+from ringwise.core.operations.counters import increment_once
 
 NOW_MS = 1_000_000
 EVENTS = ["once", "lost", "again", "other", "incr", "take"]  # of a client that numbers its increments, and of others
@@ -53,7 +53,7 @@ class Replica:
         return shown
 
     def once(self, amount: int, counter: int, session: bytes = b"s", wall_ms: int = NOW_MS) -> bytes | None:
-        change = IdempotentIncrement(amount, counters.session_actor(session), counter)
+        change = Change(increment_once, amount, session, counter)
         self.state = change.apply(self.dots, self.state, self.next_stamp(), wall_ms)
         return self.value(wall_ms)
 

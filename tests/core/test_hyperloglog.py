@@ -8,15 +8,13 @@ from itertools import pairwise
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.core.changes import AddElements, AddMembers, Change, Increment
 from tests.core.test_counter import NOW_MS, Replica, meet, merge_keeps_its_laws, replicas
 
 from ringwise.core.data import hyperloglog, record, versions
 from ringwise.core.data.collection_json import ESTIMATE_TYPE
 from ringwise.core.data.hyperloglog import EMPTY, covers, from_redis, of_elements, union
 from ringwise.core.errors import NotHyperLogLog, WrongType
-from ringwise.core.operations.counters import Increment
-from ringwise.core.operations.hyperloglogs import AddElements
-from ringwise.core.operations.sets import AddMembers
 from ringwise.core.operations.table import OPERATIONS
 
 
@@ -230,7 +228,7 @@ def test_it_is_shown_as_the_string_of_redis_and_refuses_to_be_changed_as_one() -
     changes: dict[str, tuple[bytes | int, ...]] = {"append": (b"x", 100_000), "set_range": (0, b"x", 100_000)}
     for operation, arguments in changes.items():
         with pytest.raises(WrongType):
-            OPERATIONS[operation](a.state, arguments, NOW_MS)
+            Change(OPERATIONS[operation], *arguments).apply(a.dots, a.state, a.next_stamp(), NOW_MS)
     for change in (Increment(1), AddMembers((b"m",), 1 << 20)):
         with pytest.raises(WrongType):
             change.apply(a.dots, a.state, a.next_stamp(), NOW_MS)

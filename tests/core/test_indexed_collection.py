@@ -9,6 +9,20 @@ from random import Random
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
+from tests.core.changes import (
+    AddMembers,
+    AddToField,
+    AddToScore,
+    Change,
+    Expire,
+    Increment,
+    RemoveFields,
+    RemoveMembers,
+    SetFields,
+    SetScores,
+    StoreAll,
+    StoreMembers,
+)
 from tests.core.forms import ALWAYS, NEVER, opening
 from tests.core.test_counter import NOW_MS, Replica, replicas
 from tests.core.test_or_map import MEGABYTE, change
@@ -28,12 +42,8 @@ from ringwise.core.data.or_map import HASH, SORTED
 from ringwise.core.data.sorted_index import SortedIndex
 from ringwise.core.data.sorted_ranges import LEX, RANK, SCORE, Range, ranked
 from ringwise.core.errors import Failure, RecordDamaged, WrongType
-from ringwise.core.operations.copy import Forget
-from ringwise.core.operations.counters import Increment
-from ringwise.core.operations.draft import NX, Change
-from ringwise.core.operations.expiry import Expire
-from ringwise.core.operations.maps import AddToField, AddToScore, RemoveFields, SetFields, SetScores, StoreAll
-from ringwise.core.operations.sets import AddMembers, RemoveMembers, StoreMembers
+from ringwise.core.operations.copy import forget, read_context
+from ringwise.core.operations.draft import NX
 
 OPERATIONS = [
     "sadd", "srem", "sstore", "hset", "hincr", "hrem", "hstore", "zadd", "zincr", "zrem", "zstore", "set", "del", "incr",
@@ -116,7 +126,7 @@ def do(node: Replica, what: str, number: int, wall_ms: int) -> None:
         "zstore": lambda: StoreAll(SORTED.entry, tuple((name, maps.score_bytes(2.0)) for name in several), MEGABYTE),
         "incr": lambda: Increment(number),
         "expire": lambda: Expire(wall_ms + 10 * number),
-        "forget": lambda: Forget(versions.context_of(node.state)),
+        "forget": lambda: Change(forget, read_context(node.state)),
     }
     if what in changes:
         change(node, changes[what](), wall_ms)

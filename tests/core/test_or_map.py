@@ -12,6 +12,18 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.core.changes import (
+    AddMembers,
+    AddToField,
+    AddToScore,
+    Change,
+    Copy,
+    RemoveFields,
+    RemoveMembers,
+    SetFields,
+    SetScores,
+    StoreAll,
+)
 from tests.core.forms import both_forms as both_forms
 from tests.core.test_counter import NOW_MS, Replica, meet, merge_keeps_its_laws, replicas
 
@@ -28,10 +40,7 @@ from ringwise.core.errors import (
     ScoreNotANumber,
     WrongType,
 )
-from ringwise.core.operations.change import GT, LT, NX, XX, Change
-from ringwise.core.operations.copy import Place, copied_value
-from ringwise.core.operations.maps import AddToField, AddToScore, RemoveFields, SetFields, SetScores, StoreAll
-from ringwise.core.operations.sets import AddMembers, RemoveMembers
+from ringwise.core.operations.draft import GT, LT, NX, XX
 from ringwise.core.operations.table import OPERATIONS
 
 MEGABYTE = 1 << 20
@@ -529,9 +538,7 @@ def test_commands_of_another_type_change_nothing(operation: str) -> None:
         "score_remove": (b"m",),
     }
     with pytest.raises(WrongType):
-        wanted = OPERATIONS[operation](a.state, arguments[operation], NOW_MS)
-        assert wanted is not None and not isinstance(wanted, versions.Write)
-        change(a, wanted)
+        change(a, Change(OPERATIONS[operation], *arguments[operation]))
     a.set(b"v")
     for refused in (
         SetFields(((b"f", b"1"),), MEGABYTE),
@@ -654,11 +661,7 @@ def test_a_copy_is_the_same_again_with_an_expiry_of_its_own(kind: bytes) -> None
             change(a, AddToScore(b"x", 2.0, 0, MEGABYTE))
     b.set(b"something else")
     b.stamp = (NOW_MS << 16) - 100
-    shown = copied_value(a.state, NOW_MS)
-    assert shown is not None
-    wanted = OPERATIONS["place"](b.state, (1, MEGABYTE, NOW_MS + 10, *shown[1:]), NOW_MS)
-    assert isinstance(wanted, Place)
-    change(b, wanted)
+    change(b, Copy(a.state, NOW_MS, MEGABYTE, expiry_ms=NOW_MS + 10))
     (one,), (other,) = versions.siblings(a.state, NOW_MS), versions.siblings(b.state, NOW_MS)
     assert (one.content_type, one.value) == (other.content_type, other.value)
     live = versions.visible_version(b.state, NOW_MS)
@@ -669,7 +672,7 @@ def test_a_copy_is_the_same_again_with_an_expiry_of_its_own(kind: bytes) -> None
 def test_nothing_stored_deletes() -> None:
     a, _, _ = replicas()
     change(a, StoreAll(SORTED.entry, (), MEGABYTE))
-    assert a.state == b""
+    assert versions.newest(a.state).tombstone, "as a DEL that finds nothing"
     Sorted.put(a, b"m", 1)
     change(a, StoreAll(SORTED.entry, (), MEGABYTE))
     assert versions.visible_version(a.state, NOW_MS) is None and a.state

@@ -6,14 +6,13 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.core.changes import AddMembers, Change, RemoveMembers, StoreMembers
 from tests.core.forms import both_forms as both_forms
 from tests.core.test_counter import NOW_MS, Replica, meet, merge_keeps_its_laws, replicas
 
 from ringwise.core.data import dots, record, versions
 from ringwise.core.data.collection_json import SET_TYPE
 from ringwise.core.errors import CollectionTooLarge, WrongType
-from ringwise.core.operations.counters import Increment
-from ringwise.core.operations.sets import AddMembers, RemoveMembers, StoreMembers
 from ringwise.core.operations.table import OPERATIONS
 
 MEGABYTE = 1 << 20
@@ -201,9 +200,7 @@ def test_commands_of_another_type_change_nothing(operation: str) -> None:
         "take": (),
     }
     with pytest.raises(WrongType):
-        change = OPERATIONS[operation](a.state, arguments[operation], NOW_MS)
-        assert isinstance(change, Increment)
-        change.apply(a.dots, a.state, a.next_stamp(), NOW_MS)
+        Change(OPERATIONS[operation], *arguments[operation]).apply(a.dots, a.state, a.next_stamp(), NOW_MS)
     a.set(b"v")
     for refused in (AddMembers((b"m",), MEGABYTE), RemoveMembers((b"m",))):
         with pytest.raises(WrongType):

@@ -7,6 +7,7 @@ from itertools import count
 
 from hypothesis import example, given
 from hypothesis import strategies as st
+from tests.core.changes import AddMembers
 from tests.core.cluster import Cluster, change_slots
 from tests.core.forms import ALWAYS, opening
 
@@ -16,7 +17,6 @@ from ringwise.core.data.causal_context import Context
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.data.versions import Write
-from ringwise.core.operations.sets import AddMembers
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import Read, ReadReply, WriteReply, decode_chunk, encode_chunk, encode_rows
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 
 import pytest
 from msgspec import structs
+from tests.core.changes import AddMembers, RemoveMembers
 from tests.core.cluster import Cluster, change_slots
 from tests.core.forms import ALWAYS, opening
 
@@ -19,7 +20,6 @@ from ringwise.core.data.indexed_collection import IndexedCollection, index_state
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.data.or_set import MEMBER
 from ringwise.core.data.record import Record, Sibling, encoded
-from ringwise.core.operations.sets import AddMembers, RemoveMembers
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import Message, Read, ReadReply, Write, WriteReply, encode_chunk
 from ringwise.core.replica.replica import GAP_DOTS

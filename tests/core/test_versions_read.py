@@ -5,6 +5,18 @@ from __future__ import annotations
 from itertools import permutations
 
 import pytest
+from tests.core.changes import (
+    AddElements,
+    AddMembers,
+    AddToField,
+    AddToScore,
+    Change,
+    Expire,
+    RemoveFields,
+    RemoveMembers,
+    SetFields,
+    SetScores,
+)
 from tests.core.forms import ALWAYS, NEVER, opening
 from tests.core.test_counter import NOW_MS, replicas
 from tests.core.test_or_map import MEGABYTE, change
@@ -18,11 +30,6 @@ from ringwise.core.data.or_map import HASH, KINDS, SORTED
 from ringwise.core.data.or_set import MARK, MEMBER
 from ringwise.core.data.record import Record, Sibling
 from ringwise.core.errors import NotHyperLogLog, WrongType
-from ringwise.core.operations.change import Change
-from ringwise.core.operations.expiry import Expire
-from ringwise.core.operations.hyperloglogs import AddElements
-from ringwise.core.operations.maps import AddToField, AddToScore, RemoveFields, SetFields, SetScores
-from ringwise.core.operations.sets import AddMembers, RemoveMembers
 
 A, B = b"A" * 16, b"B" * 16
 FORMS = pytest.mark.parametrize("form", [NEVER, ALWAYS], ids=["bytes", "rows"])

@@ -221,6 +221,8 @@ class FakeNode:
                 return
             if draft.record is not before:
                 self.records[key] = draft.record
+            if self.sloppy:
+                sink.fallback_counted(index)
             sink.updated(index, before, draft.record) if reply is None else sink.replied(index, reply)
 
         self._answer(second)

@@ -56,4 +56,4 @@ def test_quorum_counts_owners_only() -> None:
     """A stand-in may not have what the session did before."""
     node = FakeNode()
     Connection(node).run("RW.INCR", "n", "1", "SESSION", "s", "SEQ", "1")
-    assert node.log[-1] == ("increment_once", b"n", "strong")
+    assert node.log[-1] == ("commands", b"n", "strong")

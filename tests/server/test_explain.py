@@ -6,6 +6,15 @@ from typing import Any
 
 import hiredis
 import pytest
+from tests.core.changes import (
+    AddMembers,
+    AddToField,
+    AddToScore,
+    RemoveFields,
+    RemoveMembers,
+    SetFields,
+    SetScores,
+)
 from tests.server.fake import MEMBERS, Connection, FakeNode, formed_topology
 
 from ringwise.core.coordinator.explain import ANSWERED, DOWN, Copy, Explanation
@@ -13,8 +22,6 @@ from ringwise.core.data import versions
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.or_map import HASH
 from ringwise.core.data.versions import Write
-from ringwise.core.operations.maps import AddToField, AddToScore, RemoveFields, SetFields, SetScores
-from ringwise.core.operations.sets import AddMembers, RemoveMembers
 from ringwise.server.clock_text import Names
 
 A, B, C = (member.id for member in MEMBERS)

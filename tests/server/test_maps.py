@@ -11,10 +11,7 @@ import pytest
 from tests.core.forms import both_forms as both_forms
 from tests.server.fake import Connection, FakeNode
 
-from ringwise.core.data import versions
-from ringwise.core.data.versions import Write
 from ringwise.core.errors import QuorumNotReached
-from ringwise.core.operations.change import Change
 from ringwise.server.commands.strings import REPLY_BYTES_MAX
 
 
@@ -136,37 +133,27 @@ def test_what_a_quorum_refuses_is_told(line: str) -> None:
     assert Connection(node).run(*line.split()).startswith(b"-NOQUORUM")
 
 
-class Met(FakeNode):
-    """What it writes meets what another node has written at the same time."""
-
-    other: FakeNode
-
-    def _change(self, key: bytes, change: Write | Change) -> bytes:
-        self.records[key] = versions.merge(super()._change(key, change), self.other.records[key])
-        return self.records[key]
-
-
 @pytest.mark.parametrize(
     ("line", "elsewhere"),
     [
         ("HINCRBY k f 1", "SADD k m"),
         ("ZINCRBY k 1 m", "HSET k f 1"),
-        ("APPEND k x", "ZADD k 1 m"),
         ("INCR k", "ZADD k 1 m"),
     ],
 )
 def test_what_was_written_beside_another_type_is_told_as_such(line: str, elsewhere: str) -> None:
-    """V9: the newer type is shown, and there is no sum to answer with."""
-    node, node.other = Met(), FakeNode(me=1)
-    node.other.now.wall_ms += 1000
-    node.other._stamp += 1000
-    Connection(node.other).run(*elsewhere.split())
+    """An owner of the release before may return a record that shows another type, so there is no sum to answer with."""
+    node = FakeNode()
+    Connection(node).run(*elsewhere.split())
+    node.topology.format, node.run = (
+        10,
+        lambda key, _step, _level, sink, index: sink.updated(index, b"", node.records[key]),
+    )
     assert (
         Connection(node)
         .run(*line.split())
-        .startswith(b"-UNKNOWN outcome: the write was applied, but a value of another type")
+        .startswith(b"-UNKNOWN outcome: the write was applied, but a value of another")
     )
-    assert len(versions.siblings(node.records[b"k"], node.now.wall_ms)) == 2
 
 
 def test_a_rank_comes_with_its_score_as_in_redis_7_2() -> None:

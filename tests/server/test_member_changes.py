@@ -22,13 +22,12 @@ class Counting(FakeNode):
         self.sizes: list[int] = []
         self.fail_from = COUNT
 
-    def update(self, key: bytes, operation: str, arguments: Any, level: Any, sink: Any, index: int) -> None:
-        step = 2 if operation in ("hash_set", "score_set") else 1
+    def run(self, key, step, level, sink, index):
         if len(self.sizes) >= self.fail_from:
             sink.failed(index, UnknownOutcome(needed=2, acknowledged=1))
             return
-        self.sizes.append(len(arguments) // step)
-        super().update(key, operation, arguments, level, sink, index)
+        self.sizes.append(len(step.names()))
+        super().run(key, step, level, sink, index)
 
 
 def pairs(value: bytes) -> list[bytes]:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from ringwise.core.data import versions
 from ringwise.core.errors import NotReady, Overloaded, Relayed, UnknownOutcome, WrittenBeside
 from ringwise.server import transaction
 from ringwise.server.clients import Clients
@@ -36,7 +37,8 @@ def test_an_update_that_was_applied_is_not_refused_for_its_reply():
     node = FakeNode()
     connection = Connection(node)
     send(connection, "SADD before x", "SET after v")
-    node.update = lambda *arguments: arguments[-2].updated(0, node.records[b"before"], node.records[b"after"])
+    node.topology.format = 10
+    node.run = lambda *arguments: arguments[-2].updated(0, node.records[b"before"], node.records[b"after"])
     assert send(connection, "GETSET k v").startswith(b"-UNKNOWN outcome: the write was applied")
 
 
@@ -62,16 +64,16 @@ def test_every_unknown_outcome_is_504_over_http():
 def test_a_deletion_that_finds_nothing_does_what_del_does(line):
     node = FakeNode()
     assert not send(Connection(node), line).startswith((b"-", b":1"))
-    assert node.log[-1][:2] == ("delete", b"k")
+    assert versions.newest(node.records[b"k"]).tombstone
 
 
 @pytest.mark.parametrize(
     ("lines", "broken"),
     [
         (["GET k"], "reply_batch.value_of"),
-        (["INCR k"], "commands.counters.value_after"),
+        (["TYPE k"], "commands.string_parts.type_of"),
         (["KEYS *"], "commands.keyspace.bulk"),
-        (["MULTI", "GET k", "EXEC"], "transaction.value_of"),
+        (["MULTI", "GET k", "EXEC"], "run.encode"),
         (["MULTI", "SET k 2", "KEYS *", "EXEC"], "commands.keyspace.matcher_of"),
     ],
 )

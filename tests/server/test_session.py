@@ -104,7 +104,7 @@ def test_b2_a_refused_update_does_not_hold_back_later_commands(monkeypatch: pyte
         raise Overloaded("forwarding", 1)
 
     client = Connection(FakeNode())
-    monkeypatch.setattr(client.node, "update", refuse)
+    monkeypatch.setattr(client.node, "run", refuse)
     assert client.run("INCR", "k").startswith(b"-TRYAGAIN")
     assert client.run("SET", "k", "1") == b"+OK\r\n"
     assert client.run("GET", "k") == b"$1\r\n1\r\n"

@@ -76,7 +76,7 @@ def test_nothing_is_kept_when_the_turn_has_ended(looked: list[bytes]) -> None:
     for words in ("ZRANGE z 0 0", "ZRANK z m1", "ZADD z 1 m1 2 m2"):
         many[0].run(*words.split())
         kept = many[0].session.clients.replies
-        assert (kept._record, kept._value, kept._answered, kept._arguments) == (None, None, None, [])
+        assert (kept._record, kept._value, kept.answered, kept.question) == (None,) * 4
     many[0].session.receive(request("ZRANGE", "z", "0", "0"))
     many[0].session.closed()  # and nobody reads the reply
     many[0].node.end_turn()

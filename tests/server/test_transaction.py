@@ -37,7 +37,7 @@ def test_a_command_waits_for_the_one_before_it_on_the_same_key_and_for_no_other(
         ["GET", "k"],
     ]
     connection.send(b"".join(request(*command) for command in commands))
-    assert [entry[:2] for entry in node.log] == [("write", b"k"), ("append", b"k")]
+    assert [entry[:2] for entry in node.log] == [("write", b"k"), ("commands", b"k")]
     assert connection.finish().endswith(b"*4\r\n+OK\r\n:2\r\n$2\r\n12\r\n$-1\r\n$2\r\n12\r\n")
     assert [entry[:2] for entry in node.log[2:]] == [("get", b"k"), ("get", b"other"), ("get", b"k")]
 
@@ -48,7 +48,7 @@ def test_an_update_sent_before_the_batch_is_done_before_it() -> None:
     connection.send(
         b"".join(request(*each) for each in [["APPEND", "k", "1"], ["MULTI"], ["APPEND", "k", "2"], ["EXEC"]])
     )
-    assert [entry[0] for entry in node.log] == ["append"]
+    assert [entry[0] for entry in node.log] == ["commands"]
     assert connection.finish() == b":1\r\n+OK\r\n+QUEUED\r\n*1\r\n:2\r\n"
 
 
@@ -142,8 +142,8 @@ def test_a_batch_of_25000_commands_is_run_in_parts(monkeypatch: pytest.MonkeyPat
     assert len(parts) == count // UNDER_WAY_MAX
 
 
-def test_watch_is_refused_with_what_to_do_instead() -> None:
-    assert b"use SET with IFEQ" in Connection(FakeNode()).run("WATCH", "k")
+def test_watch_of_several_keys_is_refused() -> None:
+    assert b"takes one key" in Connection(FakeNode()).run("WATCH", "k", "other")
 
 
 def test_commands_that_are_not_served_say_why() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from tests.core.changes import AddMembers, RemoveMembers
 from tests.core.cluster import Cluster, Heard
 from tests.storage.fakes import BUCKET, ManualWorker, row
 from tests.storage.test_store import Machine
@@ -18,7 +19,6 @@ from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import key_of, storage_key
 from ringwise.core.data.record import encode, encoded, pack, with_checksum
 from ringwise.core.data.versions import merge
-from ringwise.core.operations.sets import AddMembers, RemoveMembers
 from ringwise.core.peers.messages import encode_chunk, encode_rows
 from ringwise.sim.engine import ModelEngine
 from ringwise.storage.errors import BlockDamaged, DataLost, ReadFailed, StorageError

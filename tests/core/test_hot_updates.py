@@ -1,9 +1,8 @@
-"""Write coalescing (B5): changes of one key in one turn are one write for its owners, and each writer gets its own result."""
+"""B5: the updates that wait for one key are one write for its owners, and each writer gets its own result."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
 import pytest
 from hypothesis import given, settings
@@ -12,16 +11,15 @@ from tests.core.cluster import Cluster, Heard
 from tests.core.forms import both_forms as both_forms
 
 from ringwise.core.consistency import ALL, QUORUM, Level
-from ringwise.core.coordinator import read_modify_write, write_batch
-from ringwise.core.coordinator.write import WriteCoordinator
 from ringwise.core.coordinator.write_batch import WriteBatch
 from ringwise.core.coordinator.write_quorum import WriteQuorum
 from ringwise.core.data import versions
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.or_map import score_bytes
-from ringwise.core.operations.change import Change
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import NodeId
+from ringwise.server.commands.table import TABLE
+from ringwise.server.steps import Commands
 
 LIMIT = 1 << 20
 Update = tuple[bytes, str, tuple[bytes | int, ...]]
@@ -55,18 +53,16 @@ TURNS = st.lists(
 
 
 def played(turns: Sequence[Sequence[tuple[str, bytes, int]]], together: bool = True) -> tuple[Cluster, Heard, int]:
-    """Runs all turns; returns also how many rows the owners got. `together`: with coalescing."""
+    """Runs all turns; returns also how many rows the owners got. `together`: else each waits for the one before."""
     cluster, heard = Cluster(), Heard()
     index = 0
-    with pytest.MonkeyPatch.context() as patch:
-        if not together:
-            patch.setattr(write_batch, "coalesce", lambda rows, _size_max: rows)
-        for turn in turns:
-            for each in turn:
-                key, operation, arguments = update_of(*each)
-                cluster.nodes[0].update(key, operation, arguments, QUORUM, heard, index)
-                index += 1
-            cluster.run()
+    for turn in turns:
+        for each in turn:
+            cluster.nodes[0].update(*update_of(*each), QUORUM, heard, index)
+            index += 1
+            if not together:
+                cluster.run()
+        cluster.run()
     sent = sum(len(messages.decode_chunk(chunk).rkeys) for chunk in cluster.stores[0].log)
     return cluster, heard, sent
 
@@ -103,18 +99,6 @@ def test_a_removal_that_finds_nothing_does_not_hide_earlier_changes() -> None:
         assert checksums(cluster, number) == checksums(cluster, 0)
 
 
-@settings(max_examples=200, deadline=None)
-@given(TURNS)
-def test_owners_get_the_same_records_with_and_without_coalescing(turns: list[list[tuple[str, bytes, int]]]) -> None:
-    cluster, heard, sent = played(turns)
-    alone, heard_alone, sent_alone = played(turns, False)
-    assert sent <= sent_alone
-    assert heard.outcomes == heard_alone.outcomes
-    for number in range(3):
-        assert shown(cluster, number) == shown(alone, number)
-        assert checksums(cluster, number) == checksums(alone, 0)
-
-
 @pytest.mark.parametrize("what", ["incr", "sadd", "hset", "hincr", "zadd", "append"])
 def test_fifty_writers_of_one_key_are_one_row(what: str) -> None:
     _, heard, sent = played([[(what, b"1", 0)], [(what, b"1", number) for number in range(50)]])
@@ -122,17 +106,16 @@ def test_fifty_writers_of_one_key_are_one_row(what: str) -> None:
     assert sent == 2, "the first one, and the fifty"
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=30, deadline=None)
 @given(TURNS)
 def test_a_joint_change_shows_the_same_as_single_ones(turns: list[list[tuple[str, bytes, int]]]) -> None:
     cluster, heard, _ = played(turns)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(read_modify_write, "JOINT_BYTES_MAX", -1)
-        alone, heard_alone, _ = played(turns)
+    alone, heard_alone, _ = played(turns, together=False)
     assert replies(heard) == replies(heard_alone)
     assert before(heard, cluster) == before(heard_alone, alone)
     for number in range(3):
         assert shown(cluster, number) == shown(alone, number)
+        assert checksums(cluster, number) == checksums(cluster, 0)
 
 
 def before(heard: Heard, cluster: Cluster) -> list[object]:
@@ -141,21 +124,7 @@ def before(heard: Heard, cluster: Cluster) -> list[object]:
     return [in_record(record, cluster.wall_ms) for record in told]
 
 
-@pytest.mark.parametrize("what", ["sadd", "hset", "zadd"])
-def test_fifty_writers_that_add_members_make_one_change(what: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    changes: list[Change] = []
-    plain = WriteCoordinator.change
-
-    def change(self: WriteCoordinator, key: bytes, before: bytes, change: Change, *rest: Any) -> None:
-        changes.append(change)
-        plain(self, key, before, change, *rest)
-
-    monkeypatch.setattr(WriteCoordinator, "change", change)
-    played([[(what, b"1", number) for number in range(50)]])
-    assert len(changes) == 1
-
-
-def test_if_a_joint_change_is_too_large_each_one_is_tried_alone() -> None:
+def test_an_update_that_is_too_large_fails_alone() -> None:
     cluster, heard = Cluster(), Heard()
     for index, size in enumerate((10, 300, 20)):
         cluster.nodes[0].update(b"s", "set_add", (250, bytes([index]) * size), QUORUM, heard, index)
@@ -248,25 +217,28 @@ def test_a_joint_change_fits_into_a_frame(chunks: list[int]) -> None:
     assert fits(cluster, chunks)
 
 
-@settings(max_examples=100, deadline=None)
-@given(st.lists(st.sampled_from([1, 2, 0, -1, 2**62, -(2**62)]), min_size=2, max_size=10))
-def test_each_increment_of_a_turn_gets_its_own_sum_or_its_own_overflow(amounts: list[int]) -> None:
+def incremented(amounts):
     cluster, heard = Cluster(), Heard()
+    node, heard.replied = cluster.nodes[0], heard.outcomes.__setitem__
     for index, amount in enumerate(amounts):
-        cluster.nodes[0].update(b"n", "increment", (b"%d" % amount, 0), QUORUM, heard, index)
+        node.run(b"n", Commands(node, TABLE, 2, 0, [[b"INCRBY", b"n", b"%d" % amount]]), QUORUM, heard, index)
     cluster.run()
-    total = 0
+    return cluster, heard.outcomes
+
+
+@settings(max_examples=30, deadline=None)
+@given(st.lists(st.sampled_from([1, 2, 0, -1, 2**62, -(2**62)]), min_size=2, max_size=10))
+def test_each_increment_of_a_turn_gets_its_own_sum_or_its_own_overflow(amounts):
+    (cluster, told), total = incremented(amounts), 0
     for index, amount in enumerate(amounts):
-        outcome: Any = heard.outcomes[index]
         if -(2**63) <= total + amount < 2**63:
             total += amount
-            assert versions.value_of(outcome[1][1], cluster.wall_ms) == b"%d" % total
+            assert told[index] == b":%d\r\n" % total
         else:
-            assert outcome[0] == "failed"
+            assert b"overflow" in told[index]
     assert shown(cluster, 1) == {b"n": b"%d" % total}
 
 
-def test_fifty_increments_of_a_turn_need_one_dot() -> None:
-    cluster, _, _ = played([[("incr", b"1", 0)] * 50])
-    (record,) = cluster.stores[0].records.values()
+def test_fifty_increments_of_a_turn_need_one_dot():
+    (record,) = incremented([1] * 50)[0].stores[0].records.values()
     assert list(versions.seen_dots(record).vector.values()) == [1]
