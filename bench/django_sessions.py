@@ -1,0 +1,285 @@
+"""Django's sessions on five nodes, through partitions, kills, a join and a leave: no change is lost, and no session is back.
+
+    python -m bench.django_sessions [--sessions 3000] [--seed N] [--logs DIRECTORY]
+
+Each node is a `ringwise serve` with default settings, on a host of its own (bench/network.py). Each fault has its own sessions,
+so that later writes do not hide a loss. A few sessions go on into the next fault. Every request picks its nodes at random.
+
+    each fault:  most sessions log in ─▶ fault ─ log in, change, log out ─▶ fault ends ─ the last requests ─▶ all nodes are up
+
+In the end, every node must show the last acknowledged write of each session, or a later one whose outcome is unknown. The run
+also fails if too few writes were acknowledged during a fault. Stale reads are counted, but are no failure: at `quorum`, both
+sides of a partition answer.
+"""
+
+from __future__ import annotations
+
+import argparse
+import random
+import re
+import sys
+import tempfile
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import redis
+from bench import django_site, report, servers
+from bench.django_site import ACKNOWLEDGED, REFUSED, STALE, UNKNOWN, Session
+from bench.network import Network, address_of
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+NODES, NEWCOMER = 5, 6
+PORT, PEER_PORT = 7379, 9379
+BROWSERS = 64  # at a time
+ACKNOWLEDGED_MIN = 0.02  # of a fault's sessions: so many changes, and so many logouts, while the fault lasts
+PATIENCE_S = 120.0
+POLL_S = 0.3  # the questions are a load of their own
+READ_AT_ONCE = 100
+HISTORIES_MAX = 10
+WRITES = ("SET NX", "SET", "DEL")
+HEADINGS = ("fault", "s", "created", "changed", "logged out", REFUSED, UNKNOWN, "stale reads")
+
+
+class Cluster:
+    def __init__(self, stack: ExitStack, network: Network, data: Path, logs: Path) -> None:
+        self.network = network
+        self.serving: list[int] = []  # the nodes that get requests
+        self._stack, self._data, self._logs = stack, data, logs
+        self._processes: dict[int, servers.Process] = {}
+
+    def ask(self, node: int, *words: str) -> Any:
+        options: Any = {"protocol": 3, "decode_responses": True, "retry": Retry(NoBackoff(), 0)}
+        with redis.Redis(address_of(node), PORT, socket_timeout=django_site.TIMEOUT_S, **options) as client:
+            return client.execute_command(*words)
+
+    def start(self, *nodes: int) -> None:
+        """The nodes get requests as soon as they answer."""
+        for node in nodes:
+            command = [*self.network.inside(node), sys.executable, "-m", "ringwise.cli", "serve", "--insecure"]
+            command += ["--name", f"n{node}", "--host", address_of(node), "--data-dir", str(self._data / f"n{node}")]
+            command += ["--expect", str(NODES), *(("--join", f"{address_of(1)}:{PEER_PORT}") if node > 1 else ())]
+            self._processes[node] = servers.Process(command, self._logs / f"n{node}.log")
+            self._stack.callback(self._processes[node].stop)
+        for node in nodes:
+            servers.wait_until_ready(lambda node=node: self._answers(node), self._processes[node], f"n{node}")
+            self.serving = [*self.serving, node]
+
+    def kill(self, *nodes: int) -> None:
+        for node in nodes:
+            self._processes[node].popen.kill()
+        self.serving = [node for node in self.serving if node not in nodes]
+
+    def wait_for_moves(self) -> None:
+        self._until(lambda node: not self.ask(node, "RW.MEMBERS", "STATUS")["changing"], "the slots have moved")
+
+    def wait_for_leave(self, leaver: int) -> None:
+        self.serving = [node for node in self.serving if node != leaver]
+        servers.until(lambda: self._processes[leaver].popen.poll() is not None, f"n{leaver} has left", PATIENCE_S)
+        self.wait_for_moves()
+
+    def wait_for_links(self) -> None:
+        self._until(lambda node: self.ask(node, "INFO", "ringwise")["members_up"] == len(self.serving), "all are up")
+
+    def wait_for_hints(self) -> None:
+        self._until(lambda node: not self.ask(node, "INFO", "ringwise")["hints_waiting"], "all hints are delivered")
+
+    def repair(self) -> None:
+        """Compares all copies now, as the nodes do by themselves every ten seconds."""
+        for node in self.serving:
+            self.ask(node, "RW.REPAIR")
+        self._until(lambda node: not self.ask(node, "RW.REPAIR", "STATUS")["running"], "the repair is over")
+
+    def logged_errors(self) -> list[str]:
+        logs = "".join(process.log.read_text() for process in self._processes.values())
+        return re.findall(r"^.* (?:error|critical) .*$", logs, re.MULTILINE)
+
+    def _answers(self, node: int) -> bool:
+        try:
+            return bool(self.ask(node, "PING"))
+        except redis.RedisError:
+            return False
+
+    def _until(self, holds: Callable[[int], bool], what: str) -> None:
+        def holds_everywhere() -> bool:
+            time.sleep(POLL_S)
+            return all(map(holds, self.serving))
+
+        servers.until(holds_everywhere, what, PATIENCE_S)
+
+
+@dataclass
+class Fault:
+    title: str
+    seconds: float  # over which its visits are spread
+    begin: Callable[[], object]
+    end: Callable[[], object]
+    began_s: float = 0.0
+    ended_s: float = 0.0
+
+
+def faults_of(cluster: Cluster) -> list[Fault]:
+    """The first cut lasts until the links break. The second ends while they stand, so delayed frames arrive."""
+    cut, heal = cluster.network.cut, cluster.network.heal
+    return [
+        Fault("cut 1 2 5 | 3 4", 18, lambda: cut({3, 4}), heal),
+        Fault("kill 1 2 3", 7, lambda: cluster.kill(1, 2, 3), lambda: cluster.start(1, 2, 3)),
+        Fault("cut 1 2 3 | 4 5", 8, lambda: cut({4, 5}), heal),
+        Fault("6 joins", 4, lambda: cluster.start(NEWCOMER), cluster.wait_for_moves),
+        Fault("kill 4 6", 6, lambda: cluster.kill(4, 6), lambda: cluster.start(4, 6)),
+        Fault("2 leaves", 4, lambda: cluster.ask(1, "RW.MEMBERS", "LEAVE", "n2"), lambda: cluster.wait_for_leave(2)),
+    ]
+
+
+class Trial:
+    def __init__(self, cluster: Cluster, pool: ThreadPoolExecutor, seed: int) -> None:
+        self._cluster, self._pool, self._chance = cluster, pool, random.Random(seed)
+        self._browsers = threading.Semaphore(BROWSERS)
+
+    def run(self, fault: Fault, new: list[Session], earlier: list[Session]) -> None:
+        self._log_in(new[len(new) // 5 :])
+        alive = [session for session in earlier if session.ledger.acknowledged]
+        visitors = new + self._chance.sample(alive, len(alive) // 5)
+        self._chance.shuffle(visitors)
+        first, last, pause_s = len(visitors) // 20, len(visitors) * 17 // 20, fault.seconds / len(visitors)
+        visits = self._send(visitors[:first], pause_s)
+        fault.begin()
+        fault.began_s = time.monotonic()
+        visits += self._send(visitors[first:last], pause_s)
+        fault.ended_s = time.monotonic()
+        fault.end()
+        for visit in visits + self._send(visitors[last:], pause_s):
+            visit.result()
+        self._cluster.wait_for_links()
+        self._log_in(new)
+
+    def _log_in(self, sessions: list[Session]) -> None:
+        def attempt() -> bool:
+            waiting = [session for session in sessions if not session.cookie]
+            list(self._pool.map(lambda session: self._request(session, django_site.log_in), waiting))
+            return not waiting
+
+        servers.until(attempt, "all sessions are created", PATIENCE_S)
+
+    def _send(self, sessions: list[Session], pause_s: float) -> list[Future[None]]:
+        visits = []
+        for session in sessions:
+            self._browsers.acquire()
+            visits.append(self._pool.submit(self._visit, session))
+            visits[-1].add_done_callback(lambda _: self._browsers.release())
+            time.sleep(pause_s)
+        return visits
+
+    def _visit(self, session: Session) -> None:
+        if not session.cookie:
+            self._request(session, django_site.log_in)
+        if session.cookie:
+            for _ in range(self._chance.randint(1, 2)):
+                self._request(session, django_site.change)
+            if self._chance.random() < 0.5:
+                self._request(session, django_site.log_out)
+
+    def _request(self, session: Session, view: Callable[[Any], Any]) -> None:
+        session.request(view, *self._chance.choices(self._cluster.serving, k=2))
+
+
+def losses(cluster: Cluster, sessions: list[Session], zero_s: float) -> dict[str, tuple[str, str]]:
+    """By key: what is wrong with a session, and its history."""
+    wrong = {}
+    for node in cluster.serving:
+        for start in range(0, len(sessions), READ_AT_ONCE):
+            part = sessions[start : start + READ_AT_ONCE]
+            for session, found in zip(part, django_site.stored(node, part), strict=True):
+                key = django_site.redis_key(node, session)
+                if key not in wrong and not session.ledger.allows(found):
+                    kind = "lost" if session.ledger.acknowledged else "back"
+                    lines = [f"{kind}: {key} shows {found} at n{node}"] + [
+                        f"  {each.began_s - zero_s:7.3f} to {each.ended_s - zero_s:7.3f} s  n{each.node} "
+                        f"{each.command} {each.value or '-'}: {each.outcome} {each.error}".rstrip()
+                        for each in session.history
+                    ]
+                    wrong[key] = kind, "\n".join(lines)
+    return wrong
+
+
+def counts_during(fault: Fault, sessions: list[Session]) -> Counter[str]:
+    """Acknowledged commands by their names, and the others by their outcomes."""
+    return Counter(
+        event.command if event.outcome == ACKNOWLEDGED else event.outcome
+        for session in sessions
+        for event in session.history
+        if fault.began_s <= event.began_s and event.ended_s <= fault.ended_s
+    )
+
+
+def judge(cluster: Cluster, faults: list[Fault], sessions: list[Session], zero_s: float, logs: Path) -> None:
+    """Prints the result. Raises BenchmarkError if the run has failed."""
+    wrong = losses(cluster, sessions, zero_s)
+    cluster.repair()  # an old copy that no read has met could still come back
+    wrong = losses(cluster, sessions, zero_s) | wrong
+    histories = [history for _, history in wrong.values()]
+    (logs / "losses.txt").write_text("\n".join(histories))
+    for history in histories[:HISTORIES_MAX]:
+        print(history)
+    failures = ["acknowledged writes are lost"] if wrong else []
+    rows = []
+    for fault in faults:
+        counts = counts_during(fault, sessions)
+        period = f"{fault.began_s - zero_s:.1f}-{fault.ended_s - zero_s:.1f}"
+        rows.append([fault.title, period, *(str(counts[name]) for name in (*WRITES, REFUSED, UNKNOWN, STALE))])
+        if min(counts["SET"], counts["DEL"]) < max(1, ACKNOWLEDGED_MIN * len(sessions) / len(faults)):
+            failures.append(f"too few writes were acknowledged during '{fault.title}' to show anything")
+    report.show_table("Commands during the faults", HEADINGS, rows)
+    total = Counter(event.command for each in sessions for event in each.history if event.outcome == ACKNOWLEDGED)
+    kinds = Counter(kind for kind, _ in wrong.values())
+    print(f"{sum(each.empty_logouts for each in sessions):,} logouts sent no DEL, as Django could not read the session")
+    print(f"acknowledged: {total['SET NX']:,} sessions, {total['SET']:,} changes, {total['DEL']:,} logouts")
+    print(f"after healing: {kinds['lost']:,} changes lost, {kinds['back']:,} sessions back")
+    failures += [f"in a node's log: {line}" for line in cluster.logged_errors()[:3]]
+    if failures:
+        raise servers.BenchmarkError("; ".join(failures))
+
+
+def work(count: int, seed: int, logs: Path | None) -> None:
+    with tempfile.TemporaryDirectory(prefix="ringwise-django-") as name, ExitStack() as stack:
+        logs = logs or Path(name)
+        logs.mkdir(parents=True, exist_ok=True)
+        cluster = Cluster(stack, Network(stack, NEWCOMER), Path(name), logs)
+        django_site.configure({node: f"redis://{address_of(node)}:{PORT}" for node in range(1, NEWCOMER + 1)})
+        cluster.start(1)
+        cluster.start(*range(2, NODES + 1))
+        cluster.wait_for_links()
+        cluster.wait_for_moves()
+        trial = Trial(cluster, stack.enter_context(ThreadPoolExecutor(BROWSERS)), seed)
+        faults, sessions, zero_s = faults_of(cluster), [Session() for _ in range(count)], time.monotonic()
+        earlier: list[Session] = []
+        for number, fault in enumerate(faults):
+            report.say(f"{time.monotonic() - zero_s:3.0f} s: {fault.title}")
+            new = sessions[number :: len(faults)]
+            trial.run(fault, new, earlier)
+            earlier = new
+        cluster.wait_for_hints()
+        judge(cluster, faults, sessions, zero_s, logs)
+
+
+def main() -> int:
+    summary = (__doc__ or "").partition("\n")[0]
+    parser = argparse.ArgumentParser(prog="python -m bench.django_sessions", description=summary)
+    parser.add_argument("--sessions", type=int, default=3000, help="default: %(default)s")
+    parser.add_argument("--seed", type=int, default=1, help="for the choice of requests and nodes")
+    parser.add_argument("--logs", type=Path, help="keep the nodes' logs and the history of each loss in this directory")
+    given = parser.parse_args()
+    if given.sessions < 1:
+        parser.error("--sessions must be at least 1")
+    return servers.run_to_the_end(lambda: work(given.sessions, given.seed, given.logs))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

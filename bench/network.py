@@ -1,0 +1,76 @@
+"""A private network that can be cut into any two sides. It needs Linux with user namespaces, and `ip`, but not root.
+
+    host 1 (10.0.1.2) ─ veth ─┐
+    host 2 (10.0.2.2) ─ veth ─┼─ this process, which routes between the hosts and always reaches all of them
+    …                        ─┘
+
+A cut drops packets without an answer, so connections stand until TCP gives them up. The machine's own network is not touched.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import subprocess
+from collections.abc import Collection, Sequence
+from contextlib import ExitStack
+from itertools import permutations
+from pathlib import Path
+
+from bench.servers import BenchmarkError
+
+CLONE_NEWUSER, CLONE_NEWNET = 0x10000000, 0x40000000
+
+
+def address_of(host: int) -> str:
+    return f"10.0.{host}.2"
+
+
+class Network:
+    """Moves this process into a new network for good. The process must not have started a thread yet."""
+
+    def __init__(self, stack: ExitStack, hosts: int) -> None:
+        identity = {"setgroups": "deny", "uid_map": f"0 {os.geteuid()} 1", "gid_map": f"0 {os.getegid()} 1"}
+        if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWUSER | CLONE_NEWNET):
+            raise BenchmarkError(f"cannot create a user and a network namespace: {os.strerror(ctypes.get_errno())}")
+        for name, text in identity.items():
+            Path("/proc/self", name).write_text(text)
+        Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
+        self._holders: dict[int, int] = {}  # by host: a process that keeps its namespace alive
+        self._rules: list[str] = []
+        for host in range(1, hosts + 1):
+            self._add(stack, host)
+
+    def inside(self, host: int) -> list[str]:
+        """The words before a command that is to run on the host."""
+        return ["nsenter", "--net", "--target", str(self._holders[host])]
+
+    def cut(self, side: Collection[int]) -> None:
+        """Separates these hosts from all others."""
+        pairs = [(one, other) for one, other in permutations(self._holders, 2) if (one in side) != (other in side)]
+        self._rules = [f"from {address_of(one)} to {address_of(other)} blackhole" for one, other in pairs]
+        _ip([f"rule add {rule}" for rule in self._rules])
+
+    def heal(self) -> None:
+        _ip([f"rule del {rule}" for rule in self._rules])
+        self._rules = []
+
+    def _add(self, stack: ExitStack, host: int) -> None:
+        command = ["unshare", "--net", "sh", "-c", "echo; exec cat"]
+        holder = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+        if not holder.stdout or not holder.stdout.readline():
+            raise BenchmarkError(f"cannot create the network namespace of host {host}")
+        self._holders[host] = holder.pid
+        router, link = f"10.0.{host}.1", f"host{host}"
+        _ip(
+            [f"link add name {link} up type veth peer name eth0 netns {holder.pid}", f"addr add {router}/24 dev {link}"]
+        )
+        setup = ["link set lo up", "link set eth0 up", f"addr add {address_of(host)}/24 dev eth0"]
+        _ip([*setup, f"route add default via {router}"], self.inside(host))
+
+
+def _ip(commands: list[str], behind: Sequence[str] = ()) -> None:
+    script = "".join(f"{command}\n" for command in commands)
+    done = subprocess.run([*behind, "ip", "-batch", "-"], input=script, text=True, capture_output=True, check=False)
+    if done.returncode:
+        raise BenchmarkError(f"ip: {done.stderr.strip()}")
