@@ -10,6 +10,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
+from itertools import chain
 from pathlib import Path
 from typing import IO
 
@@ -24,10 +25,15 @@ from ringwise.cli.transfer.cluster import Cluster, has_default_rules
 from ringwise.cli.transfer.entry import EXPIRY_TOLERANCE_MS, Rules, Source, TransferError, wall_ms
 from ringwise.cli.transfer.importer import Importer
 from ringwise.cli.transfer.journal import Journal
+from ringwise.cli.transfer.redis_layout import Primary
+from ringwise.cli.transfer.redis_server import SENTINEL_PASSWORD
 from ringwise.cli.transfer.redis_source import RedisSource, milliseconds_of
+from ringwise.core.cluster.ring import slot_of
+from ringwise.runtime.sockets import address_text
 
 NEEDS_ATTENTION, KEYS_DIFFER = 3, 4  # exit codes
 LISTED_MAX = 10
+EMPTIED_KEYS_MIN = 100  # a primary of a Redis Cluster that had fewer keys may well be empty by chance
 
 _level = click.option("--level", default="strong", show_default=True, help="Consistency level of reads and writes.")
 
@@ -95,6 +101,7 @@ def _output(file: str) -> Iterator[IO[bytes]]:
     help="Remembers the keys that came from Redis, for the next run.",
 )
 @click.option("--source-tls-ca", type=FILE, help="The authority that signed the certificate of Redis.")
+@click.option("--source-master", metavar="NAME", help="The master to import, if SOURCE is a Sentinel of several.")
 @_level
 @at_node
 @as_json
@@ -105,6 +112,7 @@ def import_(
     list_all: bool,
     journal_path: Path,
     source_tls_ca: Path | None,
+    source_master: str | None,
     level: str,
     node: NodeClient,
     as_json: bool,
@@ -112,22 +120,29 @@ def import_(
     """Copy keys from a running Redis or from a file, and compare.
 
     SOURCE is redis://[[USER]:PASSWORD@]HOST[:PORT][/DB], rediss://… for TLS, a file of `ringwise export`, or - for stdin.
+    A node of a Redis Cluster stands for the whole cluster, and a Sentinel for its master.
     The password of Redis may also be in REDISCLI_AUTH. Run the command again to catch up with Redis.
 
     Exit code 0: all keys are equal. 3: some are left out, or there is a warning. 4: some differ.
     """
-    cluster = Cluster(node, level)
     is_redis = "://" in origin
+    if source_master is not None and not is_redis:
+        raise click.UsageError("--source-master needs the URL of a Sentinel as SOURCE")
+    cluster = Cluster(node, level)
     source: Source
     try:
         with ExitStack() as stack:
             warnings = _clock_warnings("the node", lambda: milliseconds_of(node.call("TIME")))
             if is_redis:
-                source = redis = RedisSource(origin, os.environ.get("REDISCLI_AUTH"), source_tls_ca, cluster.limits)
-                stack.callback(redis.close)
-                warnings += redis.greet() + _clock_warnings("Redis", redis.wall_ms)
-                route = f"{redis.address} to {node.info('ringwise')['cluster_id']}"
+                password, sentinel_password = os.environ.get("REDISCLI_AUTH"), os.environ.get(SENTINEL_PASSWORD)
+                redis = RedisSource(origin, password, source_tls_ca, cluster.limits, source_master, sentinel_password)
+                source = stack.enter_context(closing(redis))
+                warnings += redis.greet()
+                warnings += chain.from_iterable(redis.router.on_primaries(_redis_clock_warnings))
+                layout = redis.router.layout
+                route = f"{layout.name} to {node.info('ringwise')['cluster_id']}"
                 journal = stack.enter_context(closing(Journal(journal_path, route)))
+                journal.recognize(layout.ids, map(address_text, layout.members))
                 buckets = _redis_buckets(redis, journal, may_be_empty=replace or compare_only)
             else:
                 source = file = stack.enter_context(closing(json_lines.FileSource()))
@@ -138,6 +153,8 @@ def import_(
             listed_max = None if list_all else LISTED_MAX
             importer = Importer(source, journal, cluster.limits, progress.add, replace=replace, listed_max=listed_max)
             warnings += _run(importer, cluster, buckets, compare_only)
+            if is_redis:
+                warnings += [warning for warning in redis.warnings() if warning not in warnings]
     except OSError as error:
         raise TransferError(f"{journal_path if is_redis else origin}: {error.strerror}") from error
     except sqlite3.Error as error:
@@ -152,11 +169,21 @@ def _redis_buckets(redis: RedisSource, journal: Journal, *, may_be_empty: bool) 
     """The buckets of all databases that have keys, or had some at the last run."""
     earlier: dict[str, Rules] = {bucket: {} for bucket in journal.buckets() if redis.only_bucket in (None, bucket)}
     present = redis.buckets()
-    if earlier and not present and not may_be_empty:
-        raise TransferError(
-            f"Redis at {redis.address} is empty; has it lost its data? To delete all keys that came from it, add --replace"
-        )
+    if earlier and not may_be_empty:
+        emptied = [] if present else [redis.address]
+        for primary in redis.empty_primaries() if present else ():
+            keys = chain.from_iterable(map(journal.all_keys, earlier))
+            if sum(slot_of(key) in primary.slots for key in keys) >= EMPTIED_KEYS_MIN:
+                emptied.append(primary.server.name)
+        if emptied:
+            raise TransferError(
+                f"Redis at {emptied[0]} is empty; has it lost its data? To delete all keys that came from it, add --replace"
+            )
     return earlier | present
+
+
+def _redis_clock_warnings(primary: Primary) -> list[str]:
+    return _clock_warnings(f"Redis at {primary.server.name}", lambda: milliseconds_of(primary.server.call(b"TIME")))
 
 
 def _clock_warnings(name: str, clock_ms: Callable[[], int]) -> list[str]:

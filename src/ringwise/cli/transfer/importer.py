@@ -6,7 +6,9 @@ Each key has three states: in the source, in the cluster, and in the journal, wh
     cluster = journal    only the source has changed: the key is written or deleted
     otherwise            a conflict: somebody else has changed the key in the cluster. It stays, unless `replace` is set
 
-Invariant: a key that neither the source nor the journal has is never changed.
+Invariants:
+* A key that neither the source nor the journal has is never changed.
+* Without `replace`, a key is not deleted while another source claims it, and the value of another source is not overwritten.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from itertools import chain
 
 from ringwise.cli.transfer.cluster import BucketClient
 from ringwise.cli.transfer.entry import ABSENT, Entry, Fingerprint, Limits, Source
-from ringwise.cli.transfer.journal import WRITING, Journal
+from ringwise.cli.transfer.journal import RELEASED, WRITING, Claim, Journal
 
 BATCH_BYTES = 4 * 1024 * 1024  # of values that wait in memory, beside the last one
 
@@ -68,14 +70,12 @@ class Importer:
             changes: list[tuple[Entry, Entry]] = []
             results: dict[bytes, Fingerprint] = {}
             for old, new in self._pairs(target, batch):
-                present, wanted, last = old.fingerprint(), new.fingerprint(), self._journal.get(new.key)
-                if present == wanted or (old.versions and new.versions and present.matches(wanted)):
-                    if present != last:
-                        results[new.key] = present
-                # A key that is left out has no value to replace somebody else's with.
-                elif _is_ours(present, last) or (self._replace and (new.versions or last != ABSENT)):
+                last = self._journal.get(new.key)
+                must_write, result = self._decide(old, new, last)
+                if must_write:
                     changes.append((old, new))
-                    results[new.key] = wanted
+                if must_write or result != last:
+                    results[new.key] = result
             self._journal.update({new.key: WRITING for _, new in changes})
             refusals = target.write(changes)
             self._journal.update(results | dict.fromkeys(refusals, ABSENT))
@@ -83,6 +83,35 @@ class Importer:
             self.written += sum(bool(new.versions) and new.key not in refusals for _, new in changes)
             self.deleted += sum(not new.versions for _, new in changes)
             self._progress("copying", len(batch))
+        self._journal.finish()
+
+    def _decide(self, old: Entry, new: Entry, last: Fingerprint) -> tuple[bool, Fingerprint]:
+        """Whether to write the key, and what the journal says of it afterwards."""
+        present, wanted = old.fingerprint(), new.fingerprint()
+        if not new.versions:
+            return self._release(new.key, present, last)
+        if old.versions and present.matches(wanted):
+            return False, present
+        if self._replace or _is_ours(present, last):
+            return True, wanted
+        if _holders(present, self._journal.claims(new.key)):
+            return not old.versions, wanted  # the claim keeps the other source from deleting the key
+        return False, last
+
+    def _release(self, key: bytes, present: Fingerprint, last: Fingerprint) -> tuple[bool, Fingerprint]:
+        """As `_decide`, for a key that the source does not have, or that is left out."""
+        claims = self._journal.claims(key)
+        holders = _holders(present, claims)
+        if last == ABSENT or any(holder.is_newer for holder in holders):
+            return False, ABSENT
+        is_ours = _is_ours(present, last)
+        if present == ABSENT or self._replace or (is_ours and not claims):
+            if is_ours or self._replace:
+                self._journal.hand_over(key, ABSENT)
+            return present != ABSENT, ABSENT
+        if is_ours and not holders:
+            self._journal.hand_over(key, present)
+        return False, RELEASED if is_ours or holders else last
 
     def compare(self, target: BucketClient) -> None:
         """Reads one bucket again on both sides, and notes each key that is not equal."""
@@ -94,10 +123,11 @@ class Importer:
         for keys in target.pages():
             imported = []
             for key in self._source.missing(bucket, keys):
-                if self._journal.get(key) == ABSENT:
-                    self.only_in_cluster.add(bucket, key, "it stays")
-                else:
+                if self._journal.get(key) != ABSENT:
                     imported.append(key)
+                else:
+                    claims = self._journal.claims(key)
+                    self.only_in_cluster.add(bucket, key, f"it came from {claims[0].source}" if claims else "it stays")
             for old in target.read(imported):
                 self._compare_key(bucket, old, Entry(old.key))
             self._progress("comparing", 0)
@@ -121,10 +151,18 @@ class Importer:
         if present.matches(new.fingerprint()):
             self.equal += bool(new.versions)
             return
+        holders = _holders(present, self._journal.claims(new.key))
+        if not new.versions and (newer := [holder for holder in holders if holder.is_newer]):
+            self.only_in_cluster.add(bucket, new.key, f"it came from {newer[0].source}")
+            return
         if len(new.versions) > 1 and old.versions[:1] == new.versions[:1]:
             reason = "the cluster has its newest value, but not the same siblings"
         elif _is_ours(present, self._journal.get(new.key)):
             reason = "the source is ahead; the next import catches up"
+        elif holders and new.versions:
+            reason = f"{holders[0].source} had another value; if the key has moved, import that source, then this one"
+        elif holders:
+            reason = f"it is gone here, but {holders[0].source} had it; import that source, or delete it with --replace"
         else:
             reason = "it was written, deleted or evicted in the cluster; --replace overrides that"
         self.differing.add(bucket, new.key, reason)
@@ -148,6 +186,11 @@ class Importer:
         return zip(target.read([entry.key for entry in possible]), possible, strict=True)
 
 
+def _holders(present: Fingerprint, claims: list[Claim]) -> list[Claim]:
+    """The claims of the sources whose value the cluster has."""
+    return [claim for claim in claims if _is_ours(present, claim.fingerprint)]
+
+
 def _is_ours(present: Fingerprint, last: Fingerprint) -> bool:
     """Whether a key in the cluster is as the import has left it."""
-    return present == ABSENT if last == ABSENT else last == WRITING or present.matches(last)
+    return present == ABSENT if last in (ABSENT, RELEASED) else last == WRITING or present.matches(last)

@@ -2,17 +2,21 @@
 
 It tells a later run which keys are the import's own. A key is marked as `WRITING` before its write begins, so a run that is
 killed leaves no key that the next run takes for somebody else's.
+
+Several sources can fill one bucket. Each source has a *claim* on the keys that it had at its last import.
 """
 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
+from typing import NamedTuple
 
 from ringwise.cli.transfer.entry import ABSENT, PAGE_KEYS, Fingerprint
 
 WRITING = Fingerprint(b"writing", 0)
+RELEASED = Fingerprint(b"released", 0)  # the source has lost the key, and another source has yet to confirm its claim
 
 _SCHEMA = """
 PRAGMA locking_mode = EXCLUSIVE;
@@ -20,11 +24,21 @@ PRAGMA journal_mode = WAL;
 PRAGMA synchronous = NORMAL;
 CREATE TABLE IF NOT EXISTS buckets (id INTEGER PRIMARY KEY, route, label, incarnation, UNIQUE (route, label, incarnation));
 CREATE TABLE IF NOT EXISTS keys (bucket, key, digest, expiry_ms, PRIMARY KEY (bucket, key)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS runs (number INTEGER PRIMARY KEY AUTOINCREMENT, bucket UNIQUE);
+CREATE TABLE IF NOT EXISTS aliases (alias PRIMARY KEY, route);
 """
 
 
+class Claim(NamedTuple):
+    """That of another source on a key."""
+
+    source: str
+    fingerprint: Fingerprint
+    is_newer: bool  # whether that source was imported after the last import of this one
+
+
 class Journal:
-    """`route` names the source and the cluster, so that imports can share a file. Without a path, the journal is temporary.
+    """`route` is "SOURCE to CLUSTER", so that imports can share a file. Without a path, the journal is temporary.
 
     All methods raise sqlite3.Error, also if another import has the file open.
     """
@@ -35,10 +49,33 @@ class Journal:
         self._database = sqlite3.connect(path or "", timeout=0)
         self._database.executescript(_SCHEMA)
         self._route = route
+        self._to_cluster = " to " + route.rpartition(" to ")[2]
         self._bucket = 0
+        self._others: list[tuple[int, str, bool]] = []  # sources of this bucket: id, name, and `Claim.is_newer`
 
     def close(self) -> None:
         self._database.close()
+
+    def recognize(self, ids: Iterable[str], members: Iterable[str]) -> None:
+        """Takes over the keys of earlier runs that saw one of these ids, or that imported one of these addresses alone."""
+        with self._database as database:
+            known = dict(database.execute("SELECT alias, route FROM aliases"))
+            aliases = [each + self._to_cluster for each in ids]
+            routes = {member + self._to_cluster for member in members} - set(known.values())
+            routes |= {known[alias] for alias in aliases if alias in known}
+            for route in sorted(routes - {self._route}):
+                database.execute("UPDATE aliases SET route = ? WHERE route = ?", (self._route, route))
+                database.execute("UPDATE OR IGNORE buckets SET route = ? WHERE route = ?", (self._route, route))
+                query = "SELECT id, label, incarnation FROM buckets WHERE route = ?"
+                for bucket, label, incarnation in database.execute(query, (route,)).fetchall():  # both routes have it
+                    self.select(label, incarnation)
+                    database.execute("UPDATE OR REPLACE keys SET bucket = ? WHERE bucket = ?", (self._bucket, bucket))
+            database.executemany("REPLACE INTO aliases VALUES (?, ?)", [(alias, self._route) for alias in aliases])
+
+    def all_keys(self, label: str) -> Iterator[bytes]:
+        """Those that earlier runs have left in any incarnation of a bucket."""
+        query = "SELECT key FROM keys WHERE bucket IN (SELECT +id FROM buckets WHERE route = ? AND label = ?)"
+        return (key for (key,) in self._database.execute(query, (self._route, label)))
 
     def buckets(self) -> list[str]:
         """The buckets in which earlier runs have left keys."""
@@ -51,18 +88,36 @@ class Journal:
         self._database.execute("INSERT OR IGNORE INTO buckets VALUES (NULL, ?, ?, ?)", name)
         query = "SELECT id FROM buckets WHERE route = ? AND label = ? AND incarnation = ?"
         (self._bucket,) = self._database.execute(query, name).fetchone()
+        runs = dict(self._database.execute("SELECT bucket, number FROM runs"))
+        query = "SELECT id, route FROM buckets WHERE route != ? AND label = ? AND incarnation = ?"
+        self._others = [
+            (bucket, route.removesuffix(self._to_cluster), runs.get(bucket, 0) > runs.get(self._bucket, 0))
+            for bucket, route in self._database.execute(query, name)
+            if route.endswith(self._to_cluster)
+        ]
+
+    def finish(self) -> None:
+        """Notes that all claims of this source on the bucket are up to date."""
+        with self._database as database:
+            database.execute("REPLACE INTO runs VALUES (NULL, ?)", (self._bucket,))
 
     def get(self, key: bytes) -> Fingerprint:
-        query = "SELECT digest, expiry_ms FROM keys WHERE bucket = ? AND key = ?"
-        return Fingerprint(*self._database.execute(query, (self._bucket, key)).fetchone() or ABSENT)
+        return self._get(self._bucket, key)
+
+    def claims(self, key: bytes) -> list[Claim]:
+        claims = (Claim(source, self._get(bucket, key), is_newer) for bucket, source, is_newer in self._others)
+        return [claim for claim in claims if claim.fingerprint not in (ABSENT, RELEASED)]
+
+    def hand_over(self, key: bytes, fingerprint: Fingerprint) -> None:
+        """Tells the other sources that claim a key how this one leaves it. The next `update` commits that."""
+        for bucket, _, _ in self._others:
+            if self._get(bucket, key) not in (ABSENT, RELEASED):
+                self._put(bucket, key, fingerprint)
 
     def update(self, fingerprints: Mapping[bytes, Fingerprint]) -> None:
-        with self._database as database:
+        with self._database:
             for key, fingerprint in fingerprints.items():
-                if fingerprint == ABSENT:
-                    database.execute("DELETE FROM keys WHERE bucket = ? AND key = ?", (self._bucket, key))
-                else:
-                    database.execute("REPLACE INTO keys VALUES (?, ?, ?, ?)", (self._bucket, key, *fingerprint))
+                self._put(self._bucket, key, fingerprint)
 
     def pages(self) -> Iterator[list[bytes]]:
         """All keys. The caller may update the journal between two pages."""
@@ -70,3 +125,13 @@ class Journal:
         keys = [b""]
         while keys := [key for (key,) in self._database.execute(query, (self._bucket, keys[-1], PAGE_KEYS))]:
             yield keys
+
+    def _get(self, bucket: int, key: bytes) -> Fingerprint:
+        query = "SELECT digest, expiry_ms FROM keys WHERE bucket = ? AND key = ?"
+        return Fingerprint(*self._database.execute(query, (bucket, key)).fetchone() or ABSENT)
+
+    def _put(self, bucket: int, key: bytes, fingerprint: Fingerprint) -> None:
+        if fingerprint == ABSENT:
+            self._database.execute("DELETE FROM keys WHERE bucket = ? AND key = ?", (bucket, key))
+        else:
+            self._database.execute("REPLACE INTO keys VALUES (?, ?, ?, ?)", (bucket, key, *fingerprint))

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import re
-import time
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-import hiredis
-
 from ringwise.cli.transfer.entry import (
     COLLECTIONS,
-    PAGE_KEYS,
     PAGE_MEMBERS,
     Entry,
     Limits,
@@ -23,22 +20,30 @@ from ringwise.cli.transfer.entry import (
     Words,
     members_of,
 )
+from ringwise.cli.transfer.redis_layout import Primary
+from ringwise.cli.transfer.redis_router import Answer, RedisRouter
+from ringwise.cli.transfer.redis_server import Login
 from ringwise.client.access import Access
-from ringwise.client.backends.blocking import Connection
-from ringwise.client.commands import pack
 from ringwise.core.cluster.document import NUMBERED_BUCKETS
 from ringwise.core.data.hyperloglog import as_redis_dense
 
 REDIS_PORT = 6379
-TIMEOUT_S = 60.0
 READS_MAX = 20  # of a key that has another type each time
-_PASSWORD_ADVICE = "; put the password into the URL or into REDISCLI_AUTH"
+_FIELD_EXPIRIES = re.compile(r"(subexpiry|keys_with_volatile_items)=[1-9]")  # in INFO of Redis, and of Valkey
 
 
 class RedisSource:
     """A `Source`. Database 3 goes to bucket 3, and database 16 to a bucket `db16`."""
 
-    def __init__(self, url: str, password: str | None, tls_ca: Path | None, limits: Limits) -> None:
+    def __init__(
+        self,
+        url: str,
+        password: str | None,
+        tls_ca: Path | None,
+        limits: Limits,
+        master: str | None = None,
+        sentinel_password: str | None = None,
+    ) -> None:
         try:
             parts = urlsplit(url)
             host, port = parts.hostname, parts.port or REDIS_PORT
@@ -53,64 +58,52 @@ class RedisSource:
         self.address = f"{host}:{port}"
         self.only_bucket = _bucket_of(parts.path[1:]) if parts.path[1:] else None
         self._limits = limits
-        self._bucket = "0"
-        self._login = [access.options.get("username"), access.options.get("password")]
-        try:
-            self._connection = Connection.open((host, port), time.monotonic() + TIMEOUT_S, access.tls)
-        except OSError as error:
-            raise self._unreachable(error) from error
+        login = Login(access.options.get("username"), access.options.get("password"), sentinel_password, access.tls)
+        self.router = RedisRouter((host, port), login, master)
 
     def greet(self) -> list[str]:
-        """Logs in, and returns warnings about data that the import will miss. Raises TransferError."""
-        if self._login[1]:
-            self._ask([(b"AUTH", *(word.encode() for word in self._login if word))])
-        info = self._info()
-        if "ringwise_version:" in info:
-            raise TransferError(f"{self.address} is a Ringwise node; use: ringwise export | ringwise import -")
-        warnings = {
-            "cluster_enabled:1": "this Redis is one node of a cluster; import each of its primaries",
-            "master_link_status:down": "this Redis is a replica that has lost its primary, so its data may be old",
-            "subexpiry=[1-9]": "some fields of hashes have a time to live of their own; they are copied without it",
-        }
-        return [warning for pattern, warning in warnings.items() if re.search(pattern, info)]
+        """Finds the servers, logs in, and returns the `warnings`. Raises TransferError."""
+        self.router.open()
+        return self.warnings()
+
+    def warnings(self) -> list[str]:
+        """About data that the import misses."""
+        warnings = []
+        infos = self._infos()
+        if any(info.get("master_link_status") == "down" for info in infos):
+            warnings.append("this Redis is a replica that has lost its primary, so its data may be old")
+        if any(_FIELD_EXPIRIES.search(line) for info in infos for line in self._keyspace(info).values()):
+            warnings.append("some fields of hashes have a time to live of their own; they are copied without it")
+        if self.router.may_have_missed_keys:
+            warnings.append("slots of Redis kept moving or had no primary, so keys may be missing; import again")
+        return warnings
 
     def close(self) -> None:
-        self._connection.close()
-
-    def wall_ms(self) -> int:
-        """The clock of Redis."""
-        return milliseconds_of(self._ask([(b"TIME",)])[0])
+        self.router.close()
 
     def buckets(self) -> dict[str, Rules]:
         return {bucket: {} for bucket in self._sizes()}
 
     def count(self) -> int:
-        return sum(self._sizes().values())
+        return self._sizes().total()
+
+    def empty_primaries(self) -> list[Primary]:
+        infos = self.router.on_primaries(lambda primary: (primary, primary.server.info()))
+        return [primary for primary, info in infos if primary.slots and not self._keyspace(info)]
 
     def pages(self, bucket: str) -> Iterator[list[bytes]]:
-        cursor = b""
-        while cursor != b"0":
-            ((cursor, keys),) = self._ask([(b"SCAN", cursor or b"0", b"COUNT", b"%d" % PAGE_KEYS)], bucket)
-            yield list(dict.fromkeys(keys))
+        return self.router.pages(bucket)
 
     def missing(self, bucket: str, keys: list[bytes]) -> list[bytes]:
-        replies = self._ask([(b"EXISTS", key) for key in keys], bucket)
-        return [key for key, exists in zip(keys, replies, strict=True) if not exists]
+        return [key for key, kind in self._types(bucket, keys) if kind == "none"]
 
     def read(self, bucket: str, keys: list[bytes]) -> Iterator[Entry]:
         for _ in range(READS_MAX):
-            kinds = [kind.decode() for kind in self._ask([(b"TYPE", key) for key in keys], bucket)]
-            typed = list(zip(keys, kinds, strict=True))
-            # In a transaction, so that a value and its expiry belong together.
-            reads = [
-                ((b"MULTI",), (b"TYPE", key), (b"PTTL", key), (b"TIME",), self._first_read(key, kind), (b"EXEC",))
-                for key, kind in typed
-            ]
-            replies = self._ask([words for read in reads for words in read], bucket)[5::6]
+            typed = self._types(bucket, keys)
+            answers = self._ask([self._first_read(key, kind) for key, kind in typed], bucket)
             keys = []
-            for (key, kind), (kind_now, ttl_ms, clock, value) in zip(typed, replies, strict=True):
-                expiry_ms = min(milliseconds_of(clock) + ttl_ms, 2**63 - 1) if ttl_ms >= 0 else 0
-                entry = self._entry(key, kind, value, expiry_ms) if kind_now.decode() == kind else None
+            for (key, kind), answer in zip(typed, answers, strict=True):
+                entry = self._entry(bucket, key, kind, answer)
                 if entry is None:
                     keys.append(key)
                 else:
@@ -124,8 +117,12 @@ class RedisSource:
             return (b"GETRANGE", key, b"0", b"%d" % self._limits.value_bytes)
         return _scan(key, kind, b"0") if kind in COLLECTIONS else (b"EXISTS", key)
 
-    def _entry(self, key: bytes, kind: str, reply: Any, expiry_ms: int) -> Entry | None:
-        """The entry that begins with the reply to `_first_read`; None if the key has changed its type since."""
+    def _entry(self, bucket: str, key: bytes, kind: str, first: Answer) -> Entry | None:
+        """The entry that begins with the answer to `_first_read`; None if the key has changed its type or its server."""
+        kind_now, ttl_ms, clock, reply = first.reply
+        if kind_now.decode() != kind:
+            return None
+        expiry_ms = min(milliseconds_of(clock) + ttl_ms, 2**63 - 1) if ttl_ms >= 0 else 0
         if kind == "none":
             return Entry(key)
         if kind == "string":
@@ -135,8 +132,8 @@ class RedisSource:
             return Entry(key, refusal=f"the type {kind} is not supported")
         cursor, members, size_bytes = reply[0], members_of(kind, reply[1]), 0
         while cursor != b"0" and size_bytes <= self._limits.collection_bytes:  # a larger one is refused anyway
-            *_, (kind_now, reply) = self._ask([(b"MULTI",), (b"TYPE", key), _scan(key, kind, cursor), (b"EXEC",)])
-            if kind_now.decode() != kind:
+            ((server, (kind_now, _, _, reply)),) = self._ask([_scan(key, kind, cursor)], bucket)
+            if kind_now.decode() != kind or server is not first.server:  # a cursor means nothing to another server
                 return None
             cursor = reply[0]
             for name, value in members_of(kind, reply[1]).items():
@@ -145,35 +142,32 @@ class RedisSource:
                     size_bytes += len(name) + len(value)
         return Entry(key, [Version(kind, members, expiry_ms)]) if members else None
 
-    def _info(self) -> str:
-        return str(self._ask([(b"INFO",)])[0], errors="replace")
+    def _infos(self) -> list[dict[str, str]]:
+        return self.router.on_primaries(lambda primary: primary.server.info())
 
-    def _sizes(self) -> dict[str, int]:
-        sizes = {_bucket_of(number): int(keys) for number, keys in re.findall(r"\ndb(\d+):keys=(\d+)", self._info())}
-        return {bucket: size for bucket, size in sizes.items() if self.only_bucket in (None, bucket)}
+    def _keyspace(self, info: dict[str, str]) -> dict[str, str]:
+        """By bucket: the line of each database that is to be imported, such as `keys=3,expires=0`."""
+        lines = {_bucket_of(name[2:]): line for name, line in info.items() if re.fullmatch(r"db\d+", name)}
+        return {bucket: line for bucket, line in lines.items() if self.only_bucket in (None, bucket)}
 
-    def _ask(self, requests: list[Words], bucket: str = "") -> list[Any]:
-        if bucket and bucket != self._bucket:
-            self._ask([(b"SELECT", bucket.removeprefix("db").encode())])
-            self._bucket = bucket
-        if not requests:
-            return []
-        try:
-            payload = b"".join(map(pack, requests))
-            replies = self._connection.exchange(payload, len(requests), time.monotonic() + TIMEOUT_S)
-        except (OSError, hiredis.HiredisError) as error:
-            raise self._unreachable(error) from error
-        for words, reply in zip(requests, replies, strict=True):
-            if isinstance(reply, hiredis.ReplyError):
-                advice = _PASSWORD_ADVICE if str(reply).startswith(("NOAUTH", "WRONGPASS")) else ""
-                raise TransferError(
-                    f"Redis at {self.address} refuses {words[0].decode()}: {str(reply).rstrip('.')}{advice}"
-                )
-        return replies
+    def _sizes(self) -> Counter[str]:
+        sizes: Counter[str] = Counter()
+        for info in self._infos():
+            for bucket, line in self._keyspace(info).items():
+                sizes[bucket] += int(line.removeprefix("keys=").partition(",")[0])
+        return sizes
 
-    def _unreachable(self, error: Exception) -> TransferError:
-        advice = "is it running? If it uses TLS, write rediss:// and name its authority with --source-tls-ca"
-        return TransferError(f"Redis at {self.address}: {error}; {advice}")
+    def _types(self, bucket: str, keys: list[bytes]) -> list[tuple[bytes, str]]:
+        answers = self.router.ask(bucket, [(key, [(b"TYPE", key)]) for key in keys])
+        return [(key, answer.reply.decode()) for key, answer in zip(keys, answers, strict=True)]
+
+    def _ask(self, reads: list[Words], bucket: str) -> list[Answer]:
+        """For each read: the key's type, its time to live, the clock and the reply, all from one transaction."""
+        requests: list[tuple[bytes, list[Words]]] = [
+            (read[1], [(b"MULTI",), (b"TYPE", read[1]), (b"PTTL", read[1]), (b"TIME",), read, (b"EXEC",)])
+            for read in reads
+        ]
+        return self.router.ask(bucket, requests)
 
 
 def milliseconds_of(clock: Any) -> int:

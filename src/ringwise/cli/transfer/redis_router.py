@@ -1,0 +1,170 @@
+"""Sends the reads of an import to the servers that have the keys, also while slots move or a replica takes over.
+
+Invariants:
+* Only the server that is responsible for a key can say that the key is absent.
+* A scan is complete only if the primaries and their slots were the same before and after it.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from typing import Any, NamedTuple, TypeVar
+
+import hiredis
+
+from ringwise.cli.transfer.entry import PAGE_KEYS, TransferError, Words
+from ringwise.cli.transfer.redis_layout import Layout, Primary, cluster_layout, master_name, sentinel_layout
+from ringwise.cli.transfer.redis_server import Login, RedisServer, Unavailable, is_sentinel
+from ringwise.client.routing import Address
+from ringwise.core.cluster.ring import slot_of
+
+PATIENCE_S = 60.0  # for a failover: by default, it begins after 15 s in a Redis Cluster, and after 30 s with Sentinels
+PAUSE_S = 0.2
+REDIRECTS_MAX = 5
+SCANS_MAX = 5
+
+T = TypeVar("T")
+
+
+class Answer(NamedTuple):
+    server: RedisServer
+    reply: Any
+
+
+class RedisRouter:
+    """All methods raise TransferError."""
+
+    def __init__(self, address: Address, login: Login, master: str | None) -> None:
+        self.layout = Layout("", [])
+        self.may_have_missed_keys = False
+        self._seeds = [address]
+        self._login = login
+        self._master = master
+        self._is_cluster = False
+        self._servers: dict[Address, RedisServer] = {}
+        self._owners: dict[int, RedisServer] = {}  # by slot
+        self._run_ids: dict[Address, str | None] = {}  # of the primaries
+
+    def open(self) -> None:
+        seed = self._connect(self._seeds[0])
+        if "ringwise_version" in seed.greeting:
+            raise TransferError(f"{seed.name} is a Ringwise node; use: ringwise export | ringwise import -")
+        if is_sentinel(seed.greeting):
+            self._master = master_name(seed, self._master)
+        elif self._master is not None:
+            raise TransferError(f"--source-master needs the address of a Sentinel, and {seed.name} is none")
+        self._is_cluster = seed.greeting.get("cluster_enabled") == "1"
+        self._patiently(self._refresh)
+
+    def close(self) -> None:
+        for server in self._servers.values():
+            server.close()
+
+    def on_primaries(self, ask: Callable[[Primary], T]) -> list[T]:
+        return self._patiently(lambda: [ask(primary) for primary in self.layout.primaries])
+
+    def ask(self, bucket: str, requests: list[tuple[bytes, list[Words]]]) -> list[Answer]:
+        """Each request is a key, with one command or one transaction. Returns the last reply of each."""
+        answers: dict[int, Answer] = {}
+        self._patiently(lambda: self._collect(bucket, requests, answers))
+        return [answers[at] for at in range(len(requests))]
+
+    def pages(self, bucket: str) -> Iterator[list[bytes]]:
+        """All keys that exist throughout the iteration, each once; or else `may_have_missed_keys` is set."""
+        with closing(sqlite3.connect("")) as seen:  # a temporary file
+            seen.execute("CREATE TABLE keys (key PRIMARY KEY) WITHOUT ROWID")
+            for keys in self._scans(bucket):
+                yield [key for key in keys if seen.execute("INSERT OR IGNORE INTO keys VALUES (?)", (key,)).rowcount]
+
+    def _scans(self, bucket: str) -> Iterator[list[bytes]]:
+        for _ in range(SCANS_MAX):
+            layout = self._patiently(self._refresh)
+            try:
+                for server in (primary.server for primary in layout.primaries):
+                    cursor = b""
+                    while cursor != b"0":
+                        cursor, keys = server.call(b"SCAN", cursor or b"0", b"COUNT", b"%d" % PAGE_KEYS, bucket=bucket)
+                        yield keys
+            except Unavailable:
+                if not self._can_fail_over():
+                    raise
+            else:
+                if layout.is_scannable() and self._patiently(self._refresh).primaries == layout.primaries:
+                    return
+            time.sleep(PAUSE_S)
+        self.may_have_missed_keys = True
+
+    def _collect(self, bucket: str, requests: list[tuple[bytes, list[Words]]], answers: dict[int, Answer]) -> None:
+        """Adds the missing answers, by the positions of their requests."""
+        receivers: dict[int, RedisServer] = {}  # of keys that have moved ahead of their slots
+        for _ in range(REDIRECTS_MAX):
+            batches: dict[RedisServer, dict[int, list[Words]]] = defaultdict(dict)
+            for at, (key, commands) in enumerate(requests):
+                if at in receivers:
+                    batches[receivers.pop(at)][at] = [(b"ASKING",), *commands]
+                elif at not in answers:
+                    batches[self._owners.get(slot_of(key), self.layout.primaries[0].server)][at] = commands
+            for server, batch in batches.items():
+                replies = iter(server.exchange([words for commands in batch.values() for words in commands], bucket))
+                for at, commands in batch.items():
+                    pairs = [(words, next(replies)) for words in commands]
+                    words, reply = next((pair for pair in pairs if isinstance(pair[1], hiredis.ReplyError)), pairs[-1])
+                    match str(reply).split() if isinstance(reply, hiredis.ReplyError) and self._is_cluster else ():
+                        case ["MOVED", slot, endpoint]:
+                            self._owners[int(slot)] = self._follow(server, endpoint)
+                        case ["ASK", _, endpoint]:
+                            receivers[at] = self._follow(server, endpoint)
+                        case _:
+                            answers[at] = Answer(server, server.checked(words, reply))
+            if len(answers) == len(requests):
+                return
+        raise Unavailable("the nodes of Redis disagree about the owner of a slot; see `redis-cli --cluster check`")
+
+    def _follow(self, sender: RedisServer, endpoint: str) -> RedisServer:
+        host, _, port = endpoint.rpartition(":")
+        return self._connect((host or sender.address[0], int(port)))
+
+    def _connect(self, address: Address) -> RedisServer:
+        if address not in self._servers or not self._servers[address].is_open:
+            self._servers[address] = RedisServer(address, self._login)
+        return self._servers[address]
+
+    def _can_fail_over(self) -> bool:
+        return self._is_cluster or self._master is not None
+
+    def _patiently(self, attempt: Callable[[], T]) -> T:
+        deadline = None
+        while True:
+            try:
+                if deadline is not None:
+                    self._refresh()
+                return attempt()
+            except Unavailable:
+                deadline = deadline or time.monotonic() + PATIENCE_S
+                if not self._can_fail_over() or time.monotonic() > deadline:
+                    raise
+                time.sleep(PAUSE_S)
+
+    def _refresh(self) -> Layout:
+        try:
+            layout = self._layout_from(self._connect(self._seeds[0]))
+        except Unavailable:
+            self._seeds.append(self._seeds.pop(0))
+            raise
+        run_ids = {each.server.address: each.server.greeting.get("run_id") for each in layout.primaries}
+        for (host, port), run_id in run_ids.items():
+            if self._run_ids.get((host, port), run_id) != run_id:
+                raise TransferError(f"Redis at {host}:{port} has restarted; check its data, and run this command again")
+        self.layout, self._run_ids = layout, run_ids
+        self._seeds = list(dict.fromkeys([self._seeds[0], *layout.seeds]))
+        self._owners = {slot: primary.server for primary in layout.primaries for slot in primary.slots}
+        return layout
+
+    def _layout_from(self, seed: RedisServer) -> Layout:
+        if self._master is not None:
+            return sentinel_layout(seed, self._connect, self._master)
+        return cluster_layout(seed, self._connect) if self._is_cluster else Layout(seed.name, [Primary(seed)])

@@ -1,0 +1,106 @@
+"""A connection to one server of a source: a Redis, a Valkey or a Sentinel."""
+
+from __future__ import annotations
+
+import re
+import ssl
+import time
+from typing import Any, NamedTuple
+
+import hiredis
+
+from ringwise.cli.transfer.entry import TransferError, Words
+from ringwise.client.backends.blocking import Connection
+from ringwise.client.commands import pack
+from ringwise.client.routing import Address
+from ringwise.runtime.sockets import address_text
+
+CONNECT_TIMEOUT_S = 10.0
+TIMEOUT_S = 60.0
+SENTINEL_PASSWORD = "RINGWISE_SENTINEL_PASSWORD"  # the name of the variable
+_PASSWORD_ADVICE = f"; put the password into the URL or into REDISCLI_AUTH, and a Sentinel's into {SENTINEL_PASSWORD}"
+_TRANSIENT = ("CLUSTERDOWN", "LOADING", "MASTERDOWN", "TRYAGAIN")
+
+
+class Unavailable(TransferError):
+    """A server cannot answer now. After a failover, another one may."""
+
+
+class Login(NamedTuple):
+    username: str | None
+    password: str | None
+    sentinel_password: str | None
+    tls: ssl.SSLContext | None
+
+
+class RedisServer:
+    """It never connects again, so the cursors that it returns stay valid. All methods raise TransferError."""
+
+    def __init__(self, address: Address, login: Login) -> None:
+        self.address = address
+        self.name = address_text(address)
+        self.is_open = True
+        self._bucket = "0"
+        try:
+            self._connection = Connection.open(address, time.monotonic() + CONNECT_TIMEOUT_S, login.tls)
+        except OSError as error:
+            raise self._unreachable(error) from error
+        try:
+            self.greeting = self._log_in(login)
+        except TransferError:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        self.is_open = False
+        self._connection.close()
+
+    def info(self) -> dict[str, str]:
+        return _fields(self.call(b"INFO"))
+
+    def call(self, *words: bytes, bucket: str = "") -> Any:
+        return self.checked(words, *self.exchange([words], bucket))
+
+    def exchange(self, requests: list[Words], bucket: str = "") -> list[Any]:
+        """The replies, with errors among them."""
+        if bucket and bucket != self._bucket:
+            self.call(b"SELECT", bucket.removeprefix("db").encode())
+            self._bucket = bucket
+        try:
+            return self._connection.exchange(b"".join(map(pack, requests)), len(requests), time.monotonic() + TIMEOUT_S)
+        except (OSError, hiredis.HiredisError) as error:
+            self.close()
+            raise self._unreachable(error) from error
+
+    def checked(self, words: Words, reply: Any) -> Any:
+        """The reply, unless it is an error."""
+        if not isinstance(reply, hiredis.ReplyError):
+            return reply
+        text = str(reply).rstrip(".")
+        advice = _PASSWORD_ADVICE if text.startswith(("NOAUTH", "WRONGPASS")) else ""
+        kind = Unavailable if text.startswith(_TRANSIENT) else TransferError
+        raise kind(f"Redis at {self.name} refuses {words[0].decode()}: {text}{advice}")
+
+    def _log_in(self, login: Login) -> dict[str, str]:
+        """Returns the fields of INFO. A Sentinel may have the password of its master, another one, or none."""
+        auth = (b"AUTH", *(word.encode() for word in (login.username, login.password) if word))
+        verdict = self.exchange([auth])[0] if login.password else None
+        (info,) = self.exchange([(b"INFO",)])
+        if isinstance(info, hiredis.ReplyError) and login.sentinel_password:
+            _, info = self.exchange([(b"AUTH", login.sentinel_password.encode()), (b"INFO",)])
+        if not (isinstance(info, bytes) and is_sentinel(_fields(info))):
+            self.checked(auth, verdict)
+        return _fields(self.checked((b"INFO",), info))
+
+    def _unreachable(self, error: Exception) -> TransferError:
+        advice = "is it running? If it uses TLS, write rediss:// and name its authority with --source-tls-ca"
+        kind = TransferError if isinstance(error, ssl.SSLCertVerificationError) else Unavailable
+        return kind(f"Redis at {self.name}: {error}; {advice}")
+
+
+def is_sentinel(info: dict[str, str]) -> bool:
+    return "sentinel_masters" in info
+
+
+def _fields(info: bytes) -> dict[str, str]:
+    return dict(re.findall(r"^(\w+):([^\r\n]*)", info.decode(errors="replace"), re.MULTILINE))
