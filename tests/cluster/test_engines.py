@@ -103,3 +103,20 @@ def test_the_short_form_of_the_benchmarks(capsys: pytest.CaptureFixture[str]) ->
     engines.run(["start"], 0.002)
     printed = capsys.readouterr().out
     assert "block reads saved" in printed and printed.count("first answer") == 4
+
+
+def test_a_numbered_bucket_becomes_a_cache_that_evicts_sessions_and_durable_again(cluster):
+    url = f"redis://127.0.0.1:{cluster.port}/"
+    for number, copies in ((0, 3), (2, 2)):
+        with redis.from_url(f"{url}{number}") as client:
+            client.execute_command(f"RW.BUCKET SET {number} ENGINE memory MAX_MB 1 CONDITIONS ordered N {copies}")
+            assert all(client.set(f"session:{each}", random.randbytes(50_000), nx=True) for each in range(100))
+            assert 0 < client.dbsize() < 70
+            client.flushdb()
+            client.execute_command(f"RW.BUCKET SET {number} ENGINE lsm")
+            client.set("kept", number)
+    cluster.stop()
+    cluster.start()
+    for number in (0, 2):
+        with redis.from_url(f"{url}{number}") as client:
+            assert client.keys() == [b"kept"] and client.get("kept") == b"%d" % number

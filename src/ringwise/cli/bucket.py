@@ -40,7 +40,12 @@ def _rules(command: F) -> F:
         click.option(
             "--max-mb", type=int, metavar="MIB", help="Engine memory: the limit on each node.  [default: 256]"
         ),
-        click.option("--engine", help="Of a new bucket: lsm, btree, or memory for a cache.  [default: lsm]"),
+        click.option(
+            "--conditions",
+            type=click.Choice(["agreed", "ordered"]),
+            help="Of an empty bucket. SET NX and its kin: agreed by Paxos, for locks; or ordered, for sessions and caches.",
+        ),
+        click.option("--engine", help="Of an empty bucket: lsm, btree, or memory for a cache.  [default: lsm]"),
         click.option(
             "--ttl",
             type=click.IntRange(min=0),
@@ -83,7 +88,10 @@ def list_(everything: bool, node: NodeClient, as_json: bool) -> None:
         [
             each
             for each in buckets
-            if everything or each["number"] not in range(1, 16) or UNCHANGED.items() - each.items()
+            if everything
+            or each["number"] not in range(1, 16)
+            or "conditions" in each
+            or UNCHANGED.items() - each.items()
         ]
     )
 
@@ -144,6 +152,8 @@ def _print_rules(bucket: dict[str, Any], as_json: bool) -> None:
         print_json(bucket)
     else:
         _print([bucket])
+        if "conditions" in bucket:
+            click.echo("In a partition, both sides may win a SET NX here. Keep locks in another bucket.", err=True)
         r, w, n = str(bucket["r"]), str(bucket["w"]), least_copies(parse_copies(str(bucket["n"])))
         if r.isdigit() and w.isdigit() and int(r) + int(w) <= n:
             click.echo(
@@ -152,6 +162,8 @@ def _print_rules(bucket: dict[str, Any], as_json: bool) -> None:
 
 
 def _print(buckets: list[dict[str, Any]]) -> None:
-    columns = COLUMNS + (MEMORY_COLUMNS if any("max_mb" in each for each in buckets) else ())
+    columns: tuple[str, ...] = COLUMNS + (MEMORY_COLUMNS if any("max_mb" in each for each in buckets) else ())
+    if any("conditions" in each for each in buckets):
+        columns, buckets = (*columns, "conditions"), [{"conditions": "agreed", **each} for each in buckets]
     for line in aligned([columns, *([str(each.get(column, "-")) for column in columns] for each in buckets)]):
         click.echo(line)

@@ -156,6 +156,8 @@ class Client:
 
     def _update_level(self) -> None:
         """R2: the level of the connection, else that of the bucket, else that of the node."""
+        if self.node.bucket.dropped and self.node.bucket.rules.is_numbered:  # it has got slots of its own
+            self.select(self.node.select(self.node.bucket.label))
         self.level = self._own_level or self.node.bucket.level or default_level(self.node)
         self._note_level(self.level)
 
@@ -229,7 +231,7 @@ class Client:
             "age": max(0, now_ms - self.connected_ms) // 1000,
             "idle": max(0, now_ms - self.last_active_ms) // 1000,
             "flags": "N",
-            "db": self.node.bucket.number,
+            "db": self.node.bucket.label if self.node.bucket.rules.is_numbered else self.node.bucket.number,
             "sub": 0,
             "psub": 0,
             "multi": -1 if self.queue is None else len(self.queue.commands),

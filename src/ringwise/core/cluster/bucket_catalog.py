@@ -23,7 +23,7 @@ from ringwise.core.cluster.ring import OWN_NUMBERS, OWN_NUMBERS_EACH, slot_in, s
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import LINEARIZABLE, LOCAL_QUORUM, QUORUM, Level
 from ringwise.core.data import versions
-from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, BucketIncarnation, position_of
+from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, ENGINES, BucketIncarnation, first_incarnation, position_of
 from ringwise.core.data.record import Sibling
 from ringwise.core.errors import NoSuchBucket
 
@@ -39,7 +39,7 @@ class Bucket:
         self.slots = slots_of_bucket(rules.number)
         self.slot_of = slot_of if self.slots.start == 0 else partial(slot_in, rules.number)
         self.dropped = False
-        self.watchers: set[Callable[[], None]] = set()  # called when `level` or `default` changes
+        self.watchers: set[Callable[[], None]] = set()  # called when `level`, `default` or `dropped` changes
         self.level: Level | None = None  # of operations without a level; None: the default of the node
         self.merge_failure = ""  # why the merge function failed the last time
         self.default = default  # of the cluster, if the node has none either
@@ -111,7 +111,10 @@ class BucketCatalog:
             elif bucket.rules != each or bucket.default is not default:
                 bucket.apply_rules(each, default)
         for number in self._buckets.keys() - {each.number for each in rules}:
-            self._buckets.pop(number).dropped = True
+            bucket = self._buckets.pop(number)
+            bucket.dropped = True
+            for watcher in list(bucket.watchers):
+                watcher()
         prefixes = {bucket.prefix for bucket in self._buckets.values()}
         void, new = frozenset(self.live - prefixes), frozenset(prefixes - self.live)
         self.live -= void
@@ -123,7 +126,7 @@ class BucketCatalog:
     def void_ranges(self) -> list[tuple[bytes, bytes]]:
         """Ranges of row key prefixes (low <= prefix < high) in which all rows are void, in ascending order.
 
-        They cover earlier incarnations and dropped buckets. Later incarnations and new buckets have greater prefixes, so the rows
+        They cover earlier incarnations and dropped buckets. Later incarnations and new buckets are outside of them, so the rows
         can be removed slowly.
         """
         document = self._topology.document
@@ -138,7 +141,12 @@ class BucketCatalog:
                     ranges.append((BucketIncarnation(next_number, 0).prefix, BucketIncarnation(number, 0).prefix))
                 bucket = self._buckets.get(number)
                 if bucket is not None and bucket.rules.flushes:
-                    ranges.append((BucketIncarnation(number, 0).prefix, bucket.prefix))
+                    for first in map(first_incarnation, ENGINES if bucket.rules.remade else [bucket.rules.engine]):
+                        low, high = (
+                            BucketIncarnation(number, first - 1),
+                            BucketIncarnation(number, first + bucket.rules.flushes),
+                        )
+                        ranges.append((low.prefix, high.prefix))
                 next_number = number + 1
         return ranges
 

@@ -38,7 +38,7 @@ from ringwise.core.cluster.ring import (
     slots_of_bucket,
 )
 from ringwise.core.consistency import QUORUM, Level
-from ringwise.core.data.keys import ENGINES, LSM, MEMORY, first_incarnation
+from ringwise.core.data.keys import ENGINES, MEMORY, first_incarnation
 from ringwise.core.errors import Failure
 
 SIBLINGS = "siblings"
@@ -57,6 +57,10 @@ _MERGED = re.compile(MERGE + r"[A-Za-z0-9_.-]{1,64}")
 _NAME = re.compile(r"[a-z][a-z0-9_.-]{0,63}")
 
 
+class NeedsEmpty(ChangeRefused):
+    """Only an empty bucket can take these rules."""
+
+
 class Settings(msgspec.Struct, frozen=True):
     """The rules to change. None leaves a rule as it is."""
 
@@ -70,6 +74,7 @@ class Settings(msgspec.Struct, frozen=True):
     max_mb: int | None = None
     eviction: str | None = None
     log: bool | None = None
+    conditions: str | None = None
 
 
 def find(document: Document, label: str) -> BucketRules | None:
@@ -92,14 +97,14 @@ def create(document: Document, name: str, settings: Settings) -> Document | None
     _check_datacenters(document, settings.n)
     present = find(document, name)
     if present is not None:
-        if with_settings(present, settings) == present:
+        if _new_rules(present, settings) == present:
             return None
         raise ChangeRefused(f"there is a bucket {name} already, with other rules: ringwise bucket show {name}")
     if sum(bool(rules.name) for rules in document.buckets) >= NAMED_MAX:
         raise ChangeRefused(f"there are {NAMED_MAX:,} buckets, the most there can be")
     # A bucket that names its data centres must not follow bucket 0 to other ones.
     if settings.n not in (None, document.replicas) or isinstance(settings.n, dict):
-        return _create_with_own_slots(document, name, settings)
+        return _with_own_slots(document, _new_rules(BucketRules(name=name), settings))
     number = NUMBERED_BUCKETS + document.named
     if number >= OWN_NUMBERS:
         raise ChangeRefused(
@@ -110,15 +115,20 @@ def create(document: Document, name: str, settings: Settings) -> Document | None
 
 
 def _new_rules(rules: BucketRules, settings: Settings) -> BucketRules:
-    """The rules of a new bucket: the defaults of its engine, and then the settings."""
-    engine = settings.engine if settings.engine in ENGINES else LSM
-    rules = structs.replace(rules, engine=engine, incarnation=first_incarnation(engine))
+    """The rules of a new incarnation: the defaults of its engine, and then the settings."""
+    engine = settings.engine if settings.engine in ENGINES else rules.engine
+    if engine == rules.engine:
+        return with_settings(rules, settings)
+    incarnation, policy = first_incarnation(engine) + rules.flushes, SIBLINGS if rules.evicts else rules.policy
+    rules = structs.replace(
+        rules, engine=engine, incarnation=incarnation, policy=policy, max_mb=0, eviction="", log=True
+    )
     if engine == MEMORY:
         rules = structs.replace(rules, policy=LWW, max_mb=MEMORY_MB_DEFAULT, eviction=LRU)
     return with_settings(rules, settings)
 
 
-def _create_with_own_slots(document: Document, name: str, settings: Settings) -> Document:
+def _with_own_slots(document: Document, rules: BucketRules) -> Document:
     """The bucket is new, so its slots are empty, and their owners can be chosen at once."""
     if document.table.routes:
         raise ChangeRefused("slots are moving to other members: wait for them", again=True)
@@ -127,7 +137,7 @@ def _create_with_own_slots(document: Document, name: str, settings: Settings) ->
     own = next((each for each in range(OWN_RANGES) if each not in taken and named[each] < OWN_NUMBERS_EACH), None)
     if own is None:
         raise ChangeRefused(f"{OWN_RANGES} buckets have an N of their own, the most there can be")
-    rules = _new_rules(BucketRules(OWN_NUMBERS + own * OWN_NUMBERS_EACH + named[own], name), settings)
+    rules = structs.replace(rules, number=OWN_NUMBERS + own * OWN_NUMBERS_EACH + named[own])
     named[own] += 1
     while not named[-1]:
         named.pop()
@@ -141,19 +151,30 @@ def _create_with_own_slots(document: Document, name: str, settings: Settings) ->
     return structs.replace(following, format=max(following.format, FORMAT_OWN_SLOTS))
 
 
-def change(document: Document, label: str, settings: Settings) -> Document | None:
-    """Changes the rules of a bucket. None if it has them already."""
+def change(document: Document, label: str, settings: Settings, is_empty: bool = False) -> Document | None:
+    """Changes the rules of a bucket. None if it has them already. Raises NeedsEmpty, unless the caller has found it empty."""
     rules = _existing(document, label)
     _check_datacenters(document, settings.n)
-    changed = with_settings(rules, settings)
+    changed = _new_rules(rules, settings)
     if changed == rules:
         return None
     datacenters = sum(copies_in(rules.n, datacenter) > 0 for datacenter in document.datacenters)
     is_spread = datacenters > 1 or (document.settled and len(document.datacenters) > 1)
-    if document.formed and is_spread and level_of(changed).linearizable and not level_of(rules).linearizable:
-        raise ChangeRefused(  # V10: such a bucket does not ask each data centre for its ordinary writes
-            f"bucket {label} may have writes that only one data centre knows; create a new bucket with this level"
+    # V10: a linearizable bucket does not ask each data centre for its ordinary writes.
+    skips_writes = document.formed and is_spread and level_of(changed).linearizable and not level_of(rules).linearizable
+    needs_slots = changed.n != rules.n and 0 < rules.number < NUMBERED_BUCKETS
+    anew = "an N of its own" if needs_slots else "another engine" if changed.engine != rules.engine else ""
+    anew = anew or ("this level, since a write may be in one data centre only" if skips_writes else "")
+    if not is_empty and (anew or changed.conditions != rules.conditions):
+        what = anew or "other conditions"
+        raise NeedsEmpty(
+            f"bucket {label} has keys, so it cannot take {what}: empty it with FLUSHDB, or create a new bucket"
         )
+    if anew:
+        changed = structs.replace(next_incarnation(changed), remade=True)
+    if needs_slots:
+        others = [each for each in document.buckets if each.number != rules.number]
+        return _with_own_slots(structs.replace(document, buckets=others), structs.replace(changed, name=label))
     return with_rules(document, [changed]) if changed.n == rules.n else _with_other_copies(document, rules, changed)
 
 
@@ -194,7 +215,7 @@ def copies_decided_by(number: int) -> int:
 def drop(document: Document, label: str) -> Document:
     """Removes a bucket. All its rows are void (T5)."""
     rules = _existing(document, label)
-    if not rules.name:
+    if rules.is_numbered:
         raise ChangeRefused(f"bucket {label} is always there; FLUSHDB empties it")
     return document.successor(buckets=[each for each in document.buckets if each.number != rules.number])
 
@@ -234,7 +255,9 @@ def with_settings(rules: BucketRules, settings: Settings) -> BucketRules:
         ) from error
     if policy not in POLICIES and not _MERGED.fullmatch(policy):
         raise ChangeRefused(f"there is no policy {policy!r}; there are {', '.join(POLICIES)}, {MERGE}NAME")
-    _check_engine(rules, changed)
+    if changed.conditions not in ("agreed", "ordered"):
+        raise ChangeRefused(f"conditions are agreed or ordered, not {changed.conditions!r}")
+    _check_engine(changed)
     if not 0 <= changed.ttl_s <= TTL_S_MAX:
         raise ChangeRefused(f"a time to live is 0 (for ever) to {TTL_S_MAX:,} seconds")
     if not 0 <= changed.cache_ms <= CACHE_MS_MAX:
@@ -242,13 +265,9 @@ def with_settings(rules: BucketRules, settings: Settings) -> BucketRules:
     return changed
 
 
-def _check_engine(before: BucketRules, rules: BucketRules) -> None:
+def _check_engine(rules: BucketRules) -> None:
     if rules.engine not in ENGINES:
         raise ChangeRefused(f"there is no engine {rules.engine!r}; there are {', '.join(ENGINES)}")
-    if rules.engine != before.engine:
-        raise ChangeRefused(
-            f"bucket {rules.label} keeps its engine, {before.engine}: create another one with --engine {rules.engine}"
-        )
     if rules.engine != MEMORY:
         if rules.max_mb or rules.eviction or not rules.log:
             raise ChangeRefused("--max-mb, --eviction and --log are for buckets with --engine memory")

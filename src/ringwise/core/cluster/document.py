@@ -96,9 +96,8 @@ class BucketRules(msgspec.Struct, array_like=True, frozen=True):
     max_mb: int = 0  # on each node
     eviction: str = ""
     log: bool = True  # the commit log gets the values
-    conditions: str = (
-        "agreed"  # how SET NX and its kin run: "agreed" by Paxos (R7), or "ordered" as other updates (R11)
-    )
+    conditions: str = "agreed"  # SET NX and its kin: by Paxos (R7), or "ordered" (R11)
+    remade: bool = False  # earlier incarnations may have had other engines
 
     @property
     def evicts(self) -> bool:
@@ -109,6 +108,11 @@ class BucketRules(msgspec.Struct, array_like=True, frozen=True):
     def flushes(self) -> int:
         """How often the bucket was emptied."""
         return (self.incarnation & FLUSHES_MASK) - 1
+
+    @property
+    def is_numbered(self) -> bool:
+        """Whether it is one of the buckets 0 to 15. One with an N of its own has another number, and the old one as its name."""
+        return self.label.isdigit()
 
     @property
     def label(self) -> str:
@@ -309,7 +313,10 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
     def all_buckets(self) -> list[BucketRules]:
         """By number. A numbered bucket is stored only if its rules are not the default."""
         replicas = self.replicas
-        rules = {number: BucketRules(number, n=replicas) for number in range(NUMBERED_BUCKETS)}
+        names = {stored.name for stored in self.buckets}
+        rules = {
+            number: BucketRules(number, n=replicas) for number in range(NUMBERED_BUCKETS) if str(number) not in names
+        }
         rules.update((stored.number, stored) for stored in self.buckets)
         return [rules[number] for number in sorted(rules)]
 

@@ -22,6 +22,7 @@ from ringwise.core.cluster.document import (
     FORMAT_DATACENTERS,
     FORMAT_ENGINES,
     FORMAT_MOVES,
+    FORMAT_STEPS,
     NODE_ID_BYTES,
     BucketRules,
     Document,
@@ -157,6 +158,8 @@ def with_rules(document: Document, changed: Sequence[BucketRules]) -> Document:
         least = FORMAT_DATACENTERS
     if any(each.engine != LSM for each in changed):
         least = FORMAT_ENGINES
+    if any(each.conditions != "agreed" or each.remade for each in changed):
+        least = FORMAT_STEPS
     return document.successor(format=max(document.format, least), buckets=[rules[number] for number in sorted(rules)])
 
 

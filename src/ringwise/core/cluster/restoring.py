@@ -91,7 +91,8 @@ def _check_numbers(saved: SavedBuckets) -> None:
             was_issued = rules.number < NUMBERED_BUCKETS + saved.named
         else:
             was_issued = own < len(saved.own_named) and rules.number % OWN_NUMBERS_EACH < saved.own_named[own]
-        has_name = is_name(rules.name) if rules.number >= NUMBERED_BUCKETS else not rules.name
+        is_moved = rules.name in map(str, range(1, NUMBERED_BUCKETS))
+        has_name = is_name(rules.name) or is_moved if rules.number >= NUMBERED_BUCKETS else not rules.name
         has_engine = rules.engine in ENGINES and rules.incarnation == first_incarnation(rules.engine) + rules.flushes
         return was_issued and has_name and has_engine and rules.flushes >= 0
 

@@ -6,16 +6,18 @@ The connection uses a view of the node on the selected bucket (core/node.py), so
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from ringwise.core.cluster import bucket_rules as buckets
 from ringwise.core.cluster.bucket_rules import Settings
 from ringwise.core.cluster.copies import Copies, copies_in, copies_text, datacenter_named, parse_copies
 from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules, Document
 from ringwise.core.cluster.document_changes import ChangeRefused
-from ringwise.core.cluster.paxos import Change
+from ringwise.core.consistency import ALL
 from ringwise.core.errors import Failure, NoSuchBucket, NotReady, Refused
 from ringwise.server.arguments import integer_of
 from ringwise.server.call import Call
+from ringwise.server.commands.keyspace import if_empty
 from ringwise.server.errors import SYNTAX, CommandError, printable
 from ringwise.server.node_interface import Node
 from ringwise.server.view import View
@@ -65,7 +67,7 @@ def rw_bucket(call: Call) -> None:
         case b"SET", [name, *options] if options:
             label, settings = printable(name), _settings(options, document)
             _check_function(call, settings)
-            _change(call, lambda document: buckets.change(document, label, settings), label)
+            _change(call, partial(buckets.change, label=label, settings=settings), label)
         case b"DROP", [name]:
             label = printable(name)
             _change(call, lambda document: buckets.drop(document, label), None)
@@ -105,7 +107,7 @@ def _settings(options: list[bytes], document: Document) -> Settings:
                 values[which.decode().lower()] = _level(text)
             case b"LEVEL":
                 values["r"] = values["w"] = _level(text)
-            case (b"POLICY" | b"ENGINE") as which:
+            case (b"POLICY" | b"ENGINE" | b"CONDITIONS") as which:
                 values[which.decode().lower()] = printable(text)
             case _:
                 raise CommandError(SYNTAX)
@@ -139,7 +141,7 @@ def _check_function(call: Call, settings: Settings) -> None:
         )
 
 
-def _change(call: Call, change: Change, label: str | None) -> None:
+def _change(call: Call, change: Callable[..., Document | None], label: str | None) -> None:
     """Answers with the bucket's new rules, or OK if the bucket is dropped (label None)."""
 
     def done(result: Document | Failure) -> None:
@@ -158,10 +160,14 @@ def _change(call: Call, change: Change, label: str | None) -> None:
     assert document is not None
     try:
         change(document)  # a refusal needs no majority
+    except buckets.NeedsEmpty as refusal:
+        call.node, call.level = _bucket(call, label or ""), ALL
+        if_empty(call, partial(_change, call, partial(change, is_empty=True), label), Refused(refusal.reason))
     except ChangeRefused as refusal:
-        raise Refused(refusal.reason) from refusal
-    call.hold_back_others()
-    call.node.change_buckets(change, call.client.guarded(done))
+        call.fail(Refused(refusal.reason))
+    else:
+        call.hold_back_others()
+        call.node.change_buckets(change, call.client.guarded(done))
 
 
 def described(rules: BucketRules) -> dict[bytes | str, Value]:
@@ -179,6 +185,7 @@ def described(rules: BucketRules) -> dict[bytes | str, Value]:
         "engine": rules.engine,
         "flushes": rules.flushes,
         **(of_memory if rules.evicts else {}),
+        **({"conditions": rules.conditions} if rules.conditions != "agreed" else {}),
     }
 
 

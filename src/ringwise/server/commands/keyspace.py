@@ -153,6 +153,17 @@ def dbsize(call: Call) -> None:
     _Pages(call, each, lambda: call.answer(count)).run()
 
 
+def if_empty(call: Call, then: Callable[[], None], refusal: Failure) -> None:
+    """Goes on if the bucket has no key."""
+
+    def each(page: Page) -> bool:
+        if page.found:
+            raise refusal
+        return True
+
+    _Pages(call, each, then, whole=True).run()
+
+
 def randomkey(call: Call) -> None:
     """One of the first keys behind a random position; each position has about as many."""
     rng = call.node.rng

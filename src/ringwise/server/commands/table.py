@@ -275,7 +275,7 @@ TABLE = CommandTable((
             "PREPARE name directory | FINISH name | DISCARD name"),
     Command("rw.bucket", -2, "admin", NO_KEYS, buckets.rw_bucket, "ringwise",
             "Manages buckets: LIST | SHOW name | CREATE name … | SET name [N n] [R r] [W w] [POLICY p] [TTL s] [CACHE_MS ms] "
-            "[ENGINE e] [MAX_MB n] [EVICTION e] [LOG on/off] [HOME datacenter] | "
+            "[ENGINE e] [MAX_MB n] [EVICTION e] [LOG on/off] [HOME datacenter] [CONDITIONS agreed/ordered] | "
             "DROP name"),
     Command("rw.cas", -4, "write denyoom fast", ONE_KEY, versions.rw_cas, "ringwise",
             "Sets a key if it has this version (RW.GET tells it), and returns the new version: key version value [EX s | PX ms]"),
