@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from tests.core.changes import AddMembers, RemoveMembers
 from tests.core.cluster import Cluster, Heard
 from tests.storage.fakes import row
 from tests.storage.test_store import Machine
@@ -14,7 +15,6 @@ from ringwise.core.data.indexed_collection import IndexedCollection, indexed_if_
 from ringwise.core.data.record import LargeRegister, encoded, is_intact, state_in_register
 from ringwise.core.data.register import Register, ballot_of
 from ringwise.core.node import Node
-from ringwise.core.operations.sets import AddMembers, RemoveMembers
 from ringwise.core.peers.messages import encode_chunk, encode_rows
 
 KEY = b"k"

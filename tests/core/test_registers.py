@@ -20,7 +20,7 @@ from ringwise.core.data.versions import Write
 from ringwise.core.errors import QuorumNotReached
 from ringwise.core.node import Node
 from ringwise.core.operations.draft import NX
-from ringwise.core.operations.table import READ_LATEST
+from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import AcceptStates, Answer, Forward, Message, Question
 from ringwise.core.tombstones.local_tombstones import DeadRecord
@@ -210,7 +210,7 @@ def test_a_key_moves_to_the_owner_whose_clients_use_it(monkeypatch: pytest.Monke
 def increments_at_once(key: HandedOver) -> bytes | None:
     """Two nodes change the key at the same moment, the one that has given it away and the one that has it."""
     key.begin(key.first)
-    key.user.registers.run(KEY, "increment", (b"1", 0), key.heard, 100, key.user.bucket)
+    key.user.registers.run(KEY, Step("increment", (b"1", 0)), key.heard, 100, key.user.bucket)
     for _ in range(100):
         key.cluster.pass_time(10)
     return key.value()
@@ -237,7 +237,7 @@ def winners_of_a_race() -> int:
     first, other, last = cluster.nodes
     for number, node in enumerate((first, last)):
         arguments = (NX, b"", b"value %d" % number, 0, 0, 0)
-        node.registers.run(b"k", "set_if", arguments, heard, number, node.bucket)
+        node.registers.run(b"k", Step("set_if", arguments), heard, number, node.bucket)
         cluster.step(node)
     link, twin = cluster.links[first.id, other.id], cluster.back[first.id, other.id]
     for wire, receiver, answers in ((link, other, twin), (twin, first, link)):
@@ -270,14 +270,14 @@ def test_a_new_owner_without_the_state_is_no_proof_against_it() -> None:
     moves = Moves(5)
     first, second, _ = moves.owners
     heard = Heard()
-    first.registers.run(KEY, "put", (OLD, b"", 0, 0), heard, 0, first.bucket)
+    first.registers.run(KEY, Step("put", (OLD, b"", 0, 0)), heard, 0, first.bucket)
     moves.until(lambda: 0 in heard.outcomes)
     new = moves.others[0]
     new.bootstrap.tick = lambda: None  # type: ignore[method-assign]  # it copies nothing
     moves.move(first, second, new)
     moves.until(lambda: all(node.topology.sets[node.topology.owner_set[SLOT]].filling for node in moves.owners))
     moves.cut(first, second)
-    first.registers.run(KEY, READ_LATEST, (), heard, 1, first.bucket)
+    first.registers.run(KEY, Step(READ_LATEST), heard, 1, first.bucket)
     moves.until(lambda: 1 in heard.outcomes)
     assert state(heard, 1) == OLD
 
@@ -290,7 +290,7 @@ def test_a_new_owner_takes_over_a_state_below_its_promise() -> None:
     new = moves.others[0]
     for value in (OLD, NEW):
         heard = Heard()
-        second.registers.run(KEY, "put", (value, b"", 0, 0), heard, 0, second.bucket)
+        second.registers.run(KEY, Step("put", (value, b"", 0, 0)), heard, 0, second.bucket)
         moves.until(lambda heard=heard: 0 in heard.outcomes)  # type: ignore[misc]
         moves.split(first)
     moves.heal()
@@ -305,7 +305,7 @@ def test_a_new_owner_takes_over_a_state_below_its_promise() -> None:
     moves.until(lambda: not any(map(moves.is_moving, (first, new))))
     moves.split(first, new)
     heard = Heard()
-    first.registers.run(KEY, READ_LATEST, (), heard, 0, first.bucket)
+    first.registers.run(KEY, Step(READ_LATEST), heard, 0, first.bucket)
     moves.until(lambda: 0 in heard.outcomes)
     assert state(heard, 0) == NEW
 
@@ -429,7 +429,7 @@ def test_an_accept_does_not_take_back_a_promise_of_the_same_turn() -> None:
     first, second, third = map(cluster.by_id.__getitem__, owners)
 
     def increment(node: Node, index: int) -> None:
-        node.registers.run(KEY, "increment", (b"1", 0), heard, index, node.bucket)
+        node.registers.run(KEY, Step("increment", (b"1", 0)), heard, index, node.bucket)
 
     def carry(sender: Node, receiver: Node) -> None:
         """What one node has sent to the other over both connections."""
@@ -469,7 +469,7 @@ def test_a_read_asks_by_the_document_that_named_the_owners() -> None:
     away, first, former = moves.owners
     new = moves.others[0]
     for index, value in enumerate((b"older", OLD)):
-        first.registers.run(KEY, "put", (value, b"", 0, 0), heard, index, first.bucket)
+        first.registers.run(KEY, Step("put", (value, b"", 0, 0)), heard, index, first.bucket)
         moves.until(lambda index=index: index in heard.outcomes)  # type: ignore[misc]
     former.surplus_copies.tick = lambda: None  # type: ignore[method-assign]  # it deletes its copy later
     wires = {pair: (moves.links.pop(pair), moves.back.pop(pair)) for pair in [*moves.links] if away.id in pair}
@@ -500,7 +500,7 @@ def value_after_a_restart() -> bytes | None:
     first, other, last = cluster.nodes
 
     def write(node: Node, value: bytes, index: int) -> None:
-        node.registers.run(b"k", "put", (value, b"", 0, 0), heard, index, node.bucket)
+        node.registers.run(b"k", Step("put", (value, b"", 0, 0)), heard, index, node.bucket)
 
     write(first, b"old", 0)
     cluster.run()
@@ -522,7 +522,7 @@ def value_after_a_restart() -> bytes | None:
     cluster.cut(first, last)
     cluster.connect(first, other)
     cluster.connect(other, first)
-    other.registers.run(b"k", READ_LATEST, (), heard, 3, other.bucket)
+    other.registers.run(b"k", Step(READ_LATEST), heard, 3, other.bucket)
     for _ in range(100):
         cluster.pass_time(10)
     return state(heard, 3)
@@ -558,7 +558,7 @@ def test_a_set_that_meets_the_first_linearizable_operation_takes_effect_once(see
     first, other = rng.choices(cluster.nodes, k=2)
     operations = [
         lambda: first.put(b"k", b"a", QUORUM, heard, 0),
-        lambda: other.registers.run(b"k", "put", (b"b", b"", 0, 0), heard, 1, other.bucket),
+        lambda: other.registers.run(b"k", Step("put", (b"b", b"", 0, 0)), heard, 1, other.bucket),
     ]
     rng.shuffle(operations)
     begins = {0: operations[0], rng.randrange(1, 12): operations[1]}
