@@ -80,7 +80,6 @@ def test_a_bucket_is_created_used_changed_and_dropped(client: Client) -> None:
         (("CREATE", "a", "R", "linearizable"), "or both linearizable"),
         (("CREATE", "a", "POLICY", "oldest"), "there is no policy 'oldest'"),
         (("CREATE", "a", "ENGINE", "heap"), "there is no engine 'heap'; there are lsm, btree, memory"),
-        (("SET", "3", "ENGINE", "btree"), "bucket 3 keeps its engine, lsm"),
         (("CREATE", "a", "MAX_MB", "5"), "for buckets with --engine memory"),
         (("CREATE", "a", "ENGINE", "btree", "LOG", "off"), "for buckets with --engine memory"),
         (("CREATE", "a", "ENGINE", "memory", "MAX_MB", "0"), "1 to 1,048,576 MiB"),

@@ -21,6 +21,8 @@ from tests.core.forms import both_forms as both_forms
 from tests.server.fake import Connection, FakeNode, request
 from tests.server.map_commands import random_hash_command, random_sorted_command
 
+from ringwise.core.operations.table import Step
+
 COMMANDS = 4000
 KEYS = [b"a", b"b", b"c", b"{a}1", b"Key", b"\xff\x00"]
 VALUES = [b"", b"1", b"two words", b"\r\n", b"\xff\xfe\x00", b"x" * 5000]
@@ -374,10 +376,21 @@ def test_the_same_batches_as_redis(redis: Path) -> None:
         theirs.close()
 
 
-@pytest.mark.parametrize("protocol", [2, 3])
-def test_the_same_replies_as_redis(redis: Path, protocol: int) -> None:
+class BesideOlderOwners(FakeNode):
+    """During an upgrade, it forwards single operations, and gets only records back."""
+
+    def __init__(self):
+        super().__init__()
+        self.topology.format = 10
+
+    def run(self, key, step, *rest):
+        super().run(key, Step(step.name, step.arguments()), *rest)
+
+
+@pytest.mark.parametrize(("protocol", "kind"), [(2, FakeNode), (3, FakeNode), (2, BesideOlderOwners)])
+def test_the_same_replies_as_redis(redis: Path, protocol: int, kind) -> None:
     rng = random.Random(protocol)
-    node = FakeNode()
+    node = kind()
     node.now.wall_ms = time.time_ns() // 1_000_000
     ours, theirs = Connection(node), RealRedis(redis)
     hello = request("HELLO", str(protocol))
