@@ -74,6 +74,7 @@ test:
 	$(PYTEST)
 
 long: $(VENV)/.test test-programs
+	@scripts/debian-packages libfaketime
 	$(PYTEST) --long
 
 bench: $(VENV)/.test

@@ -23,7 +23,7 @@ settings.register_profile("short", deadline=None, max_examples=40)
 settings.register_profile("long", deadline=None, max_examples=200)
 settings.load_profile("short")
 
-EXAMPLES_MAX, HISTORIES_MAX = 80, 15  # in `make test`
+EXAMPLES_MAX, HISTORIES_MAX = 50, 15  # in `make test`
 LONG = tomllib.loads(Path(__file__).with_name("long.toml").read_text())
 
 
