@@ -7,6 +7,7 @@ port as its lock. The process keeps that port bound, so the system ends the rese
 All ports are above those of `make up`, and below those that the system gives to outgoing connections.
 """
 
+import atexit
 import errno
 import random
 import socket
@@ -19,6 +20,7 @@ KINDS = range(0, 5000, 1000)  # clients, HTTP, peers, cluster clients, other dat
 BLOCKS = [band + first for band in range(FIRST, FIRST_LOCK, KINDS.stop) for first in range(0, KINDS.step, NODES)]
 
 _scopes = [ExitStack()]
+atexit.register(_scopes[0].close)
 
 
 def free_ports(offsets: Iterable[int] = (0,)) -> int:
