@@ -8,6 +8,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 
+from msgspec import structs
+
 from ringwise.core.cluster.bucket_rules import EVICTIONS, Settings, create
 from ringwise.core.coordinator import linearizable_keys
 from ringwise.core.data import indexed_collection
@@ -69,6 +71,7 @@ class MixedSimulation(Simulation):
         self._evicts = MEMORY in self._buckets and rng.random() < 0.5
         self._skew_ms = rng.choice((0, 0, 0, 300))
         self._backups = Backups(self.cluster, rng) if rng.random() < 0.25 else None
+        self._ordered = self._buckets[1:] if seed % 3 == 0 else []  # their conditions need no agreement
         self._keys: list[bytes] = []
 
     def run(self) -> None:
@@ -99,6 +102,7 @@ class MixedSimulation(Simulation):
         cache = Settings(engine=MEMORY, max_mb=1, eviction=rng.choice(EVICTIONS), log=rng.random() < 0.7)
         for name in self._buckets[1:]:
             settings = cache if name == MEMORY else Settings(engine=name)
+            settings = structs.replace(settings, conditions="ordered" if name in self._ordered else None)
             self.cluster.change_buckets(partial(create, name=name, settings=settings))
 
     def _work(self) -> None:
@@ -179,8 +183,8 @@ class MixedSimulation(Simulation):
             Nemesis(cluster, rng, False).begin(MemberChanges(cluster, rng, None).draw())
         buckets = [name for name in self._buckets if name != MEMORY]
         keys = [
-            plan_race(cluster, rng, rng.choice(buckets), KEYS + number, scheduler.now_ms + rng.uniform(0, RACE_MS))
-            for number in range(RACES)
+            plan_race(cluster, rng, bucket, number, bucket in self._ordered)
+            for number, bucket in enumerate(rng.choices(buckets, k=RACES), KEYS)
         ]
         scheduler.run(scheduler.now_ms + 2.5 * RACE_MS)
         for key in keys:
@@ -194,6 +198,7 @@ class MixedSimulation(Simulation):
             "eviction": self._evicts,
             f"{self.scenario.hints_max} hints": self.scenario.hints_max < KEYS,
             "collection": self.scenario.collection,
+            "ordered": self._ordered,
             "skew": self._skew_ms,
             "backup": self._backups,
         }

@@ -105,10 +105,12 @@ def plan_key(cluster: Cluster, rng: random.Random, bucket: str, number: int, at_
     return key
 
 
-def plan_race(cluster: Cluster, rng: random.Random, bucket: str, number: int, at_ms: float) -> bytes:
+def plan_race(cluster: Cluster, rng: random.Random, bucket: str, number: int, conditional: bool) -> bytes:
     """Draws a key, updates of it within some milliseconds through the nodes of one data centre, and a later read."""
     kind, datacenter = rng.choice(("string", "string", "set")), rng.choice(cluster.members).datacenter
     key = f"{bucket}:{kind}:{number}".encode()
+    at_ms = cluster.scheduler.now_ms + rng.uniform(0, RACE_MS)
+    commands = RACING[kind] + (("SETNX {}7",) * 3 if conditional and kind == "string" else ())
 
     def send(words: str) -> None:
         # A node that leaves ends its connections.
@@ -117,7 +119,7 @@ def plan_race(cluster: Cluster, rng: random.Random, bucket: str, number: int, at
             Pipeline(cluster, cluster.machine(rng.choice(names)), [(key, words, "default")])
 
     for step in range(rng.randint(3, 6)):
-        cluster.scheduler.at(at_ms + rng.expovariate(0.5), send, rng.choice(RACING[kind]).format(step + 1))
+        cluster.scheduler.at(at_ms + rng.expovariate(0.5), send, rng.choice(commands).format(step + 1))
     cluster.scheduler.at(at_ms + RACE_MS, send, READS[kind])
     return key
 

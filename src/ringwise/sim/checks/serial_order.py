@@ -40,6 +40,8 @@ def _run(state: Any, call: tuple[bytes, ...]) -> tuple[Any, Any]:
             return value, [b"OK", b"QUEUED", b"QUEUED", [state, b"OK"]]
         case b"WATCH", value:
             return value, [b"OK", state, b"OK", b"QUEUED", [b"OK"]]
+        case b"SETNX", value:
+            return state or value, int(state is None)
         case (b"GETDEL",):
             return None, state
         case (b"DEL",):
