@@ -10,17 +10,17 @@ import msgspec
 import pytest
 from tests.core.cluster import Cluster, Heard
 
-from ringwise.core.cluster.document import FORMAT, Document
-from ringwise.core.cluster.document_changes import flush
+from ringwise.core.cluster.document import FORMAT, BucketRules, Document
+from ringwise.core.cluster.document_changes import flush, with_rules
 from ringwise.core.cluster.paxos_messages import JoinRefused, Learn
 from ringwise.core.consistency import LINEARIZABLE
 from ringwise.core.data.versions import Write
-from ringwise.core.errors import Failure, OlderMembers, Refused
 from ringwise.core.node import Node
 from ringwise.core.peers.messages import NodeId, decode, encode
 from ringwise.wire.frame import FrameReader
 
-OLDER = 3  # the format of the version before
+OLDER = 10  # the format of the version before
+FIRST = 3  # that of the first release
 
 
 def document(node: Node) -> Document:
@@ -28,10 +28,10 @@ def document(node: Node) -> Document:
     return node.topology.document
 
 
-def older_cluster(count: int = 3) -> Cluster:
+def older_cluster(count: int = 3, its_format: int = OLDER) -> Cluster:
     """Nodes of this version with the topology of the version before. None has heard of the others' versions yet."""
     cluster = Cluster(count)
-    older = document(cluster.nodes[0]).successor(format=OLDER)
+    older = document(cluster.nodes[0]).successor(format=its_format)
     for node in cluster.nodes:
         other = next(other for other in cluster.nodes if other is not node)
         node.receive(cluster.links[node.id, other.id], Learn(older.encode()))
@@ -55,10 +55,10 @@ def answer_to(cluster: Cluster, request: Callable[[Callable[[Any], None]], None]
     return answers[0]
 
 
-def give_weight(cluster: Cluster) -> Document | Failure:
-    """A change of the members, which the version before does not know."""
-    answer: Document | Failure = answer_to(cluster, partial(cluster.nodes[0].set_weight, "n1", 2.0))
-    return answer
+def order_conditions(cluster: Cluster) -> Any:
+    """A rule that the version before does not know."""
+    change = partial(with_rules, changed=[BucketRules(1, conditions="ordered")])
+    return answer_to(cluster, lambda done: cluster.nodes[0].paxos.propose(change, done, cluster.now_ms))
 
 
 def formats(cluster: Cluster) -> set[int]:
@@ -69,13 +69,13 @@ def test_t6_a_change_waits_until_all_members_can_read_it() -> None:
     cluster = older_cluster()
     _, second, third = cluster.nodes
     greet(cluster, third, OLDER)
-    refusal = give_weight(cluster)
-    assert isinstance(refusal, Refused) and "upgrade and start n2, n3 first" in str(refusal)  # n2 was not heard yet
+    refusal = order_conditions(cluster)
+    assert "upgrade and start n2, n3 first" in refusal.reason  # n2 was not heard yet
 
     greet(cluster, cluster.nodes[0], FORMAT)
     greet(cluster, second, FORMAT)
-    refusal = give_weight(cluster)
-    assert isinstance(refusal, Refused) and "upgrade and start n3 first" in str(refusal)
+    refusal = order_conditions(cluster)
+    assert "upgrade and start n3 first" in refusal.reason
     assert answer_to(cluster, cluster.nodes[0].flush) is None  # the version before knows this change
     assert formats(cluster) == {OLDER}
 
@@ -83,19 +83,18 @@ def test_t6_a_change_waits_until_all_members_can_read_it() -> None:
     for _ in range(10):
         cluster.pass_time(50)
     assert formats(cluster) == {FORMAT}
-    assert isinstance(give_weight(cluster), Document)
+    assert isinstance(order_conditions(cluster), Document)
 
 
-def test_t6_linearizable_keys_wait_until_all_members_know_them() -> None:
-    cluster = older_cluster()
-    heard = Heard()
-    cluster.nodes[0].write(b"lock", Write(value=b"1"), LINEARIZABLE, heard, 0)
-    for node in cluster.nodes:
-        greet(cluster, node, FORMAT)
-    cluster.nodes[0].write(b"lock", Write(value=b"1"), LINEARIZABLE, heard, 1)
+@pytest.mark.parametrize("stored", [FIRST, 9])
+def test_t6_an_old_document_serves_after_a_full_stop_but_its_version_gets_no_link(stored: int) -> None:
+    cluster, heard = older_cluster(its_format=stored), Heard()
+    first, second, _ = cluster.nodes
+    assert "older version" in str(first.check_hello(msgspec.structs.replace(second.hello(), format=stored)))
+    first.write(b"lock", Write(value=b"1"), LINEARIZABLE, heard, 0)
     cluster.run()
-    assert [heard.outcomes[index][0] for index in (0, 1)] == ["failed", "stored"]
-    assert isinstance(heard.outcomes[0][1], OlderMembers)
+    assert heard.outcomes[0][0] == "stored"
+    assert answer_to(cluster, partial(first.set_weight, "n1", 2.0)).format == OLDER
 
 
 def test_t6_a_member_that_is_removed_needs_no_upgrade() -> None:
@@ -141,14 +140,14 @@ def test_t6_the_version_before_reads_new_fields_over_and_is_read_without_them() 
     read: FrameReader[HelloBefore] = FrameReader(msgspec.msgpack.Decoder(HelloBefore).decode)
     (before,) = read.feed(encode(hello))
     assert (before.node, before.peer_port, before.stamp) == (hello.node, hello.peer_port, hello.stamp)
-    assert decode(msgspec.msgpack.encode(before)) == msgspec.structs.replace(hello, format=OLDER)
+    assert decode(msgspec.msgpack.encode(before)) == msgspec.structs.replace(hello, format=FIRST)
 
 
 @pytest.mark.parametrize("fields", [8, 12])
 def test_t6_documents_of_earlier_formats_are_read(fields: int) -> None:
-    """They have fewer fields. A flush does not raise the format."""
+    """They have fewer fields. A change raises the format only to that of the version before."""
     present = msgspec.structs.replace(document(Cluster().nodes[0]), format=1)
     earlier = Document.decode(msgspec.msgpack.encode(msgspec.msgpack.decode(present.encode())[:fields]))
     assert earlier == present
     flushed = flush(earlier, 1)
-    assert (flushed.format, flushed.bucket(1).incarnation) == (1, 2)
+    assert (flushed.format, flushed.bucket(1).incarnation) == (OLDER, 2)

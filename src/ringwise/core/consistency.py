@@ -96,10 +96,6 @@ class Level(msgspec.Struct, frozen=True):
         sloppy = reads.sloppy and writes.sloppy
         return cls(reads.r, writes.w, reads.repair, name, sloppy, False, reads.read_scope, writes.write_scope)
 
-    @property
-    def counts_by_datacenter(self) -> bool:
-        return self.read_scope != EVERYWHERE or self.write_scope != EVERYWHERE
-
     def needed_reads(self, n: int) -> int:
         return needed(self.r, n)
 
@@ -130,4 +126,3 @@ LEVELS = {
     level.name.encode(): level
     for level in (ONE, QUORUM, ALL, STRONG, LINEARIZABLE, LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG, EACH_QUORUM)
 }
-DATACENTER_LEVELS = frozenset(level.name for level in LEVELS.values() if level.counts_by_datacenter)

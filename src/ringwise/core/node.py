@@ -17,7 +17,7 @@ from typing import Any, Protocol
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.document import FORMAT, Former, Member
+from ringwise.core.cluster.document import FORMAT, FORMAT_BEFORE, Former, Member
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.cluster.paxos import Paxos
 from ringwise.core.cluster.paxos_messages import PaxosMessage
@@ -400,7 +400,7 @@ class Node:
         document = self.topology.document
         if document is not None and hello.cluster and hello.cluster != document.cluster:
             return f"it belongs to another cluster ({hello.cluster.hex()}, this one is {document.cluster.hex()})"
-        if document is not None and hello.epoch and hello.format < document.format:
+        if document is not None and hello.epoch and hello.format < max(document.format, FORMAT_BEFORE):
             return "it runs an older version of ringwise, which cannot read the topology any more: upgrade it"
         self.topology.formats[hello.node] = hello.format
         self.paxos.observe_epoch(hello.node, hello.epoch, self.now.now_ms)

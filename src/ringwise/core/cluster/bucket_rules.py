@@ -19,7 +19,7 @@ import msgspec
 from msgspec import structs
 
 from ringwise.core.cluster.copies import Copies, copies_in, label_of, least_copies
-from ringwise.core.cluster.document import FORMAT_COPIES, FORMAT_OWN_SLOTS, NUMBERED_BUCKETS, BucketRules, Document
+from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules, Document
 from ringwise.core.cluster.document_changes import (
     ChangeRefused,
     change_members,
@@ -147,8 +147,7 @@ def _with_own_slots(document: Document, rules: BucketRules) -> Document:
     owners[first : first + OWN_SLOTS] = plan(members, rules.n, None, OWN_SLOTS)
     changed[first : first + OWN_SLOTS] = [document.epoch + 1] * OWN_SLOTS
     table = make_table(document.members, owners, changed)
-    following = structs.replace(with_rules(document, [rules]), table=table, own_named=named)
-    return structs.replace(following, format=max(following.format, FORMAT_OWN_SLOTS))
+    return structs.replace(with_rules(document, [rules]), table=table, own_named=named)
 
 
 def change(document: Document, label: str, settings: Settings, is_empty: bool = False) -> Document | None:
@@ -194,8 +193,7 @@ def _with_other_copies(document: Document, rules: BucketRules, changed: BucketRu
         with_settings(changed, Settings(n=min(rules.n, changed.n, key=least_copies)))
         before = {copies_decided_by(each.number): each.n for each in document.buckets}
         changes = {"buckets": following.buckets, "settled_copies": list(before.items())}
-        moving = change_members(document, document.members, **changes)
-        return structs.replace(moving, format=max(following.format, FORMAT_COPIES))
+        return change_members(document, document.members, format=following.format, **changes)
     return with_planned_table(structs.replace(following, epoch=document.epoch), document.members)
 
 

@@ -31,17 +31,7 @@ from ringwise.wire.frame import MALFORMED
 
 NodeId = bytes  # six random bytes: the identity of a data directory (T3)
 PreferenceList = tuple[NodeId, ...]  # the owners of a slot
-FORMAT_MOVES = 5  # members join, leave and get other weights while slots hold data (T4). No version had 4
-FORMAT_REGISTERS = 5  # keys can be linearizable (V10)
-FORMAT_OWN_SLOTS = 6  # buckets can have an N of their own
-FORMAT_ACCEPT = 6  # owners know the message `Accept` for linearizable keys
-FORMAT_COPIES = 7  # N can become smaller, and `abort` takes a change of N back
-FORMAT_PUT_UNLESS_SEEN = 7  # owners know this operation
-FORMAT_ACCEPT_FIRST = 7  # owners compare ordinary records before they accept the first states of keys together
-FORMAT_COMPARE = 8  # owners know the message `CompareStates`, and changes of large linearizable collections
-FORMAT_CACHE = 8  # buckets have `cache_ms`
-FORMAT_DATACENTERS = 9  # members are in several data centres (T7), with their levels and the message `RelayWrite`
-FORMAT_ENGINES = 10  # buckets can have the engines `btree` and `memory` (S6, S7)
+FORMAT_BEFORE = 10  # of the oldest version that runs beside this one. Stored documents may be older (T6)
 FORMAT_LATE_WRITES = 11  # registers merge ordinary states (V10), and a DEL that finds nothing leaves a tombstone (V5)
 FORMAT_STEPS = 11  # owners reserve keys, and run the commands of clients as steps (R11)
 FORMAT = 11  # the newest that this version can read
@@ -209,7 +199,7 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
     own_named: list[int] = []
     # While N changes: the number of each bucket with an N of its own, and this N before, to which `abort` returns.
     settled_copies: list[tuple[int, Copies]] = []
-    restoring: str = ""  # the backup from which this cluster is being filled (restoring.py); since format 10
+    restoring: str = ""  # the backup from which this cluster is being filled (restoring.py)
     # After the removal of a data centre: the owners that may have writes which too few of the others have (T7).
     survivors: list[NodeId] = []
 
@@ -245,6 +235,7 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
 
     def successor(self, **changes: Any) -> Document:
         """The document of the next epoch, with these fields changed."""
+        changes.setdefault("format", max(self.format, FORMAT_BEFORE))
         return msgspec.structs.replace(self, epoch=self.epoch + 1, **changes)
 
     @property

@@ -18,10 +18,7 @@ import msgspec
 from ringwise.core.cluster.copies import label_of
 from ringwise.core.cluster.document import (
     FORMAT,
-    FORMAT_CACHE,
-    FORMAT_DATACENTERS,
-    FORMAT_ENGINES,
-    FORMAT_MOVES,
+    FORMAT_BEFORE,
     FORMAT_STEPS,
     NODE_ID_BYTES,
     BucketRules,
@@ -38,8 +35,7 @@ from ringwise.core.cluster.document import (
 )
 from ringwise.core.cluster.placement import plan
 from ringwise.core.cluster.ring import OWN_SLOTS, SLOTS, own_range
-from ringwise.core.consistency import DATACENTER_LEVELS
-from ringwise.core.data.keys import FLUSHES_MASK, LSM
+from ringwise.core.data.keys import FLUSHES_MASK
 
 MEMBERS_MAX = 1024  # a document of 1,000 members has about 250 KB: frames and the state file are built for that
 FORMER_MAX = 256  # the document remembers so many former members, in 20 KB
@@ -102,8 +98,6 @@ def join(document: Document, member: Member) -> Document | None:
         if not member.dc and all(other.dc for other in members):  # it would get a copy of all data
             names = " or ".join(sorted({other.dc for other in members}))
             raise ChangeRefused(f"all members name their data centre: start this node with --datacenter {names}")
-        if member.dc:
-            document = msgspec.structs.replace(document, format=max(document.format, FORMAT_DATACENTERS))
         members.append(member)
         return change_members(document, members) if document.formed else with_planned_table(document, members)
     if old.dc != member.dc:
@@ -153,13 +147,7 @@ def next_incarnation(rules: BucketRules) -> BucketRules:
 def with_rules(document: Document, changed: Sequence[BucketRules]) -> Document:
     """The next document, with these rules of buckets."""
     rules = {each.number: each for each in (*document.buckets, *changed)}
-    least = FORMAT_CACHE if any(each.cache_ms for each in changed) else 0
-    if any(isinstance(each.n, dict) or {each.r, each.w} & DATACENTER_LEVELS for each in changed):
-        least = FORMAT_DATACENTERS
-    if any(each.engine != LSM for each in changed):
-        least = FORMAT_ENGINES
-    if any(each.conditions != "agreed" or each.remade for each in changed):
-        least = FORMAT_STEPS
+    least = FORMAT_STEPS if any(each.conditions != "agreed" or each.remade for each in changed) else FORMAT_BEFORE
     return document.successor(format=max(document.format, least), buckets=[rules[number] for number in sorted(rules)])
 
 
@@ -269,8 +257,7 @@ def _check(member: Member) -> None:
 def change_members(document: Document, members: list[Member], **changes: Any) -> Document:
     """The next document of a formed cluster, with other members or weights. The slots follow by moves (slot_moves.py)."""
     settled = document.settled or [(member.id, member.weight) for member in document.members]
-    least = max(document.format, FORMAT_MOVES)
-    return document.successor(format=least, members=members, settled=settled, unplanned=True, **changes)
+    return document.successor(members=members, settled=settled, unplanned=True, **changes)
 
 
 def with_planned_table(document: Document, members: list[Member]) -> Document:

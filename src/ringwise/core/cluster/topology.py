@@ -15,6 +15,7 @@ import msgspec
 
 from ringwise.core.cluster.document import (
     COPYING,
+    FORMAT_BEFORE,
     PLANNED,
     REPLACED,
     Changes,
@@ -27,7 +28,7 @@ from ringwise.core.cluster.document import (
 )
 from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS
 from ringwise.core.consistency import EACH, EVERYWHERE, LOCAL, MAJORITY, needed
-from ringwise.core.errors import NotReady, OlderMembers, Replaced
+from ringwise.core.errors import NotReady, Replaced
 
 
 class Replicas(msgspec.Struct, frozen=True):
@@ -241,16 +242,10 @@ class Topology:
 
         All members can read the present document. No more is known of a member that was down since this node started.
         """
-        known = self.document.format if self.document is not None else 0
+        known = max(self.format, FORMAT_BEFORE)
         former = {each.id for each in document.former}
         members = [member for member in document.members if member.id not in former]
         return [member.name for member in members if self.formats.get(member.id, known) < needed]
-
-    def check_format(self, needed: int) -> None:
-        """Raises OlderMembers if a member may not know what came with this format (T6)."""
-        document = self.document
-        if document is not None and document.format < needed and (older := self.older_members(document, needed)):
-            raise OlderMembers(older)
 
     def install(self, document: Document) -> bool:
         """Puts a decided document in force. False if it is not newer, or belongs to another cluster."""

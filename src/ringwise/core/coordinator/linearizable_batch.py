@@ -15,7 +15,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
-from ringwise.core.cluster.document import FORMAT_ACCEPT, FORMAT_ACCEPT_FIRST, FORMAT_COMPARE
 from ringwise.core.cluster.topology import Replicas
 from ringwise.core.coordinator.linearizable_rounds import PendingKey, Proposer, Round
 from ringwise.core.data import record as records
@@ -83,15 +82,13 @@ class AcceptBatches(NodeProtocol):
     def add(self, key: PendingKey, question: Question, record: bytes) -> bool:
         """Begins a round that replaces this record. Returns False if the question has to go alone."""
         number = self._topology.owner_set[key.slot]
-        replicas, document = self._topology.sets[number], self._topology.document
-        fast = is_fast(question.ballot)
-        least = FORMAT_ACCEPT_FIRST if fast else FORMAT_ACCEPT
-        if replicas.special or document is None or document.format < least:
+        replicas, fast = self._topology.sets[number], is_fast(question.ballot)
+        if replicas.special:
             return False
         base = records.encoded(record) if fast else b""
         new_record = registers.encode(question.next_ballot, question.ballot, question.state or b"", base)
         sent = new_record
-        if type(new_record) is not bytes and document.format >= FORMAT_COMPARE:
+        if type(new_record) is not bytes:
             sent = register_changes.change(record, new_record) or new_record
         size = records.size_of(sent)
         if size > SMALL_BYTES:

@@ -29,7 +29,6 @@ from math import inf
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.document import FORMAT_REGISTERS
 from ringwise.core.cluster.first_live_owner import is_first
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.consistency import EACH, EVERYWHERE, LINEARIZABLE, MAJORITY
@@ -149,7 +148,6 @@ class Registers(NodeProtocol):
             return
         try:
             topology.check_member(self._peers.me)
-            topology.check_format(FORMAT_REGISTERS)
             bucket.check()
         except Failure as error:
             sink.failed(index, error)

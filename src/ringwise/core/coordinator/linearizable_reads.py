@@ -16,7 +16,6 @@ from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from ringwise.core.cluster.document import FORMAT_COMPARE
 from ringwise.core.cluster.topology import Replicas
 from ringwise.core.data import register as registers
 from ringwise.core.data.keys import BUCKET_BYTES
@@ -77,11 +76,9 @@ class AgreedReads(NodeProtocol):
         """Reads a key for which this owner has `record`. Returns False if only the proposer can tell."""
         topology = self._topology
         number = topology.owner_set[slot]
-        replicas, document = topology.sets[number], topology.document
+        replicas = topology.sets[number]
         accepted = registers.ballots_in(record)[BALLOT_BYTES:]
-        if document is None or document.format < FORMAT_COMPARE or replicas.special:
-            return False
-        if accepted == NO_BALLOT or self._acceptor.is_unsynced(rkey):
+        if replicas.special or accepted == NO_BALLOT or self._acceptor.is_unsynced(rkey):
             return False
         need = votes_needed(accepted, len(replicas.owners))
         place = number, rkey[:BUCKET_BYTES], need
