@@ -1,5 +1,8 @@
 """Operations with their arguments, as values that a test can draw and apply to a record."""
 
+from contextlib import contextmanager
+from unittest.mock import patch
+
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import BucketRules
 from ringwise.core.data import versions
@@ -15,6 +18,13 @@ BUCKET = Bucket(BucketRules())
 class Stopped(HybridClock):
     def issue(self):
         return self.last
+
+
+@contextmanager
+def without_origins():
+    """For models of the tags alone, which are all that the contributions of earlier releases have."""
+    with patch.object(Draft, "origin", lambda *_: 0):
+        yield
 
 
 class Change:

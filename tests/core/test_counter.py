@@ -9,7 +9,7 @@ from itertools import pairwise, permutations
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.core.changes import Change, Expire, Increment
+from tests.core.changes import Change, Expire, Increment, without_origins
 
 from ringwise.core.data import counter as counters
 from ringwise.core.data import record, versions
@@ -133,6 +133,7 @@ STEPS = st.lists(st.tuples(KINDS, NODES, st.integers(0, 5)), min_size=5, max_siz
 
 @settings(max_examples=400)
 @given(STEPS)
+@without_origins()
 def test_a_counter_is_its_base_and_every_increment_that_had_seen_it(
     steps: list[tuple[str, int, int]],
 ) -> None:

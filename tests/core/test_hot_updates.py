@@ -16,6 +16,7 @@ from ringwise.core.coordinator.write_quorum import WriteQuorum
 from ringwise.core.data import versions
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.or_map import score_bytes
+from ringwise.core.data.record import encoded
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import NodeId
 from ringwise.server.commands.table import TABLE
@@ -189,7 +190,7 @@ def chunks(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 def fits(cluster: Cluster, chunks: list[int]) -> bool:
     """B3: whether each chunk fits into a frame, or has a single record that is larger."""
-    largest = max(len(record) for record in cluster.stores[0].records.values())
+    largest = max(len(encoded(record)) for record in cluster.stores[0].records.values())
     return max(chunks) <= max(cluster.nodes[0].config.frame_bytes_max, largest) + 1000
 
 

@@ -37,7 +37,7 @@ from ringwise.core.data.collection_supplement import supplement
 from ringwise.core.data.counter import is_value
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.hyperloglog import ESTIMATE
-from ringwise.core.data.indexed_collection import IndexedCollection
+from ringwise.core.data.indexed_collection import IndexedCollection, with_confirmation
 from ringwise.core.data.or_map import HASH, SORTED
 from ringwise.core.data.sorted_index import SortedIndex
 from ringwise.core.data.sorted_ranges import LEX, RANK, SCORE, Range, ranked
@@ -401,7 +401,7 @@ def test_a_write_that_changes_nothing_sends_what_it_found() -> None:
     """Its owners are to have it, as after any write; but not all the rest."""
     node = large()
     before = node.state
-    change(node, AddMembers((b"member-7", b"member-8"), MEGABYTE))
+    node.state = with_confirmation(before, (b"member-7", b"member-8"))
     assert node.state == before
     base, wire = collection_sync.as_sent(before[:8], node.state)
     assert base == before[:8] + b"\1" and len(wire) < 200
@@ -424,7 +424,7 @@ def test_what_is_found_there_is_sent_though_the_read_brought_news() -> None:
     change(b, AddMembers((b"n",), MEGABYTE))
     held = a.state
     a.merge(b.state)
-    change(a, AddMembers((b"x",), MEGABYTE))
+    a.state = with_confirmation(a.state, [b"x"])
     assert sent_members(collection_sync.as_sent(held[:8], a.state)[1]) == {b"x", b"n"}
     assert b"x" in (
         versions.members(versions.merge(start, collection_sync.as_sent(held[:8], a.state)[1]), NOW_MS) or ()
@@ -444,7 +444,7 @@ def test_of_members_some_of_which_are_new_all_are_sent() -> None:
         change(node, fill)
         before = node.state
         change(node, change_of)
-        wire = collection_sync.as_sent(before[:8], node.state)[1]
+        wire = collection_sync.as_sent(before[:8], with_confirmation(node.state, [b"x"]))[1]
         assert deltas.is_delta(wire) and len(deltas.decode_delta(wire).siblings) == 2
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from dataclasses import dataclass
 from decimal import Decimal
 from itertools import permutations
@@ -23,6 +24,7 @@ from tests.core.changes import (
     SetFields,
     SetScores,
     StoreAll,
+    without_origins,
 )
 from tests.core.forms import both_forms as both_forms
 from tests.core.test_counter import NOW_MS, Replica, meet, merge_keeps_its_laws, replicas
@@ -41,6 +43,7 @@ from ringwise.core.errors import (
     WrongType,
 )
 from ringwise.core.operations.draft import GT, LT, NX, XX
+from ringwise.core.operations.strings import delete
 from ringwise.core.operations.table import OPERATIONS
 
 MEGABYTE = 1 << 20
@@ -196,6 +199,7 @@ STEPS = st.lists(
 @BOTH
 @settings(max_examples=300, deadline=None)
 @given(STEPS)
+@without_origins()
 def test_a_field_is_its_newest_value_and_all_that_was_added_to_it(
     kind: type[Hash], steps: list[tuple[str, int, int]]
 ) -> None:
@@ -216,6 +220,33 @@ def test_a_field_is_its_newest_value_and_all_that_was_added_to_it(
     everything = frozenset().union(*(node.known for node in nodes))
     assert {node.state for node in nodes} == {nodes[0].state}
     assert kind.shown(nodes[0]) == model.shown(everything)
+
+
+@pytest.mark.parametrize("kind", [None, Hash, Sorted])
+def test_a_counter_has_no_increment_from_before_the_last_del_and_all_that_began_after_it(kind):
+    """Each increment adds a bit of its own. States arrive late, twice, never or out of order. A DEL that has replied 0 may count
+    as earlier than a whole counter."""
+
+    def shown(node):
+        return int(kind.shown(node).get(b"f", 0) if kind else node.value() or 0)
+
+    for seed in range(300):
+        rng, nodes, sent, deleted, gone, due = random.Random(seed), replicas(), [b""], 0, 0, 0
+        for time in range(1, 20):
+            node, what = rng.choice(nodes), rng.choice(["add", "add", "take", "take", "del"])
+            node.stamp = 100 * time
+            if what == "take":
+                node.merge(rng.choice(sent[-5:]))
+            elif what == "del":
+                change(node, deletion := Change(delete))
+                deleted, due = (1 << time) - 1, 0
+                gone = deleted if deletion.result else 0
+            else:
+                kind.add(node, b"f", 1 << time) if kind else node.incr(1 << time)
+                due |= 0 if shown(node) & deleted else 1 << time
+            sent.append(node.state)
+        meet(*nodes)
+        assert (shown(nodes[0]) & due, shown(nodes[0]) & gone) == (due, 0), seed
 
 
 def _step(kind: type[Hash], model: Model, node: Replica, what: str, name: bytes, number: int) -> None:

@@ -16,7 +16,7 @@ from ringwise.core.config import NodeConfig
 from ringwise.core.data import versions
 from ringwise.core.data.collection_sync import as_sent, stub
 from ringwise.core.data.dots import DotSource
-from ringwise.core.data.indexed_collection import IndexedCollection, index_state, is_excerpt
+from ringwise.core.data.indexed_collection import IndexedCollection, index_state, is_excerpt, with_confirmation
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.data.or_set import MEMBER
 from ringwise.core.data.record import Record, Sibling, encoded
@@ -443,7 +443,7 @@ def test_v5_an_excerpt_without_news_is_not_shadowed() -> None:
         owner = Owner()
         values = [DotSource(by, b"inc1").put(b"", by, 1) for by in (b"first ", b"second")]
         held = versions.merge(added(added(b"", b"m"), b"n"), versions.merge(*values))
-        excerpt = as_sent(held[:8], RemoveMembers((b"x",)).apply(DotSource(b"writer", b"inc1"), held, 9, 0))[1]
+        excerpt = as_sent(held[:8], with_confirmation(held, [b"x"]))[1]
         assert is_excerpt(excerpt)
         owner.store.records[RKEYS[0]] = held
         assert owner.answers(owner.write([excerpt, *VALUES[1:]], bases=[held[:8] + b"\1", b"", b""])) == [
@@ -471,7 +471,7 @@ def test_s2_news_from_an_excerpt_is_logged_as_a_state() -> None:
         owner = Owner()
         held = added(b"", b"m", b"n")
         removed = RemoveMembers((b"m",)).apply(DotSource(b"writer", b"inc1", 9), held, 9, 0)
-        again = RemoveMembers((b"m",)).apply(DotSource(b"writer", b"inc1", 9), removed, 10, 0)
+        again = with_confirmation(removed, [b"m"])
         excerpt = as_sent(removed[:8], again)[1]
         assert is_excerpt(excerpt)
         more = added(held, b"o", by=b"others")

@@ -1,4 +1,4 @@
-"""Commands that name very many members are done in parts (server/member_changes.py)."""
+"""Commands that name very many members are done in parts (server/run.py)."""
 
 from __future__ import annotations
 

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from ringwise.core.data.or_set import mark_value, deleted_below
-import random
+from random import Random
 
 from ringwise.core.data import versions
-from ringwise.core.data.or_set import MARK, MEMBER, Members
+from ringwise.core.data.or_set import MARK, MEMBER, Members, deleted_below, mark_value
 from ringwise.core.errors import WrongType
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.strings import delete
@@ -43,7 +42,7 @@ def set_remove(draft: Draft, *members: bytes) -> int:
 def set_pop(draft: Draft, count: int, seed: int) -> list[bytes]:
     """Removes members by chance, and returns them. With the same seed, every node chooses the same ones."""
     members = sorted(_members(draft).by_name)
-    chosen = random.Random(seed).sample(members, min(count, len(members)))
+    chosen = Random(seed).sample(members, min(count, len(members)))
     set_remove(draft, *chosen)
     return chosen
 
