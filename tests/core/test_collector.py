@@ -94,6 +94,22 @@ def test_a_tombstone_is_dropped_by_all_owners() -> None:
     assert not any(any(store.tree.roots) for store in cluster.stores)  # and from the Merkle trees
 
 
+def test_a_tombstone_stays_if_an_owner_without_it_gets_the_old_value_after_the_check(monkeypatch):
+    cluster = cluster_of()
+    old, first = set_and_delete(cluster), first_of(cluster)
+    store = next(node.store for node in cluster.nodes if node is not first)
+    store.put(slot_of(b"k"), ROW, store.records[ROW][:8], b"")
+    wait = first.tombstones._wait_for_quiescence
+
+    def hint_arrives():
+        store.put(slot_of(b"k"), ROW, b"", old)
+        wait()
+
+    monkeypatch.setattr(first.tombstones, "_wait_for_quiescence", hint_arrives)
+    until(cluster, lambda: first.tombstones.rounds)
+    assert old in held(cluster) and all(held(cluster))
+
+
 def test_an_expired_value_is_dropped_too() -> None:
     cluster, heard = cluster_of(), Heard()
     expiry_ms = cluster.wall_ms + 1_000

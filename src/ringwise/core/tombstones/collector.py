@@ -5,6 +5,7 @@ The first owner of a slot searches it for dead records, and removes a few thousa
     CHECK     all N owners have exactly this record on their disks, or none    no owner can bring back an old value
     QUIESCE   this node notes a stamp, and every member answers when all       nor can a node that has read the old value,
               that it had under way at that time has ended                     has a hint for it, or was about to write it
+    CHECK     again                                                            an owner without a record may have got it since
     DROP      the owners drop the record, if it is still the same, and         nor can a frame that was long on its way
               refuse frames from before the stamp
 
@@ -21,7 +22,7 @@ no disk: a frame from before it can only come on a connection from before a rest
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import partial
@@ -78,10 +79,7 @@ class Candidate:
 
     record: DeadRecord
     owners: tuple[NodeId, ...]
-    unconfirmed: set[NodeId] = field(init=False)  # owners that have not agreed yet
-
-    def __post_init__(self) -> None:
-        self.unconfirmed = set(self.owners)
+    unconfirmed: set[NodeId] = field(default_factory=set)  # owners that have not agreed yet
 
 
 class TombstoneCollector(NodeProtocol):
@@ -113,6 +111,7 @@ class TombstoneCollector(NodeProtocol):
         self._step = Step.IDLE
         self._number = 0  # of the round: late answers to an earlier one are ignored
         self._candidates: dict[DeadRecord, Candidate] = {}
+        self._after_check: Callable[[], None] = self._wait_for_quiescence
         self._epoch = 0
         self._stamp = 0
         self._deadline_ms = 0.0
@@ -219,6 +218,12 @@ class TombstoneCollector(NodeProtocol):
         self._number += 1
         self._epoch = topology.epoch
         self._candidates, self._next = self._next, {}
+        self._check(self._wait_for_quiescence)
+
+    def _check(self, then: Callable[[], None]) -> None:
+        self._after_check = then
+        for candidate in self._candidates.values():
+            candidate.unconfirmed = set(candidate.owners)
         self._enter(Step.CHECK)
         for owner in self._owners():
             self._queue(owner)
@@ -291,12 +296,12 @@ class TombstoneCollector(NodeProtocol):
                 candidates[position].unconfirmed.discard(owner)
         if not (self._asked or self._to_send):
             self._candidates = {record: each for record, each in self._candidates.items() if not each.unconfirmed}
-            self._wait_for_quiescence()
+            if self._candidates:
+                self._after_check()
+            else:
+                self._end(succeeded=True)
 
     def _wait_for_quiescence(self) -> None:
-        if not self._candidates:
-            self._end(succeeded=True)
-            return
         self._enter(Step.QUIESCE)
         self._clock.last = self._stamp = self._clock.last + 1
         self._not_quiescent = set(self._topology.members)
@@ -313,7 +318,7 @@ class TombstoneCollector(NodeProtocol):
         if number == self._number and self._step is Step.QUIESCE:
             self._not_quiescent.discard(member)
             if not self._not_quiescent:
-                self._drop()
+                self._check(self._drop)
 
     def _drop(self) -> None:
         """Has the records dropped, by this node last: so it finds a record again if another owner does not get the frame."""
