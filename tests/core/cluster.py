@@ -156,6 +156,9 @@ class DictStore:
     def set_memory_buckets(self, rules: object, fresh: object) -> None:
         """This store has no limit: it evicts the `victims`."""
 
+    def spill(self, slot, rkey):
+        """The record stays where it is."""
+
     def victim(self) -> tuple[int, bytes, bytes] | None:
         while self.victims:
             if self.records.get(rkey := self.victims.pop()):

@@ -11,7 +11,7 @@ from tests.core.moves import FORGETFUL, KEY, NEW, OLD, SLOT, Moves
 from tests.core.test_replace import FAST
 
 from ringwise.core.cluster import bucket_rules
-from ringwise.core.consistency import ALL, LOCAL_QUORUM, QUORUM, Level
+from ringwise.core.consistency import ALL, LINEARIZABLE, LOCAL_QUORUM, QUORUM, Level
 from ringwise.core.data import versions
 from ringwise.core.data.record import alarms
 from ringwise.core.node import BucketView, Node
@@ -78,7 +78,7 @@ def test_a_deletion_reaches_the_last_copy(last: int, is_down: bool) -> None:
 
 
 def test_an_owner_that_missed_a_write_evicts_its_old_value_if_the_new_one_is_evicted() -> None:
-    cache = Cache()
+    cache = Cache(3)
     a, b, c = cache.owners
     cache.set(a, OLD)
     cache.split(c)
@@ -192,6 +192,33 @@ def test_repair_finds_an_old_copy_whose_hint_was_lost():
     b.repair.begin()
     cache.until(lambda: not b.repair.running)
     assert NEW in c.store.find(SLOT, cache.rkey) and b.repair.tally.differing == 1
+
+
+def test_repair_evicts_an_old_copy_if_the_hint_is_lost_and_the_write_evicted():
+    cache = Cache(3)
+    a, b, c = cache.owners
+    cache.set(a, OLD)
+    old = cache.read(a)
+    cache.set(a, NEW)
+    cache.read(a)
+    c.store.put(SLOT, cache.rkey, c.store.find(SLOT, cache.rkey)[:8], old)
+    cache.evict(a, b)
+    c.repair.begin()
+    cache.until(lambda: not c.repair.running)
+    assert not cache.holders()
+
+
+def test_a_fallback_node_does_not_evict_a_late_write():
+    cache = Cache(5)
+    cache.view(cache.owners[0]).put(KEY, OLD, LINEARIZABLE, heard := Heard(), 0)
+    assert cache.is_acknowledged(heard)
+    cache.split(*cache.others)
+    cache.pass_time(10)
+    cache.set(cache.others[0], NEW)
+    cache.evict(*cache.others)
+    cache.heal()
+    cache.until(cache.is_quiescent)
+    assert versions.value_of(cache.read(cache.owners[0]), cache.wall_ms) == NEW
 
 
 def test_a_late_hint_does_not_bring_back_what_an_evicted_write_has_replaced():

@@ -27,7 +27,7 @@ from ringwise.core.cluster.document import Document, NodeId, TopologyDamaged
 from ringwise.core.cluster.topology import Replicas, Topology
 from ringwise.core.consistency import EACH
 from ringwise.core.data import register, versions
-from ringwise.core.data.keys import BUCKET_BYTES, MEMORY, BucketIncarnation
+from ringwise.core.data.keys import BUCKET_BYTES, MEMORY, BucketIncarnation, is_memory_row
 from ringwise.core.data.record import CHECKSUM_BYTES, UNDECODABLE, encoded, with_checksum
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engines import Engines
@@ -248,6 +248,9 @@ class Backup:
 
         for (slot, rkey), rows in groupby(heapq.merge(*map(rows_of, self.snapshots)), itemgetter(1, 2)):
             copies = {node: record for _, _, _, node, record in rows}
+            is_cached = is_memory_row(rkey) and not any(map(register.is_register, copies.values()))
+            if is_cached and topology.may_be_alone(slot, self.snapshots.keys() - copies.keys()):
+                continue  # S7: the others may have evicted a later write
             if record := merge_copies(copies, topology.sets[topology.owner_set[slot]], self.snapshots):
                 yield slot, rkey, record
 

@@ -114,6 +114,11 @@ class MemoryBucket:
             self.entries[entry.index] = last
             last.index = entry.index
 
+    def spill(self, slot: int, rkey: bytes) -> None:
+        """An entry becomes an ordinary row of the store."""
+        self.remove(self._shards[slot % SHARDS][rkey])
+        self.has_other_rows[slot] = True
+
     def victim(self) -> tuple[int, bytes, bytes] | None:
         """(slot, row key, record) of the next entry to evict; None if the bucket is within its limit."""
         if self.size_bytes <= self.rules.max_mb << 20:

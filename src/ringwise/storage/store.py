@@ -322,6 +322,10 @@ class Store:
                 return victim
         return None
 
+    def spill(self, slot: int, rkey: bytes) -> None:
+        """Leaves a victim to the disk, in place of evicting it."""
+        self._memory_buckets[rkey[:BUCKET_BYTES]].spill(slot, rkey)
+
     def checkpoint(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         """Flushes all writes so far. Then a worker runs `job`, while no other flush begins. `then` gets its result, its
         exception, or that of the flush."""

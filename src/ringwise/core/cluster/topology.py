@@ -181,6 +181,11 @@ class Topology:
         """The replicas in each data centre that has owners."""
         return [self.part(replicas, name) for name in sorted({self.datacenter_of[owner] for owner in replicas.owners})]
 
+    def may_be_alone(self, slot: int, nodes: Container[NodeId]) -> bool:
+        """Whether these nodes are a majority of the owners in a data centre, so that no other one need have a write."""
+        scope = self.in_scope(self.owner_set[slot], EACH)
+        return any(part.is_majority(nodes) for part in scope.parts or [scope])
+
     def part(self, replicas: Replicas, datacenter: str) -> Replicas:
         """The replicas in one data centre. A slot never moves from one data centre to another in one step (T7)."""
         here = {node for node in replicas.writers if self.datacenter_of[node] == datacenter}

@@ -28,6 +28,7 @@ from collections.abc import Callable
 
 from ringwise.core.cluster.document import FORMAT_LATE_WRITES
 from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END
+from ringwise.core.data.register import is_register
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId
@@ -56,6 +57,7 @@ class PeerRepair(NodeProtocol):
         self._responder = repair.responder
         self._tally = repair.tally
         self._slot = repair.slot
+        self._peer_lacks = repair.peer_lacks
         self._done = repair.end_peer
         self._epoch = self._topology.epoch
         self._comparison = Comparison(shared, repair.responder, link.peer, self)
@@ -169,6 +171,8 @@ class PeerRepair(NodeProtocol):
     def keys_compared(self, differing: list[DifferingKey], _listed: int, rest: tuple[int, int] | None) -> None:
         for key in differing:
             self.exchange.add(key)
+            if self._is_at_caches and not key.remote:
+                self._peer_lacks(self.link.peer, key)
         if self._is_at_caches:
             self._caches = rest
         elif rest is not None:
@@ -204,6 +208,7 @@ class AntiEntropy(NodeProtocol):
         self.slot: int | None = None  # the only one that this round compares
         self._waiting: list[NodeId] = []  # peers that the round has still to come to
         self._current: PeerRepair | None = None
+        self._lacking: dict[bytes, tuple[NodeId, ...]] = {}  # by digest of a cached record: peers without its key
 
     def begin(self, slot: int | None = None) -> None:
         """Begins a round now, of all slots or of one. It takes the place of a round that is under way."""
@@ -212,6 +217,7 @@ class AntiEntropy(NodeProtocol):
 
     def _begin_round(self, slot: int | None = None) -> None:
         self._close_current()
+        self._lacking.clear()
         self.slot = slot
         me, bootstrapping = self._peers.me, self._topology.bootstrapping  # these get their data in another way (T4)
         self._waiting = [] if me in bootstrapping else sorted(self._topology.members.keys() - bootstrapping - {me})
@@ -276,6 +282,14 @@ class AntiEntropy(NodeProtocol):
             self._current.close()
             self._current = None
 
+    def peer_lacks(self, peer: NodeId, key: DifferingKey) -> None:
+        """Evicts a cached key that a quorum of owners lacks. They may have evicted a later write, and lost its hint (S7)."""
+        lacking = self._lacking[key.local] = (*self._lacking.get(key.local, ()), peer)
+        if self._topology.may_be_alone(key.slot, lacking):
+            record = self._store.find(key.slot, key.rkey)
+            if record and record[: messages.DIGEST_BYTES] == key.local and not is_register(record):
+                self._chunks.append(messages.encode_rows([self.eviction.evict(key.slot, key.rkey, record)]))
+
     def end_peer(self, completed: bool) -> None:
         """The comparison with a peer is complete, or has ended early."""
         self._close_current()
@@ -284,6 +298,7 @@ class AntiEntropy(NodeProtocol):
             self._end_round()
 
     def _end_round(self) -> None:
+        self._lacking.clear()
         self.tally.rounds += 1
         self._schedule()
 

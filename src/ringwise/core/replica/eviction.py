@@ -87,12 +87,13 @@ class Eviction(NodeProtocol):
     def _evict_page(self, stale: _StaleSlot, page: list[tuple[bytes, bytes]] | None, end: int) -> None:
         if page is None or self._store.failed:
             return  # the sender of the hint asks again
-        for rkey in [rkey for rkey, _ in page if rkey.startswith(stale.prefix)]:
+        for at, rkey in [(at, rkey) for at, (rkey, _) in enumerate(page) if rkey.startswith(stale.prefix)]:
             record = self._store.find(stale.slot, rkey)
-            if record is None:  # after a start
-                self._loader.load(stale.slot, rkey, lambda: None, lambda _error: None)
-                end = stale.position
-            elif record and not is_register(record):
+            if record is None:  # after a start, or a register. The cache need not hold two of them at once
+                rest = partial(self._evict_page, stale, page[at:], end)
+                self._loader.load(stale.slot, rkey, rest, lambda _error: None)
+                return
+            if record and not is_register(record):
                 self._chunks.append(encode_rows([self.evict(stale.slot, rkey, record)]))
         stale.position = end
         if end >> POSITION_BITS == stale.slot:
@@ -113,9 +114,13 @@ class Eviction(NodeProtocol):
         store, rows = self._store, list[Row]()
         keys = store.memory_keys
         allowed = 0 if store.failed else EVICTIONS_MAX + max(0, keys - self._keys)
-        while len(rows) < allowed and (victim := store.victim()):
-            rows.append(self.evict(*victim))
-        self._keys = keys - len(rows)
+        while allowed and (victim := store.victim()):
+            allowed, keys = allowed - 1, keys - 1
+            if self._topology.stores(self._peers.me, victim[0]):
+                rows.append(self.evict(*victim))
+            else:  # it may be a late write to a linearizable key, whose owners cannot evict the old value (V10)
+                store.spill(*victim[:2])
+        self._keys = keys
         if not rows:
             return
         self.evicted += len(rows)

@@ -131,6 +131,9 @@ class Store(Protocol):
     def memory_keys(self) -> int:
         """The number of keys in `memory` buckets."""
 
+    def spill(self, slot: int, rkey: bytes) -> None:
+        """Leaves a victim to the disk, in place of evicting it."""
+
     def victim(self) -> tuple[int, bytes, bytes] | None:
         """(slot, row key, record) that should be evicted next; None if all `memory` buckets are within their limits."""
 
