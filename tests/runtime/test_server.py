@@ -73,7 +73,6 @@ class Echo:
 
 @pytest.fixture(autouse=True)
 def sessions(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server_module, "Session", Echo)
     monkeypatch.setattr(Echo, "created", [])
 
 
@@ -98,7 +97,7 @@ def serving(
         node = FakeNode()
         turn = Turn(loop, node, node, lambda: None, lambda _: None)
         server = ClientServer(loop, turn, cast(Any, node), clients or Clients(), congested, tls)
-        await server.listen("127.0.0.1", 0)
+        await server.listen("127.0.0.1", 0, kind=Echo)
         (listener,) = server._listeners
         try:
             await scenario(Served(server, Echo.created, listener.getsockname()[1], node.conditions))
