@@ -49,7 +49,7 @@ class _Sum:
         draft.write_each(
             [(CONTRIBUTION, value.tag + amount_text(total))],
             replaced,
-            origin=draft.origin(value.base, value.contributions),
+            origin=draft.origin(actor, value.base, value.contributions),
         )
 
 
@@ -83,7 +83,7 @@ def increment_once(draft: Draft, amount: int, session: bytes, counter: int) -> b
     checked_sum(value, amount)
     total = amount + sum(int(amount_in(each.value)) for each in value.contributions if each.actor == actor)
     replaced = [each for each in siblings if each.actor == actor] + _leftovers(siblings, value, draft.wall_ms)
-    origin = draft.origin(value.base, value.contributions)
+    origin = draft.origin(actor, value.base, value.contributions)
     stamp = stamp_above(versions.max_stamp(record), draft.clock.issue())
     version = Sibling(actor, counter, stamp, 0, origin, CONTRIBUTION, False, value.tag + b"%d" % total)
     draft.record = versions.with_session_version(record, version, covering(replaced))

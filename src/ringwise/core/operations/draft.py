@@ -107,10 +107,11 @@ class Draft:
             raise CollectionTooLarge(size, bytes_max, noun)
         self._record = record
 
-    def origin(self, base: Sibling | None, counted: Sequence[Sibling]) -> int:
-        """Of a new contribution to a counter (V9)."""
-        has_none = (base is not None and not base.tombstone) or self.format < FORMAT_LATE_WRITES
-        return 0 if has_none else min([each.flags for each in counted]) if counted else self.clock.issue()
+    def origin(self, actor: bytes, base: Sibling | None, counted: Sequence[Sibling]) -> int:
+        """Of an actor's next contribution to a counter (V9): that of its last one, or the latest of the others."""
+        if (base is not None and not base.tombstone) or self.format < FORMAT_LATE_WRITES:
+            return 0
+        return max([(each.actor == actor, each.flags) for each in counted])[1] if counted else self.clock.issue()
 
     def expire(self, expiry_ms: int) -> None:
         """A new expiry in the place of the others (V7). 0: never."""

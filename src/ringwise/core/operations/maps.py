@@ -96,12 +96,12 @@ def _contribute(
 ) -> None:
     """Writes this actor's contribution to a field. It replaces the last ones, whose amounts `total` adds to the new one."""
     field, kind = fields.of(name), fields.kind
-    own = field.of_actor(draft.dots.last_actor(draft.record))
+    own = field.of_actor(actor := draft.dots.last_actor(draft.record))
     added, marks = fields.mark(fields.cut)
     amounts = [maps.amount_of(each) for each in last_of_each_actor(own)]
     added.append((kind.contribution, pack_field(name, field.tag + total(amounts))))
     draft.write_each(
-        added, [*fields.obsolete, *marks, *own], bytes_max, kind.noun, draft.origin(field.base, field.counted)
+        added, [*fields.obsolete, *marks, *own], bytes_max, kind.noun, draft.origin(actor, field.base, field.counted)
     )
 
 
