@@ -18,6 +18,7 @@ from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.consistency import Level
 from ringwise.core.data import versions
 from ringwise.core.data.dots import DotSource
+from ringwise.core.data.record import size_of
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, WrongType
 from ringwise.core.hybrid_clock import HybridClock
@@ -30,7 +31,7 @@ from ringwise.server.errors import FailedAfterWrite, is_refusal
 from ringwise.server.function import Function
 from ringwise.server.gather import Gather
 from ringwise.server.reply_cache import Decoder
-from ringwise.server.steps import ARGUMENTS_MAX, Commands
+from ringwise.server.steps import ARGUMENTS_MAX, BYTES_MAX, Commands
 from ringwise.server.view import DONE, Names, Suspended, View
 from ringwise.wire.replies import Value, encode
 
@@ -53,6 +54,7 @@ class Run(View):
     _outcomes: tuple[tuple[Gather, Step | None], ...] = ()  # of the uses of the view so far
     _used = 0  # how many of them the present call has had
     _changed: tuple[bytes, bytes] | None = None  # the key that it has changed last, and its record
+    _keys: Sequence[bytes] = ()  # that a writing command has read
     _written = 0  # keys
     _go_on: Callable[[], None]  # begins what the command waits for
 
@@ -118,6 +120,7 @@ class Run(View):
     def _read(self, keys: Sequence[bytes], names: Names) -> None:
         call = self._call
         if "write" in call.command.flags:
+            self._keys = keys
             call.begin_update(call.command.keys_of(call.arguments))
         gather = Gather(call, len(keys), self._found)
         for index, key in enumerate(keys):
@@ -149,10 +152,7 @@ class Run(View):
     def change(self, key: bytes, operation: Callable[..., T], arguments: Any, named: Any, conditional: bool) -> T:
         """HOT"""
         level = (self.target or self.node).bucket.conditional(self.level) if conditional else self.level
-        if not self._outcomes and self.node.topology.format >= FORMAT_STEPS and len(self.arguments) <= ARGUMENTS_MAX:
-            step = Commands(self.node, self._call.table, self.protocol, self.now_ms, [self.arguments])
-            step.function, step.values = self._function, self._values
-            self._go_on = partial(self._update(key, step, level), self._call, 0)
+        if not self._outcomes and self._becomes_step(key, level):
             raise Suspended
         if outcome := self._next():
             gather, ran = outcome
@@ -160,6 +160,15 @@ class Run(View):
             return cast("T", self._result(cast("Step", ran), gather, conditional))
         single = _step(operation, arguments, named)
         raise self._wait([self._update(key, single, level)], single)
+
+    def _becomes_step(self, key: bytes, level: Level, others: dict[bytes, bytes] | None = None) -> bool:
+        """Lets the whole command run on the reserved key, if it can. HOT"""
+        if self.node.topology.format < FORMAT_STEPS or len(self.arguments) > ARGUMENTS_MAX:
+            return False
+        step = Commands(self.node, self._call.table, self.protocol, self.now_ms, [self.arguments], None, others)
+        step.function, step.values = self._function, self._values
+        self._go_on = partial(self._update(key, step, level), self._call, 0)
+        return True
 
     def _update(self, key: bytes, step: Step, level: Level) -> Begin:
         call, node = self._call, self.target or self.node
@@ -207,6 +216,11 @@ class Run(View):
         return result
 
     def send(self, key: bytes, operation: Callable[..., object], /, *given: Any, **named: Any) -> None:
+        if len(self._outcomes) == 1 and key in self._keys:  # SUNIONSTORE k k other: `k` may have changed since the read
+            others = dict(zip(self._keys, self._outcomes[0][0].records, strict=True))
+            del others[key]
+            if sum(map(size_of, others.values())) <= BYTES_MAX and self._becomes_step(key, self.level, others):
+                raise Suspended
         self._last.append(self._update(key, _step(operation, given, named), self.level))
 
     def put(self, key: bytes, value: bytes, expiry_ms: int = 0) -> None:

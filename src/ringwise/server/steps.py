@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, TypeVar
 
@@ -11,12 +11,12 @@ from xxhash import xxh3_128_digest
 
 from ringwise.core.consistency import Level
 from ringwise.core.data import versions
+from ringwise.core.data.record import encoded
 from ringwise.core.data.versions import Write
-from ringwise.core.errors import Failure
+from ringwise.core.errors import Failure, Refused
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import COMMANDS, Arguments, Step, name_of, names_in
 from ringwise.server.call import CommandTable
-from ringwise.server.errors import CommandError
 from ringwise.server.function import Function, function_of
 from ringwise.server.node_interface import Node
 from ringwise.server.unsupported import unknown_command
@@ -29,8 +29,13 @@ T = TypeVar("T")
 # A step holds the event loop until it ends. It goes to another node in one frame, and so do its replies.
 COMMANDS_MAX, ARGUMENTS_MAX, BYTES_MAX = 256, 2_000, 8 * 1024 * 1024
 REPLIES_BYTES_MAX = 32 * 1024 * 1024
-TOO_LONG = f"EXECABORT Transaction discarded because its replies have more than {REPLIES_BYTES_MAX} bytes"
 ABSENT = b"-"  # begins the fingerprint of a key without a record
+_FORWARDED = msgpack.Decoder(tuple[int, int, list[list[bytes]], bytes | None, dict[bytes, bytes] | None])
+
+
+class TooLong(Refused):
+    code = "EXECABORT"
+    text = f"Transaction discarded because its replies have more than {REPLIES_BYTES_MAX} bytes"
 
 
 class RecordView(View):
@@ -45,14 +50,17 @@ class RecordView(View):
 
 
 class DraftView(View):
-    """Of one key that a step changes."""
+    """Of one key that a step changes. `others`: the records of other keys, which were read before."""
 
-    def __init__(self, node: Node, protocol: int, draft: Draft, sent_ms: int) -> None:
+    def __init__(
+        self, node: Node, protocol: int, draft: Draft, sent_ms: int, others: Mapping[bytes, bytes] | None
+    ) -> None:
+        self._others = others
         self.node, self.bucket, self.protocol, self._draft = node, draft.bucket, protocol, draft
         self.wall_ms, self.now_ms = draft.wall_ms, max(sent_ms, draft.now_ms)  # by neither clock does a lock end early
 
     def read_all(self, keys: Sequence[bytes], names: Names = None) -> Sequence[bytes]:
-        return [self._draft.record] * len(keys)
+        return [(self._others or {}).get(key, self._draft.record) for key in keys]
 
     def change(self, key: bytes, operation: Callable[..., T], arguments: Any, named: Any, conditional: bool) -> T:
         return self._draft.apply(operation, *arguments, **named)
@@ -117,7 +125,7 @@ class Commands(Step):
     is `watch`, or that is empty.
     """
 
-    __slots__ = ("_lines", "_node", "_protocol", "_sent_ms", "_table", "_watch", "function", "values")
+    __slots__ = ("_lines", "_node", "_others", "_protocol", "_sent_ms", "_table", "_watch", "function", "values")
 
     def __init__(
         self,
@@ -127,20 +135,20 @@ class Commands(Step):
         sent_ms: int,
         lines: list[Request],
         watch: bytes | None = None,
+        others: Mapping[bytes, bytes] | None = None,
     ) -> None:
-        self.name, self._node, self._table = COMMANDS, node, table
+        self.name, self._node, self._table, self._others = COMMANDS, node, table, others
         self._protocol, self._sent_ms, self._lines, self._watch = protocol, sent_ms, lines, watch
         self.function: Function | None = None  # of one command that this node has parsed already
         self.values: list[Any] | None = None
 
     def arguments(self) -> Arguments:
-        return (msgpack.encode((self._protocol, self._sent_ms, self._lines, self._watch)),)
+        others = self._others and {key: encoded(record) for key, record in self._others.items()}
+        return (msgpack.encode((self._protocol, self._sent_ms, self._lines, self._watch, others)),)
 
     @staticmethod
     def forwarded(table: CommandTable, node: Node, arguments: Any) -> Step:
-        return Commands(
-            node, table, *msgpack.decode(arguments[0], type=tuple[int, int, list[list[bytes]], bytes | None])
-        )
+        return Commands(node, table, *_FORWARDED.decode(arguments[0]))
 
     def names(self) -> Names:
         return Probe(self._node, self._table, self._lines).names if self._lines and not self._watch else None
@@ -149,7 +157,7 @@ class Commands(Step):
         return [part for line in self._lines for part in line[1:]]
 
     def run(self, draft: Draft) -> bytes:
-        view, lines = DraftView(self._node, self._protocol, draft, self._sent_ms), self._lines
+        view, lines = DraftView(self._node, self._protocol, draft, self._sent_ms, self._others), self._lines
         if self._watch is None:
             return reply_to(view, self.function or function_of(self._table, lines[0]), lines[0], self.values)
         fingerprint = _fingerprint(draft) if self._watch or not lines else b""
@@ -158,7 +166,7 @@ class Commands(Step):
             for line in lines if fingerprint == self._watch else ():
                 replies.append(reply_to(view, function_of(self._table, line), line))
                 if (room := room - len(replies[-1])) < 0:
-                    raise CommandError(TOO_LONG)
+                    raise TooLong
         except Exception:
             draft.record = before
             raise
