@@ -1,18 +1,25 @@
 """One key gets 90% of the requests: the throughput beside that of a uniform load, and beside Redis.
 
     .venv/bin/python -m bench.hot_keys [--nodes 3,6]
+    .venv/bin/python -m bench.hot_keys --counter --nodes 3,5 [--beside OTHER/.venv/bin/ringwise]
 
 Fifty connections are spread over all nodes, at level `quorum`, without `cache_ms`. Uniform and hot runs alternate. The table has
 their medians. The processor time of the busiest node shows what would limit a cluster with one machine for each node. At the end,
 the hot counter and the hot set must have every write.
+
+With --counter, all fifty increment one key as fast as they can. It fails if a number is repeated, if the busiest client does more
+than twice as much as the least busy, or if the other version is faster. The runs of the two versions alternate.
 """
 
 from __future__ import annotations
 
 import argparse
 import random
+import selectors
+import socket
 import sys
 import tempfile
+import time
 from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
@@ -26,6 +33,7 @@ KEYS = 10_000
 MEMBERS = 1_000_000  # so most SADDs add a new member
 VALUE_BYTES = 100
 HOT_SHARE = 0.9
+CLIENTS = 50
 
 
 class _Integers:
@@ -89,13 +97,69 @@ def run(sizes: list[int], requests: int, rounds: int) -> None:
                 print(f"| {title} | `{name}` | {compare(system, name, requests, rounds)} |", flush=True)
 
 
+def count_up(system: System, key: bytes, requests: int) -> tuple[float, float, float, int]:
+    """Increments a second, processor µs for each, the busiest client's share over the least busy's, repeated numbers."""
+    line, numbers, counts = command(b"INCR", key), set[bytes](), [0] * CLIENTS
+    with ExitStack() as stack, selectors.DefaultSelector() as selector:
+        for client in range(CLIENTS):
+            port = system.ports[client % len(system.ports)]
+            connection = stack.enter_context(socket.create_connection(("127.0.0.1", port), 10))
+            selector.register(
+                stack.enter_context(connection.makefile("rb")), selectors.EVENT_READ, (client, connection)
+            )
+        began, cpu_s, done = time.perf_counter(), system.cpu_seconds(), 0
+        for each in selector.get_map().values():
+            each.data[1].sendall(line)
+        while done < requests:
+            if not (ready := selector.select(10)):
+                raise BenchmarkError("no reply to INCR for 10 s")
+            for (replies, _, _, (client, connection)), _ in ready:
+                if (reply := replies.readline())[:1] != b":":
+                    raise BenchmarkError(f"INCR has failed: {reply!r}")
+                numbers.add(reply)
+                counts[client] += 1
+                done += 1
+                if done + CLIENTS <= requests:
+                    connection.sendall(line)
+        rate, cpu_us = done / (time.perf_counter() - began), 1e6 * (system.cpu_seconds() - cpu_s) / done
+    return rate, cpu_us, max(counts) / max(1, min(counts)), done - len(numbers)
+
+
+def run_counter(sizes: list[int], requests: int, rounds: int, beside: Path | None) -> None:
+    print("| nodes | version | a second | all nodes, µs | busiest / least busy client | repeated numbers |")
+    print("| ---: | --- |" + " ---: |" * 4)
+    binaries, missed = {"this": None, **({"other": beside} if beside else {})}, []
+    for nodes in sizes:
+        with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
+            systems = [
+                servers.ringwise(stack, Path(directory) / name, "quorum", nodes=nodes, binary=binary)
+                for name, binary in binaries.items()
+            ]
+            pairs = [[count_up(each, b"counter:%d" % at, requests) for each in systems] for at in range(rounds)]
+        for name, runs in zip(binaries, zip(*pairs, strict=True), strict=True):
+            rates, cpu_us, shares, repeated = zip(*runs, strict=True)
+            figures = f"{median(rates):,.0f} | {median(cpu_us):.0f} | {max(shares):.2f} | {sum(repeated):,}"
+            print(f"| {nodes} | {name} | {figures} |", flush=True)
+            if name == "this" and (any(repeated) or max(shares) > 2):
+                missed.append(
+                    f"on {nodes} nodes, {'numbers repeat' if any(repeated) else 'clients are served unevenly'}"
+                )
+        if (ratio := median(pair[0][0] / pair[-1][0] for pair in pairs)) < 1:
+            missed.append(f"on {nodes} nodes, the rate is {ratio:.2f} of the other version's")
+    if missed:
+        raise BenchmarkError("; ".join(missed))
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description="One hot key beside a uniform load")
     parser.add_argument("--nodes", default="3,6", help="sizes of clusters, with commas between them")
     parser.add_argument("--requests", type=int, default=10_000, help="of each run")
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--counter", action="store_true", help="all clients increment one key")
+    parser.add_argument("--beside", type=Path, help="with --counter: the `ringwise` program of another version")
     given = parser.parse_args()
-    return servers.run_to_the_end(lambda: run([*map(int, given.nodes.split(","))], given.requests, given.rounds))
+    load = [*map(int, given.nodes.split(","))], given.requests, given.rounds
+    return servers.run_to_the_end(lambda: run_counter(*load, given.beside) if given.counter else run(*load))
 
 
 if __name__ == "__main__":

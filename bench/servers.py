@@ -236,9 +236,10 @@ def ringwise(
     membership: str = "local",
     nodes: int = NODES,
     more: Sequence[str] = (),
+    binary: Path | None = None,
 ) -> System:
     """A cluster as a user would start it, with another default level, and `more` options."""
-    binary = Path(sys.executable).with_name("ringwise")
+    binary = binary or Path(sys.executable).with_name("ringwise")
     if not binary.exists():
         raise BenchmarkError(f"{binary} is missing: run make setup")
     first = free_base(nodes)
