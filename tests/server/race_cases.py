@@ -1,0 +1,108 @@
+"""What twelve clients send at once, for each updating command.
+
+A case is the line that prepares the keys, and the lines that the clients take in turn. $k, $a and $b are keys. $i is the number
+of the client, and $j is 1, 2 or 3. $context and $version are those of $k before the race. If the reply of a command says
+nothing, it races with one whose reply shows the order.
+"""
+
+from __future__ import annotations
+
+from hashlib import sha1
+from urllib.parse import quote
+
+from redis.lock import Lock
+
+from ringwise.core.data import hyperloglog
+
+TEXT, NUMBER, EXPIRING, ABSENT = "SET $k v", "SET $k 5", "SET $k v EX 9000", "PING"
+SET, HASH, SORTED = "SADD $k m1 m2 m3 m4", "HSET $k m1 1 m2 2 m3 3", "ZADD $k 1 m1 2 m2 3 m3 4 m4"
+SETS, SORTED_SETS = f"{SET}; SADD $a m1 m2; SADD $b m2 m5", f"{SORTED}; ZADD $a 1 m1 2 m2; ZADD $b 2 m2 5 m5"
+_NAMES = [f"p{number:0>200}" for number in range(24)]
+PADDING = {  # that makes a collection an indexed one
+    "SADD": " ".join(_NAMES),
+    "HSET": " ".join(f"{name} v" for name in _NAMES),
+    "ZADD": " ".join(f"50 {name}" for name in _NAMES),
+}
+RELEASE, RELEASE_SHA = quote(Lock.LUA_RELEASE_SCRIPT), sha1(Lock.LUA_RELEASE_SCRIPT.encode()).hexdigest()
+DENSE = quote(hyperloglog.as_redis(hyperloglog.of_elements([b"e1"])))
+
+NO_UPDATES = {"mset", "setex", "psetex", "flushdb", "flushall"}  # neither reply nor result depends on a key
+CASES = {
+    "append": [(TEXT, "APPEND $k $i,"), (ABSENT, "APPEND $k $i,")],
+    "copy": [("SET $a v", "COPY $a $k"), ("SET $a 50", "COPY $a $k REPLACE", "INCR $k")],
+    "decr": [(NUMBER, "DECR $k")],
+    "decrby": [(NUMBER, "DECRBY $k $j")],
+    "del": [(TEXT, "DEL $k"), (NUMBER, "DEL $k", "INCR $k"), (SET, "DEL $k $a", "SADD $k m$j")],
+    "delex": [(TEXT, "DELEX $k IFEQ v"), (TEXT, "DELEX $k")],
+    "delifeq": [(TEXT, "DELIFEQ $k v")],
+    "eval": [(TEXT, f"EVAL {RELEASE} 1 $k v")],
+    "evalsha": [(TEXT, f"SCRIPT LOAD {RELEASE}; EVALSHA {RELEASE_SHA} 1 $k v")],
+    "exec": [(ABSENT, "MULTI; INCR $k; APPEND $k 0; GET $k; EXEC"), (HASH, "MULTI; HLEN $k; HSET $k n$i v; EXEC")],
+    "expire": [(TEXT, "EXPIRE $k ${j}000 NX"), (SET, "EXPIRE $k 0", "SADD $k m$j")],
+    "expireat": [(EXPIRING, "EXPIREAT $k 180000${j}000 GT")],
+    "getdel": [(TEXT, "GETDEL $k"), (NUMBER, "GETDEL $k", "INCR $k")],
+    "getex": [(TEXT, "GETEX $k EX ${j}000", "PERSIST $k"), (TEXT, "GETEX $k PXAT 1")],
+    "getset": [(TEXT, "GETSET $k $i")],
+    "hdel": [(HASH, "HDEL $k m$j"), (HASH, "HDEL $k m1", "HINCRBY $k m1 1")],
+    "hincrby": [(HASH, "HINCRBY $k m1 $j")],
+    "hincrbyfloat": [(HASH, "HINCRBYFLOAT $k m1 $j.5")],
+    "hmset": [(HASH, "HMSET $k m1 ${j}00", "HINCRBY $k m1 1")],
+    "hset": [(HASH, "HSET $k n $j"), (ABSENT, "HSET $k n v", "SADD $k n", "INCR $k")],
+    "hsetnx": [(HASH, "HSETNX $k n $i")],
+    "incr": [(ABSENT, "INCR $k"), ("SETNX $k 5", "INCR $k")],
+    "incrby": [(NUMBER, "INCRBY $k $j"), (ABSENT, f"INCRBY $k {2**61}")],
+    "incrbyfloat": [(NUMBER, "INCRBYFLOAT $k $j.5")],
+    "msetnx": [(ABSENT, "MSETNX $k $i")],
+    "persist": [(EXPIRING, "PERSIST $k")],
+    "pexpire": [(HASH, "PEXPIRE $k ${j}000000 NX")],
+    "pexpireat": [(SORTED, "PEXPIREAT $k 180000${j}000000 LT")],
+    "pfadd": [(ABSENT, "PFADD $k e$j")],
+    "pfmerge": [("PFADD $a e1 e4", "PFMERGE $k $a", "PFADD $k e$j")],
+    "rename": [("SET $a 50", "RENAME $a $k", *["INCR $k"] * 11)],
+    "renamenx": [("MSET $a 1 $b 2", "RENAMENX $a $k", "RENAMENX $b $k", *["SETNX $k 3"] * 10)],
+    "rw.at": [(NUMBER, "RW.AT strong INCR $k", "INCR $k"), (NUMBER, "RW.AT linearizable INCR $k")],
+    "rw.cas": [(TEXT, "RW.CAS $k $version $i")],
+    "rw.del": [(NUMBER, "RW.DEL $k", "INCR $k")],
+    "rw.incr": [(NUMBER, "RW.INCR $k 1 SESSION s$i SEQ 1"), (NUMBER, "RW.INCR $k 1 SESSION s SEQ 1")],
+    "rw.pfload": [(ABSENT, f"RW.PFLOAD $k {DENSE}", *["PFADD $k e$j"] * 4)],
+    "rw.put": [(TEXT, "RW.PUT $k $i CONTEXT $context IFCURRENT")],
+    "sadd": [(SET, "SADD $k n$j"), (ABSENT, "SADD $k n")],
+    "sdiffstore": [(SETS, "SDIFFSTORE $k $a $b", "SADD $k n"), (SETS, "SDIFFSTORE $k $k $a", "SADD $k n$j")],
+    "set": [
+        (TEXT, "SET $k $i GET"),
+        (ABSENT, "SET $k $i NX"),
+        (TEXT, "SET $k $i XX GET"),
+        (TEXT, "SET $k $i IFEQ v"),
+        (EXPIRING, "SET $k $j KEEPTTL", "PERSIST $k"),
+    ],
+    "setnx": [(ABSENT, "SETNX $k $i")],
+    "setrange": [(TEXT, "SETRANGE $k $j x")],
+    "sinterstore": [(SETS, "SINTERSTORE $k $a $b", "SADD $k n"), (SETS, "SINTERSTORE $k $k $a", "SREM $k m$j")],
+    "smove": [(SET, "SMOVE $k $a m$j", "SMOVE $k $b m$j")],
+    "spop": [(SET, "SPOP $k")],
+    "srem": [(SET, "SREM $k m$j"), (SET, "SREM $k m1", "SADD $k m1")],
+    "sunionstore": [(SETS, "SUNIONSTORE $k $a $b", "SADD $k n"), (SETS, "SUNIONSTORE $k $k $b", "SADD $k n$j")],
+    "unlink": [(HASH, "UNLINK $k")],
+    "zadd": [(SORTED, "ZADD $k NX $i n"), (SORTED, "ZADD $k GT CH $j m1"), (SORTED, "ZADD $k INCR 1 m1")],
+    "zdiffstore": [
+        (SORTED_SETS, "ZDIFFSTORE $k 2 $a $b", "ZINCRBY $k 1 n"),
+        (SORTED_SETS, "ZDIFFSTORE $k 2 $k $a", "ZINCRBY $k 1 n"),
+    ],
+    "zincrby": [(SORTED, "ZINCRBY $k $j m1")],
+    "zinterstore": [(SORTED_SETS, "ZINTERSTORE $k 2 $a $b", "ZINCRBY $k 1 n"), (SORTED_SETS, "ZINTERSTORE $k 2 $k $a")],
+    "zpopmax": [(SORTED, "ZPOPMAX $k 2")],
+    "zpopmin": [(SORTED, "ZPOPMIN $k"), (SORTED, "ZPOPMIN $k", "ZADD $k 0 n$j")],
+    "zrangestore": [(SORTED_SETS, "ZRANGESTORE $k $a 0 0", "ZINCRBY $k 1 n"), (SORTED, "ZRANGESTORE $k $k 1 -1")],
+    "zrem": [(SORTED, "ZREM $k m$j")],
+    "zremrangebylex": [("ZADD $k 50 m1 50 m2 50 m3", "ZREMRANGEBYLEX $k - [m$j")],
+    "zremrangebyrank": [(SORTED, "ZREMRANGEBYRANK $k 0 0")],
+    "zremrangebyscore": [(SORTED, "ZREMRANGEBYSCORE $k 0 $j")],
+    "zunionstore": [(SORTED_SETS, "ZUNIONSTORE $k 2 $a $b", "ZINCRBY $k 1 n"), (SORTED_SETS, "ZUNIONSTORE $k 2 $k $a")],
+}
+
+
+def in_both_sizes(cases):
+    for prepare, *lines in cases:
+        yield prepare, *lines
+        if (name := prepare[:4]) in PADDING:
+            yield f"{prepare}; {name} $k {PADDING[name]}", *lines

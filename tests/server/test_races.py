@@ -1,0 +1,153 @@
+"""Twelve clients race with each updating command: the replies and the final state fit a serial order (R11)."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from functools import partial
+
+import pytest
+from multidict import CIMultiDict
+from tests.server.race_cases import CASES, NO_UPDATES, PADDING, in_both_sizes
+from tests.server.racing import Racing
+from tests.server.serial_order import CLIENTS, Race
+
+from ringwise.core.coordinator.reserving import Reserving
+from ringwise.core.coordinator.updates import Updates
+from ringwise.core.data.indexed_collection import as_indexed
+from ringwise.core.replica.reservations import Reservations
+from ringwise.server.commands.table import TABLE
+from ringwise.server.http.app import App
+from ringwise.server.http.operations import Operations
+
+UPDATES = sorted({"exec", *(each.name for each in TABLE.commands.values() if "write" in each.flags)} - NO_UPDATES)
+long = partial(pytest.param, marks=pytest.mark.long)
+
+
+def faults(cluster, cases, tag=""):
+    return (fault for case in cases if (fault := Race(cluster, case, tag).start().fault()))
+
+
+def all_cases():
+    return [case for name in UPDATES for case in in_both_sizes(CASES[name])]
+
+
+def test_each_updating_command_has_a_case():
+    assert sorted(CASES) == UPDATES
+    assert all(name.upper() in case[1].split() for name in UPDATES for case in CASES[name])
+
+
+@pytest.mark.parametrize("name", PADDING)
+def test_the_large_collections_are_indexed(name):
+    cluster = Racing()
+    cluster.client()(f"{name} k {PADDING[name]}")
+    assert as_indexed(cluster.record("k")) is not None
+
+
+@pytest.mark.parametrize("seed", [0, *map(long, range(1, 6))])
+@pytest.mark.parametrize("owners", ["all up", "one down"])
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_updates_take_turns(nodes, owners, seed):
+    cluster = Racing(nodes, seed)
+    if owners == "one down":
+        cluster.die(cluster.nodes.index(cluster.owners[seed % 3]))
+    assert list(faults(cluster, all_cases(), "{k}" if owners == "one down" else "")) == []
+
+
+@pytest.mark.parametrize(("nodes", "seed"), [(3, 0), (5, 0), *(long(n, seed) for n in (3, 5) for seed in range(1, 4))])
+def test_updates_take_turns_during_a_join(nodes, seed):
+    """Each case races while its keys move."""
+    cluster = Racing(nodes, seed)
+    new, cases = cluster.join(), all_cases()
+    new.store.sync_mode = "periodic"  # its disk is slow, so the join lasts
+    cluster.until(lambda: new.bootstrap.active)
+    topology, slot_of = new.topology, new.bucket.slot_of
+    tags = (f"{{{number}}}" for number in itertools.count())
+    moving = (tag for tag in tags if new.id in topology.sets[topology.owner_set[slot_of(tag.encode())]].writers)
+    assert list(faults(cluster, cases, next(moving))) == []
+    assert cluster.is_moving(new)
+    new.store.sync_mode, cluster.turn_ms = "off", 0.25
+    cluster.rng.shuffle(cases)
+    until_joined = itertools.takewhile(lambda _: any(map(cluster.is_moving, cluster.nodes)), itertools.cycle(cases))
+    assert list(faults(cluster, until_joined, next(moving))) == []
+
+
+@pytest.mark.parametrize("seed", [0, *map(long, range(1, 12))])
+def test_a_counter_repeats_no_number_at_any_moment_of_a_move(seed):
+    cluster, moves = Racing(5, seed, turn_ms=0.1), True
+
+    def count():
+        while moves:
+            yield "INCR k"
+
+    clients = cluster.start(count() for _ in range(CLIENTS))
+    cluster.move(*cluster.rng.sample(cluster.owners, 1), *cluster.others)
+    cluster.until(lambda: not any(map(cluster.is_moving, cluster.nodes)))
+    moves = False
+    replies = [each.reply for each in cluster.finish(clients)]
+    assert set(replies) == set(range(1, len(replies) + 1))
+    assert cluster.client()("GET k") == str(len(replies))
+
+
+def over_http(cluster, method, query="", headers=(), count=CLIENTS):
+    """The answers to requests about "k" that race. The value of each is its number."""
+
+    async def ask(number):
+        node = cluster.nodes[number % len(cluster.nodes)]
+        enter = partial(cluster.due.setdefault(node.id, []).append, lambda: None)
+        app = App(Operations(node, enter, asyncio.get_running_loop().create_future), lambda: None, bytes)
+        head = CIMultiDict(headers, **{"Content-Type": "text/plain", "Content-Length": "2"})
+        match = app.match(method, f"/api/v1/kv/k{query}", head)
+        match.request.body = b"%02d" % number
+        return await app.answer(match)
+
+    async def race():
+        answers = asyncio.gather(*map(ask, range(count)))
+        while not answers.done():
+            await asyncio.sleep(0)
+            cluster.advance()
+        return answers.result()
+
+    return asyncio.run(race())
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.parametrize(
+    ("method", "header"),
+    [("PUT", "If-None-Match"), ("PUT", "If-Match"), ("DELETE", "If-Match"), ("PUT", "X-Ringwise-Context")],
+)
+def test_a_condition_over_http_has_one_winner(nodes, method, header):
+    for seed in range(3):
+        cluster, value, has_context = Racing(nodes, seed), "*", header.endswith("Context")
+        if header != "If-None-Match":
+            cluster.client()("SET k v")
+            value = over_http(cluster, "GET", count=1)[0].headers[header if has_context else "ETag"]
+        answers = over_http(cluster, method, "?if_current" * has_context, {header: value})
+        [winner] = [number for number, each in enumerate(answers) if each.status not in (409, 412)]
+        assert answers[winner].status in (200, 204)
+        assert cluster.client()("GET k") == (f"{winner:02}" if method == "PUT" else None)
+
+
+def _release_before_the_write(self, turn, found, apply=Updates.apply):
+    self.reserving.release(turn)
+    apply(self, turn, found)
+
+
+def _own_first(self, number, _level):
+    return [self._me, min(self._topology.sets[number].owners, key=lambda each: (each == self._me, each))], True
+
+
+PLANTED = {
+    "an owner grants a key that is held": (Reservations, "reserve", lambda *_: True),
+    "a minority is enough": (Reserving, "_choose", lambda self, *_: ([self._me], False)),
+    "owners are asked in any order": (Reserving, "_choose", _own_first),
+    "checksums always agree": (Reservations, "checksum", lambda *_: b"the same"),
+    "the release comes before the write": (Updates, "apply", _release_before_the_write),
+    "there is no release": (Reservations, "release", lambda *_: None),
+}
+
+
+@pytest.mark.parametrize("fault", PLANTED)
+def test_a_planted_fault_is_found(fault, monkeypatch):
+    monkeypatch.setattr(*PLANTED[fault])
+    assert any(faults(Racing(3), CASES["append"] * 100))
