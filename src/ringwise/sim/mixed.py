@@ -127,6 +127,7 @@ class MixedSimulation(Simulation):
     def _settle(self) -> None:
         cluster, scheduler = self.cluster, self._scheduler
         cluster.tick_ms *= 2  # from now on, nearly all ticks are idle
+        cluster.network.send_buffer_bytes_max = Scenario.send_buffer_bytes_max  # a tiny one loses frames: a fault
 
         def left() -> list[str]:
             waiting = [f"{each} has no reply" for each in self.history.operations if each.outcome == "open"]
@@ -178,7 +179,6 @@ class MixedSimulation(Simulation):
     def _check_races(self) -> None:
         """No fault is active any more, but slots may move."""
         cluster, scheduler, rng = self.cluster, self._scheduler, self._rng
-        cluster.tick_ms = self.scenario.tick_ms
         if self.scenario.spares:
             Nemesis(cluster, rng, False).begin(MemberChanges(cluster, rng, None).draw())
         buckets = [name for name in self._buckets if name != MEMORY]
