@@ -77,7 +77,6 @@ class Connection:
         self._is_suspended = False  # it is not read while the node is congested
         self.last_served = 0  # orders the connections that send much: the lowest is read first
         self._events = 0  # that the selector watches
-        self._update_events()
         self.session: Session | None = kind(
             server.node,
             TABLE,
@@ -91,6 +90,7 @@ class Connection:
             local_address=address_text(sock.getsockname()),
             abort=self.end,
         )
+        self._update_events()
 
     # -- called by the session
 
