@@ -14,9 +14,10 @@ from tests.core.cluster import DictStore, MemoryLink, _document
 
 from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import flush, join
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import SLOTS, slot_of, slot_of_row
 from ringwise.core.cluster.slot_moves import declare_lost
-from ringwise.core.cluster.topology import Replicas, Topology
+from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.data import indexed_collection as rows
 from ringwise.core.data import or_set as sets

@@ -493,7 +493,7 @@ def test_the_last_copy_of_a_key_is_not_removed() -> None:
 
 def test_a_second_data_centre_needs_the_new_format() -> None:
     joined = join(structs.replace(_document(3, True), format=8), member_of(3, "us"))
-    assert joined is not None and joined.format == 9
+    assert joined is not None and joined.format == 10
 
 
 def test_texts_of_copies_and_levels() -> None:

@@ -19,8 +19,8 @@ from tests.sim.test_move_faults import earlier_owner_counts_alone, new_owner_cou
 
 from ringwise.core.cluster import slot_moves
 from ringwise.core.cluster.document import PreferenceList
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.consistency import ALL, ONE, STRONG
-from ringwise.core.coordinator.write_batch import WriteBatch
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Write
@@ -149,7 +149,7 @@ def deletion_that_the_new_owner_missed() -> bool:
 
 def every_acknowledgement_is_a_vote(patch: Patch) -> None:
     """W is counted over the earlier and the new owners together."""
-    patch.setattr(WriteBatch, "votes", lambda _self, _owner, positions: positions)
+    patch.setattr(Replicas, "votes", lambda _self, nodes, *_, **__: len(nodes))
 
 
 def earlier_owner_is_out_too_soon(patch: Patch) -> None:

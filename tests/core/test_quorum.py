@@ -1,8 +1,14 @@
 """The tally, and the answers that it is given, against slow, obvious models: sets of owners and of positions."""
 
+import random
+from itertools import combinations
+
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ringwise.core.cluster.quorum import LOST, PENDING, WON, Replicas
+from ringwise.core.consistency import MAJORITY
 from ringwise.core.peers.tally import Tally, new_positions
 
 
@@ -15,13 +21,13 @@ from ringwise.core.peers.tally import Tally, new_positions
 def test_a_position_is_reached_once_when_enough_owners_answered(
     count: int, need: int, answers: list[tuple[bool, set[int]]], closed: set[int]
 ) -> None:
-    tally = Tally(count, need)
+    tally = Tally(count, Replicas(tuple(range(5)), tuple(range(5))), need)
     owners: list[set[int]] = [set() for _ in range(count)]
     reported: set[int] = set()
     shut: set[int] = set()
     for owner, (whole, some) in enumerate(answers):
         positions = list(range(count)) if whole else sorted(i for i in some if i < count)
-        reached = tally.add(positions)
+        reached = tally.add(owner, positions)
         for i in positions:
             owners[i].add(owner)
         expected = {i for i in range(count) if len(owners[i]) >= need} - reported - shut
@@ -35,7 +41,7 @@ def test_a_position_is_reached_once_when_enough_owners_answered(
         assert tally.open == count - len(reported) - len(shut)
         assert tally.unreached() == [i for i in range(count) if i not in reported and i not in shut]
         assert tally.unreached() == [i for i in range(count) if tally.is_open(i)]
-        assert [tally.acknowledged(i) for i in range(count)] == [len(who) for who in owners]
+        assert all(tally.acknowledged(i) == len(owners[i]) for i in tally.unreached())
 
 
 @given(
@@ -55,3 +61,39 @@ def test_one_owner_counts_once_for_each_position(count: int, answers: list[tuple
         left[owner] = left[owner] - expected
         assert pending.keys() == {each for each in left if left[each]}
         assert all(missing is None or missing == left[each] for each, missing in pending.items())
+
+
+def subsets(nodes):
+    return [set(each) for size in range(len(nodes) + 1) for each in combinations(nodes, size)]
+
+
+@pytest.mark.parametrize("seed", range(100))
+def test_a_quorum_is_one_of_the_earlier_and_of_the_next_owners_in_each_data_centre(seed):
+    """The model knows no shared votes: it counts the owners before a move and those after it."""
+    rng = random.Random(seed)
+    centres = [tuple(b"%d%d" % (dc, i) for i in range(rng.randint(1, 4))) for dc in range(rng.randint(1, 2))]
+    owners = sum(centres, ())
+    partner, empty = rng.sample([*owners, None, None], 2)
+    extra = b"new" if partner or (len(centres) == 1 and rng.random() < 0.5) else None
+
+    def replicas_of(nodes, **more):
+        pair = (extra, partner) if partner in (*nodes, None) else ()
+        return Replicas(nodes, tuple(node for node in nodes if node != empty), *pair, **more)
+
+    replicas = replicas_of(owners, parts=tuple(map(replicas_of, centres)) if centres[1:] else ())
+    count = MAJORITY if centres[1:] else rng.randint(MAJORITY, len(owners))
+
+    def wins(nodes):
+        lists = [*centres, *([extra if node == partner else node for node in centre] for centre in centres)]
+        return all(len(nodes.intersection(each) - {empty}) >= (count or len(each) // 2 + 1) for each in lists)
+
+    for _ in range(20):
+        answers = rng.choices([*replicas.writers, b"stranger"], k=rng.randrange(16))  # some come twice
+        agreed, waiting = set(answers), [node for node in replicas.writers if rng.random() < 0.5]
+        futures = [wins(agreed | more) for more in subsets(waiting)]
+        expected = WON if all(futures) else PENDING if any(futures) else LOST
+        for need in (count, replicas.needed(count)):
+            assert replicas.outcome(agreed, waiting, need) is expected
+        tally = Tally(2, replicas, replicas.needed(count))
+        reported = [position for node in answers for position in tally.add(node, rng.choice(([0], [0, 1])))]
+        assert reported.count(0) == (expected is WON)

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from tests.core.cluster import Cluster, DictStore
 
-from ringwise.core.cluster.topology import Replicas
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import LINEARIZABLE, STRONG
 from ringwise.core.coordinator import linearizable_keys, linearizable_reads

@@ -16,9 +16,9 @@ from ringwise.core.cluster.bucket_rules import Settings, create, flush_all
 from ringwise.core.cluster.document import BucketRules, Document
 from ringwise.core.cluster.document_changes import ChangeRefused, first_document, form, join
 from ringwise.core.cluster.paxos import Change
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore
 from ringwise.core.cluster.ring import OWN_NUMBERS, SLOTS
-from ringwise.core.cluster.topology import Replicas
 from ringwise.core.consistency import QUORUM
 from ringwise.core.data import versions
 from ringwise.core.data.dots import DotSource

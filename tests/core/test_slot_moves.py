@@ -17,6 +17,7 @@ from ringwise.core.cluster.bucket_rules import Settings, change
 from ringwise.core.cluster.document import COPYING, SWITCHED, Document
 from ringwise.core.cluster.document_changes import ChangeRefused, bootstrapped, join
 from ringwise.core.cluster.placement import plan
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.slot_moves import (
     abort,
@@ -33,7 +34,7 @@ from ringwise.core.cluster.slot_moves import (
     start_copying,
     steps,
 )
-from ringwise.core.cluster.topology import Replicas, Topology
+from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import QUORUM
 
 

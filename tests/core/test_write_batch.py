@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.core.cluster import Cluster, Heard
 
-from ringwise.core.cluster.topology import Replicas
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.consistency import QUORUM
 from ringwise.core.coordinator.write_batch import WriteBatch
 from ringwise.core.data import versions

@@ -8,13 +8,12 @@ from dataclasses import replace
 import pytest
 from tests.sim.planted import Fault, Patch, expect_caught
 
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.coordinator.forwarding import Forwarding
-from ringwise.core.coordinator.write_batch import WriteBatch
 from ringwise.core.coordinator.write_quorum import WriteQuorum
 from ringwise.core.coordinator.write_relay import Relay
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import RelayReply, RelayWrite, WriteReply, encode
-from ringwise.core.peers.tally import QuorumBatch
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import run
 from ringwise.sim.workload import Mix
@@ -28,11 +27,19 @@ ONLY_WRITES = replace(TWO, hints=True, faults=("cut data centre",), mix=replace(
 
 
 def local_quorum_counts_distant_owners(patch: Patch) -> None:
-    patch.setattr(WriteBatch, "_votes_with_partner", lambda _self, _owner, positions: positions)
+    votes = Replicas.votes
+    patch.setattr(
+        Replicas,
+        "votes",
+        lambda self, nodes, reading=False: len(nodes) if self.distant else votes(self, nodes, reading),
+    )
 
 
 def each_quorum_counts_all_votes_together(patch: Patch) -> None:
-    patch.setattr(QuorumBatch, "up_to_majority", lambda _self, _owner, positions: positions)
+    votes = Replicas.votes
+    patch.setattr(
+        Replicas, "votes", lambda self, nodes, reading=False: len(nodes) if self.parts else votes(self, nodes, reading)
+    )
 
 
 def relay_acknowledges_for_the_others(patch: Patch) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from ringwise.core.cluster.topology import Replicas
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.sim.checks.members import check_versions
 
 FIRST, SECOND = (b"a", b"b", b"c"), (b"a", b"b", b"d")  # D takes the place of C in one step

@@ -11,7 +11,7 @@ from tests.sim.test_faults import NETWORK, WRITES
 
 from ringwise.core.cluster import slot_moves
 from ringwise.core.cluster.ring import SLOTS
-from ringwise.core.coordinator.write_batch import WriteBatch
+from ringwise.core.peers.tally import Tally
 from ringwise.core.rebalancing import scheduler
 from ringwise.core.repair import hash_responder
 from ringwise.core.repair.bootstrap import Bootstrap
@@ -38,13 +38,16 @@ def in_long_steps(patch: Patch) -> None:
 def _count_alone(patch: Patch, partner: str) -> None:
     in_long_steps(patch)
 
-    def votes(self: WriteBatch, owner: bytes, positions: Sequence[int]) -> Sequence[int]:
-        replicas = self.replicas
-        if owner in (replicas.extra, replicas.partner):
-            return positions if owner == getattr(replicas, partner) else ()
-        return positions if owner in replicas.serving else ()
+    real = Tally.add
 
-    patch.setattr(WriteBatch, "votes", votes)
+    def add(self: Tally, node: bytes, positions: Sequence[int]) -> Sequence[int]:
+        pair = self._replicas.extra, self._replicas.partner
+        if self._reading or node not in pair:
+            return real(self, node, positions)
+        counted = pair if node == getattr(self._replicas, partner) else ()
+        return [position for each in counted for position in real(self, each, positions)]
+
+    patch.setattr(Tally, "add", add)
 
 
 def new_owner_counts_alone(patch: Patch) -> None:

@@ -258,8 +258,7 @@ class TopologyRequests(NodeProtocol):
         """The number of owners that need this epoch, and that have it, for the slots that lack most. (0, 0): none lacks any."""
         worst = 0, 0
         for number in sorted(set(self._topology.owner_set[slots.start : slots.stop])):
-            replicas = self._topology.in_scope(number, EACH)
-            for part in replicas.parts or (replicas,):
+            for part in self._topology.in_scope(number, EACH).groups:
                 needed = part.needed(MAJORITY)
                 present = sum(self._paxos.has_document(owner, epoch) for owner in part.serving)
                 if needed - present > worst[0] - worst[1]:

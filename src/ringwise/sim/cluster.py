@@ -6,8 +6,9 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 
 from ringwise.core.cluster.document import Document
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of
-from ringwise.core.cluster.topology import Replicas, Topology
+from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.data.keys import storage_key
 from ringwise.core.data.record import CHECKSUM_BYTES, encoded

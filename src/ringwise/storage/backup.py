@@ -24,7 +24,8 @@ from pathlib import Path
 import msgspec
 
 from ringwise.core.cluster.document import Document, NodeId, TopologyDamaged
-from ringwise.core.cluster.topology import Replicas, Topology
+from ringwise.core.cluster.quorum import Replicas
+from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import EACH
 from ringwise.core.data import register, versions
 from ringwise.core.data.keys import BUCKET_BYTES, MEMORY, BucketIncarnation, is_memory_row
@@ -64,7 +65,7 @@ def slots_at_risk(document: Document, present: Collection[NodeId]) -> int:
     topology.install(document)
     absent = topology.members.keys() - present
     scopes = [topology.in_scope(number, EACH) for number in range(len(topology.sets))]
-    at_risk = [any(part.is_majority(absent) for part in scope.parts or [scope]) for scope in scopes]
+    at_risk = [any(part.is_majority(absent) for part in scope.groups) for scope in scopes]
     return sum(at_risk[number] for number in topology.owner_set[: topology.slots])
 
 

@@ -7,7 +7,7 @@ Gossip knows which members are up (core/gossip). This module knows what the memb
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from operator import itemgetter
 from typing import Generic, TypeVar
 
@@ -26,80 +26,10 @@ from ringwise.core.cluster.document import (
     PreferenceList,
     Route,
 )
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS
-from ringwise.core.consistency import EACH, EVERYWHERE, LOCAL, MAJORITY, needed
+from ringwise.core.consistency import EACH, EVERYWHERE, LOCAL
 from ringwise.core.errors import NotReady, Replaced
-
-
-class Replicas(msgspec.Struct, frozen=True):
-    """The nodes that store a slot (T1, T4).
-
-    While a slot moves from C to D, one of them is an owner, and the other is `extra`. Both get every write, and share one vote,
-    which counts when both have the write (slot_moves.py). If N changes, one comes or goes alone. It is `extra`, and has no vote.
-
-    With several data centres, `Topology.in_scope` makes the same for the owners that a level counts (R10).
-    """
-
-    owners: PreferenceList  # sorted; R and W are computed from their number
-    serving: PreferenceList  # those of them that have all data: they answer reads, and coordinate writes
-    extra: NodeId | None = None
-    partner: NodeId | None = None  # the owner that shares its vote with `extra`; None: `extra` has no vote
-    filling: NodeId | None = None  # a node that still copies the data, and counts for nothing alone
-    datacenter: str | None = None  # if all of the above are only the nodes of this data centre
-    distant: PreferenceList = ()  # then those of the others: they get the writes, and have no vote
-    parts: tuple[Replicas, ...] = ()  # those of each data centre, if each needs a majority of its own
-    removed: PreferenceList = ()  # owners that are gone, while the survivors of a data centre share their records (T7)
-    writers: PreferenceList = ()  # all that get the writes
-    special: bool = False  # whether some acknowledgements are no votes of their own
-
-    def __post_init__(self) -> None:
-        writers = self.owners if self.extra is None else (*self.owners, self.extra)
-        msgspec.structs.force_setattr(self, "writers", writers + self.distant)
-        special = self.extra is not None or len(self.serving) < len(self.owners) or bool(self.distant or self.parts)
-        msgspec.structs.force_setattr(self, "special", special)
-
-    @property
-    def scope(self) -> int:
-        return EACH if self.parts else EVERYWHERE if self.datacenter is None else LOCAL
-
-    def needed(self, count: int) -> int:
-        """How many votes the R or W of a level means."""
-        if self.parts:
-            return sum(part.needed(MAJORITY) for part in self.parts)
-        return needed(count, len(self.owners))
-
-    @property
-    def arriving(self) -> NodeId | None:
-        """The node to which the slot moves."""
-        return self.extra if self.extra == self.filling else self.partner
-
-    @property
-    def leaving(self) -> NodeId | None:
-        """The node from which the slot moves."""
-        return self.partner if self.extra == self.filling else self.extra
-
-    @property
-    def gives_up(self) -> bool:
-        """Whether `extra` leaves, and nobody takes its place, because N becomes smaller."""
-        return self.extra is not None and self.arriving is None
-
-    def is_majority(self, nodes: Container[NodeId]) -> bool:
-        """Whether the votes of these nodes are a majority. If no majority has survived a removal, all survivors are one: they
-        have an owner in common with each earlier majority of which anything is left (T7)."""
-        if self.parts:
-            # The first owner of a data centre is in no part while it copies, but it is about to be a majority there.
-            is_first = self.extra is not None and all(part.extra is None for part in self.parts)
-            if not all(part.is_majority(nodes) for part in self.parts) or (is_first and self.extra not in nodes):
-                return False
-        votes = sum(owner in nodes for owner in self.serving if owner != self.partner)
-        if self.partner is not None:
-            votes += self.partner in nodes and self.extra in nodes
-        return votes > len(self.owners) // 2 or votes == len(self.owners) - len(self.removed)
-
-    def has_vote(self, node: NodeId) -> bool:
-        """Whether its acknowledgement counts, alone or with that of its partner."""
-        return self.partner is not None if node == self.extra else node in self.serving or node == self.partner
-
 
 T = TypeVar("T")
 
@@ -181,10 +111,10 @@ class Topology:
         """The replicas in each data centre that has owners."""
         return [self.part(replicas, name) for name in sorted({self.datacenter_of[owner] for owner in replicas.owners})]
 
-    def may_be_alone(self, slot: int, nodes: Container[NodeId]) -> bool:
+    def may_be_alone(self, slot: int, nodes: Collection[NodeId]) -> bool:
         """Whether these nodes are a majority of the owners in a data centre, so that no other one need have a write."""
         scope = self.in_scope(self.owner_set[slot], EACH)
-        return any(part.is_majority(nodes) for part in scope.parts or [scope])
+        return any(part.is_majority(nodes) for part in scope.groups)
 
     def part(self, replicas: Replicas, datacenter: str) -> Replicas:
         """The replicas in one data centre. A slot never moves from one data centre to another in one step (T7)."""

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
-from ringwise.core.cluster.topology import Replicas
+from ringwise.core.cluster.quorum import PENDING, WON, Replicas
 from ringwise.core.coordinator.linearizable_rounds import PendingKey, Proposer, Round
 from ringwise.core.data import record as records
 from ringwise.core.data import register as registers
@@ -43,6 +43,7 @@ class AcceptBatch(Request):
     replicas: Replicas
     waits_for: set[NodeId]
     fast: bool
+    need: int
     keys: list[PendingKey] = field(default_factory=list)
     rounds: list[Round] = field(default_factory=list)
     present: list[bytes] = field(default_factory=list)  # the records that the new ones replace
@@ -54,10 +55,6 @@ class AcceptBatch(Request):
     ended: bool = False  # a majority has the records
     id: int = 0
     started_ms: float = 0.0
-
-    def has_enough(self, votes: set[NodeId]) -> bool:
-        """Whether states with these votes last. No slot moves here, so each vote is that of one owner."""
-        return len(votes) >= votes_needed(self.rounds[0].question.ballot, len(self.replicas.owners))
 
     def answer(self, link: Link, message: Answer) -> None:
         if isinstance(message, WriteReply) and link.peer in self.waits_for:
@@ -97,7 +94,11 @@ class AcceptBatches(NodeProtocol):
         batch = self.open.get(place)
         if batch is None:
             batch = self.open[place] = AcceptBatch(
-                self, replicas, set(filter(self._peers.is_up, replicas.owners)), fast
+                self,
+                replicas,
+                set(filter(self._peers.is_up, replicas.owners)),
+                fast,
+                votes_needed(question.ballot, len(replicas.owners)),
             )
         key.round = Round(question, replicas, b"", self._now.now_ms, 0)
         batch.keys.append(key)
@@ -162,10 +163,10 @@ class AcceptBatches(NodeProtocol):
             batch.accepted.add(node)
         if batch.ended:
             return
-        if batch.has_enough(batch.accepted):
-            batch.ended = True
-        elif batch.has_enough(batch.accepted | batch.waits_for):
+        outcome = batch.replicas.outcome(batch.accepted, batch.waits_for, batch.need)
+        if outcome is PENDING:
             return
+        batch.ended = outcome is WON
         for position, (key, round_) in enumerate(zip(batch.keys, batch.rounds, strict=True)):
             if key.round is not round_ or position in batch.apart:
                 continue

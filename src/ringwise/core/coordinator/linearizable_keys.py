@@ -31,6 +31,7 @@ from msgspec import structs
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.first_live_owner import is_first
 from ringwise.core.cluster.forming import Forming
+from ringwise.core.cluster.quorum import LOST, WON
 from ringwise.core.consistency import EACH, EVERYWHERE, LINEARIZABLE, MAJORITY
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.linearizable_batch import AcceptBatches
@@ -59,7 +60,6 @@ from ringwise.core.peers.messages import (
     Vote,
     encode,
 )
-from ringwise.core.peers.tally import votes_up
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
@@ -345,8 +345,7 @@ class Registers(NodeProtocol):
         replicas = self._topology.in_scope(self._topology.owner_set[key.slot], scope)
         nodes = {node for node in replicas.writers if self._peers.is_up(node)}
         if not replicas.is_majority(nodes):
-            up = votes_up(replicas, self._peers) if replicas.parts else len(nodes.intersection(replicas.serving))
-            self._fail(key, QuorumNotReached(replicas.needed(MAJORITY), up))
+            self._fail(key, QuorumNotReached(replicas.needed(MAJORITY), replicas.votes(nodes)))
             return
         key.round = round_ = Round(question, replicas, state, self._now.now_ms, self._last_operation, nodes)
         for node in sorted(nodes):
@@ -384,22 +383,16 @@ class Registers(NodeProtocol):
             round_.votes[node] = vote
         if key.round is not round_:
             return
-        owners = len(round_.replicas.owners)
-        if is_fast(ballot):
-            missing = votes_needed(ballot, owners) - len(round_.votes)
-            if not missing:
-                key.round = None
-                self.end(key, ballot, round_.question.next_ballot)
-            elif missing > len(round_.waits_for):
-                self.retry(key, at_once=True)
-        elif round_.replicas.is_majority(round_.votes):
+        need = votes_needed(ballot, len(round_.replicas.owners)) if is_fast(ballot) else MAJORITY
+        outcome = round_.replicas.outcome(round_.votes, round_.waits_for, need)
+        if outcome is WON:
             key.round = None
             if round_.question.state is not None:
                 self.end(key, ballot, round_.question.next_ballot)
             else:
                 self._prepared(key, round_)
-        elif not round_.replicas.is_majority(round_.waits_for | round_.votes.keys()):
-            self.retry(key)
+        elif outcome is LOST:
+            self.retry(key, at_once=is_fast(ballot))
 
     def _prepared(self, key: PendingKey, round_: Round) -> None:
         """A majority has told its states, and promised the ballot if there is one."""

@@ -16,7 +16,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from ringwise.core.cluster.topology import Replicas
+from ringwise.core.cluster.quorum import PENDING, WON, Replicas
 from ringwise.core.data import register as registers
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import BALLOT_BYTES, CHECKSUM_BYTES, state_in_register
@@ -129,9 +129,9 @@ class AgreedReads(NodeProtocol):
         self._end_if_decided(batch)
 
     def _end_if_decided(self, batch: _Batch) -> None:
-        agreed = len(batch.same) >= batch.need
-        if batch.id in self._sent and (agreed or len(batch.same) + len(batch.waits_for) < batch.need):
-            self._end_all(batch, agreed=agreed)
+        outcome = batch.replicas.outcome(batch.same, batch.waits_for, batch.need)
+        if batch.id in self._sent and outcome is not PENDING:
+            self._end_all(batch, agreed=outcome is WON)
 
     def _end_all(self, batch: _Batch, *, agreed: bool) -> None:
         del self._sent[batch.id]

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.topology import Replicas
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.errors import Failure
 from ringwise.core.operations.table import Step
 from ringwise.core.peers.messages import NodeId, Question, Vote

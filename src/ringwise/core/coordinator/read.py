@@ -14,8 +14,8 @@ from msgspec import structs
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import PreferenceList
 from ringwise.core.cluster.forming import Forming
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of
-from ringwise.core.cluster.topology import Replicas
 from ringwise.core.consistency import MAJORITY, Level
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.linearizable_keys import Registers
@@ -24,7 +24,6 @@ from ringwise.core.coordinator.read_quorum import ReadQuorum
 from ringwise.core.data.keys import BUCKET_BYTES, key_of
 from ringwise.core.errors import Failure, ReadNotAnswered
 from ringwise.core.handoff.fallbacks import Fallbacks
-from ringwise.core.peers.tally import votes_up
 from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.sink import Sink
@@ -156,7 +155,7 @@ class ReadCoordinator(NodeProtocol):
         if bucket is not None:
             bucket.check()
         batch = ReadBatch(replicas, replicas.needed(level.r), me in serving, level, bucket)
-        up = votes_up(replicas, self._peers) if replicas.parts else len(self._peers.up(serving)) + batch.owned
+        up = replicas.votes([*filter(self._peers.is_up, serving)], reading=True)
         if up < batch.need and level.sloppy:
             available = self._fallbacks.available(replicas, reading=True)
             batch.is_fallback = me in available

@@ -47,7 +47,7 @@ class ReadQuorum(NodeProtocol):
     def send(self, batch: ReadBatch) -> None:
         """Counts this node's own records, and asks other owners. HOT"""
         batch.counter = self
-        batch.tally = Tally(len(batch.slots), batch.need)
+        batch.tally = Tally(len(batch.slots), batch.replicas, batch.need, reading=True)
         batch.id = self._peers.next_id()
         batch.started_ms = self._now.now_ms
         about = batch.about
@@ -79,7 +79,7 @@ class ReadQuorum(NodeProtocol):
         unreached = tally.unreached()
         if not unreached:
             return
-        fewest = min(tally.acknowledged(i) for i in unreached)
+        fewest = min(map(tally.acknowledged, unreached))
         missing = tally.need - fewest - len(batch.pending) - batch.unsynced + extra
         if batch.replicas.parts:  # R10: any of the owners may be the one that its data centre needs
             missing = len(batch.replicas.owners)
@@ -101,7 +101,7 @@ class ReadQuorum(NodeProtocol):
                     if not missing:
                         break
         remaining = len(batch.pending) + batch.unsynced
-        for i in unreached:
+        for i in unreached if fewest + remaining < tally.need else ():
             if tally.acknowledged(i) + remaining < tally.need:
                 self.fail(batch, i)
         if not tally.open:
@@ -236,9 +236,7 @@ class ReadQuorum(NodeProtocol):
 
     def _count(self, batch: ReadBatch, positions: Sequence[int], peer: NodeId = b"") -> None:
         """Counts the copy of a peer, or else of this node, and answers the reads that have enough. HOT"""
-        if batch.replicas.parts:
-            positions = batch.up_to_majority(peer or self._peers.me, positions)
-        reached = batch.tally.add(positions)
+        reached = batch.tally.add(peer or self._peers.me, positions)
         if not reached:
             return
         if not batch.tally.open:

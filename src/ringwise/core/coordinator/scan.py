@@ -155,7 +155,7 @@ class ScanCoordinator(NodeProtocol):
                 if page.level.sloppy:
                     replicas = topology.reachable(number, page.level.read_scope, self._peers.is_up)
                 if not page.first_only or self._me in replicas.serving:
-                    needs += [(part.serving, part.needed(page.level.r)) for part in replicas.parts or (replicas,)]
+                    needs += [(part.serving, part.needed(page.level.r)) for part in replicas.groups]
         except Failure as error:
             page.done(error)
             return

@@ -44,7 +44,6 @@ from ringwise.core.errors import (
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.peers import messages
-from ringwise.core.peers.tally import votes_up
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.sink import Sink
 
@@ -319,11 +318,7 @@ class WriteCoordinator(NodeProtocol):
         bucket.check()
         need = replicas.needed(level.w)  # of all owners, also while one of them is bootstrapping (T4)
         batch = WriteBatch(replicas, need, blind, level.sloppy, self._me in serving)
-        up = batch.local + len(self._peers.up(serving))
-        if replicas.parts:
-            up = votes_up(replicas, self._peers)
-        elif replicas.extra and replicas.partner and not self._peers.is_up(replicas.extra):
-            up -= self._peers.is_up(replicas.partner)  # their vote needs both
+        up = replicas.votes([*filter(self._peers.is_up, replicas.writers)])
         if up < need and level.sloppy and (batch.local or not up):
             available = self._fallbacks.available(replicas)
             batch.local = batch.local or self._me in available  # V2: if no owner is up, a fallback node coordinates

@@ -58,10 +58,6 @@ class WriteBatch(QuorumBatch):
     rows: list[Row] = field(init=False, default_factory=list)  # the columns are made of them when the batch is closed
     bases: Sequence[bytes] = field(init=False)  # a column, too
     fallbacks: dict[NodeId, NodeId] = field(init=False, default_factory=dict)  # the owner that each of them stands for
-    # The positions that count for an owner, which itself or its fallback node has stored.
-    counted: dict[NodeId, set[int]] = field(init=False, default_factory=dict)
-    # T4: positions that one of two partners has stored. The vote that they share counts when the other one has done so, too.
-    half: frozenset[int] = field(init=False, default=frozenset())
     sent_again: frozenset[int] = field(init=False, default=frozenset())  # positions that later batches have (T4)
     greater_stamps: dict[int, int] = field(init=False, default_factory=dict)  # that owners know, by position (V5)
     # Set when the batch is sent:
@@ -74,21 +70,6 @@ class WriteBatch(QuorumBatch):
     # The writes in the first `_indexed_rows` rows, with their positions.
     _writes: dict[WriteId, tuple[int, IssuedWrite]] = field(init=False, default_factory=dict)
     _indexed_rows: int = field(init=False, default=0)
-
-    def votes(self, owner: NodeId, positions: Sequence[int]) -> Sequence[int]:
-        """The positions for which an owner's acknowledgement is a vote (T4, R10)."""
-        votes = self._votes_with_partner(owner, positions)
-        return self.up_to_majority(owner, votes) if self.replicas.parts else votes
-
-    def _votes_with_partner(self, owner: NodeId, positions: Sequence[int]) -> Sequence[int]:
-        replicas = self.replicas
-        if owner not in (replicas.extra, replicas.partner):
-            return positions if owner in replicas.serving else ()
-        if replicas.partner is None:
-            return ()
-        both = self.half.intersection(positions)
-        self.half = self.half.symmetric_difference(positions)
-        return [position for position in positions if position in both]
 
     @property
     def below_majority(self) -> bool:
@@ -103,7 +84,7 @@ class WriteBatch(QuorumBatch):
     def close(self) -> None:
         """Turns the rows into columns. No row comes after that."""
         self.slots, self.rkeys, self.bases, self.records, self.sinks, self.indexes = zip(*self.rows, strict=True)
-        self.tally = Tally(len(self.rows), self.need)
+        self.tally = Tally(len(self.rows), self.replicas, self.need)
 
     def find_write(self, rkey: bytes, dot: Dot, actor_prefix: bytes) -> IssuedWrite | None:
         """The write that got the dot, if it is in this batch and has no answer yet."""

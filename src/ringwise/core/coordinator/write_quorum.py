@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from itertools import takewhile
 
+from ringwise.core.cluster.quorum import LOST
 from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.coordinator.shadowed_writes import ShadowedWrites
 from ringwise.core.coordinator.write_batch import WriteBatch, WriteBatches
@@ -87,7 +88,7 @@ class WriteQuorum(NodeProtocol):
                 self._chunks.append(batch.chunk)
             self._unlogged.append(batch)
         frame = self._frame(batch, self._me)  # the same for every owner
-        replicas = batch.replicas
+        replicas, may_offer = batch.replicas, batch.has_collections
         # A node that was an owner when it made the write is no fallback node at levels that count owners only. It has no vote.
         is_fallback = batch.by_fallback = batch.local and batch.sloppy and self._me not in replicas.writers
         batch.place = self._me
@@ -102,7 +103,9 @@ class WriteQuorum(NodeProtocol):
             if is_fallback and replicas.has_vote(owner):  # this node takes the place of the first owner
                 is_fallback, batch.place = False, owner
                 self._hints.keep(owner, batch.rkeys, True)
-            elif self._peers.ask(owner, batch, self._frame(batch, owner) if self._to_offer(batch, owner) else frame):
+            elif self._peers.ask(
+                owner, batch, self._frame(batch, owner) if may_offer and self._to_offer(batch, owner) else frame
+            ):
                 batch.pending[owner] = None
                 if batch.sloppy and not self._peers.is_up(owner) and replicas.has_vote(owner):
                     self._ask_fallback(batch, owner)
@@ -129,7 +132,7 @@ class WriteQuorum(NodeProtocol):
             self.lost(batch, owner)
 
     def _frame(self, batch: WriteBatch, peer: NodeId) -> bytes:
-        owner, offered = batch.fallbacks.get(peer, b""), self._to_offer(batch, peer)
+        owner, offered = batch.fallbacks.get(peer, b""), batch.has_collections and self._to_offer(batch, peer)
         chunk = messages.encode_rows([row[:4] for row in batch.rows], offered) if offered else batch.chunk
         return encode(messages.Write(batch.id, batch.epoch, self._clock.last, chunk, owner))
 
@@ -185,9 +188,7 @@ class WriteQuorum(NodeProtocol):
         """The log has these batches, which is this node's own acknowledgement."""
         for batch in batches:
             batch.unlogged = False
-            positions, replicas = batch.tally.positions, batch.replicas
-            is_vote = batch.place in replicas.owners and not replicas.special
-            self._count(batch, positions if is_vote else batch.votes(batch.place, positions))
+            self._count(batch, batch.place, batch.tally.positions)
             if batch.tally.open:
                 self.fail_hopeless(batch)
 
@@ -221,11 +222,7 @@ class WriteQuorum(NodeProtocol):
         owner = batch.fallbacks.get(peer, peer)
         if owner != peer:
             batch.by_fallback = True
-        if batch.fallbacks or len(fresh) < len(batch.rows):
-            counted = batch.counted.setdefault(owner, set())
-            fresh = [i for i in fresh if i not in counted]
-            counted.update(fresh)
-        self._count(batch, batch.votes(owner, fresh) if batch.replicas.special else fresh)
+        self._count(batch, owner, fresh)
 
     def _refused(self, batch: WriteBatch, link: Link, message: WriteReply) -> None:
         peer = link.peer
@@ -278,9 +275,9 @@ class WriteQuorum(NodeProtocol):
                 sink, index = batch.sinks[position], batch.indexes[position]
                 self._registers.write_again(key_of(batch.rkeys[position]), version, sink, index, bucket)
 
-    def _count(self, batch: WriteBatch, positions: Sequence[int]) -> None:
+    def _count(self, batch: WriteBatch, owner: NodeId, positions: Sequence[int]) -> None:
         """Counts one more copy, and answers the writes that have enough. HOT"""
-        reached = batch.tally.add(positions)
+        reached = batch.tally.add(owner, positions)
         if not reached:
             return
         if not batch.tally.open:
@@ -309,21 +306,14 @@ class WriteQuorum(NodeProtocol):
 
     def fail_hopeless(self, batch: WriteBatch) -> None:
         """Fails the writes that too few owners can still acknowledge. They may be stored somewhere, so the outcome is unknown."""
-        tally, counted, replicas = batch.tally, batch.counted, batch.replicas
-        usual = not (counted or batch.fallbacks) and replicas.extra is None
-        voters = len(batch.pending.keys() & replicas.serving) if replicas.special else len(batch.pending)
-        if usual and tally.open and tally.least + voters + batch.unlogged >= tally.need:
-            return  # mostly, so that no single write has to be looked at
-        waiting = {batch.fallbacks.get(peer, peer) for peer in batch.pending}
+        tally, replicas = batch.tally, batch.replicas
+        waiting = set(map(batch.fallbacks.get, batch.pending, batch.pending) if batch.fallbacks else batch.pending)
         if batch.unlogged:
             waiting.add(batch.place)
-        partners = waiting.intersection((replicas.extra, replicas.partner))
-        owners = {owner for owner in waiting - partners if replicas.has_vote(owner)}
+        if tally.open and replicas.votes(tally.whole | waiting) >= tally.need:
+            return  # mostly, so that no single write has to be looked at
         for i in tally.unreached():
-            votes = sum(i not in counted.get(owner, ()) for owner in owners)
-            if replicas.partner is not None:  # both have to store it
-                votes += sum(i not in counted.get(owner, ()) for owner in partners) + (i in batch.half) >= 2
-            if tally.acknowledged(i) + votes < tally.need:
+            if replicas.outcome(tally.answered(i), waiting, tally.need) is LOST:
                 self._fail(batch, i)
         if not tally.open:
             self._sent.pop(batch.id, None)

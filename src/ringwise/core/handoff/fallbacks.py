@@ -12,8 +12,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of, successors
-from ringwise.core.cluster.topology import Replicas
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState

@@ -31,8 +31,8 @@ from functools import partial
 from itertools import islice
 
 from ringwise.core.cluster.document import NODE_ID_BYTES
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import SLOTS, slot_of, slot_of_row
-from ringwise.core.cluster.topology import Replicas
 from ringwise.core.data import record, versions
 from ringwise.core.data.collection_sync import SENT_WHOLE_MAX
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, POSITION_BITS, WHOLE_SLOT, is_memory_row, is_whole_slot

@@ -1,11 +1,10 @@
 """Counts the answers of owners (Dynamo, section 4.5).
 
 The operations of one turn with the same owners are one batch, and a `Tally` counts answers for each position of it. Nearly
-always, an owner answers for the whole batch at once. This costs one addition, whatever the size of the batch. Positions are
+always, an owner answers for the whole batch at once. This costs one count, whatever the size of the batch. Positions are
 counted one by one only if an owner answers in parts, because it has to load some of the keys.
 
-Invariant: a position is reported once, when `need` owners have answered for it. The caller makes sure that each owner counts once
-(`new_positions`).
+Invariant: a position is reported once, when the nodes that have answered for it have `need` votes (core/cluster/quorum.py).
 """
 
 from __future__ import annotations
@@ -13,8 +12,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from ringwise.core.cluster.topology import Replicas
-from ringwise.core.consistency import MAJORITY
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.peers.link import Request
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.peers.requests import Peers
@@ -22,81 +20,65 @@ from ringwise.core.sink import Sink
 
 
 class Tally:
-    """Answers for `count` positions, each of which needs `need` of them."""
+    """Who has answered for each of `count` positions."""
 
-    __slots__ = ("_parts", "_reached", "_whole", "count", "need", "open", "positions")
+    __slots__ = ("_ended", "_partly", "_reading", "_replicas", "count", "least", "need", "open", "positions", "whole")
 
-    def __init__(self, count: int, need: int) -> None:
+    def __init__(self, count: int, replicas: Replicas, need: int, reading: bool = False) -> None:
         self.count = count
         self.positions = range(count)
         self.need = need
         self.open = count  # positions that still lack answers
-        self._whole = 0  # owners that answered for all positions at once
-        self._parts: list[int] | None = None  # by position: owners that answered for it in part
-        self._reached = bytearray()  # by position, if there are parts: whether it has its answers
+        self.whole: set[NodeId] = set()  # nodes that answered for all positions at once
+        self.least = 0  # their votes, which each position has
+        self._replicas = replicas
+        self._reading = reading
+        self._partly: dict[int, set[NodeId]] = {}  # by position: the other nodes that answered for it
+        self._ended: set[int] = set()  # positions that were reported or closed one by one
 
-    def add(self, positions: Sequence[int]) -> Sequence[int]:
-        """Counts the answer of one owner for these positions. Returns those that have enough answers now. HOT"""
-        if not positions:
+    def add(self, node: NodeId, positions: Sequence[int]) -> Sequence[int]:
+        """Counts the answer of a node for these positions. Returns those that have enough votes now. HOT"""
+        if not self.open:
             return ()
         if len(positions) == self.count:
-            self._whole += 1
-            if self._parts is None:
-                if self._whole != self.need:
+            self.whole.add(node)
+            self.least = self._replicas.votes(self.whole, self._reading)
+            if not (self._partly or self._ended):
+                if self.least < self.need:
                     return ()
                 self.open = 0
                 return positions
-            return self._newly_reached(positions)
-        parts = self._parts or self._count_parts()
-        for position in positions:
-            parts[position] += 1
-        return self._newly_reached(positions)
+        else:
+            for position in positions:
+                self._partly.setdefault(position, set()).add(node)
+        return list(filter(self._close_if_won, positions))
 
-    def _count_parts(self) -> list[int]:
-        """From now on, positions are counted one by one."""
-        self._parts = [0] * self.count
-        self._reached = bytearray(b"\x01" if self.open == 0 else b"\x00") * self.count
-        return self._parts
+    def _close_if_won(self, position: int) -> bool:
+        return self.acknowledged(position) >= self.need and self.close(position)
 
-    def _newly_reached(self, positions: Sequence[int]) -> list[int]:
-        assert self._parts is not None
-        parts, reached, missing = self._parts, self._reached, self.need - self._whole
-        complete = [position for position in positions if not reached[position] and parts[position] >= missing]
-        for position in complete:
-            reached[position] = 1
-        self.open -= len(complete)
-        return complete
-
-    @property
-    def least(self) -> int:
-        """How many owners have answered for all positions at once. Each position has at least so many answers."""
-        return self._whole
+    def answered(self, position: int) -> set[NodeId]:
+        """The nodes that have answered for this position."""
+        return self.whole.union(self._partly.get(position, ()))
 
     def acknowledged(self, position: int) -> int:
-        """How many owners have answered for this position."""
-        return self._whole + (self._parts[position] if self._parts is not None else 0)
+        """Their votes."""
+        return self._replicas.votes(self.answered(position), self._reading) if position in self._partly else self.least
 
     def close(self, position: int) -> bool:
         """Stops counting for a position, so it is never reported. False if it was already reported or closed."""
         if not self.is_open(position):
             return False
-        if self._parts is None:
-            self._count_parts()
-        self._reached[position] = 1
+        self._ended.add(position)
         self.open -= 1
         return True
 
     def is_open(self, position: int) -> bool:
         """Whether it still lacks answers."""
-        return self.open > 0 and (self._parts is None or not self._reached[position])
+        return self.open > 0 and position not in self._ended
 
     def unreached(self) -> list[int]:
         """The positions that still lack answers. HOT"""
-        if self.open == 0:
-            return []
-        if self._parts is None:
-            return list(range(self.count))
-        return [position for position in range(self.count) if not self._reached[position]]
+        return list(self.positions if self.open == self.count else filter(self.is_open, self.positions))
 
 
 def new_positions(
@@ -117,11 +99,6 @@ def new_positions(
     return fresh
 
 
-def votes_up(replicas: Replicas, peers: Peers) -> int:
-    """R10: how many of the owners that are up can count, if each data centre needs a majority of its own."""
-    return sum(min(part.needed(MAJORITY), sum(map(peers.is_up, part.serving))) for part in replicas.parts)
-
-
 @dataclass(eq=False, slots=True)
 class QuorumBatch(Request):
     """Operations on keys with the same owners, which share a request. Each ends when enough owners have answered."""
@@ -139,19 +116,6 @@ class QuorumBatch(Request):
     records: Sequence[bytes] = field(init=False)
     sinks: Sequence[Sink] = field(init=False)
     indexes: Sequence[int] = field(init=False)
-    _part_tallies: list[Tally] | None = field(init=False, default=None)  # for each of `replicas.parts`
-
-    def up_to_majority(self, owner: NodeId, positions: Sequence[int]) -> Sequence[int]:
-        """R10: the positions for which the owner's data centre still needed a vote. Further votes cannot stand for other ones."""
-        parts = self.replicas.parts
-        if self._part_tallies is None:
-            self._part_tallies = [Tally(self.tally.count, part.needed(MAJORITY)) for part in parts]
-        for part, tally in zip(parts, self._part_tallies, strict=True):
-            if part.has_vote(owner):
-                needed = list(filter(tally.is_open, positions))
-                tally.add(positions)
-                return needed
-        return ()
 
     def count_answer(self, peers: Peers, peer: NodeId, positions: Sequence[int]) -> Sequence[int]:
         """The positions for which the peer answers for the first time. It answers for `positions`, or without any for all."""

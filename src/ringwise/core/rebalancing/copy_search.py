@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from functools import partial
 from itertools import compress
 
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
-from ringwise.core.cluster.topology import Replicas
 from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Answer, NodeId, Read, ReadReply, encode

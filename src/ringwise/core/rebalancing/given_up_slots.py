@@ -15,9 +15,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import compress
 
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.cluster.slot_moves import is_to_plan
-from ringwise.core.cluster.topology import Replicas
 from ringwise.core.data.register import is_register
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.peers.messages import NodeId
@@ -46,7 +46,7 @@ class GivenUpSlots(CopySearch):
         me, document = self._peers.me, self._topology.document
         if document is not None and me in document.survivors and is_to_plan(document):
             return [each for each in self._topology.sets if each.removed and me in each.serving and each.serving[1:]]
-        return [replicas for replicas in self._topology.sets if replicas.gives_up and replicas.extra == me]
+        return [replicas for replicas in self._topology.sets if replicas.gives_up and replicas.leaving == me]
 
     def tick(self) -> None:
         """Begins a search when this node gives up other slots than before."""

@@ -19,6 +19,7 @@ from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import bootstrapped, plan_owners
 from ringwise.core.cluster.paxos import Paxos, ProposalFailed
 from ringwise.core.cluster.paxos_messages import EpochReport
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.cluster.slot_moves import (
     can_start,
@@ -34,7 +35,6 @@ from ringwise.core.cluster.slot_moves import (
     plan_moves,
     start_copying,
 )
-from ringwise.core.cluster.topology import Replicas
 from ringwise.core.consistency import QUORUM
 from ringwise.core.data import register
 from ringwise.core.peers.messages import encode

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 from operator import and_
 
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of_row
-from ringwise.core.cluster.topology import Replicas
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.rebalancing.copy_search import CopySearch

@@ -24,8 +24,8 @@ from collections import deque
 from collections.abc import Sequence
 from itertools import compress
 
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import ALL_SLOTS
-from ringwise.core.cluster.topology import Replicas
 from ringwise.core.consistency import QUORUM
 from ringwise.core.data import versions
 from ringwise.core.data.keys import POSITION_BITS

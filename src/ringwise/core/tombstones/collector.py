@@ -167,7 +167,7 @@ class TombstoneCollector(NodeProtocol):
         nothing is collected (T4)."""
         topology, me = self._topology, self._peers.me
         if self._slots[0] != topology.epoch:
-            still = topology.slots_where(lambda replicas: replicas.extra is None)
+            still = topology.slots_where(lambda replicas: not replicas.moves)
             first = topology.owners.where(lambda owners: owners[0] == me)
             self._slots = topology.epoch, bytes(map(and_, first, still))
         return self._slots[1]

@@ -13,8 +13,8 @@ votes      when a write is acknowledged while its slot moves, W of the earlier o
 from collections.abc import Iterator, Sequence
 from itertools import permutations
 
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of, slot_of_row
-from ringwise.core.cluster.topology import Replicas
 from ringwise.core.data.keys import BUCKET_BYTES, key_of, split_storage_key
 from ringwise.core.data.record import decode
 from ringwise.sim.checks.operations import KeyHistory, histories_by_key

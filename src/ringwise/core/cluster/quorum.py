@@ -1,0 +1,118 @@
+"""The nodes that store a slot, and how their answers count (R2, R10, T4).
+
+`Replicas.votes` is the only function that turns nodes into votes, and `Replicas.outcome` says whether these are enough. Both are
+pure: they depend on who has answered, and not on the order or the number of the answers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from enum import Enum
+
+import msgspec
+
+from ringwise.core.cluster.document import NodeId, PreferenceList
+from ringwise.core.consistency import EACH, EVERYWHERE, LOCAL, MAJORITY, needed
+
+Outcome = Enum("Outcome", "WON LOST PENDING")
+WON, LOST, PENDING = Outcome
+
+
+class Replicas(msgspec.Struct, frozen=True):
+    """The nodes that store a slot (T1, T4).
+
+    While a slot moves from C to D, one of them is an owner, and the other is `extra`. Both get every write, and share one vote,
+    which counts when both have the write (slot_moves.py). If N changes, one comes or goes alone. It is `extra`, and has no vote.
+
+    With several data centres, `Topology.in_scope` makes the same for the owners that a level counts (R10).
+    """
+
+    owners: PreferenceList  # sorted; R and W are computed from their number
+    serving: PreferenceList  # those of them that have all data: they answer reads, and coordinate writes
+    extra: NodeId | None = None
+    partner: NodeId | None = None  # the owner that shares its vote with `extra`; None: `extra` has no vote
+    filling: NodeId | None = None  # a node that still copies the data, and counts for nothing alone
+    datacenter: str | None = None  # if all of the above are only the nodes of this data centre
+    distant: PreferenceList = ()  # then those of the others: they get the writes, and have no vote
+    parts: tuple[Replicas, ...] = ()  # those of each data centre, if each needs a majority of its own
+    removed: PreferenceList = ()  # owners that are gone, while the survivors of a data centre share their records (T7)
+    writers: PreferenceList = ()  # all that get the writes
+    _voters: frozenset[NodeId] = frozenset()  # those with a vote of their own
+    special: bool = False  # whether some acknowledgements are no votes of their own
+
+    def __post_init__(self) -> None:
+        writers = self.owners if self.extra is None else (*self.owners, self.extra)
+        msgspec.structs.force_setattr(self, "writers", writers + self.distant)
+        msgspec.structs.force_setattr(self, "_voters", frozenset(self.serving) - {self.partner})
+        special = self.extra is not None or len(self.serving) < len(self.owners) or bool(self.distant or self.parts)
+        msgspec.structs.force_setattr(self, "special", special)
+
+    @property
+    def scope(self) -> int:
+        return EACH if self.parts else EVERYWHERE if self.datacenter is None else LOCAL
+
+    def needed(self, count: int) -> int:
+        """How many votes the R or W of a level means."""
+        if self.parts:
+            return sum(part.needed(MAJORITY) for part in self.parts)
+        return needed(count, len(self.owners))
+
+    @property
+    def arriving(self) -> NodeId | None:
+        """The node to which the slot moves."""
+        return self.extra if self.extra == self.filling else self.partner
+
+    @property
+    def leaving(self) -> NodeId | None:
+        """The node from which the slot moves."""
+        return self.partner if self.extra == self.filling else self.extra
+
+    @property
+    def gives_up(self) -> bool:
+        """Whether `extra` leaves, and nobody takes its place, because N becomes smaller."""
+        return self.extra is not None and self.arriving is None
+
+    @property
+    def moves(self) -> bool:
+        """Whether a node that is no owner gets the writes, too."""
+        return self.extra is not None
+
+    @property
+    def groups(self) -> tuple[Replicas, ...]:
+        """The sets that each need a quorum."""
+        return self.parts or (self,)
+
+    def votes(self, nodes: Collection[NodeId], reading: bool = False) -> int:
+        """The votes of these nodes. Those beyond the majority of a part cannot stand for another part. HOT
+
+        `reading`: each node has a copy to show, which counts without a partner, and also if it is on a fallback node.
+        """
+        if not self.parts:
+            if reading:
+                return len(nodes)
+            return len(self._voters.intersection(nodes)) + (self.partner in nodes and self.extra in nodes)
+        votes = 0
+        for part in self.parts:
+            votes += min(part.needed(MAJORITY), part.votes(set(filter(part.has_vote, nodes)), reading))
+        return votes
+
+    def outcome(self, agreed: Collection[NodeId], waiting: Collection[NodeId] = (), need: int = MAJORITY) -> Outcome:
+        """WON if the nodes that have agreed have `need` votes. LOST if they would lack them even with those that are awaited."""
+        if self.is_majority(agreed) if need == MAJORITY else self.votes(agreed) >= need:
+            return WON
+        return PENDING if waiting and self.outcome({*agreed, *waiting}, (), need) is WON else LOST
+
+    def is_majority(self, nodes: Collection[NodeId]) -> bool:
+        """Whether the votes of these nodes are a majority. If no majority has survived a removal, all survivors are one: they
+        have an owner in common with each earlier majority of which anything is left (T7)."""
+        if self.parts:
+            # The first owner of a data centre is in no part while it copies, but it is about to be a majority there.
+            if self.moves and self.extra not in nodes and not any(part.moves for part in self.parts):
+                return False
+            return all(part.is_majority(nodes) for part in (*self.parts, msgspec.structs.replace(self, parts=())))
+        votes = self.votes(nodes)
+        return votes > len(self.owners) // 2 or votes == len(self.owners) - len(self.removed)
+
+    def has_vote(self, node: NodeId) -> bool:
+        """Whether its acknowledgement counts, alone or with that of its partner."""
+        return self.partner is not None if node == self.extra else node in self.serving or node == self.partner
