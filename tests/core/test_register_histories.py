@@ -17,8 +17,8 @@ from tests.core.cluster import Cluster, DictStore
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import LINEARIZABLE, STRONG
-from ringwise.core.coordinator import linearizable_keys, linearizable_reads
-from ringwise.core.coordinator.linearizable_keys import Registers
+from ringwise.core.coordinator import linearizable_handover, linearizable_reads
+from ringwise.core.coordinator.linearizable_proposer import RegisterProposer
 from ringwise.core.coordinator.linearizable_rounds import PendingKey, Round
 from ringwise.core.data import register as records
 from ringwise.core.data import versions
@@ -236,7 +236,7 @@ class History:
 @pytest.fixture(autouse=True)
 def _eager_handover(monkeypatch: pytest.MonkeyPatch) -> None:
     """An owner hands a key over as soon as the last operations have come from another one."""
-    monkeypatch.setattr(linearizable_keys, "OPERATIONS_COUNTED", 1)
+    monkeypatch.setattr(linearizable_handover, "OPERATIONS_COUNTED", 1)
 
 
 def test_all_histories_are_linearizable() -> None:
@@ -305,9 +305,9 @@ def unsynced_votes(patch: Patch) -> None:
 
 def reads_without_write_back(patch: Patch) -> None:
     """A read shows the newest state that it finds, although few owners may have it."""
-    prepared = Registers._prepared
+    prepared = RegisterProposer._prepared
 
-    def answer_at_once(self: Registers, key: PendingKey, round_: Round) -> None:
+    def answer_at_once(self: RegisterProposer, key: PendingKey, round_: Round) -> None:
         if round_.question.ballot:
             prepared(self, key, round_)
             return
@@ -315,7 +315,7 @@ def reads_without_write_back(patch: Patch) -> None:
         state = newest.state if newest.state is not None else round_.state
         self._run(key, b"", newest.accepted, state, round_.last_operation)
 
-    patch.setattr(Registers, "_prepared", answer_at_once)
+    patch.setattr(RegisterProposer, "_prepared", answer_at_once)
 
 
 def one_vote_less(patch: Patch) -> None:
@@ -334,14 +334,14 @@ def owners_that_forget(patch: Patch) -> None:
 
 def operations_that_run_twice(patch: Patch) -> None:
     """An operation runs again, although its first run has taken effect."""
-    real = Registers._run
+    real = RegisterProposer._run
 
-    def run(self: Registers, key: PendingKey, *arguments: Any) -> None:
+    def run(self: RegisterProposer, key: PendingKey, *arguments: Any) -> None:
         key.waiting = key.operations()
         key.runs = {}
         real(self, key, *arguments)
 
-    patch.setattr(Registers, "_run", run)
+    patch.setattr(RegisterProposer, "_run", run)
 
 
 def reads_of_one_owner(patch: Patch) -> None:

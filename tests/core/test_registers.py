@@ -11,7 +11,12 @@ from tests.core.moves import FORGETFUL, KEY, NEW, OLD, SLOT, Moves
 from ringwise.core.cluster.paxos_messages import Learn
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import LINEARIZABLE, ONE, QUORUM
-from ringwise.core.coordinator import linearizable_batch, linearizable_keys
+from ringwise.core.coordinator import (
+    linearizable_batch,
+    linearizable_handover,
+    linearizable_proposer,
+    linearizable_rounds,
+)
 from ringwise.core.coordinator.linearizable_rounds import PendingKey
 from ringwise.core.data import versions
 from ringwise.core.data.dots import DotSource
@@ -164,7 +169,7 @@ class HandedOver:
     """A cluster in which the first owner of a key gives it to another one, whose clients use it."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(linearizable_keys, "OPERATIONS_COUNTED", 1)
+        monkeypatch.setattr(linearizable_handover, "OPERATIONS_COUNTED", 1)
         self.cluster, self.heard = Cluster(), Heard()
         self._sent: list[type] = []
         deliver = Node.receive
@@ -218,16 +223,20 @@ def increments_at_once(key: HandedOver) -> bytes | None:
 
 def test_only_one_node_uses_a_ballot(monkeypatch: pytest.MonkeyPatch) -> None:
     assert increments_at_once(HandedOver(monkeypatch)) == b"4"
-    end = linearizable_keys.Registers.end
+    end = linearizable_proposer.RegisterProposer.end
 
     def keep(
-        self: linearizable_keys.Registers, key: PendingKey, ballot: bytes, next_ballot: bytes, accepted: bytes = b""
+        self: linearizable_proposer.RegisterProposer,
+        key: PendingKey,
+        ballot: bytes,
+        next_ballot: bytes,
+        accepted: bytes = b"",
     ) -> None:
         end(self, key, ballot, next_ballot, accepted)
         if next_ballot:
             self._remember(key.rkey, next_ballot + (accepted or ballot))
 
-    monkeypatch.setattr(linearizable_keys.Registers, "end", keep)
+    monkeypatch.setattr(linearizable_proposer.RegisterProposer, "end", keep)
     assert increments_at_once(HandedOver(monkeypatch)) == b"3"
 
 
@@ -259,7 +268,7 @@ def winners_of_a_race() -> int:
 
 def test_a_fast_ballot_needs_all_three_owners(monkeypatch: pytest.MonkeyPatch) -> None:
     assert winners_of_a_race() <= 1
-    for module in (linearizable_batch, linearizable_keys):
+    for module in (linearizable_batch, linearizable_proposer, linearizable_rounds):
         monkeypatch.setattr(module, "votes_needed", lambda _ballot, owners: owners // 2 + 1)
     assert winners_of_a_race() == 2
 
@@ -298,7 +307,7 @@ def test_a_new_owner_takes_over_a_state_below_its_promise() -> None:
     copy, new.bootstrap.tick = new.bootstrap.tick, lambda: None  # type: ignore[method-assign]
     moves.move(first, second, new)
     moves.until(lambda: bool(new.topology.sets[new.topology.owner_set[SLOT]].filling))
-    new.registers._acceptor.vote(
+    new.acceptor.vote(
         Question(SLOT, new.bucket.row_key(KEY), ballot_of(new.clock.last + 1000, b"node-died!")), lambda _: None
     )
     new.bootstrap.tick = copy  # type: ignore[method-assign]
@@ -532,12 +541,12 @@ def test_a_ballot_is_not_used_again_after_a_restart(monkeypatch: pytest.MonkeyPa
     assert value_after_a_restart() == b"new"
     numbers: dict[int, int] = {}  # by run of a node
 
-    def next_ballot(self: linearizable_keys.Registers, _above: bytes) -> bytes:
+    def next_ballot(self: linearizable_proposer.RegisterProposer, _above: bytes) -> bytes:
         number = numbers[id(self)] = numbers.get(id(self), 0) + 1
         return ballot_of(number, self._peers.me + b"runs")
 
-    monkeypatch.setattr(linearizable_keys.Registers, "_next_ballot", next_ballot)
-    monkeypatch.setattr(linearizable_keys.Registers, "_has_all_owners", lambda *_: False)
+    monkeypatch.setattr(linearizable_proposer.RegisterProposer, "_next_ballot", next_ballot)
+    monkeypatch.setattr(linearizable_proposer.RegisterProposer, "_has_all_owners", lambda *_: False)
     assert value_after_a_restart() == b"lost"
 
 

@@ -11,7 +11,7 @@ from functools import partial
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_rules import EVICTIONS, Settings, create
-from ringwise.core.coordinator import linearizable_keys
+from ringwise.core.coordinator import linearizable_handover
 from ringwise.core.data import indexed_collection
 from ringwise.core.data.keys import BTREE, MEMORY
 from ringwise.sim.backups import Backups, restore
@@ -76,11 +76,11 @@ class MixedSimulation(Simulation):
 
     def run(self) -> None:
         indexed_bytes = self._rng.choice((INDEXED_BYTES_MIN, indexed_collection.INDEX_FROM_BYTES_DEFAULT))
-        counted = self._rng.choice((1, linearizable_keys.OPERATIONS_COUNTED_DEFAULT))
+        counted = self._rng.choice((1, linearizable_handover.OPERATIONS_COUNTED_DEFAULT))
         with (
             small_ring(),
             replaced(indexed_collection, "INDEX_FROM_BYTES", indexed_bytes),
-            replaced(linearizable_keys, "OPERATIONS_COUNTED", counted),
+            replaced(linearizable_handover, "OPERATIONS_COUNTED", counted),
             replaced(memory, "ENTRY_BYTES", 100_000 if self._evicts else memory.ENTRY_BYTES),  # room for ten keys
         ):
             self._prepare()

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from ringwise.core.cluster import bucket_rules
-from ringwise.core.coordinator import linearizable_keys
+from ringwise.core.coordinator import linearizable_handover
 from ringwise.core.data import indexed_collection
 from ringwise.sim.checks.anti_entropy import check_repairs
 from ringwise.sim.checks.bootstrap import check_bootstrap
@@ -249,7 +249,7 @@ def run(
     drawn = Scenario.draw(seed, rng, nodes)
     indexed = seed // len(MIXES) % 4 > 0
     indexed_collection.INDEX_FROM_BYTES = INDEXED_BYTES_MIN if indexed else indexed_collection.INDEX_FROM_BYTES_DEFAULT
-    linearizable_keys.OPERATIONS_COUNTED = 1 if seed % 2 else linearizable_keys.OPERATIONS_COUNTED_DEFAULT
+    linearizable_handover.OPERATIONS_COUNTED = 1 if seed % 2 else linearizable_handover.OPERATIONS_COUNTED_DEFAULT
     drawn = replace(drawn, mix=REGISTERS, collection=False) if linearizable else drawn
     drawn = drawn.in_datacenters(seed) if datacenters else drawn
     simulation = Simulation(seed, scenario or drawn, rng, write)

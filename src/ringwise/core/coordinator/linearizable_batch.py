@@ -1,6 +1,6 @@
 """Sends the new states of many linearizable keys in one message (R7), if no other node has changed these keys meanwhile.
 
-    linearizable_keys.py runs the operations ─▶ one message has all new records of this turn for the same owners
+    the proposer runs the operations ─▶ one message has all new records of this turn for the same owners
         ─▶ an owner stores each one if its present record is that of the proposer ─▶ a majority has stored them: replies
 
 The votes are counted for all keys together. A key that an owner refuses is asked about alone, and its votes are counted apart.
@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from ringwise.core.cluster.quorum import PENDING, WON, Replicas
+from ringwise.core.coordinator.linearizable_questions import Questions
 from ringwise.core.coordinator.linearizable_rounds import PendingKey, Proposer, Round
 from ringwise.core.data import record as records
 from ringwise.core.data import register as registers
@@ -69,10 +70,13 @@ class AcceptBatch(Request):
 class AcceptBatches(NodeProtocol):
     """Sends the batches of a turn, and counts their votes."""
 
-    def __init__(self, shared: SharedState, acceptor: RegisterAcceptor, proposer: Proposer) -> None:
+    def __init__(
+        self, shared: SharedState, acceptor: RegisterAcceptor, proposer: Proposer, questions: Questions
+    ) -> None:
         super().__init__(shared)
         self._acceptor = acceptor
         self._proposer = proposer
+        self._questions = questions
         # Of this turn, by owners, bucket, and whether the ballots are fast.
         self.open: dict[tuple[int, bytes, bool], AcceptBatch] = {}
 
@@ -185,4 +189,4 @@ class AcceptBatches(NodeProtocol):
             newest = registers.decode(record)
             question = Question(key.slot, key.rkey, newest.accepted, newest.promised, state=newest.state)
             round_ = Round(question, round_.replicas, b"", self._now.now_ms, 0)
-        self._proposer.add_question(key, round_, node)
+        self._questions.add(key, round_, node)

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass, field
 from typing import Protocol
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.quorum import Replicas
+from ringwise.core.data import versions
+from ringwise.core.data.register import NO_BALLOT, is_fast, votes_needed
 from ringwise.core.errors import Failure
-from ringwise.core.operations.table import Step
+from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.peers.messages import NodeId, Question, Vote
 from ringwise.core.sink import Sink
 
@@ -62,6 +65,36 @@ class Round:
         owners = replicas.writers if replicas.gives_up else replicas.owners
         return [node for node in owners if node in self.votes and node != replicas.filling]
 
+    def newest(self) -> bytes:
+        """The ballot of the state to go on from. A fast one counts only if it may last; then no other one may."""
+        ballots = {vote.accepted for vote in self.votes.values()}
+        newest = max(ballots)
+        if is_fast(newest):
+            owners = self.fast_owners
+            told = Counter(self.votes[node].accepted for node in self.voting_owners)
+            absent = owners - told.total()
+            lasting = [each for each in ballots if told[each] + absent >= votes_needed(newest, owners)]
+            return max(filter(is_fast, lasting), default=NO_BALLOT)
+        return newest
+
+    def is_chosen(self, accepted: bytes) -> bool:
+        """Whether so many owners have told of this ballot that its state lasts."""
+        same = {node for node, vote in self.votes.items() if vote.accepted == accepted}
+        if is_fast(accepted):
+            return len(same.intersection(self.voting_owners)) >= votes_needed(accepted, self.fast_owners)
+        return accepted != NO_BALLOT and self.replicas.is_majority(same)
+
+    def state_of(self, accepted: bytes) -> bytes:
+        """The state with this ballot. Without one, the ordinary records of the owners are merged."""
+        state = self.state if accepted == self.question.known else b""
+        for vote in self.votes.values():
+            if accepted == NO_BALLOT:
+                ordinary = vote.base if is_fast(vote.accepted) else vote.state
+                state = versions.merge(state, ordinary or b"")
+            elif vote.accepted == accepted and vote.state is not None:
+                state = vote.state
+        return state
+
 
 @dataclass(eq=False, slots=True)
 class PendingKey:
@@ -82,11 +115,23 @@ class PendingKey:
         run = [result.operation for results in self.runs.values() for result in results]
         return list(dict.fromkeys([*run, *self.waiting]))
 
+    def look_back(self, accepted: bytes) -> tuple[list[Result], list[Operation], set[Operation]]:
+        """What earlier runs have led to, if `accepted` is the ballot of the newest state.
+
+        Returns the results that last, the operations that have none yet, and those of them with an unknown outcome.
+        """
+        results = list(self.runs.get(accepted, ()))
+        has_result = {each.operation for each in results}
+        again = [operation for operation in self.operations() if operation not in has_result]
+        if accepted in self.runs or accepted <= min(self.runs) or is_fast(accepted):
+            return results, again, set()
+        ran = {each.operation for run in self.runs.values() for each in run}
+        return results, again, {operation for operation in ran if operation.step.name != READ_LATEST}
+
 
 class Proposer(Protocol):
     """Goes on with a key after the votes for it."""
 
-    def add_question(self, key: PendingKey, round_: Round, node: NodeId) -> None: ...
     def count(self, key: PendingKey, round_: Round, node: NodeId, vote: Vote) -> None: ...
     def end(self, key: PendingKey, ballot: bytes, next_ballot: bytes) -> None: ...
     def retry(self, key: PendingKey, *, at_once: bool = False) -> None: ...
