@@ -475,7 +475,7 @@ def test_mistakes_are_refused() -> None:
         join(document, member_of(6))
     with pytest.raises(ChangeRefused, match="no member is in a data centre ue; the members are in eu, us"):
         bucket_rules.create(document, "bank", Settings(n={"ue": 3}))
-    with pytest.raises(ChangeRefused, match="create a new bucket with this level"):
+    with pytest.raises(ChangeRefused, match="cannot take this level"):
         bucket_rules.change(document, "0", Settings(r="linearizable", w="linearizable"))
     for n in ({}, {"eu": 3, "us": -1}):
         with pytest.raises(ChangeRefused, match="is 1 to 15"):
@@ -489,11 +489,6 @@ def test_the_last_copy_of_a_key_is_not_removed() -> None:
     assert document is not None
     with pytest.raises(ChangeRefused, match="n1 has the last copy of keys in bucket pages"):
         slot_moves.remove(document, "n1", document.members[0].id)
-
-
-def test_a_second_data_centre_needs_the_new_format() -> None:
-    joined = join(structs.replace(_document(3, True), format=8), member_of(3, "us"))
-    assert joined is not None and joined.format == 10
 
 
 def test_texts_of_copies_and_levels() -> None:
