@@ -29,6 +29,9 @@ FIRST = len(MIXES)  # the first seed in which all collections are indexed (simul
 MEMBERS = replace(ADDING, mix=ADDING_MEMBERS)
 CROWDED = replace(MEMBERS, turn_ms=LONG_TURN_MS)  # several writers in one turn
 PARTITIONS = replace(NETWORK, mix=ADDING_MEMBERS)
+LOST_CHANGES = replace(
+    NETWORK, faults=("loss",), mix=replace(ADDING_MEMBERS, sets=8, kinds=(("add", 5), ("remove", 5), ("members", 2)))
+)
 RESTARTS = replace(KILLS, mix=ADDING_MEMBERS, memtable_bytes=20_000, segment_bytes=4_000)
 
 
@@ -93,7 +96,7 @@ def second_writer_of_a_turn_lost(patch: Patch) -> None:
 
 FAULTS: list[Fault] = [
     (gap_taken_for_seen, PARTITIONS, {"member", "siblings", "converged", "stale"}, 8),
-    (missing_change_taken_for_applied, PARTITIONS, {"member", "siblings", "converged", "stale"}, 20),
+    (missing_change_taken_for_applied, LOST_CHANGES, {"member", "siblings", "converged", "stale"}, 20),
     (removal_without_names, MEMBERS, {"member", "siblings", "converged"}, 4),
     (removal_without_names, replace(ADDING, mix=FIELDS), {"member", "siblings", "converged"}, 4),
     (new_changes_not_sent, MEMBERS, {"member", "stale"}, 8),
@@ -113,7 +116,8 @@ def test_a_deliberate_fault_is_caught(
 
 
 @pytest.mark.parametrize(
-    "scenario", [MEMBERS, CROWDED, PARTITIONS, RESTARTS, *(replace(ADDING, mix=mix) for mix in (FIELDS, SCORED))]
+    "scenario",
+    [MEMBERS, CROWDED, PARTITIONS, LOST_CHANGES, RESTARTS, *(replace(ADDING, mix=mix) for mix in (FIELDS, SCORED))],
 )
 def test_the_scenarios_have_no_violation_without_the_faults(scenario: Scenario) -> None:
     for seed in (FIRST, FIRST + 1):

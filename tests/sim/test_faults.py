@@ -86,7 +86,7 @@ FLUSHING = replace(
     SCANS, memtable_bytes=5_000, work_ms=100.0, faults=("skew",), mix=replace(SCANS.mix, levels=(("r=1,w=3", 1),))
 )
 # Most keys are not on disk yet.
-FIRST_FLUSHES = replace(FLUSHING, nodes=3, work_ms=400.0, mix=replace(FLUSHING.mix, scans=1.0, keys=3000))
+FIRST_FLUSHES = replace(FLUSHING, nodes=3, faults=("slow disk",), mix=replace(FLUSHING.mix, scans=1.0, keys=1000))
 ONE_SLOT = replace(SCANS, mix=replace(SCANS.mix, tag=b"{t}", keys=100))
 FLUSHED = Scenario(
     faults=("partition", "one way", "pause", "crash", "loss"),
