@@ -68,7 +68,7 @@ def test_nodes_that_join_at_once_get_a_name_each_and_keep_it(machines: Machines)
     machines.join(1, 2, 3)
     names = [machines.name(number) for number in range(4)]
     assert names[0] == "n1" and sorted(names) == ["n1", "n2", "n3", "n4"]
-    assert f" {names[2]} ready " in machines.running[2].log.read_text()
+    until(lambda: f" {names[2]} ready " in machines.running[2].log.read_text(), "it is ready under its name")
 
     machines.stop(2)
     line = serve(machines.cwd(2), "--name", "n9", "--data-dir", "data/n1", base=machines.base + 2)
