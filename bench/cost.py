@@ -198,6 +198,7 @@ class Cluster:
             for machine in self.machines:
                 machine.slice()
         first = self.machines[0]
+        first.turn.enter_clients()  # once for all sockets that are ready, as in runtime/server.py
         for session, request in zip(self.sessions, requests, strict=True):
             first.turn.enter()
             session.receive(request)

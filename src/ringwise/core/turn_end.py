@@ -90,7 +90,8 @@ class TurnEnd(NodeProtocol):
         if self._loader.to_fetch:
             reads.fetch_lost()
         replica.gather_late()
-        self._forwarding.seal()
+        if self._forwarding.open:
+            self._forwarding.seal()
         repair = self._read_repair
         if repair.merged:
             merged, repair.merged = repair.merged, []

@@ -192,7 +192,7 @@ class HttpServer:
         self.limits = limits
         self.connections: set[_Connection] = set()
         self.app = App(
-            Operations(node, turn.enter, loop.create_future), self._why_not, lambda: generate_latest(registry)
+            Operations(node, turn.enter_clients, loop.create_future), self._why_not, lambda: generate_latest(registry)
         )
         self.answers: Counter[int] = Counter()  # by status
         self.durations = Histogram()  # from the head of a request to the last byte of its answer

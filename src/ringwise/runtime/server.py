@@ -353,13 +353,13 @@ class ClientServer:
         self.loop.add_reader(self.selector.fileno(), self._on_ready)
 
     def _on_ready(self) -> None:
-        self.turn.enter()
         clients = self.clients
         before = clients.commands_total
         cut_at = before + COMMANDS_MAX
         self.handshake_steps = HANDSHAKE_STEPS_MAX
         large_senders: list[Connection] = []
         ready = self.selector.select(0)
+        self.turn.enter_clients()
         for key, events in ready:
             connection = key.data
             if connection is None:

@@ -99,22 +99,24 @@ class Turn:
         self.durations = Histogram()
         self.lags = Histogram()
         self.began_ms = 0.0  # monotonic time at the start of the last turn
-        self._whole_ms = 0.0  # the same at the last whole millisecond of the wall clock before that
+        self._wall_ns = 0  # the same by the wall clock
         self._tick_due_ms = 0.0
         self._measurements: list[tuple[Sequence[object | None], float, Histogram, int]] = []
 
     def enter(self) -> None:
         """Opens a turn if none is open. Call it before every input."""
         if self._open:
-            self._node.advance(_clock() * 1000.0 - self._whole_ms)
             return
         self._open = True
-        wall_ms, past_ns = divmod(time.time_ns(), 1_000_000)
+        self._wall_ns = time.time_ns()
         self.began_ms = now_ms = _elapsed_ms()
-        self._whole_ms = now_ms - past_ns / 1e6
-        self._node.begin(wall_ms, now_ms)
-        self._node.advance(past_ns / 1e6)
+        self._node.begin(self._wall_ns // 1_000_000, now_ms)
         self._loop.call_soon(self._end)
+
+    def enter_clients(self) -> None:
+        """The same for requests of clients, whose stamps need the exact time."""
+        self.enter()
+        self._node.advance(self._wall_ns % 1_000_000 / 1e6 + _elapsed_ms() - self.began_ms)
 
     def time(self, replies: Sequence[object | None], durations: Histogram, weight: int) -> None:
         """Measures the time from the start of this turn until no reply is None, and counts it `weight` times."""

@@ -162,7 +162,7 @@ class Client:
         self._note_level(self.level)
 
     def _note_level(self, level: Level) -> None:
-        if level not in self.write_levels:
+        if level is not self.write_levels[-1] and level not in self.write_levels:
             self.write_levels.append(level)
 
     def select(self, node: Node) -> None:

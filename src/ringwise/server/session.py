@@ -134,10 +134,9 @@ class Session(Client):
         self.is_dirty = False
         batches = self._batches
         if len(batches) == 1 and None not in batches[0].replies:
-            replies = batches.pop().replies
             self._reading.clear()
-            self._open -= len(replies)
-            data = b"".join(replies)  # type: ignore[arg-type]
+            self._open = 0
+            data = b"".join(batches.pop().replies)  # type: ignore[arg-type]
         else:
             data = self._ready_prefix()
         if data:
@@ -196,8 +195,7 @@ class Session(Client):
             self._run_queued(self.queue, requests, batch)
             return
         node = self.node
-        put, get, written = node.put, node.get, self.written.append
-        key_max, value_max = self._key_max, self._value_max
+        put, get = node.put, node.get
         level = self.level
         reading, number = self._reading, self._answered + len(self._batches) - 1
         index = 0
@@ -206,20 +204,19 @@ class Session(Client):
             count = len(arguments)
             if count == 2 and (name == b"GET" or name == b"get"):
                 key = arguments[1]
-                if 0 < len(key) <= key_max:
+                if 0 < len(key) <= self._key_max:
                     reading[key] = number
                     get(key, level, batch, index)
                     index += 1
                     continue
             elif count == 3 and (name == b"SET" or name == b"set"):
-                key = arguments[1]
-                value = arguments[2]
-                if 0 < len(key) <= key_max and len(value) <= value_max and not (reading and key in reading):
-                    written(key)
+                _, key, value = arguments
+                if 0 < len(key) <= self._key_max and len(value) <= self._value_max and not (reading and key in reading):
+                    self.written.append(key)
                     put(key, value, level, batch, index)
                     index += 1
                     continue
-            if self._must_wait(arguments, batch, index):
+            if (index or self._batches[0] is not batch) and self._table.is_barrier(arguments):
                 self._put_back(requests, batch, index)
                 break
             if self._table.only_reads(arguments):
@@ -247,7 +244,8 @@ class Session(Client):
         clients.commands_total += index
         self.last_active_ms = node.now.wall_ms
         self.last_command = name
-        self.last_argument = arguments[1][:ARGUMENT_SHOWN] if count > 1 else b""
+        key = arguments[1] if count > 1 else b""
+        self.last_argument = key if len(key) <= ARGUMENT_SHOWN else key[:ARGUMENT_SHOWN]
 
     def _run_queued(self, queue: CommandQueue, requests: list[Request], batch: ReplyBatch) -> None:
         """Between MULTI and EXEC."""
@@ -262,9 +260,6 @@ class Session(Client):
                     self._put_back(requests, batch, index + 1)
                     break
         self.last_active_ms = self.node.now.wall_ms
-
-    def _must_wait(self, arguments: Request, batch: ReplyBatch, index: int) -> bool:
-        return (index > 0 or self._batches[0] is not batch) and self._table.is_barrier(arguments)
 
     def _follows_read(self, arguments: Request) -> bool:
         """Whether a key of this command has an unanswered read. MULTI may be about any key."""

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from msgspec import msgpack
 
 from ringwise.core.cluster.document import FORMAT_STEPS
-from ringwise.core.consistency import Level
+from ringwise.core.consistency import LEVELS, Level
 from ringwise.core.data.versions import value_of
 from ringwise.core.errors import Failure
 from ringwise.server.arguments import check_key
@@ -91,9 +91,7 @@ def parts_of_at(client: Client, table: CommandTable, arguments: Request) -> tupl
     level = level_in(client, arguments[1])
     inner = arguments[2:]
     command = table.find(inner[0])
-    on_keys = command is not None and (
-        any((*command.keys, command.find_keys)) or command.all_keys or bool(command.keys_of(inner))
-    )
+    on_keys = command and (command.keys[0] or command.find_keys or command.all_keys or command.keys_of(inner))
     if command is not None and (command.name == "rw.at" or not on_keys):
         raise CommandError(f"ERR RW.AT takes a command on keys, and {command.name.upper()} is none")
     return level, inner
@@ -101,6 +99,8 @@ def parts_of_at(client: Client, table: CommandTable, arguments: Request) -> tupl
 
 def level_in(client: Client, text: bytes) -> Level:
     """A level that this cluster can provide once it has all its members; raises ImpossibleLevel, which names N."""
+    if text in LEVELS:  # possible with any N
+        return LEVELS[text]
     level = Level.parse(text)
     document = client.node.topology.document
     level.check(client.node.config.replicas if document is None else document.copies(client.node.bucket.rules.n))

@@ -26,7 +26,8 @@ Request = list[bytes]
 
 _pack: Callable[[tuple[bytes, ...]], bytes] = hiredis.pack_command  # type: ignore[assignment]  # its stub takes one
 
-_length_of = [b"$%d" % length for length in range(16 * 1024)].__getitem__
+_LENGTHS = [b"$%d" % length for length in range(16 * 1024)]
+_length_of = _LENGTHS.__getitem__
 _LINES = {b"*%d" % count: 1 + 2 * count for count in range(1, 10)}  # of a request, by its header
 _LINES_MAX = 8 * 1024  # a value with more line ends is left to the other parsers
 _HEADER_BYTES_MAX = 32  # enough for a type byte and a 64-bit number
@@ -148,16 +149,13 @@ def _parse_short(data: bytes) -> Request | None:
     count = len(parts)
     try:
         if count == 6:
-            if parts[0] == b"*2" and parts[1] == _length_of(len(parts[2])) and parts[3] == _length_of(len(parts[4])):
-                return None if parts[5] else [parts[2], parts[4]]
-        elif (
-            count == 8
-            and parts[0] == b"*3"
-            and parts[1] == _length_of(len(parts[2]))
-            and parts[3] == _length_of(len(parts[4]))
-            and parts[5] == _length_of(len(parts[6]))
-        ):
-            return None if parts[7] else [parts[2], parts[4], parts[6]]
+            head, first, name, second, key, rest = parts
+            if head == b"*2" and first == _LENGTHS[len(name)] and second == _LENGTHS[len(key)] and not rest:
+                return [name, key]
+        elif count == 8:
+            head, first, name, second, key, third, value, rest = parts
+            if head == b"*3" and first == _LENGTHS[len(name)] and second == _LENGTHS[len(key)] and not rest:
+                return [name, key, value] if third == _LENGTHS[len(value)] else None
     except IndexError:  # an argument longer than the table
         pass
     return None
@@ -174,6 +172,8 @@ def _parse_uniform(data: bytes) -> list[Request] | None:
         return None
     columns: list[list[bytes]] = []
     try:
+        if len(parts) == width:
+            return [request] if list(map(_length_of, map(len, request := parts[2::2]))) == parts[1::2] else None
         for at in range(2, width, 2):
             column = parts[at::width]
             if list(map(_length_of, map(len, column))) != parts[at - 1 :: width]:

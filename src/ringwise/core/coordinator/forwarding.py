@@ -94,7 +94,7 @@ def _refusal(is_second: bool) -> Failure:
 def _size(operation: Operation) -> int:
     if isinstance(operation, ForwardedWrite):
         return len(operation.key) + len(operation.write.value)
-    return len(operation.key) + sum(len(argument) for argument in operation.arguments if isinstance(argument, bytes))
+    return len(operation.key) + sum([len(each) for each in operation.arguments if isinstance(each, bytes)])
 
 
 @dataclass(eq=False, slots=True)

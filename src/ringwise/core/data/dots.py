@@ -195,6 +195,8 @@ class DotSource:
 
     def last_actor(self, record: bytes) -> bytes:
         """The actor of the next dot of this key; b"" if that will be a new one."""
+        if not record:
+            return b""
         return max(self._usable(versions.seen_dots(record).last_counters(self.prefix)), default=b"")
 
     def _usable(self, own: dict[bytes, int]) -> dict[bytes, int]:
@@ -205,7 +207,9 @@ class DotSource:
     def _next_dot(self, record: DotSet, client: DotSet) -> Dot:
         """The dot after the last one of this incarnation that the record shows, or the first one of a new key epoch (V2)."""
         own = record.last_counters(self.prefix)
-        intact = all(counter <= own.get(actor, 0) for actor, counter in client.last_counters(self.prefix).items())
+        intact = not (client.vector or client.cloud) or all(
+            counter <= own.get(actor, 0) for actor, counter in client.last_counters(self.prefix).items()
+        )
         usable = self._usable(own)
         if intact and usable:
             actor = max(usable)
@@ -217,7 +221,10 @@ class DotSource:
 
     def _next_dots(self, record: DotSet, client: DotSet, count: int) -> list[Dot]:
         """The next dots in ascending order, which are also added to `record`."""
-        dots: list[Dot] = []
+        if count == 1:
+            record.add(dots := [self._next_dot(record, client)])
+            return dots
+        dots = []
         while len(dots) < count:
             actor, first = self._next_dot(record, client)
             end = min(first + count - len(dots), COUNTER_MAX + 1)

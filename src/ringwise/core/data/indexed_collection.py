@@ -322,6 +322,8 @@ class Covered(Context, frozen=True):
 
 def covering(versions: Collection[Sibling]) -> Covered:
     """The context that covers exactly these versions."""
+    if not versions:
+        return Covered([], [], names=())
     names = {name_of(each) for each in versions if is_row(each)}
     return Covered([], sorted(dots_in(versions)), names=tuple(sorted(names)))
 

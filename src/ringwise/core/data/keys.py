@@ -31,6 +31,7 @@ ENGINE_SHIFT = 30
 FLUSHES_MASK = (1 << ENGINE_SHIFT) - 1
 
 KEY_AT = BUCKET_BYTES + 2  # where the key begins in a row key
+_SIZES = [size.to_bytes(2, "big") for size in range(257)]  # of most keys
 _HASH_AT = 2 + BUCKET_BYTES
 _REST_AT = _HASH_AT + HASH_BYTES
 
@@ -48,6 +49,8 @@ class BucketIncarnation(msgspec.Struct, frozen=True):
 
     def row_key(self, key: bytes, row: bytes = b"") -> bytes:
         size = len(key)
+        if size < len(_SIZES):
+            return self.prefix + _SIZES[size] + key + row
         if size > KEY_BYTES_LIMIT:
             raise KeyTooLong(size, KEY_BYTES_LIMIT)
         return self.prefix + size.to_bytes(2, "big") + key + row

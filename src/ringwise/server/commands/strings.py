@@ -63,6 +63,9 @@ def exists(view: View, *keys: bytes) -> Value:
 
 @command
 def set_(view: View, key: Key, value: Data, *words: bytes) -> Value:
+    if not words:
+        view.put(key, value)
+        return DONE
     options = _set_options(words)
     expiry_ms = expiry_of(view, options.lifetime, options.time) if options.lifetime in EXPIRY_OPTIONS else 0
     keeps_expiry, returns_old = options.lifetime == b"KEEPTTL", options.returns_old
