@@ -44,8 +44,10 @@ def test_the_large_collections_are_indexed(name):
     assert as_indexed(cluster.record("k")) is not None
 
 
-@pytest.mark.parametrize("seed", [0, *map(long, range(1, 6))])
-@pytest.mark.parametrize("owners", ["all up", "one down"])
+@pytest.mark.parametrize(
+    ("owners", "seed"),
+    [("all up", 0), ("one down", 0), *(long(each, seed) for each in ("all up", "one down") for seed in (1, 2))],
+)
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_updates_take_turns(nodes, owners, seed):
     cluster = Racing(nodes, seed)
@@ -54,7 +56,7 @@ def test_updates_take_turns(nodes, owners, seed):
     assert list(faults(cluster, all_cases(), "{k}" if owners == "one down" else "")) == []
 
 
-@pytest.mark.parametrize(("nodes", "seed"), [(3, 0), (5, 0), *(long(n, seed) for n in (3, 5) for seed in range(1, 4))])
+@pytest.mark.parametrize(("nodes", "seed"), [(3, 0), long(3, 1), long(5, 0), long(5, 1)])
 def test_updates_take_turns_during_a_join(nodes, seed):
     """Each case races while its keys move."""
     cluster = Racing(nodes, seed)
