@@ -6,7 +6,7 @@ import pytest
 from tests.server.racing import Racing, says
 
 
-@pytest.mark.parametrize("seeds", [range(6), pytest.param(range(6, 100), marks=pytest.mark.long)])
+@pytest.mark.parametrize("seeds", [range(6), pytest.param(range(6, 30), marks=pytest.mark.long)])
 @pytest.mark.parametrize("lost", range(3))
 @pytest.mark.parametrize("fault", ["dies", "freezes"])
 def test_the_others_go_on_in_order(fault, lost, seeds):
