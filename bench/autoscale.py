@@ -25,7 +25,7 @@ from bench.servers import NODES, BenchmarkError, Process
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from ringwise.cli.node_client import Credentials, NodeClient
+from ringwise.admin.node_client import Credentials, NodeClient
 
 CAP = 150  # requests a second of each node: so few that a busy machine serves them, too
 TICK_S = 0.1

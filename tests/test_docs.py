@@ -13,7 +13,9 @@ LINK = re.compile(r"\]\((?!https?:)([^)#\s]*)(?:#([^)\s]+))?\)")
 # The target of links such as [V5], which stands once on a page.
 TARGET = re.compile(r"^\[\w+\]: (?!https?:)([^#\s]*)(?:#(\S+))?$", re.MULTILINE)
 # A file or directory in backticks: relative to the repository, or to src/ringwise.
-FILE = re.compile(r"`((?:bench|core|deploy|docs|examples|scripts|server|sim|src|storage|tests|wire)/[\w./]*)`")
+FILE = re.compile(
+    r"`((?:admin|bench|cli|core|deploy|docs|examples|scripts|server|sim|src|storage|tests|wire)/[\w./]*)`"
+)
 
 
 def anchors_of(page: Path) -> set[str]:

@@ -16,6 +16,7 @@ ALLOWED = {
     "server": {"server", "core", "wire"},
     "storage": {"storage", "core"},
     "client": {"client"},
+    "admin": {"admin", "client", "runtime", "storage", "core", "wire"},
     "sim": {"sim", "server", "storage", "core", "wire"},
     "runtime": {"runtime", "server", "storage", "core", "wire"},
 }
@@ -121,6 +122,11 @@ def test_names_that_are_gone_stay_away() -> None:
     for file in sorted(SOURCE.rglob("*.py")):
         back = {name: GONE[name] for name in identifiers(file) & GONE.keys()}
         assert not back, f"{file.relative_to(SOURCE)}: {back}"
+
+
+def test_only_the_command_line_knows_options_and_tables() -> None:
+    for file in sorted((SOURCE / "admin").rglob("*.py")):
+        assert not {name.split(".")[0] for name in imports(file)} & {"argparse", "click", "rich"}, file
 
 
 def test_only_the_shell_knows_the_http_library() -> None:

@@ -10,8 +10,8 @@ from click.testing import CliRunner
 from tests.server.fake import Connection, FakeNode, formed_topology
 from tests.server.test_members import advance, plan_all
 
+from ringwise.admin.node_client import NodeClient, NodeError, Reply
 from ringwise.cli import cli
-from ringwise.cli.node_client import NodeClient, NodeError, Reply
 
 
 @pytest.fixture

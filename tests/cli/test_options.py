@@ -11,9 +11,9 @@ import pytest
 from bench.ports import free_ports
 from click.testing import CliRunner
 
+from ringwise.admin.node_client import Credentials, NodeClient, NodeError, UnreachableError
 from ringwise.cli import cli
 from ringwise.cli.dev_layout import Layout
-from ringwise.cli.node_client import Credentials, NodeClient, NodeError, UnreachableError
 from ringwise.cli.processes import ProcessSupervisor, usable_cores
 from ringwise.cli.supervisor import DevSupervisor
 from ringwise.core.gossip.presets import PRESETS

@@ -11,8 +11,8 @@ from click.testing import CliRunner
 from tests.server.fake import Connection, FakeNode
 
 from ringwise import __version__
+from ringwise.admin.node_client import NodeClient, NodeError, Reply
 from ringwise.cli import cli
-from ringwise.cli.node_client import NodeClient, NodeError, Reply
 from ringwise.cli.status import ATTENTION, ChangeStatus, ClusterStatus, MemberStatus, status
 
 

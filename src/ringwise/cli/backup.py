@@ -9,8 +9,8 @@ from pathlib import Path
 
 import click
 
+from ringwise.admin.node_client import NodeClient
 from ringwise.cli.jobs import TIMEOUT_S, ask_all, clients_of, document_in, failure_text, run_jobs
-from ringwise.cli.node_client import NodeClient
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
 from ringwise.cli.output import aligned, print_json, size_text

@@ -7,7 +7,8 @@ from typing import Any, TypeVar
 
 import click
 
-from ringwise.cli.node_client import NodeClient
+from ringwise.admin.bucket_defaults import UNCHANGED
+from ringwise.admin.node_client import DECISION_TIMEOUT_S, NodeClient
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
 from ringwise.cli.output import aligned, print_json
@@ -15,8 +16,6 @@ from ringwise.core.cluster.copies import least_copies, parse_copies
 
 F = TypeVar("F", bound=Callable[..., object])
 
-TIMEOUT_S = 15.0  # the members have to agree, which may take several attempts
-UNCHANGED = {"r": "default", "w": "default", "policy": "siblings", "ttl": 0, "cache_ms": 0, "flushes": 0}
 COLUMNS = ("bucket", "n", "r", "w", "policy", "ttl", "cache_ms", "engine", "flushes")
 MEMORY_COLUMNS = ("max_mb", "eviction", "log")
 
@@ -144,7 +143,7 @@ def _arguments(rules: dict[str, str | int | None]) -> list[str]:
 
 
 def _call(node: NodeClient, *arguments: str) -> Any:
-    return node.json("RW.BUCKET", *arguments, timeout_s=TIMEOUT_S)
+    return node.json("RW.BUCKET", *arguments, timeout_s=DECISION_TIMEOUT_S)
 
 
 def _print_rules(bucket: dict[str, Any], as_json: bool) -> None:

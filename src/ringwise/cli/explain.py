@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from ringwise.cli.node_client import NodeClient
+from ringwise.admin.node_client import NodeClient
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json, in_bucket
 from ringwise.cli.output import print_json, print_table, readable, terminal

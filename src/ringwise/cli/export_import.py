@@ -16,10 +16,10 @@ from typing import IO
 
 import click
 
-from ringwise.cli.node_client import NodeClient
+from ringwise.admin.node_client import NodeClient, json_value
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import FILE, as_json
-from ringwise.cli.output import json_value, print_json, readable
+from ringwise.cli.output import print_json, readable
 from ringwise.cli.transfer import json_lines
 from ringwise.cli.transfer.cluster import Cluster, has_default_rules
 from ringwise.cli.transfer.entry import EXPIRY_TOLERANCE_MS, Rules, Source, TransferError, wall_ms

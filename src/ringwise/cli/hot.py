@@ -8,10 +8,10 @@ from typing import Any
 
 import click
 
-from ringwise.cli.node_client import CallError, NodeClient
+from ringwise.admin.node_client import CallError, NodeClient, json_value
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
-from ringwise.cli.output import json_value, print_json, print_table, readable, terminal
+from ringwise.cli.output import print_json, print_table, readable, terminal
 
 FROM_EACH = 100  # a key that clients use on all nodes may be the first on none
 

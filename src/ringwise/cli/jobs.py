@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 import click
 
-from ringwise.cli.node_client import CallError, NodeClient, NodeError
+from ringwise.admin.node_client import CallError, NodeClient, NodeError
 from ringwise.core.cluster.document import Document, Member, TopologyTooNew
 from ringwise.core.cluster.ring import SLOTS
 

@@ -11,10 +11,10 @@ import sys
 
 import click
 
-from ringwise.cli.node_client import NodeClient, Reply, UnreachableError
+from ringwise.admin.node_client import NodeClient, Reply, UnreachableError, json_value
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json, in_bucket
-from ringwise.cli.output import json_value, print_json, readable
+from ringwise.cli.output import print_json, readable
 from ringwise.runtime.settings import StartError
 
 NOT_FOUND = 3

@@ -6,12 +6,11 @@ from typing import Any
 
 import click
 
-from ringwise.cli.node_client import NodeClient
+from ringwise.admin.node_client import DECISION_TIMEOUT_S, NodeClient
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
 from ringwise.cli.output import print_json, print_table, size_text, terminal
 
-DECISION_TIMEOUT_S = 15.0  # the members need up to ten seconds if some are down
 PLAN_TIMEOUT_S = 60.0  # for 1,000 members on a busy machine
 WATCH = "ringwise status --watch shows the progress"
 ABORT = "ringwise abort takes it back"

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import click
 
-from ringwise.cli.node_client import Credentials, NodeClient
+from ringwise.admin.node_client import Credentials, NodeClient
 from ringwise.cli.options import FILE
 from ringwise.runtime.settings import CLIENT_PORT, HASH_PREFIX, StartError, password_lines
 

@@ -16,20 +16,6 @@ def print_json(value: object) -> None:
     click.echo(msgspec.json.format(msgspec.json.encode(value), indent=2))
 
 
-def json_value(reply: object) -> object:
-    """A node's reply as JSON has it. Bytes that are no text become {"base64": …} once `msgspec` encodes them."""
-    if isinstance(reply, bytes):
-        try:
-            return reply.decode()
-        except UnicodeDecodeError:
-            return {"base64": reply}
-    if isinstance(reply, list):
-        return [json_value(item) for item in reply]
-    if isinstance(reply, dict):
-        return {key.decode(): json_value(item) for key, item in reply.items()}
-    return reply
-
-
 def readable(value: bytes) -> str:
     """A value for the terminal: text where it is text, else as Python would write it."""
     try:

@@ -12,9 +12,9 @@ import click
 import msgspec
 from xxhash import xxh32_hexdigest
 
+from ringwise.admin.node_client import CallError, NodeClient
 from ringwise.cli.backup import risk_text
 from ringwise.cli.jobs import THREADS, TIMEOUT_S, clients_of, document_in, failure_text, patiently, progress, run_jobs
-from ringwise.cli.node_client import CallError, NodeClient
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
 from ringwise.cli.output import print_json

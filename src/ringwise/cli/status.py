@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from ringwise.cli.node_client import CallError, NodeClient, NodeError, UnreachableError
+from ringwise.admin.node_client import CallError, NodeClient, NodeError, UnreachableError
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
 from ringwise.cli.output import print_json, print_table, size_text, terminal

@@ -6,8 +6,8 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from ringwise.cli.bucket import TIMEOUT_S, UNCHANGED
-from ringwise.cli.node_client import Credentials, NodeClient, NodeError
+from ringwise.admin.bucket_defaults import UNCHANGED
+from ringwise.admin.node_client import DECISION_TIMEOUT_S, Credentials, NodeClient, NodeError
 from ringwise.cli.transfer.entry import (
     COLLECTIONS,
     PAGE_KEYS,
@@ -36,9 +36,9 @@ class Cluster:
     def __init__(self, node: NodeClient, level: str) -> None:
         self._node = node
         self._level = level
-        self._buckets = {each["bucket"]: each for each in node.json("RW.BUCKET", "LIST", timeout_s=TIMEOUT_S)}
-        self._addresses = [f"[{node.host}]:{node.port}", *node.json("RW.MEMBERS", timeout_s=TIMEOUT_S)]
-        settings = node.json("CONFIG", "GET", "rw.*", timeout_s=TIMEOUT_S)
+        self._buckets = {each["bucket"]: each for each in node.json("RW.BUCKET", "LIST", timeout_s=DECISION_TIMEOUT_S)}
+        self._addresses = [f"[{node.host}]:{node.port}", *node.json("RW.MEMBERS", timeout_s=DECISION_TIMEOUT_S)]
+        settings = node.json("CONFIG", "GET", "rw.*", timeout_s=DECISION_TIMEOUT_S)
         self.limits = Limits(*(int(settings[f"rw.{noun}-bytes-max"]) for noun in ("key", "value", "collection")))
 
     def buckets(self) -> dict[str, Rules]:
@@ -59,7 +59,7 @@ class Cluster:
         words = [word for name, value in lacking.items() for word in (name, str(value))]
         try:
             action = "SET" if present else "CREATE"
-            self._buckets[bucket] = self._node.json("RW.BUCKET", action, bucket, *words, timeout_s=TIMEOUT_S)
+            self._buckets[bucket] = self._node.json("RW.BUCKET", action, bucket, *words, timeout_s=DECISION_TIMEOUT_S)
         except NodeError as error:
             advice = "create the bucket with other rules, or change them in the file; no key was imported"
             raise TransferError(f"bucket {bucket}: {error}; {advice}") from error

@@ -10,7 +10,7 @@ from typing import Annotated, Any, Literal, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from ringwise.cli.output import json_value
+from ringwise.admin.node_client import json_value
 from ringwise.cli.transfer.entry import PAGE_KEYS, Entry, Members, Rules, TransferError, Version, score_text, wall_ms
 from ringwise.client.commands import FLAGS_MAX
 from ringwise.core.cluster.bucket_rules import is_name

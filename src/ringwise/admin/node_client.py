@@ -10,7 +10,6 @@ from typing import Any, NamedTuple, TypeAlias
 
 import hiredis
 
-from ringwise.cli.output import json_value
 from ringwise.client.backends.blocking import Connection
 from ringwise.client.commands import pack
 from ringwise.runtime.settings import StartError
@@ -18,6 +17,7 @@ from ringwise.runtime.settings import StartError
 Reply: TypeAlias = "bytes | str | int | float | bool | list[Reply] | dict[bytes, Reply] | None"
 
 TIMEOUT_S = 2.0
+DECISION_TIMEOUT_S = 15.0  # the members need up to ten seconds to agree if some are down
 _NAME_AUTHORITY = "name the authority of its certificate with --tls-ca"
 _TLS_ALERT = b"\x15\x03"  # how a node with TLS answers a client without
 
@@ -118,6 +118,20 @@ class _Connection(Connection):
         if data.startswith(_TLS_ALERT):
             raise ConnectionError(0, f"it wants TLS: {_NAME_AUTHORITY}")
         return data
+
+
+def json_value(reply: object) -> object:
+    """A node's reply as JSON has it. Bytes that are no text become {"base64": …} once `msgspec` encodes them."""
+    if isinstance(reply, bytes):
+        try:
+            return reply.decode()
+        except UnicodeDecodeError:
+            return {"base64": reply}
+    if isinstance(reply, list):
+        return [json_value(item) for item in reply]
+    if isinstance(reply, dict):
+        return {key.decode(): json_value(item) for key, item in reply.items()}
+    return reply
 
 
 def _packed(words: tuple[str | bytes, ...]) -> bytes:
