@@ -22,10 +22,10 @@ import msgspec
 from msgspec import inspect
 from xxhash import xxh3_64_digest, xxh32_digest, xxh32_intdigest
 
+from ringwise.admin.transfer.entry import TransferError
+from ringwise.admin.transfer.json_lines import FileSource
 from ringwise.cli.autoscaling.provider import Drain, decode_drain
 from ringwise.cli.dev_layout import ClusterState, Layout
-from ringwise.cli.transfer.entry import TransferError
-from ringwise.cli.transfer.json_lines import FileSource
 from ringwise.client import connection
 from ringwise.core.cluster.copies import parse_copies
 from ringwise.core.cluster.document import Document, Member, TopologyDamaged, TopologyTooNew, epoch_of
@@ -383,7 +383,7 @@ def restored_record() -> Decoder:
     return Decoder([*RECORDS, DELTA], decode, (RecordDamaged,), True, _repair_record)
 
 
-@covers("cli/transfer/json_lines.py")
+@covers("admin/transfer/json_lines.py")
 def export_line() -> Decoder:
     def decode(data: bytes) -> object:
         with closing(FileSource()) as source:

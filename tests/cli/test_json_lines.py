@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ringwise.cli.transfer.entry import Entry, TransferError, Version, score_text
-from ringwise.cli.transfer.json_lines import BEGIN, END, FileSource, key_line
+from ringwise.admin.transfer.entry import Entry, TransferError, Version, score_text
+from ringwise.admin.transfer.json_lines import BEGIN, END, FileSource, key_line
 
 GOOD = b'{"key":"good","value":"v"}\n'
 MEMBERS = {"set": st.just(b""), "hash": st.binary(), "zset": st.floats(allow_nan=False).map(score_text)}

@@ -12,8 +12,8 @@ import redis
 from bench.moving_in import contents, differences
 from click.testing import CliRunner
 
+from ringwise.admin.transfer.entry import Entry, TransferError, Version
 from ringwise.cli import cli
-from ringwise.cli.transfer.entry import Entry, TransferError, Version
 from ringwise.client.backends.blocking import Connection
 
 from .conftest import Cluster, until

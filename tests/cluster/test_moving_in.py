@@ -17,11 +17,11 @@ from click.testing import CliRunner
 from tests.runtime import certificates
 
 from ringwise import Client
+from ringwise.admin.transfer.cluster import BucketClient
+from ringwise.admin.transfer.entry import TransferError, Words
+from ringwise.admin.transfer.journal import Journal
+from ringwise.admin.transfer.redis_source import RedisSource
 from ringwise.cli import cli
-from ringwise.cli.transfer.cluster import BucketClient
-from ringwise.cli.transfer.entry import TransferError, Words
-from ringwise.cli.transfer.journal import Journal
-from ringwise.cli.transfer.redis_source import RedisSource
 
 from .conftest import Cluster, until
 

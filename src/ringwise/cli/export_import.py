@@ -17,17 +17,17 @@ from typing import IO
 import click
 
 from ringwise.admin.node_client import NodeClient, json_value
+from ringwise.admin.transfer import json_lines
+from ringwise.admin.transfer.cluster import Cluster, has_default_rules
+from ringwise.admin.transfer.entry import EXPIRY_TOLERANCE_MS, Rules, Source, TransferError, wall_ms
+from ringwise.admin.transfer.importer import Importer
+from ringwise.admin.transfer.journal import Journal
+from ringwise.admin.transfer.redis_layout import Primary
+from ringwise.admin.transfer.redis_server import SENTINEL_PASSWORD
+from ringwise.admin.transfer.redis_source import RedisSource, milliseconds_of
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import FILE, as_json
 from ringwise.cli.output import print_json, readable
-from ringwise.cli.transfer import json_lines
-from ringwise.cli.transfer.cluster import Cluster, has_default_rules
-from ringwise.cli.transfer.entry import EXPIRY_TOLERANCE_MS, Rules, Source, TransferError, wall_ms
-from ringwise.cli.transfer.importer import Importer
-from ringwise.cli.transfer.journal import Journal
-from ringwise.cli.transfer.redis_layout import Primary
-from ringwise.cli.transfer.redis_server import SENTINEL_PASSWORD
-from ringwise.cli.transfer.redis_source import RedisSource, milliseconds_of
 from ringwise.core.cluster.ring import slot_of
 from ringwise.runtime.sockets import address_text
 

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 import hiredis
 
-from ringwise.cli.transfer.entry import TransferError, Words
+from ringwise.admin.transfer.entry import TransferError, Words
 from ringwise.client.backends.blocking import Connection
 from ringwise.client.commands import pack
 from ringwise.client.routing import Address

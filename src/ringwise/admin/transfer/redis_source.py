@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from ringwise.cli.transfer.entry import (
+from ringwise.admin.transfer.entry import (
     COLLECTIONS,
     PAGE_MEMBERS,
     Entry,
@@ -20,9 +20,9 @@ from ringwise.cli.transfer.entry import (
     Words,
     members_of,
 )
-from ringwise.cli.transfer.redis_layout import Primary
-from ringwise.cli.transfer.redis_router import Answer, RedisRouter
-from ringwise.cli.transfer.redis_server import Login
+from ringwise.admin.transfer.redis_layout import Primary
+from ringwise.admin.transfer.redis_router import Answer, RedisRouter
+from ringwise.admin.transfer.redis_server import Login
 from ringwise.client.access import Access
 from ringwise.core.cluster.document import NUMBERED_BUCKETS
 from ringwise.core.data.hyperloglog import as_redis_dense

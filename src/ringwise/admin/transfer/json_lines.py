@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Meta
 
 from ringwise.admin.node_client import json_value
-from ringwise.cli.transfer.entry import PAGE_KEYS, Entry, Members, Rules, TransferError, Version, score_text, wall_ms
+from ringwise.admin.transfer.entry import PAGE_KEYS, Entry, Members, Rules, TransferError, Version, score_text, wall_ms
 from ringwise.client.commands import FLAGS_MAX
 from ringwise.core.cluster.bucket_rules import is_name
 from ringwise.core.cluster.document import NUMBERED_BUCKETS

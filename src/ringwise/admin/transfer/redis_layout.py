@@ -6,8 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from ringwise.cli.transfer.entry import TransferError
-from ringwise.cli.transfer.redis_server import RedisServer, Unavailable
+from ringwise.admin.transfer.entry import TransferError
+from ringwise.admin.transfer.redis_server import RedisServer, Unavailable
 from ringwise.client.routing import Address
 from ringwise.core.cluster.ring import SLOTS
 

@@ -16,9 +16,9 @@ from typing import Any, NamedTuple, TypeVar
 
 import hiredis
 
-from ringwise.cli.transfer.entry import PAGE_KEYS, TransferError, Words
-from ringwise.cli.transfer.redis_layout import Layout, Primary, cluster_layout, master_name, sentinel_layout
-from ringwise.cli.transfer.redis_server import Login, RedisServer, Unavailable, is_sentinel
+from ringwise.admin.transfer.entry import PAGE_KEYS, TransferError, Words
+from ringwise.admin.transfer.redis_layout import Layout, Primary, cluster_layout, master_name, sentinel_layout
+from ringwise.admin.transfer.redis_server import Login, RedisServer, Unavailable, is_sentinel
 from ringwise.client.routing import Address
 from ringwise.core.cluster.ring import slot_of
 

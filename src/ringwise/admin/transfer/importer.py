@@ -17,9 +17,9 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import chain
 
-from ringwise.cli.transfer.cluster import BucketClient
-from ringwise.cli.transfer.entry import ABSENT, Entry, Fingerprint, Limits, Source
-from ringwise.cli.transfer.journal import RELEASED, WRITING, Claim, Journal
+from ringwise.admin.transfer.cluster import BucketClient
+from ringwise.admin.transfer.entry import ABSENT, Entry, Fingerprint, Limits, Source
+from ringwise.admin.transfer.journal import RELEASED, WRITING, Claim, Journal
 
 BATCH_BYTES = 4 * 1024 * 1024  # of values that wait in memory, beside the last one
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from ringwise.admin.bucket_defaults import UNCHANGED
 from ringwise.admin.node_client import DECISION_TIMEOUT_S, Credentials, NodeClient, NodeError
-from ringwise.cli.transfer.entry import (
+from ringwise.admin.transfer.entry import (
     COLLECTIONS,
     PAGE_KEYS,
     PAGE_MEMBERS,
