@@ -45,7 +45,7 @@ from bench.register_load import RegisterLoad, explain
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from ringwise.cli.supervisor import ask as ask_supervisor
+from ringwise.admin.supervision.supervisor import ask as ask_supervisor
 
 CALM_S = 5.0  # load before the fault, and the least after it
 MONITOR_S = 0.02

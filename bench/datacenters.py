@@ -26,7 +26,7 @@ from bench import generator, openloop, report, servers
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from ringwise.cli.supervisor import ask
+from ringwise.admin.supervision.supervisor import ask
 
 LATENCY_MS = 40
 RATE = 1_000  # requests a second, while latencies are measured

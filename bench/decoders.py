@@ -22,10 +22,10 @@ import msgspec
 from msgspec import inspect
 from xxhash import xxh3_64_digest, xxh32_digest, xxh32_intdigest
 
+from ringwise.admin.supervision.dev_layout import ClusterState, Layout
 from ringwise.admin.transfer.entry import TransferError
 from ringwise.admin.transfer.json_lines import FileSource
 from ringwise.cli.autoscaling.provider import Drain, decode_drain
-from ringwise.cli.dev_layout import ClusterState, Layout
 from ringwise.client import connection
 from ringwise.core.cluster.copies import parse_copies
 from ringwise.core.cluster.document import Document, Member, TopologyDamaged, TopologyTooNew, epoch_of
@@ -261,7 +261,7 @@ def stored_key() -> Decoder:
     return Decoder(samples, split_storage_key, (RecordDamaged,), is_right=lambda data, row: storage_key(*row) == data)
 
 
-@covers("cli/dev_layout.py")
+@covers("admin/supervision/dev_layout.py")
 def dev_layout() -> Decoder:
     def decode(data: bytes) -> object:
         with tempfile.TemporaryDirectory() as directory:

@@ -45,7 +45,7 @@ from bench.chaos import client_of, read_all, read_all_counters
 from bench.chaos_load import Increments, Key, Load, Operation
 from bench.grow_clients import Story, steady_clients
 
-from ringwise.cli.supervisor import ask as ask_supervisor
+from ringwise.admin.supervision.supervisor import ask as ask_supervisor
 
 SHARE = 0.3  # of the capacity
 PROCESSES = 2

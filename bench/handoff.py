@@ -27,7 +27,7 @@ from bench import servers
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from ringwise.cli.supervisor import ask as ask_supervisor
+from ringwise.admin.supervision.supervisor import ask as ask_supervisor
 
 BATCH = 500
 WAIT_S = 120.0

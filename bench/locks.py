@@ -30,7 +30,7 @@ from bench import report, servers
 from bench.chaos import client_of
 
 from ringwise import Client
-from ringwise.cli.supervisor import ask as ask_supervisor
+from ringwise.admin.supervision.supervisor import ask as ask_supervisor
 from ringwise.client import RingwiseError
 
 TTL_S = 2.0

@@ -20,7 +20,7 @@ NOT_FUZZED = {
     "server/commands/backup.py": "has one typed decoder, and refuses all its errors",
     "runtime/merging.py": "reads the pipe from its own child process",
     "runtime/merge_subprocess.py": "reads the pipe from its parent process",
-    "cli/supervisor.py": "reads the private socket of `ringwise dev`",
+    "admin/supervision/supervisor.py": "reads the private socket of `ringwise dev`",
     "cli/autoscaling/stateful_set.py": "reads the text of an error of Kubernetes",
 }
 

@@ -12,10 +12,10 @@ from bench.ports import free_ports
 from click.testing import CliRunner
 
 from ringwise.admin.node_client import Credentials, NodeClient, NodeError, UnreachableError
+from ringwise.admin.supervision.dev_layout import Layout
+from ringwise.admin.supervision.processes import ProcessSupervisor, usable_cores
+from ringwise.admin.supervision.supervisor import DevSupervisor
 from ringwise.cli import cli
-from ringwise.cli.dev_layout import Layout
-from ringwise.cli.processes import ProcessSupervisor, usable_cores
-from ringwise.cli.supervisor import DevSupervisor
 from ringwise.core.gossip.presets import PRESETS
 from ringwise.runtime import serve as serve_module
 from ringwise.runtime.settings import MEMBERSHIPS, Settings, StartError, machine_memory_mb

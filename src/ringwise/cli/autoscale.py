@@ -10,12 +10,12 @@ import click
 import msgspec
 
 from ringwise.admin.node_client import NodeClient
+from ringwise.admin.supervision.dev_layout import DIRECTORY
 from ringwise.cli.autoscaling.autoscaler import WAIT, Autoscaler
 from ringwise.cli.autoscaling.local import LocalProvider
 from ringwise.cli.autoscaling.observer import Observer
 from ringwise.cli.autoscaling.policy import Limits, Policy, Resources
 from ringwise.cli.autoscaling.provider import Provider
-from ringwise.cli.dev_layout import DIRECTORY
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import F, as_json
 from ringwise.runtime.settings import StartError

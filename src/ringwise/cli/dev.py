@@ -10,13 +10,13 @@ from pathlib import Path
 import click
 import msgspec
 
-from ringwise.cli.dev_layout import DATACENTERS, DIRECTORY, HOST, NODES_MAX, Layout, NodeLayout
-from ringwise.cli.dev_wan import Wan
+from ringwise.admin.supervision.dev_layout import DATACENTERS, DIRECTORY, HOST, NODES_MAX, Layout, NodeLayout
+from ringwise.admin.supervision.dev_wan import Wan
+from ringwise.admin.supervision.supervisor import DevSupervisor, ask, data_dir_option, program, start_command
 from ringwise.cli.node_options import credentials
 from ringwise.cli.options import as_json, command_line
 from ringwise.cli.output import aligned, print_json
 from ringwise.cli.serve import serve
-from ringwise.cli.supervisor import DevSupervisor, ask, data_dir_option, program, start_command
 from ringwise.runtime.peers import DIRECTIONS
 from ringwise.runtime.settings import CLIENT_PORT
 

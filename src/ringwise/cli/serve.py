@@ -6,13 +6,14 @@ import asyncio
 import re
 import sys
 import tomllib
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import click
 
-from ringwise.cli.options import protecting
-from ringwise.cli.processes import PROCESSES_MAX, ProcessSupervisor, check_single, usable_cores
+from ringwise.admin.supervision.processes import PROCESSES_MAX, ProcessSupervisor, check_single, usable_cores
+from ringwise.cli.options import command_line, protecting
 from ringwise.core.cluster.document_changes import WEIGHT_MAX
 from ringwise.runtime.settings import (
     CLIENT_PORT,
@@ -244,7 +245,7 @@ def serve(
         if name is not None:
             raise click.UsageError("--name is for one node; with --processes, the cluster names the members")
         values = {**ctx.params, "data_dir": data_dir, "cluster_port": cluster_port}
-        sys.exit(asyncio.run(ProcessSupervisor(processes, ctx.command.params, values).run()))
+        sys.exit(asyncio.run(ProcessSupervisor(processes, partial(command_line, ctx.command.params), values).run()))
     check_single(data_dir)
     # Imported here: what a node needs takes longer to load than the other commands take to run.
     from ringwise.runtime.serve import run

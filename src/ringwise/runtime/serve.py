@@ -416,7 +416,7 @@ class Process:
             raise StartError(f"{self._settings.data_dir} cannot join {address_text(seed.address)}: {seed.refusal}")
 
     def _port_offset(self, member: NodeId) -> int:
-        """With `ringwise dev`, the way to other data centres leads through cli/dev_wan.py."""
+        """With `ringwise dev`, the way to other data centres leads through admin/supervision/dev_wan.py."""
         return self._settings.wan_port_offset if member in self._node.topology.distant else 0
 
     def _update_address(self, document: Document) -> None:

@@ -17,15 +17,12 @@ import os
 import signal
 import socket
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-import click
-
-from ringwise.cli.options import command_line
-from ringwise.cli.supervisor import ChildProcess, Supervisor
+from ringwise.admin.supervision.supervisor import ChildProcess, Supervisor
 from ringwise.runtime import log
 from ringwise.runtime.settings import StartError
 from ringwise.runtime.sockets import address_text, check_ports
@@ -74,12 +71,14 @@ class MemberProcess(ChildProcess):
 
 
 class ProcessSupervisor(Supervisor[MemberProcess]):
-    """The processes of this host. `values` are those of the options of `ringwise serve`."""
+    """The processes of this host. `values` are those of the options of `ringwise serve`; `command_line` makes words of them."""
 
-    def __init__(self, count: int, options: Sequence[click.Parameter], values: Mapping[str, Any]) -> None:
+    def __init__(
+        self, count: int, command_line: Callable[[Mapping[str, Any]], list[str]], values: Mapping[str, Any]
+    ) -> None:
         super().__init__(values["data_dir"], {})
         self._count = count
-        self._options = options
+        self._command_line = command_line
         self._values = values
 
     async def run(self) -> int:
@@ -146,7 +145,7 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
             "expect": max(self._values["expect"], self._count),
             "processes": None,
         }
-        return command_line(self._options, values)
+        return self._command_line(values)
 
     async def _keep_running(self, process: MemberProcess) -> int:
         """Starts a process again whenever it ends, until the stop. Returns its last exit code."""

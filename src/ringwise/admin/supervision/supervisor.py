@@ -22,8 +22,8 @@ from pathlib import Path
 from typing import IO, Generic, TypeVar
 
 from ringwise.admin.node_client import CallError, Credentials, NodeClient
-from ringwise.cli.dev_layout import DIRECTORY, HOST, WAN_PORT_OFFSET, Layout, NodeLayout
-from ringwise.cli.dev_wan import Wan
+from ringwise.admin.supervision.dev_layout import DIRECTORY, HOST, WAN_PORT_OFFSET, Layout, NodeLayout
+from ringwise.admin.supervision.dev_wan import Wan
 from ringwise.runtime.settings import CLIENT_PORT, StartError
 
 # A node with a gigabyte of log to replay takes most of this.

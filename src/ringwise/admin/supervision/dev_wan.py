@@ -11,7 +11,7 @@ import asyncio
 from collections import deque
 from typing import cast
 
-from ringwise.cli.dev_layout import HOST, NodeLayout
+from ringwise.admin.supervision.dev_layout import HOST, NodeLayout
 from ringwise.runtime.peers import SILENCE_MS_MAX
 from ringwise.runtime.settings import StartError
 
