@@ -22,10 +22,10 @@ import msgspec
 from msgspec import inspect
 from xxhash import xxh3_64_digest, xxh32_digest, xxh32_intdigest
 
+from ringwise.admin.autoscaling.provider import Drain, decode_drain
 from ringwise.admin.supervision.dev_layout import ClusterState, Layout
 from ringwise.admin.transfer.entry import TransferError
 from ringwise.admin.transfer.json_lines import FileSource
-from ringwise.cli.autoscaling.provider import Drain, decode_drain
 from ringwise.client import connection
 from ringwise.core.cluster.copies import parse_copies
 from ringwise.core.cluster.document import Document, Member, TopologyDamaged, TopologyTooNew, epoch_of
@@ -273,7 +273,7 @@ def dev_layout() -> Decoder:
     )
 
 
-@covers("cli/autoscaling/provider.py")
+@covers("admin/autoscaling/provider.py")
 def drain_note() -> Decoder:
     sample = msgspec.json.encode(Drain("n4", "cluster", 9))
     return Decoder([sample], lambda data: decode_drain(_text(data), "the note"), (StartError,))

@@ -21,7 +21,7 @@ NOT_FUZZED = {
     "runtime/merging.py": "reads the pipe from its own child process",
     "runtime/merge_subprocess.py": "reads the pipe from its parent process",
     "admin/supervision/supervisor.py": "reads the private socket of `ringwise dev`",
-    "cli/autoscaling/stateful_set.py": "reads the text of an error of Kubernetes",
+    "admin/autoscaling/stateful_set.py": "reads the text of an error of Kubernetes",
 }
 
 

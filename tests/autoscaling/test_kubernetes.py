@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 from kubernetes import client
 
-from ringwise.cli.autoscaling.autoscaler import Autoscaler
-from ringwise.cli.autoscaling.observer import Observation
-from ringwise.cli.autoscaling.policy import Limits, Policy, Resources
-from ringwise.cli.autoscaling.stateful_set import StatefulSetProvider
+from ringwise.admin.autoscaling.autoscaler import Autoscaler
+from ringwise.admin.autoscaling.observer import Observation
+from ringwise.admin.autoscaling.policy import Limits, Policy, Resources
+from ringwise.admin.autoscaling.stateful_set import StatefulSetProvider
 from ringwise.runtime.settings import StartError
 
 SET = "/apis/apps/v1/namespaces/shop/statefulsets/kv"

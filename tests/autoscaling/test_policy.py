@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ringwise.cli.autoscaling.observer import usage_between
-from ringwise.cli.autoscaling.policy import Decision, Limits, Policy, Resources
+from ringwise.admin.autoscaling.observer import usage_between
+from ringwise.admin.autoscaling.policy import Decision, Limits, Policy, Resources
 
 LIMITS = Limits(3, 12, Resources(1000, 1, 100), grow_after_s=30, shrink_after_s=300, cool_down_s=60)
 IDLE, BUSY = Resources(0, 0, 0), Resources(850, 0, 0)

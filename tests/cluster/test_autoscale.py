@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from ringwise.admin.autoscaling.observer import Observer
 from ringwise.admin.node_client import CallError, Credentials, NodeClient
-from ringwise.cli.autoscaling.observer import Observer
 
 from .conftest import Cluster, run_bench, until
 

@@ -9,13 +9,13 @@ from pathlib import Path
 import click
 import msgspec
 
+from ringwise.admin.autoscaling.autoscaler import WAIT, Autoscaler
+from ringwise.admin.autoscaling.local import LocalProvider
+from ringwise.admin.autoscaling.observer import Observer
+from ringwise.admin.autoscaling.policy import Limits, Policy, Resources
+from ringwise.admin.autoscaling.provider import Provider
 from ringwise.admin.node_client import NodeClient
 from ringwise.admin.supervision.dev_layout import DIRECTORY
-from ringwise.cli.autoscaling.autoscaler import WAIT, Autoscaler
-from ringwise.cli.autoscaling.local import LocalProvider
-from ringwise.cli.autoscaling.observer import Observer
-from ringwise.cli.autoscaling.policy import Limits, Policy, Resources
-from ringwise.cli.autoscaling.provider import Provider
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import F, as_json
 from ringwise.runtime.settings import StartError
@@ -88,7 +88,7 @@ def autoscale(
 
 def _kubernetes(namespace: str, name: str) -> Provider:
     try:
-        from ringwise.cli.autoscaling.stateful_set import StatefulSetProvider, connect
+        from ringwise.admin.autoscaling.stateful_set import StatefulSetProvider, connect
     except ModuleNotFoundError as error:
         raise StartError(f"{error}; install Ringwise with its extra: pip install '.[kubernetes]'") from error
     return StatefulSetProvider(connect(), namespace, name)

@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import TypeAlias
 
+from ringwise.admin.autoscaling.policy import Resources
 from ringwise.admin.node_client import DECISION_TIMEOUT_S, CallError, NodeClient
-from ringwise.cli.autoscaling.policy import Resources
 from ringwise.core.cluster.copies import UNNAMED, Copies, parse_copies
 
 Info: TypeAlias = dict[str, str]

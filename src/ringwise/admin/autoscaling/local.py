@@ -9,9 +9,9 @@ from pathlib import Path
 
 import msgspec
 
+from ringwise.admin.autoscaling.provider import Drain, Inventory, Provider, decode_drain
 from ringwise.admin.supervision.dev_layout import Layout
 from ringwise.admin.supervision.supervisor import ask
-from ringwise.cli.autoscaling.provider import Drain, Inventory, Provider, decode_drain
 from ringwise.runtime.settings import StartError
 
 

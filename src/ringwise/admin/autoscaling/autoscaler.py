@@ -11,9 +11,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
-from ringwise.cli.autoscaling.observer import Observation
-from ringwise.cli.autoscaling.policy import Policy
-from ringwise.cli.autoscaling.provider import Drain, Provider
+from ringwise.admin.autoscaling.observer import Observation
+from ringwise.admin.autoscaling.policy import Policy
+from ringwise.admin.autoscaling.provider import Drain, Provider
 from ringwise.core.cluster.copies import copies_in, datacenter_named
 from ringwise.runtime.settings import StartError
 

@@ -20,7 +20,7 @@ from kubernetes.config.incluster_config import load_incluster_config
 from kubernetes.config.kube_config import load_kube_config
 from urllib3.exceptions import HTTPError
 
-from ringwise.cli.autoscaling.provider import Drain, Inventory, Provider, decode_drain
+from ringwise.admin.autoscaling.provider import Drain, Inventory, Provider, decode_drain
 from ringwise.runtime.settings import StartError
 
 ANNOTATION = "ringwise/drain"
