@@ -8,10 +8,11 @@ from tests.core.forms import ALWAYS, NEVER, opening
 from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.dots import DotSource
+from ringwise.core.data.indexed_collection import covering
 from ringwise.core.data.keys import BucketIncarnation
+from ringwise.core.data.or_set import MEMBER
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import RecordDamaged
-from ringwise.core.operations.sets import AddMembers
 from ringwise.sim.checks.operations import Ending, check, stale_reads
 from ringwise.sim.history import Dot, History, Operation, Scan
 from ringwise.sim.witness import Witness
@@ -278,7 +279,7 @@ def test_the_witness_notices_wrong_dots_of_one_write(mistake: str, form: int, mo
     witness = Witness(lambda: 0.0)
     dots = WitnessedDots(witness, "a", b"a" * 6, b"inc1", 1)
     with opening(form):
-        state = AddMembers((b"a" * 30, b"b" * 30), 1 << 20).apply(dots, b"", 1000, 0)
+        state = dots.write_each(b"", [(MEMBER, b"a" * 30), (MEMBER, b"b" * 30)], covering([]), 1000)
         witness.record_stored("a", RKEY, state)
         issue = DotSource._next_dots
         monkeypatch.setattr(
@@ -287,7 +288,9 @@ def test_the_witness_notices_wrong_dots_of_one_write(mistake: str, form: int, mo
             lambda self, held, told, count: MISTAKES[mistake](issue(self, held, told, count)),
         )
         try:
-            witness.record_stored("a", RKEY, AddMembers((b"c", b"d", b"e"), 1 << 20).apply(dots, state, 2000, 0))
+            witness.record_stored(
+                "a", RKEY, dots.write_each(state, [(MEMBER, each) for each in (b"c", b"d", b"e")], covering([]), 2000)
+            )
         except (AssertionError, RecordDamaged):
             return
     assert witness.violations
