@@ -39,6 +39,7 @@ def rw_backup(call: Call) -> None:
 
 
 def rw_restore(call: Call) -> None:
+    @call.client.guarded
     def done(result: Document | Failure | None) -> None:
         if isinstance(result, Failure):
             call.fail(result)

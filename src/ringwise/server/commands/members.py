@@ -82,7 +82,7 @@ def _change(call: Call, change: Callable[[Callable[[Document | Failure], None]],
             call.answer({"epoch": result.epoch})
 
     call.hold_back_others()
-    change(decided)
+    change(call.client.guarded(decided))
 
 
 def _weight_of(text: bytes) -> float:
@@ -161,7 +161,7 @@ def _plan(call: Call, options: list[bytes]) -> None:
             call.answer(_described(node, document, result))
 
     def compute() -> None:
-        node.compute(lambda: preview(document, added, leaving, weights), answer)
+        node.compute(lambda: preview(document, added, leaving, weights), call.client.guarded(answer))
 
     call.hold_back_others()
     node.key_estimate.update(compute)

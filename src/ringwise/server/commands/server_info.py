@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import platform
 from fnmatch import fnmatchcase
+from functools import partial
 from struct import calcsize
 
 from ringwise import __version__
@@ -31,7 +32,7 @@ def save(call: Call) -> None:
         else:
             call.fail(Failure(f"this node cannot flush: {' '.join(str(error).split())}"))
 
-    call.client.clients.save(done)
+    call.client.clients.save(call.client.guarded(done))
 
 
 def command_count(call: Call) -> None:
@@ -258,7 +259,7 @@ def info(call: Call) -> None:
         nonlocal answered
         if not answered:
             answered = True
-            _answer_info(call, names)
+            call.client.guarded(partial(_answer_info, call))(names)
 
     call.node.key_estimate.update(answer)
     if not answered:  # on a slow disk INFO answers with the previous estimate
@@ -288,7 +289,7 @@ def _bytes(name: str, size: int) -> dict[str, object]:
 
 def _keyspace(call: Call) -> dict[str, object]:
     """Of the whole cluster, as DBSIZE; on the cluster port a share, since its clients add up the replies."""
-    nodes = max(1, len(call.node.topology.members)) if call.client.first_only else 1
+    nodes = max(1, len(call.node.topology.members)) if call.client.on_cluster_port else 1
     return {
         f"db{number}": f"keys={estimate.keys // nodes},expires={estimate.expires // nodes},avg_ttl={estimate.ttl_ms}"
         for number, estimate in sorted(call.node.key_estimate.buckets.items())
