@@ -86,7 +86,7 @@ FAST = accepted(NEW, 5, fast=True)
     [
         ([OLD, NEW, b""], NEW),
         ([OLD, NEW, OTHER], versions.merge(NEW, OTHER)),
-        ([accepted(OLD, 5, promised=9), accepted(NEW, 6), OTHER], accepted(NEW, 6)),
+        ([accepted(OLD, 5, promised=9), accepted(NEW, 6), OLD], accepted(NEW, 6)),
         ([FAST, FAST, FAST], FAST),
         ([FAST, FAST, None], FAST),  # None: this owner has no snapshot
         ([FAST, OTHER, OTHER], OTHER),

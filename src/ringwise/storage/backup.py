@@ -14,7 +14,7 @@ import errno
 import heapq
 import re
 import shutil
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import closing, suppress
 from functools import reduce
 from itertools import groupby
@@ -25,11 +25,14 @@ import msgspec
 
 from ringwise.core.cluster.document import Document, NodeId, TopologyDamaged
 from ringwise.core.cluster.quorum import Replicas
+from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import EACH
 from ringwise.core.data import register, versions
-from ringwise.core.data.keys import BUCKET_BYTES, MEMORY, BucketIncarnation, is_memory_row
+from ringwise.core.data.keys import BUCKET_BYTES, HINTS, MEMORY, BucketIncarnation, is_memory_row, key_of, storage_key
 from ringwise.core.data.record import CHECKSUM_BYTES, UNDECODABLE, encoded, with_checksum
+from ringwise.core.operations.late import with_late
+from ringwise.core.replica.late_writes import LATE, written_row
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engines import Engines
 from ringwise.storage.errors import BackupUnusable, UnknownFormat
@@ -157,6 +160,7 @@ class Snapshot:
     def __init__(self, path: Path) -> None:
         """Raises StorageError and TopologyTooNew."""
         self.path = path
+        self._late: list[StoredRow] | None = None
         try:
             data = (path / MANIFEST).read_bytes()
             if with_checksum(data[CHECKSUM_BYTES:]) != data:
@@ -184,8 +188,20 @@ class Snapshot:
 
     def verify(self, progress: Callable[[int], None]) -> None:
         """Reads all rows, and calls `progress` with each slot. Raises StorageError."""
-        for slot, _ in groupby(self.rows(), itemgetter(1)):
+        late = []
+        for slot, rows in groupby(self.rows(), itemgetter(1)):
             progress(slot)
+            for _, _, row, state in rows:
+                if row.startswith(HINTS.prefix) and key_of(row).startswith(LATE):
+                    rkey = written_row(key_of(row))
+                    late.append((storage_key(slot_of_row(rkey), rkey), slot_of_row(rkey), rkey, state))
+        self._late = sorted(late)
+
+    def late_writes(self) -> list[StoredRow]:
+        """The writes that wait for a register (V10), as rows of their keys, in ascending order. Raises StorageError."""
+        if self._late is None:
+            self.verify(lambda _: None)
+        return self._late or []
 
 
 def snapshots_in(path: Path, *, partial: bool = False) -> list[Path]:
@@ -242,24 +258,33 @@ class Backup:
         """(slot, row key, record) of each key, by slot. Hints and flushed rows are left out. Raises StorageError."""
         live, topology = prefixes_of(self.document), self._topology
 
-        def rows_of(node: NodeId) -> Iterator[tuple[bytes, int, bytes, NodeId, bytes]]:
-            for key, slot, rkey, record in self.snapshots[node].rows():
+        def live_rows(node: NodeId, rows: Iterable[StoredRow]) -> Iterator[tuple[bytes, int, bytes, NodeId, bytes]]:
+            for key, slot, rkey, record in rows:
                 if rkey[:BUCKET_BYTES] in live:
                     yield key, slot, rkey, node, record
 
-        for (slot, rkey), rows in groupby(heapq.merge(*map(rows_of, self.snapshots)), itemgetter(1, 2)):
-            copies = {node: record for _, _, _, node, record in rows}
+        sources = [live_rows(b"", each.late_writes()) for each in self.snapshots.values()]
+        sources += [live_rows(node, each.rows()) for node, each in self.snapshots.items()]
+        for (slot, rkey), rows in groupby(heapq.merge(*sources), itemgetter(1, 2)):
+            found = [(node, record) for _, _, _, node, record in rows]
+            copies = {node: record for node, record in found if node}
+            late = [record for node, record in found if not node]
             is_cached = is_memory_row(rkey) and not any(map(register.is_register, copies.values()))
             if is_cached and topology.may_be_alone(slot, self.snapshots.keys() - copies.keys()):
                 continue  # S7: the others may have evicted a later write
-            if record := merge_copies(copies, topology.sets[topology.owner_set[slot]], self.snapshots):
+            if record := merge_copies(copies, topology.sets[topology.owner_set[slot]], self.snapshots, late):
                 yield slot, rkey, record
 
 
-def merge_copies(copies: Mapping[NodeId, bytes], replicas: Replicas, present: Collection[NodeId]) -> bytes:
-    """The record that has every acknowledged write in the copies of a key. `present`: the nodes that have a snapshot."""
+def merge_copies(
+    copies: Mapping[NodeId, bytes], replicas: Replicas, present: Collection[NodeId], late: Collection[bytes] = ()
+) -> bytes:
+    """The record that has every acknowledged write in the copies of a key, and in its `late` writes (V10).
+
+    `present`: the nodes that have a snapshot.
+    """
     if not any(map(register.is_register, copies.values())):
-        return encoded(reduce(versions.merge, dict.fromkeys(copies.values())))
+        return encoded(reduce(versions.merge, dict.fromkeys((*copies.values(), *late))))
     # As a proposer after its prepare (R7). `versions.merge` is the rule of an owner, which keeps its promises.
     registers = {node: register.decode(record) for node, record in copies.items()}
     owners = replicas.writers if replicas.gives_up else replicas.owners
@@ -272,6 +297,9 @@ def merge_copies(copies: Mapping[NodeId, bytes], replicas: Replicas, present: Co
         return len(owners) - against >= register.votes_needed(ballot, len(owners))
 
     lasting = [each for each in registers.values() if may_last(each.accepted)]
-    if lasting:
-        return max(lasting, key=lambda each: (each.accepted, each.promised)).encode()
-    return encoded(reduce(versions.merge, (each.ordinary for each in registers.values())))
+    ordinary = [*(each.ordinary for each in registers.values()), *late]
+    if not lasting:
+        return encoded(reduce(versions.merge, ordinary))
+    agreed = max(lasting, key=lambda each: (each.accepted, each.promised))
+    state = reduce(with_late, sorted(filter(None, ordinary), key=versions.max_stamp), agreed.state)
+    return agreed._replace(state=encoded(state)).encode()

@@ -1,0 +1,46 @@
+"""A restore keeps the plain writes that had not reached the register of their key yet (S8, V10)."""
+
+from contextlib import closing
+
+import pytest
+from tests.core.cluster import Cluster
+
+from ringwise.core.cluster.ring import slot_of, slot_of_row
+from ringwise.core.data import register, versions
+from ringwise.core.data.dots import DotSource
+from ringwise.core.data.keys import storage_key
+from ringwise.storage.backup import Backup, Manifest, Snapshot, write_manifest
+from ringwise.storage.engines import Engines
+from ringwise.storage.verification import Verification
+
+
+def snapshot_of(node, path):
+    with closing(Engines(path)) as engine:
+        writer = engine.flush()
+        writer.add(sorted((storage_key(slot_of_row(rkey), rkey), each) for rkey, each in node.store.records.items()))
+        writer.finish(1, 1)
+        verification = Verification(engine)
+        list(verification.pages())
+    document = node.topology.document.encode()
+    write_manifest(path, Manifest("b", node.id, document, verification.records, verification.root), None)
+    return Snapshot(path)
+
+
+@pytest.mark.parametrize(
+    ("has_register", "is_row", "stamp", "shown"),
+    [(True, False, 9, b"late"), (True, True, 9, b"late"), (True, True, 1, b"agreed"), (False, True, 1, b"late")],
+)
+def test_a_restore_has_the_late_writes(tmp_path, has_register, is_row, stamp, shown):
+    nodes = Cluster().nodes
+    rkey, ballot = nodes[0].bucket.row_key(b"k"), register.ballot_of(5, bytes(10))
+    agreed = register.Register(ballot, ballot, DotSource(b"first.", b"run1").put(b"", b"agreed", 5)).encode()
+    late = DotSource(b"second", b"run1").put(b"", b"late", stamp)
+    for node in nodes[:2] if has_register else ():
+        node.store.put(slot_of(b"k"), rkey, b"", agreed)
+    if is_row:
+        nodes[2].late_writes.keep(rkey, late)
+    else:
+        nodes[2].store.put(slot_of(b"k"), rkey, b"", late)
+    ((slot, row, record),) = Backup([snapshot_of(node, tmp_path / node.name) for node in nodes]).records()
+    assert (slot, row, register.is_register(record)) == (slot_of(b"k"), rkey, has_register)
+    assert [each.value for each in versions.siblings(record, 0)] == [shown]
