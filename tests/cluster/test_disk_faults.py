@@ -438,3 +438,33 @@ def test_a_second_process_is_refused_even_if_the_lock_file_is_deleted(n1: Node, 
         second.end()
     assert "in use by another process" in line and "replace" not in line
     n1.check_values()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_flushed", [False, True], ids=["in the log", "after a failed compaction"])
+def test_flushall_frees_a_nearly_full_disk_without_a_restart(tmp_path, is_flushed):
+    with file_system(tmp_path) as disk, ExitStack() as stack:
+        disk.format()
+        node = Node(tmp_path, "alone", "--memtable-mb", "256")
+        node.data = disk.path / "alone"
+        stack.callback(node.end)
+        node.start(1)
+        node.wait_for_reserve()
+        for number in range(1, 121):
+            node.write(f"key:{number}", LARGE, "0")
+            if is_flushed and not number % 30:
+                node.ask("SAVE")
+        disk.sync()
+        disk.fill(leave_bytes=2 * MEBIBYTE)
+        if is_flushed:
+            job = node.ask("RW.COMPACT")
+            until(lambda: "compaction has failed" in node.refusal_of("RW.JOB", job), "the compaction to fail")
+        else:
+            node.write_until("log_failed", "0")
+        until(lambda: not node.refusal_of("FLUSHALL"), "FLUSHALL")
+        room = (100 if is_flushed else 50) * MEBIBYTE
+        until(lambda: shutil.disk_usage(disk.path).free > room, "the space to come back", 30)
+        node.write("afterwards", LARGE, "0")
+        node.end()
+        node.start(1)
+        assert node.ask("KEYS", "*") == [b"afterwards"]

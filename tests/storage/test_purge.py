@@ -157,8 +157,24 @@ def test_an_engine_that_cannot_drop_sets_a_condition(machine: Machine, monkeypat
     for _ in range(100):
         machine.store.background(100.0)
         machine.worker.drain()
-    assert not (machine.store.failed or machine.purging)
+    assert not machine.store.failed
     assert [condition.name for condition in machine.conditions.all()] == ["space_kept"]
+    monkeypatch.undo()
+    machine.work()
+    assert not machine.conditions.all(), "it is tried again"
+
+
+def test_a_purge_on_a_nearly_full_disk_frees_the_last_segment_of_the_log(monkeypatch):
+    machine = Machine(StoreConfig(sync_mode="batch"))
+    machine.write(OLD, 100)
+    machine.write(LIVE, 1)
+    machine.work()
+    monkeypatch.setattr(machine.disk, "free_bytes", lambda: 1 << 20)
+    machine.store.set_live_buckets([LIVE.prefix], [], VOID)
+    machine.work()
+    assert not any(map(machine.disk.read, machine.disk.names()))
+    machine.open()
+    assert machine.stored() == {LIVE.prefix}
 
 
 class OnDisk(Machine):

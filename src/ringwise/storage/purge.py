@@ -6,6 +6,8 @@
 
 Nobody reads these void rows, and no new ones are written. So a purge may take its time, and needs no log record. A crash may
 bring rows back that were removed. The next start purges again, because the topology document tells it which rows are void.
+
+A purge that fails, as on a full disk, begins again with the engine after a pause.
 """
 
 from __future__ import annotations
@@ -23,6 +25,8 @@ from ringwise.storage.engine import Engine, Worker
 RUN_ROWS = 4096  # a fraction of a millisecond
 EMPTY_SLOTS_AT_ONCE = 64
 SLOTS_OF_A_JOB = 128  # a few milliseconds for the worker; all slots take seconds
+PAUSE_MS = 2_000.0  # it doubles with each failure, because a compaction without room fills the disk for a moment
+PAUSE_MS_MAX = 600_000.0
 
 Tables = list[dict[bytes, bytes]]
 Ranges = Sequence[tuple[bytes, bytes]]
@@ -51,7 +55,11 @@ class Purge:
         void: Ranges,
         on_memory_purged: Callable[[], None],
         on_failed: Callable[[BaseException], None],
+        clock_ms: Callable[[], float],
     ) -> None:
+        self._clock_ms = clock_ms
+        self._pause_ms = PAUSE_MS
+        self._due_ms = clock_ms()
         self._void = void
         self._layers = layers
         self._cache = cache
@@ -76,7 +84,7 @@ class Purge:
 
     def submit(self) -> None:
         """Give the next job to the worker, unless it has one."""
-        if self._working or self.ended or self._steps is not None:
+        if self._working or self.ended or self._steps is not None or self._clock_ms() < self._due_ms:
             return
         if self._next_slot < ALL_SLOTS:
             first, self._next_slot = self._next_slot, self._next_slot + SLOTS_OF_A_JOB
@@ -92,7 +100,9 @@ class Purge:
     def _job_done(self, dropped_ranges: int | BaseException | None) -> None:
         self._working = False
         if isinstance(dropped_ranges, BaseException):
-            self.ended = True
+            self._next_slot, self._dropped_ranges = 0, 1  # some may be dropped, and still take their space
+            self._due_ms = self._clock_ms() + self._pause_ms
+            self._pause_ms = min(PAUSE_MS_MAX, 2 * self._pause_ms)
             self._on_failed(dropped_ranges)
         else:
             self._dropped_ranges += dropped_ranges or 0

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import compress
@@ -304,6 +305,7 @@ class Store:
                 void,
                 self._memory_purged,
                 self._space_kept,
+                self._clock_ms,
             )
 
     def set_memory_buckets(self, rules: Mapping[bytes, BucketRules], fresh: Collection[bytes]) -> None:
@@ -578,18 +580,23 @@ class Store:
         purge.submit()
         if purge.ended:
             self._purge = None
+            self.conditions.clear("space_kept")
         return False
 
     def _memory_purged(self) -> None:
         """A flush now frees the log of void rows."""
         self._count_memtable()
         self._flush_due = self._log.position - self._engine.position > self._segment_bytes
+        with suppress(OSError):  # the log names a broken disk
+            if self._log.size_bytes and self._disk.free_bytes() < 2 * ROOM_BYTES:  # even its last segment matters
+                self._log.end_segment()
+                self._flush_due = True
 
     def _space_kept(self, error: BaseException) -> None:
         self.conditions.set(
             "space_kept",
             f"the space of removed records cannot be given back: {error}",
-            "free some space, or mend the disk; then start this node again",
+            "free some space, or mend the disk; a FLUSHDB or FLUSHALL is tried again by itself, otherwise start this node again",
         )
 
     # -- private: a failed log
