@@ -112,6 +112,7 @@ def test_a_numbered_bucket_becomes_a_cache_that_evicts_sessions_and_durable_agai
             client.execute_command(f"RW.BUCKET SET {number} ENGINE memory MAX_MB 1 CONDITIONS ordered N {copies}")
             assert all(client.set(f"session:{each}", random.randbytes(50_000), nx=True) for each in range(100))
             assert 0 < client.dbsize() < 70
+            until(lambda number=number, client=client: f"db{number}" in client.info("keyspace"), "INFO to list it")
             client.flushdb()
             client.execute_command(f"RW.BUCKET SET {number} ENGINE lsm")
             client.set("kept", number)

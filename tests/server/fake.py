@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Sequence
 from functools import cache, partial
+from types import SimpleNamespace
 from typing import Any, TypeVar
 
 from ringwise.core.cluster.bucket_catalog import Bucket
@@ -163,6 +164,9 @@ class FakeNode:
         self.bucket = Bucket(BucketRules())
         self.buckets: dict[str, FakeNode] = {"0": self}  # that were selected
         self.hints: Any = NoHints()
+        self.reserving: Any = SimpleNamespace(unreserved=0)
+        self.reservations: Any = SimpleNamespace(ended_early=0)
+        self.late_writes: Any = SimpleNamespace(keys=set())
         self.fallbacks: Any = NoFallbacks()
         self.relays: Any = NoRelays()
         self.sloppy = False  # a stand-in counts for whatever is asked

@@ -53,6 +53,7 @@ class MemberStatus:
     slots_planned: int = 0  # after the change that is under way
     conditions: dict[str, str] = field(default_factory=dict)  # by name: what is wrong with it / what to do
     version: str = ""  # of Ringwise
+    hints_waiting: int = 0  # writes that it keeps for other owners, or for the register of their key
 
 
 @dataclass
@@ -231,6 +232,7 @@ def _member_status(node: NodeClient, known: dict[str, str], line: str) -> Member
     member.fill_percent = int(info.get("fill_percent", "100"))
     member.reap_waiting = int(info.get("reap_waiting", "0"))
     member.reap_waits_for = info.get("reap_waits_for", "")
+    member.hints_waiting = int(info["hints_waiting"]) + int(info.get("late_writes_waiting", "0"))
     prefix = "condition_"
     member.conditions = {name.removeprefix(prefix): text for name, text in info.items() if name.startswith(prefix)}
     return member

@@ -16,6 +16,7 @@ from ringwise.core.coordinator.explain import Explanation
 from ringwise.core.coordinator.key_estimate import KeyEstimate
 from ringwise.core.coordinator.merge_functions import MergeFunctions
 from ringwise.core.coordinator.read_batch import About
+from ringwise.core.coordinator.reserving import Reserving
 from ringwise.core.coordinator.scan import Done
 from ringwise.core.coordinator.write_relay import RelaySender
 from ringwise.core.data.versions import Write
@@ -26,6 +27,8 @@ from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.operations.table import Step
 from ringwise.core.repair.anti_entropy import AntiEntropy
 from ringwise.core.repair.bootstrap import Bootstrap
+from ringwise.core.replica.late_writes import LateWrites
+from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.restore import RestoreReceiver
 from ringwise.core.sink import Sink
 from ringwise.core.status_conditions import Conditions
@@ -50,6 +53,9 @@ class Node(Protocol):
     conditions: Conditions
     repair: AntiEntropy
     hints: HintedHandoff
+    late_writes: LateWrites
+    reserving: Reserving
+    reservations: Reservations
     fallbacks: Fallbacks
     relays: RelaySender
     liveness: Liveness

@@ -290,10 +290,11 @@ def _bytes(name: str, size: int) -> dict[str, object]:
 def _keyspace(call: Call) -> dict[str, object]:
     """Of the whole cluster, as DBSIZE; on the cluster port a share, since its clients add up the replies."""
     nodes = max(1, len(call.node.topology.members)) if call.client.on_cluster_port else 1
+    document, estimates = call.node.topology.document, call.node.key_estimate.buckets
     return {
-        f"db{number}": f"keys={estimate.keys // nodes},expires={estimate.expires // nodes},avg_ttl={estimate.ttl_ms}"
-        for number, estimate in sorted(call.node.key_estimate.buckets.items())
-        if number < NUMBERED_BUCKETS
+        f"db{rules.label}": f"keys={estimate.keys // nodes},expires={estimate.expires // nodes},avg_ttl={estimate.ttl_ms}"
+        for rules in (document.all_buckets() if document is not None else ())
+        if rules.is_numbered and (estimate := estimates.get(rules.number))
     }
 
 
@@ -374,6 +375,7 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             "default_level": default_level(node).name,
             **_hot_keys(call),
             "hints_waiting": node.hints.waiting,
+            "late_writes_waiting": len(node.late_writes.keys),
             "hints_kept": node.hints.kept,
             "hints_handed_over": node.hints.handed_over,
             "hints_sent_again": node.hints.sent_again,
@@ -382,6 +384,8 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             "hints_bytes": node.hints.bytes,
             "relayed_writes": node.relays.relayed,
             "relayed_writes_repeated": node.relays.repeated,
+            "unreserved_turns": node.reserving.unreserved,
+            "reservations_ended_early": node.reservations.ended_early,
             "stand_in_writes": node.fallbacks.writes,
             "stand_in_reads": node.fallbacks.reads,
             **{f"hints_for_{member.hex()}": count for member, count in node.hints.waiting_for().items()},
