@@ -331,18 +331,23 @@ class Node:
 
 
 def serve(
-    stack: ExitStack, directory: Path, *options: str, behind: Sequence[str] = (), data: dict[int, Path] | None = None
+    stack: ExitStack,
+    directory: Path,
+    *options: str,
+    behind: Sequence[str] = (),
+    data: dict[int, Path] | None = None,
+    count: int = NODES,
 ) -> list[Node]:
-    """Three nodes, each a `ringwise serve` of its own; `data` says where some of them keep theirs."""
-    first = free_base(NODES)
+    """Nodes, each a `ringwise serve` of its own; `data` says where some of them keep theirs."""
+    first = free_base(count)
     directory.mkdir(parents=True, exist_ok=True)
     nodes = []
-    for number in range(NODES):
+    for number in range(count):
         name, place = f"n{number + 1}", (data or {}).get(number, directory / f"n{number + 1}")
         ports = {"port": first, "http-port": first + 1000, "peer-port": first + 2000, "cluster-port": first + 3000}
         given = [word for option, port in ports.items() for word in (f"--{option}", str(port + number))]
         given += ["--join", f"127.0.0.1:{first + 2000}"] if number else []
-        given += ["--name", name, "--data-dir", str(place), "--expect", str(NODES), "--membership", "local", *options]
+        given += ["--name", name, "--data-dir", str(place), "--expect", str(count), "--membership", "local", *options]
         nodes.append(Node(name, first + number, place, directory / f"{name}.log", given))
         stack.callback(nodes[-1].stop)
         nodes[-1].start(behind)

@@ -1,0 +1,159 @@
+"""Has an earlier release write the fixture of tests/cluster/test_upgrade.py.
+
+    scripts/debian-packages libfaketime && python -m bench.release_fixtures RELEASE
+
+Four nodes of the release get keys of every kind (releases.py). tests/cluster/releases/RELEASE.tar.xz then has:
+
+    n1 to n4        their directories. n4 has stopped early, so the others have hints for it, and copies as fallback nodes.
+                    The last writes are only in the logs. n1 has ended by SIGTERM, n2 and n3 by SIGKILL
+    backups, export.jsonl   if the release has these commands
+    answers.json    what the release answered at the end (`last`) and at the backup (`saved`), and the hints of each node
+
+No file is changed. Only RocksDB's diary (`LOG`), which names paths of the machine, and the empty reserve stay out. The clocks of
+the nodes are set back, so that the stamps are in the past on any machine that runs the tests.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import signal
+import subprocess
+import sys
+import tarfile
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import redis
+from bench import releases, servers
+from bench.releases import FIRST, ROOT, changes, creations, numbered, reads, run
+from bench.servers import BenchmarkError, Node, until
+
+DIRECTORY = ROOT / "tests/cluster/releases"
+NODES = 4
+PORT = 8_600  # so that the addresses in the saved topology are below those of any test (ports.py)
+FLUSHED, LOGGED = "flushed:", "logged:"  # prefixes of keys
+
+
+def nodes_in(stack: ExitStack, directory: Path, first_port: int, *options: str) -> list[Node]:
+    """Not started yet. They do not repair by themselves, so only hints bring the writes that one has missed."""
+    nodes = []
+    for number in range(NODES):
+        name, port = f"n{number + 1}", first_port + number
+        given = [f"--name={name}", f"--data-dir={directory / name}", f"--expect={NODES}", "--repair-interval-s=0"]
+        given += [f"--port={port}", f"--http-port={port + 1000}", f"--peer-port={port + 2000}", *options]
+        given += [f"--join=127.0.0.1:{first_port + 2000}"] if number else []
+        nodes.append(Node(name, port, directory / name, directory / f"{name}.log", given))
+        stack.callback(nodes[-1].stop)
+    return nodes
+
+
+def info(node: Node) -> Any:
+    with redis.Redis(port=node.port, socket_timeout=releases.TIMEOUT_S) as client:
+        return client.info()
+
+
+def start(nodes: list[Node], running: int = 0, behind: tuple[str, ...] = ()) -> None:
+    """Starts all but the first `running` nodes, and waits until all reach each other."""
+    for node in nodes[running:]:
+        node.start(behind)
+        until(node.answers, f"{node.name} answers")
+    until(lambda: all(info(node)["members_up"] == len(nodes) for node in nodes), "the nodes reach each other")
+
+
+def _kill(nodes: list[Node]) -> None:
+    for node in nodes:
+        os.kill(info(node)["process_id"], signal.SIGKILL)
+        node.stop()
+
+
+def _flush(nodes: list[Node]) -> None:
+    """Fills the memtables, because the first release has no command for a flush."""
+    before = [set(node.data.glob("engine/*.sst")) for node in nodes]
+
+    def fill() -> bool:
+        run(nodes[0].port, [f"15 SET {os.urandom(4).hex()} {'x' * 50_000}"])
+        return all(set(node.data.glob("engine/*.sst")) - tables for node, tables in zip(nodes, before, strict=True))
+
+    until(fill, "all nodes flush")
+
+
+def write(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ...]) -> None:
+    answers: dict[str, Any] = {}
+    nodes = nodes_in(stack, directory, PORT, "--memtable-mb=1")
+    start(nodes, behind=behind)
+    until(nodes[0].takes_writes, "the cluster forms")
+    releases.create_buckets(PORT, release)
+    run(PORT, creations(release, FLUSHED) + changes(release, FLUSHED, 1))
+    if release != FIRST:
+        answers["saved"] = run(PORT, reads(release, FLUSHED))
+        for command in (("backup", "backups"), ("export", "export.jsonl")):
+            words = [*behind, "LD_PRELOAD=", sys.executable, "-m", "ringwise.cli", *command, f"--port={PORT}"]
+            subprocess.run(words, cwd=directory, check=True)  # without libfaketime, which breaks `time.sleep`
+    _flush(nodes)
+    run(PORT + 3, changes(release, FLUSHED, 2))
+    nodes.pop().stop()
+    run(PORT + 1, changes(release, FLUSHED, 3))
+    _flush(nodes)
+    run(PORT, ["15 FLUSHDB"])
+    _kill(nodes)
+
+    nodes = nodes_in(stack, directory, PORT, "--memtable-mb=256")[:-1]
+    start(nodes[:2], behind=behind)
+    huge = [f"huge{number}" for number in range(3)]  # n3 gets these in pages, and logs them as supplements
+    run(PORT, [f"0 SADD {key} {numbered('{}' + 'm' * 400, 100)}" for key in huge], "one")
+    start(nodes, 2, behind)
+    for_n3 = f"hints_for_{str(servers.ask(PORT + 2, 'CLUSTER', 'MYID'))[:12]}"
+    until(lambda: not any(info(node).get(for_n3) for node in nodes), "n3 has its hints")
+    run(PORT + 2, changes(release, FLUSHED, 4) + creations(release, LOGGED))
+    run(PORT, changes(release, LOGGED, 1))
+    with redis.Redis(port=PORT).pipeline(transaction=False) as pipeline:  # the changes of one turn are one delta
+        for number in range(5):
+            pipeline.hset(FLUSHED + "H", "m70", str(number)).srem(FLUSHED + "S", f"m7{number}")
+        pipeline.execute()
+    # With W above R, a removal that finds nothing is logged as an excerpt.
+    run(PORT, [f"carts SADD uneven {numbered('m{}', 100)}", "0 RW.BUCKET SET carts R 1 W 2"])
+    for node in nodes:
+        run(node.port, ["carts SREM uneven absent"])
+    others = ["carts SMEMBERS uneven", "15 DBSIZE", *(f"0 SMEMBERS {key}" for key in huge)]
+    answers["last"] = run(PORT, reads(release, FLUSHED) + reads(release, LOGGED) + others)
+    answers["hints"] = [info(node)["hints_waiting"] for node in nodes]
+    nodes[0].stop()
+    _kill(nodes[1:])
+    (directory / "answers.json").write_text(json.dumps(answers))
+
+
+def pack(directory: Path, file: Path) -> None:
+    with tarfile.open(file, "w:xz", preset=9) as archive:
+        for path in sorted(filter(Path.is_file, directory.rglob("*"))):
+            if any(map(path.match, ("LOG*", "reserve.tmp", "n?.log"))):
+                continue
+            if any(bytes(place) in path.read_bytes() for place in (directory.parent, ROOT)):
+                raise BenchmarkError(f"{path} names a path of this machine")
+            entry = tarfile.TarInfo(str(path.relative_to(directory)))
+            entry.size = path.stat().st_size
+            with path.open("rb") as content:
+                archive.addfile(entry, content)
+
+
+def work(release: str) -> None:
+    library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
+    if library is None:
+        raise BenchmarkError("libfaketime is missing: scripts/debian-packages libfaketime")
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-fixture-")))
+        behind = releases.check_out(release, directory / "source")
+        behind += (f"LD_PRELOAD={library}", "FAKETIME=-1000d", "FAKETIME_DONT_FAKE_MONOTONIC=1")
+        behind += ("FAKETIME_FORCE_MONOTONIC_FIX=0", "NO_FAKE_STAT=1")
+        (directory / "data").mkdir()
+        write(stack, release, directory / "data", behind)
+        pack(directory / "data", DIRECTORY / f"{release}.tar.xz")
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(prog="python -m bench.release_fixtures", description=__doc__.partition("\n")[0])
+    parser.add_argument("release", choices=releases.RELEASES)
+    sys.exit(servers.run_to_the_end(lambda: work(parser.parse_args().release)))
