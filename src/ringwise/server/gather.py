@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from ringwise.core.data.outline import outline
 from ringwise.core.errors import Failure
 from ringwise.core.sink import Sink
 from ringwise.server.call import Call
@@ -80,3 +81,17 @@ class Gather(Sink):
     def worst(self) -> Failure:
         """One of unknown outcome, if there is one."""
         return next((failure for failure in self.failures if not is_refusal(failure)), self.failures[0])
+
+
+class Outlines(Gather):
+    """For a command that needs no members of collections, and may name hundreds of large ones."""
+
+    __slots__ = ()
+
+    def found(self, index: int, record: bytes) -> None:
+        self.records[index] = record if type(record) is bytes else outline(record, self.call.node.now.wall_ms)
+        self._count()
+
+    def updated(self, index: int, before: bytes, after: bytes) -> None:
+        self.after[index] = after
+        self.found(index, before)

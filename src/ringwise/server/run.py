@@ -29,7 +29,7 @@ from ringwise.server.arguments import can_be
 from ringwise.server.call import Call
 from ringwise.server.errors import FailedAfterWrite, is_refusal
 from ringwise.server.function import Function
-from ringwise.server.gather import Gather
+from ringwise.server.gather import Gather, Outlines
 from ringwise.server.reply_cache import Decoder
 from ringwise.server.steps import ARGUMENTS_MAX, BYTES_MAX, Commands
 from ringwise.server.view import DONE, Names, Suspended, View
@@ -93,7 +93,7 @@ class Run(View):
         return None
 
     def _begin(self, each: Sequence[Begin], done: Callable[[Gather], None], failed: Callable[[Gather], None]) -> None:
-        gather = Gather(self._call, len(each), done, failed)
+        gather = (Gather if self.needs_members else Outlines)(self._call, len(each), done, failed)
         for index, begin in enumerate(each):
             begin(gather, index)
 
@@ -122,7 +122,7 @@ class Run(View):
         if "write" in call.command.flags:
             self._keys = keys
             call.begin_update(call.command.keys_of(call.arguments))
-        gather = Gather(call, len(keys), self._found)
+        gather = (Gather if self.needs_members else Outlines)(call, len(keys), self._found)
         for index, key in enumerate(keys):
             if can_be(self, key):
                 self.node.get(key, self.level, gather, index, about=None if names is None else lambda: names)
@@ -245,6 +245,7 @@ class Run(View):
             self._changed = keys[0], outcome[0].after[0]
             return sum(versions.visible_version(record, self.wall_ms) is not None for record in outcome[0].records)
         self._call.begin_update(list(keys))
+        self.needs_members = False
         raise self._wait([self._update(key, Step("delete"), self.level) for key in keys])
 
     def change_members(

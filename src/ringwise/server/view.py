@@ -52,6 +52,7 @@ class View:
     target: Node | None = None  # with the bucket to write to, if that is another one
     sloppy = False  # a fallback node has counted (R2)
     is_random = False
+    needs_members = True  # False: a read may return only the outline of a collection (core/data/outline.py)
 
     @property
     def name(self) -> str:

@@ -18,6 +18,7 @@ from functools import partial
 
 from ringwise.core.data.indexed_collection import indexed_if_large
 from ringwise.core.data.keys import storage_key
+from ringwise.core.data.outline import add_outline
 from ringwise.core.data.record import UNDECODABLE, is_intact, memory_size_of
 from ringwise.storage.cache import RecordCache
 from ringwise.storage.engine import Engine, Worker, read_each
@@ -102,6 +103,10 @@ def _read(engine: Engine, keys: Sequence[bytes]) -> list[bytes | None]:
 def checked(record: bytes | None) -> bytes | None:
     """A record from the engine in the form in which the store keeps it; None if it is damaged."""
     try:
-        return indexed_if_large(record) if record is not None and is_intact(record) else None
+        if record is None or not is_intact(record):
+            return None
+        record = indexed_if_large(record)
+        add_outline(record)
     except UNDECODABLE:
         return None
+    return record

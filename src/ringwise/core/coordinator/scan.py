@@ -27,6 +27,7 @@ from ringwise.core.consistency import Level
 from ringwise.core.coordinator.read import ReadCoordinator
 from ringwise.core.data import versions
 from ringwise.core.data.keys import POSITION_BITS, position_of
+from ringwise.core.data.outline import outline
 from ringwise.core.data.record import size_of
 from ringwise.core.data.register import decode
 from ringwise.core.errors import Failure, Overloaded, ReadNotAnswered
@@ -50,7 +51,7 @@ Names: TypeAlias = list[tuple[int, bytes]]  # positions and keys
 
 
 class Page(NamedTuple):
-    """`cursor` is that of the next page, 0 after the last one. `found` has the keys that exist, with their merged records."""
+    """`cursor` is that of the next page, 0 after the last one. `found` has the keys that exist, with records or outlines."""
 
     cursor: int
     found: list[tuple[bytes, bytes]]
@@ -277,7 +278,7 @@ class ScanCoordinator(NodeProtocol):
         def read_copies(index: int) -> None:
             self._reads.get(batch[index][1], page.level, reads, index, page.bucket, ordered=False, raw=True)
 
-        reads = _Reads(len(batch), partial(self._add_records, page, batch), read_copies)
+        reads = _Reads(len(batch), partial(self._add_records, page, batch), read_copies, self._now.wall_ms)
         for index, (_, key) in enumerate(batch):
             self._reads.get(key, page.level, reads, index, page.bucket)
 
@@ -286,14 +287,14 @@ class ScanCoordinator(NodeProtocol):
             page.done(reads.failure)
             return
         wall_ms = self._now.wall_ms
+        page.size += reads.size
         for (_, key), record in zip(batch, reads.records, strict=True):
-            page.size += size_of(record)
             if versions.visible_version(record, wall_ms) is not None:
                 page.found.append((key, record))
         if page.unread and page.unread[0][0] == page.position:
             self._resting.append(page)
             return
-        mean = sum(map(size_of, reads.records)) // len(batch) + 1
+        mean = reads.size // len(batch) + 1
         self._read(page, min(self.count_max, max(1, (PAGE_BYTES - page.size) // mean)))
 
     # -- for other coordinators
@@ -354,9 +355,13 @@ class _Reads(NullSink):
     If no majority can agree on a linearizable key, `read_copies` reads it at the level of the scan, which promises no more.
     """
 
-    __slots__ = ("_done", "_pending", "_read_again", "_read_copies", "failure", "records")
+    __slots__ = ("_done", "_pending", "_read_again", "_read_copies", "_wall_ms", "failure", "records", "size")
 
-    def __init__(self, count: int, done: Callable[[_Reads], None], read_copies: Callable[[int], None]) -> None:
+    def __init__(
+        self, count: int, done: Callable[[_Reads], None], read_copies: Callable[[int], None], wall_ms: int
+    ) -> None:
+        self._wall_ms = wall_ms
+        self.size = 0  # bytes of the whole records
         self._read_copies = read_copies
         self._read_again: set[int] = set()
         self._pending = count
@@ -365,7 +370,9 @@ class _Reads(NullSink):
         self.failure: Failure | None = None
 
     def found(self, index: int, record: bytes) -> None:
-        self.records[index] = decode(record).state if index in self._read_again else record
+        record = decode(record).state if index in self._read_again else record
+        self.size += size_of(record)
+        self.records[index] = outline(record, self._wall_ms)
         self._count()
 
     def failed(self, index: int, error: Failure) -> None:

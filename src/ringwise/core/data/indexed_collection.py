@@ -126,6 +126,7 @@ class IndexedCollection(Indexed):
         b""  # the versions that `with_confirmation` sends again: a delta, or an excerpt if there are none
     )
     unconfirmed: IndexedCollection | None = None  # this state without `confirmation`
+    outline: bytes = b""  # of a state that was loaded from the disk (core/data/outline.py)
 
     @property
     def vector(self) -> Mapping[bytes, int]:

@@ -40,6 +40,7 @@ def get(view: View, key: Key) -> Value:
 
 @command
 def mget(view: View, *keys: bytes) -> Value:
+    view.needs_members = False
     values: list[Value] = []
     size = 0
     for record in view.read_all(keys):
@@ -58,6 +59,7 @@ def check_reply_size(size: int) -> None:
 
 @command
 def exists(view: View, *keys: bytes) -> Value:
+    view.needs_members = False
     return sum(versions.visible_version(record, view.wall_ms) is not None for record in view.read_all(keys))
 
 

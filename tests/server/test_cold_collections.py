@@ -1,0 +1,66 @@
+"""A command about many large collections on the disk does not keep them all in memory (B4)."""
+
+import weakref
+
+import pytest
+from tests.core.cluster import Cluster
+from tests.server.fake import Connection
+
+from ringwise.core.data import indexed_collection, versions
+from ringwise.core.data.record import encoded
+from ringwise.storage.cold_reads import checked
+
+KEYS = [f"k{number}" for number in range(6)]
+NAMES = [f"{number}".ljust(500, "m") for number in range(80)]
+
+
+def run(cluster, connection, *command):
+    reply = connection.run(*command)
+    cluster.run()
+    return reply + connection.output
+
+
+@pytest.mark.parametrize(
+    ("command", "reply"),
+    [
+        (("EXISTS", *KEYS), b":6\r\n"),
+        (("DEL", *KEYS), b":6\r\n"),
+        (("MGET", *KEYS), b"*6\r\n" + b"$-1\r\n" * 6),
+        (("SCAN", "0", "TYPE", "set"), b"*6\r\n"),
+    ],
+    ids=["EXISTS", "DEL", "MGET", "SCAN"],
+)
+def test_a_command_lets_go_of_each_collection(command, reply):
+    cluster = Cluster(1)
+    store, connection = cluster.stores[0], Connection(cluster.nodes[0])
+    for key in KEYS:
+        run(cluster, connection, "SADD", key, *NAMES)
+    store.cold.update(store.records)
+    connection.output = b""
+    run(cluster, connection, *command)
+    loaded = []
+    while store.waiting:  # as with a cache that has room for one
+        rkey, then = store.waiting.pop(0)
+        store.records[rkey] = checked(encoded(store.records[rkey]))
+        indexed_collection._decode.cache_clear()
+        loaded.append(weakref.ref(store.records[rkey].rows))
+        store.cold.remove(rkey)
+        then()
+        cluster.run()
+        store.records[rkey] = encoded(store.records[rkey])
+        assert sum(each() is not None for each in loaded) <= 2
+    assert len(loaded) == len(KEYS) and reply in connection.output
+
+
+@pytest.mark.parametrize(
+    ("add", "remove"), [("SADD k {}", "SREM"), ("HSET k {} 1", "HDEL"), ("ZINCRBY k 1 {}", "ZREM")]
+)
+def test_an_outline_has_the_type_version_and_expiry_of_its_collection(add, remove):
+    cluster = Cluster(1)
+    connection = Connection(cluster.nodes[0])
+    for command in (*map(add.format, NAMES), f"{remove} k {NAMES[-1]}", "EXPIRE k 10"):
+        run(cluster, connection, *command.split())
+    (record,) = (checked(encoded(each)) for each in cluster.stores[0].records.values())
+    (whole,), (outlined,) = (versions.siblings(each, cluster.wall_ms) for each in (record, record.outline))
+    assert len(record.outline) < 2000
+    assert (outlined.dot, outlined.content_type, outlined.expiry_ms) == (whole.dot, whole.content_type, whole.expiry_ms)
