@@ -114,7 +114,7 @@ def write(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ..
         for number in range(5):
             pipeline.hset(FLUSHED + "H", "m70", str(number)).srem(FLUSHED + "S", f"m7{number}")
         pipeline.execute()
-    # With W above R, a removal that finds nothing is logged as an excerpt.
+    # Removals that find nothing, with W above R.
     run(PORT, [f"carts SADD uneven {numbered('m{}', 100)}", "0 RW.BUCKET SET carts R 1 W 2"])
     for node in nodes:
         run(node.port, ["carts SREM uneven absent"])

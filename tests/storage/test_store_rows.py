@@ -15,7 +15,7 @@ from ringwise.core.data.collection_supplement import supplement
 from ringwise.core.data.collection_sync import as_sent
 from ringwise.core.data.deltas import decode_delta, is_delta
 from ringwise.core.data.dots import DotSource
-from ringwise.core.data.indexed_collection import IndexedCollection
+from ringwise.core.data.indexed_collection import IndexedCollection, excerpt
 from ringwise.core.data.keys import key_of, storage_key
 from ringwise.core.data.record import encode, encoded, pack, with_checksum
 from ringwise.core.data.versions import merge
@@ -216,6 +216,13 @@ def test_a_start_reads_the_deltas_of_the_first_release(scene, is_missed):
     as_flushed_by_that_release = encode(replayed.state())
     for record in (replayed, as_flushed_by_that_release):
         assert encoded(merge(record, encoded(scene.state))) == encoded(scene.state)
+
+
+def test_an_excerpt_in_the_log_changes_nothing(scene):
+    record = excerpt(scene.state, [b"absent"])
+    scene.machine.store.append([encode_chunk([SLOT], [RKEY], [scene.state[:8] + b"\1"], [record])])
+    scene.machine.open()
+    assert encoded(scene.machine.find(1)) == encoded(scene.state)
 
 
 def test_an_intact_entry_of_an_unknown_form_is_not_called_damaged(scene):
