@@ -1,6 +1,7 @@
 """The house keeps its order: who may import whom, and nothing impure in the core."""
 
 import ast
+import re
 from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
@@ -145,3 +146,14 @@ def test_what_is_pure_stays_pure(room: str) -> None:
         assert not {
             call for call in calls if call == "hash" or (call.startswith("random.") and call != "random.Random")
         }
+
+
+@pytest.mark.parametrize(
+    ("pattern", "place"),
+    [
+        (r"store\.(put|replace_many|append)\b", "journal.py"),
+        (r"(clock|self)\.last = \w*stamp|clock\.last \+?= ", "hybrid_clock.py"),
+    ],
+)
+def test_one_place_stores_records_and_one_makes_stamps(pattern, place):
+    assert [file.name for file in (SOURCE / "core").rglob("*.py") if re.search(pattern, file.read_text())] == [place]

@@ -119,7 +119,8 @@ class Keeper:
             Conditions(),
         )
         self.shared.now.begin(self.now.machine_ms, self.now.now_ms)
-        self.now, self.chunks = self.shared.now, self.shared.chunks
+        self.now, self.journal, self.chunks = self.shared.now, self.shared.journal, []
+        self.store.append = self.chunks.extend
         self.hints = HintedHandoff(self.shared)
         self.links: dict[NodeId, MemoryLink] = {}
 
@@ -182,8 +183,7 @@ class Keeper:
         slot = slot_of_row(rkey)
         held = self.store.find(slot, rkey)
         assert held is not None
-        self.store.put(slot, rkey, held[: record.CHECKSUM_BYTES], new)
-        self.chunks.append(messages.encode_rows([(slot, rkey, held[: record.CHECKSUM_BYTES], new)]))
+        self.journal.store(slot, rkey, held[: record.CHECKSUM_BYTES], new)
         for owner in missed:
             self.hints.keep(owner, [rkey], self.me not in self.topology.owners[slot])
 
@@ -194,7 +194,7 @@ class Keeper:
             each.failed(0, Failure("nobody can tell"))
         if not self.writing:
             self.hints.drop_copies()
-        self.hints.seal()
+        self.journal.commit()
         changed: set[bytes] = set()
         for chunk in self.chunks:
             columns = messages.decode_chunk(chunk)

@@ -322,7 +322,7 @@ def test_a_copy_goes_with_its_last_hint_once_no_write_is_open() -> None:
     keeper.end_turn()
     assert not keeper.disk and keeper.hints.is_quiescent
     assert keeper.retired == [state(1)]
-    keeper.hints.seal()
+    keeper.journal.commit()
     assert not keeper.chunks, "nothing is logged twice"
 
 

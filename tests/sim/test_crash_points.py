@@ -24,7 +24,7 @@ def test_a_new_owner_that_does_not_log_its_copies_is_found(monkeypatch: Patch) -
     end_step = RecordFetch._end_step
 
     def forget(self: RecordFetch) -> None:
-        self._rows = []
+        self._journal.entries[:] = [each for each in self._journal.entries if isinstance(each, bytes)]
         end_step(self)
 
     monkeypatch.setattr(RecordFetch, "_end_step", forget)

@@ -64,6 +64,14 @@ class HybridClock:
         self.last = stamp
         return stamp
 
+    def advance(self, wall_ms: int, logical: int = 0) -> None:
+        """Follows the wall clock, also if it was set back by much. HOT"""
+        stamp = (wall_ms << LOGICAL_BITS) + logical
+        if stamp > self.last:
+            self.last = stamp
+        elif self.is_far(self.last, wall_ms):
+            self.rewind(wall_ms)
+
     def issue(self) -> int:
         """The stamp of a write in this turn. The one before it is left for the result of a merge function (V6). HOT"""
         self.last = stamp = self.last + 2

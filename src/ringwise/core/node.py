@@ -295,19 +295,12 @@ class Node:
             self._skew.was_set()
         if idle_ms > self.config.request_timeout_ms / 2:
             self.forward_receiver.paused()
-        clock = self.clock
-        stamp = now.wall_ms << 16
-        if stamp > clock.last:
-            clock.last = stamp
-        elif (clock.last - stamp) >> 16 > clock.max_offset_ms:  # `is_far`, written out
-            clock.rewind(now.wall_ms)
+        self.clock.advance(now.wall_ms)
 
     def advance(self, past_ms: float) -> None:
         """An input has come so long after the millisecond in which the turn began. Stamps follow that, because two writes that
         have not seen each other may be only microseconds apart (V5). HOT"""
-        stamp = (self.now.wall_ms << 16) + int(past_ms * 65536)
-        if stamp > self.clock.last:
-            self.clock.last = stamp
+        self.clock.advance(self.now.wall_ms, int(past_ms * 65536))
 
     def cut_turn(self) -> None:
         """In a long turn: logs and sends its writes so far, so that the other owners can begin."""

@@ -10,7 +10,6 @@ In sync mode `batch`, the acknowledgements wait until this append is synced (S3)
 from __future__ import annotations
 
 from collections import deque
-from contextlib import suppress
 from typing import NamedTuple
 
 from ringwise.core.coordinator.forward_receiver import ForwardReceiver
@@ -28,7 +27,6 @@ from ringwise.core.peers.messages import ReadReply, WriteReply, encode
 from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.replica.replica import Replica
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
-from ringwise.core.replica.store_interface import LogFailed
 
 
 class _Acknowledgements(NamedTuple):
@@ -102,12 +100,8 @@ class TurnEnd(NodeProtocol):
             self._reserving.seal()
         if self._hints.unneeded and not writes.open:
             self._hints.drop_copies()
-        self._hints.seal()
-        if self._chunks:
-            chunks = self._chunks[:]
-            self._chunks.clear()  # in place: the protocols share the list
-            with suppress(LogFailed):  # the operations that rely on it are refused below
-                store.append(chunks)
+        if self._journal.entries or self._journal.first:
+            self._journal.commit()
         if acceptor.votes:
             acceptor.note_logged()
         own_writes, own_reads = self._write_quorum.take_unlogged(), self._read_quorum.take_unsynced()

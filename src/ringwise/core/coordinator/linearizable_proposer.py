@@ -129,8 +129,7 @@ class RegisterProposer(NodeProtocol):
         if reads:
             self._ask(key, Question(key.slot, key.rkey, b"", known=known), state)
         elif is_first and self._has_all_owners(key):
-            self._clock.last = stamp = self._clock.last + 1
-            self._run(key, ballot_of(stamp, self._proposer, fast=True), NO_BALLOT, state, 0, record)
+            self._run(key, ballot_of(self._clock.issue(), self._proposer, fast=True), NO_BALLOT, state, 0, record)
         else:
             self._dots.retire(register.ordinary)  # V2: the newest state may lack the last dots of this node
             if node_in(register.promised) not in (self._peers.me, _NO_NODE):

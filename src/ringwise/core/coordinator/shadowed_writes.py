@@ -88,7 +88,7 @@ class ShadowedWrites(NodeProtocol):
             tombstone=version.tombstone,
             context=context,
         )
-        self._clock.last = stamp = self._clock.last + 2
+        stamp = self._clock.issue()
         again = self._batches.open_internal(slot, rkey, batch.need, True, batch)
         record = self._dots.write(local_record, write, stamp_above(greater_stamp, stamp))
         self._batches.add(again, slot, rkey, local_record, record, sink, index)

@@ -74,7 +74,7 @@ class WriteCoordinator(NodeProtocol):
         self._new_reads, self._old_reads = reads.recent
         self._owner_set = self._topology.owner_set
         self._find = self._store.find
-        self._store_put = self._store.put
+        self._stage = self._journal.stage
         self._make_record = self._dots.put
         self._name_rows()
         self._behind_reads = False  # whether an open write must not overtake a read in another data centre (B1)
@@ -118,11 +118,9 @@ class WriteCoordinator(NodeProtocol):
         if local_record[8:9] == b"\x08":  # `is_register`, written out
             self._registers.put(key, value, sink, index, bucket)
             return
-        clock = self._clock
-        clock.last = stamp = clock.last + 2  # the stamp in between is for the result of a merge function (V6)
-        record = self._make_record(local_record, value, stamp)
+        record = self._make_record(local_record, value, self._clock.issue())
         base = local_record[:8]
-        self._store_put(slot, rkey, base, record)
+        self._stage(slot, rkey, base, record)
         batch.rows.append((slot, rkey, base, record, sink, index))
 
     def write(
@@ -185,7 +183,7 @@ class WriteCoordinator(NodeProtocol):
         if write.derived:  # V6: its stamp is just above its context, so that writes which came meanwhile are newer
             stamp = 0
         elif stamp <= greatest:
-            self._clock.last = stamp = self._clock.last + 2
+            stamp = self._clock.issue()
         record = self._dots.write(local_record, write, stamp)
         self.batches.add(batch, slot, rkey, local_record, record, sink, index)
 
@@ -337,7 +335,7 @@ class WriteCoordinator(NodeProtocol):
     def _forward(
         self, key: bytes, write: Write, level: Level, blind: bool, sink: Sink, index: int, bucket: Bucket | None
     ) -> None:
-        stamp = self._clock.last = self._clock.last + 2
+        stamp = self._clock.issue()
         number = bucket.number if bucket is not None else 0
         forwarded = messages.ForwardedWrite(key, level.name.encode(), stamp, write, blind, False, number)
         self._forwarding.send(forwarded, slot_in(number, key), sink, index)

@@ -140,7 +140,7 @@ class WriteBatches(NodeProtocol):
             batch.has_collections = True
             state = local_record if record[:CHECKSUM_BYTES] == base else record.unconfirmed or record
         if batch.local:
-            self._store.put(slot, rkey, base, state)
+            self._journal.stage(slot, rkey, base, state)
         # An owner merges the record of a linearizable key, since it has promises of its own (V10).
         batch.rows.append((slot, rkey, UNKNOWN if is_register(record) else base, record, sink, index))
         return state

@@ -73,7 +73,7 @@ class WriteQuorum(NodeProtocol):
         if batch.in_pages:  # the owners get an offer, and fetch what they lack (core/replica/catch_up.py)
             changed = [row[:4] for row in batch.rows if row[2] != row[3][:8]]
             if changed and batch.local:
-                self._chunks.append(messages.encode_rows(changed))
+                self._journal.log_staged(messages.encode_rows(changed))
             batch.chunk = messages.encode_offers(
                 [(slot, rkey, b"", record) for slot, rkey, _, record, _, _ in batch.rows]
             )
@@ -85,7 +85,7 @@ class WriteQuorum(NodeProtocol):
         batch.unlogged = batch.local
         if batch.local:
             if not batch.in_pages:
-                self._chunks.append(batch.chunk)
+                self._journal.log_staged(batch.chunk)
             self._unlogged.append(batch)
         frame = self._frame(batch, self._me)  # the same for every owner
         replicas, may_offer = batch.replicas, batch.has_collections

@@ -107,7 +107,6 @@ class HintedHandoff(NodeProtocol):
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
         self._owners: dict[NodeId, OwnerHints] = {}  # by target
-        self._rows: list[Row] = []  # for the log
         self._late = shared.late_writes
         self._sequence = 0
         self._loading = 0  # keys to hand over
@@ -198,15 +197,6 @@ class HintedHandoff(NodeProtocol):
                 waiting[owner] = waiting.get(owner, 0) + len(hints.sequences)
         return waiting
 
-    def seal(self) -> None:
-        """At the end of a turn: adds new and deleted hints to the turn's chunks."""
-        if self._rows:
-            # First, so that a log with a torn end has no copy without its hint.
-            self._chunks.insert(0, messages.encode_rows(self._rows))
-            self._rows = []
-        if self._late.chunks:
-            self._chunks[:0], self._late.chunks = self._late.chunks, []
-
     def apply_topology(self, change: TopologyChange) -> None:
         """T5: the hints of a flushed bucket are void. There may be a million, so their rows are deleted little by little."""
         ended = change.ended
@@ -285,8 +275,7 @@ class HintedHandoff(NodeProtocol):
                 continue
             base = None if copy is None else copy[: record.CHECKSUM_BYTES]
             self._dots.retire(copy or b"")
-            self._store.put(slot, rkey, base, b"")
-            self._rows.append((slot, rkey, base or b"", b""))
+            self._journal.store(slot, rkey, base, b"", first=True)
 
     def _fetch(self, slot: int, rkey: bytes) -> None:
         if rkey in self._fetching:
@@ -306,8 +295,7 @@ class HintedHandoff(NodeProtocol):
             return
         key = target + rkey
         slot, row = slot_of(key), BUCKET.row_key(key)
-        self._store.put(slot, row, base, mark)
-        self._rows.append((slot, row, base, mark))
+        self._journal.store(slot, row, base, mark, first=True)
 
     # -- handing over
 

@@ -288,7 +288,7 @@ class AntiEntropy(NodeProtocol):
         if self._topology.may_be_alone(key.slot, lacking):
             record = self._store.find(key.slot, key.rkey)
             if record and record[: messages.DIGEST_BYTES] == key.local and not is_register(record):
-                self._chunks.append(messages.encode_rows([self.eviction.evict(key.slot, key.rkey, record)]))
+                self.eviction.evict(key.slot, key.rkey, record)
 
     def end_peer(self, completed: bool) -> None:
         """The comparison with a peer is complete, or has ended early."""

@@ -19,7 +19,7 @@ from ringwise.core.data.record import is_intact
 from ringwise.core.errors import Failure
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import DIGEST_BYTES, Answer, NodeId, Read, ReadReply, Row, Write, encode
+from ringwise.core.peers.messages import DIGEST_BYTES, Answer, NodeId, Read, ReadReply, Write, encode
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.repair.comparison import DifferingKey
 from ringwise.core.replica.catch_up import CatchUp
@@ -46,7 +46,6 @@ class RecordFetch(NodeProtocol):
         self._unanswered: set[int] = set()  # positions in the batch
         self._batch_bytes = 0
         self._batch_keys = BATCH_KEYS_FIRST
-        self._rows: list[Row] = []  # for the log
 
     # -- for a subclass
 
@@ -152,8 +151,7 @@ class RecordFetch(NodeProtocol):
         state = self.join(local, record)
         self._shared.late_writes.keep_replaced(key.rkey, state, local, record)
         if state != local:
-            self._store.put(key.slot, key.rkey, local[:DIGEST_BYTES], state)
-            self._rows.append((key.slot, key.rkey, local[:DIGEST_BYTES], state))
+            self._journal.store(key.slot, key.rkey, local[:DIGEST_BYTES], state)
         self.merged(key, record, state, changed=state != local)
 
     def _caught_up(self, key: DifferingKey, stub: bytes, state: bytes | None) -> None:
@@ -177,10 +175,6 @@ class RecordFetch(NodeProtocol):
         self._end_step()
 
     def _end_step(self) -> None:
-        """Logs what was merged. Stored before sent: the log has it before this turn's frames leave."""
-        if self._rows:
-            self._chunks.append(messages.encode_rows(self._rows))
-            self._rows = []
         if self._batch and not self.busy:
             count = len(self._batch)
             self._batch_keys = max(1, min(BATCH_KEYS_MAX, BATCH_BYTES // (self._batch_bytes // count + 1)))

@@ -218,9 +218,10 @@ class CatchUp(NodeProtocol):
         self._shared.late_writes.keep_replaced(rkey, merged, local)
         if merged != local:
             base = local[:CHECKSUM_BYTES]
-            self._store.put(slot, rkey, base, merged)
             # The longer base tells a replay to merge the record with the state that has this checksum.
-            self._chunks.append(messages.encode_chunk([slot], [rkey], [base + b"\1"], [record]))
+            self._journal.store(
+                slot, rkey, base, merged, chunk=messages.encode_chunk([slot], [rkey], [base + b"\1"], [record])
+            )
         self.end(question, merged)
 
     def end(self, question: MissingChanges, state: bytes | None) -> None:

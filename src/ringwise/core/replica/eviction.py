@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -16,9 +15,8 @@ from ringwise.core.data import versions
 from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.data.register import is_register
-from ringwise.core.peers.messages import NodeId, Row, encode_rows
+from ringwise.core.peers.messages import NodeId
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
-from ringwise.core.replica.store_interface import LogFailed
 
 EVICTIONS_MAX = 256  # in a turn, beside one for each key that the turn has added: three milliseconds
 STALE_SLOTS_MAX = 8  # in a tick
@@ -66,12 +64,10 @@ class Eviction(NodeProtocol):
         """Whether this node has evicted a later write, which may have been of the same key."""
         return not is_register(record) and versions.max_stamp(record) < self._stamps.get(slot, 0)
 
-    def evict(self, slot: int, rkey: bytes, record: bytes) -> Row:
-        """Removes a record, and returns the row for the log."""
+    def evict(self, slot: int, rkey: bytes, record: bytes) -> None:
         self._dots.retire(record)  # V2: an older copy may come back from another owner
         self._stamps[slot] = max(self._stamps.get(slot, 0), versions.max_stamp(record))
-        self._store.put(slot, rkey, record[:CHECKSUM_BYTES], b"")
-        return slot, rkey, record[:CHECKSUM_BYTES], b""
+        self._journal.store(slot, rkey, record[:CHECKSUM_BYTES], b"")
 
     def evict_slot(self, prefix: bytes, slot: int, then: Callable[[], None]) -> None:
         """Evicts all keys of a bucket in the slot, in the background. `then` is called in the turn that logs the last one."""
@@ -94,7 +90,7 @@ class Eviction(NodeProtocol):
                 self._loader.load(stale.slot, rkey, rest, lambda _error: None)
                 return
             if record and not is_register(record):
-                self._chunks.append(encode_rows([self.evict(stale.slot, rkey, record)]))
+                self.evict(stale.slot, rkey, record)
         stale.position = end
         if end >> POSITION_BITS == stale.slot:
             self._stale.append(stale)
@@ -111,20 +107,18 @@ class Eviction(NodeProtocol):
 
     def end_turn(self) -> None:
         """Call it when the writes of the turn are in the log, so that the evictions follow them there."""
-        store, rows = self._store, list[Row]()
+        store, before = self._store, self.evicted
         keys = store.memory_keys
         allowed = 0 if store.failed else EVICTIONS_MAX + max(0, keys - self._keys)
         while allowed and (victim := store.victim()):
             allowed, keys = allowed - 1, keys - 1
             if self._topology.stores(self._peers.me, victim[0]):
-                rows.append(self.evict(*victim))
+                self.evict(*victim)
+                self.evicted += 1
             else:  # it may be a late write to a linearizable key, whose owners cannot evict the old value (V10)
                 store.spill(*victim[:2])
         self._keys = keys
-        if not rows:
-            return
-        self.evicted += len(rows)
-        with suppress(LogFailed):  # the store reports it, and nobody waits for an eviction
-            store.append([encode_rows(rows)])
+        if self.evicted > before:
+            self._journal.commit()
         if len(self._dots.retired) > RETIRED_BYTES_MAX:
             self._dots.renew(self._rng.randbytes(4))

@@ -19,7 +19,7 @@ from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import HINTS
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.data.versions import has_seen_all
-from ringwise.core.peers.messages import encode_chunk
+from ringwise.core.replica.journal import Journal
 from ringwise.core.replica.store_interface import Store
 
 LATE = bytes(NODE_ID_BYTES)  # the keys of these rows begin with it
@@ -34,12 +34,12 @@ def written_row(key: bytes) -> bytes:
 class LateWrites:
     """The late writes on this node, by the keys of their rows."""
 
-    def __init__(self, store: Store, dots: DotSource) -> None:
+    def __init__(self, store: Store, journal: Journal, dots: DotSource) -> None:
         self._store = store
         self._dots = dots
         self.keys: set[bytes] = set()
         self.queue: deque[bytes] = deque()  # those that are not being handed over
-        self.chunks: list[bytes] = []  # for the log, before all others of this turn
+        self._journal = journal
 
     def keep(self, rkey: bytes, state: bytes) -> None:
         """Keeps an ordinary state of a key that is linearizable."""
@@ -73,6 +73,4 @@ class LateWrites:
         self._put(key, key[len(LATE) : _ROW_KEY_AT], b"")
 
     def _put(self, key: bytes, base: bytes, state: bytes) -> None:
-        slot, row = slot_of(key), HINTS.row_key(key)
-        self._store.put(slot, row, base, state)
-        self.chunks.append(encode_chunk([slot], [row], [base], [state]))
+        self._journal.store(slot_of(key), HINTS.row_key(key), base, state, first=True)

@@ -18,7 +18,7 @@ from typing import TypeAlias
 from ringwise.core.config import NodeConfig
 from ringwise.core.data.dots import DotSource
 from ringwise.core.errors import Failure, Overloaded
-from ringwise.core.peers.messages import encode_chunk
+from ringwise.core.replica.journal import Journal
 from ringwise.core.replica.store_interface import Store
 from ringwise.core.sink import NullSink
 from ringwise.core.status_conditions import Conditions
@@ -56,14 +56,14 @@ class RecordLoader:
         config: NodeConfig,
         conditions: Conditions,
         rng: random.Random,
-        chunks: list[bytes],
+        journal: Journal,
     ) -> None:
         self._store = store
         self._dots = dots
         self._config = config
         self._conditions = conditions
         self._rng = rng
-        self._chunks = chunks
+        self._journal = journal
         self._lost: dict[bytes, LostRecord] = {}
         self.to_fetch: list[LostRecord] = []  # from other owners (`ReadCoordinator.fetch_lost`)
         self.damaged = 0  # records, in this run
@@ -117,8 +117,7 @@ class RecordLoader:
         """Puts the merged state of the other owners in the place of the damaged record."""
         del self._lost[lost.rkey]
         if self._store.find(lost.slot, lost.rkey) is None:
-            self._store.put(lost.slot, lost.rkey, None, record)
-            self._chunks.append(encode_chunk([lost.slot], [lost.rkey], [b""], [record]))
+            self._journal.store(lost.slot, lost.rkey, None, record)
 
     def give_up(self, lost: LostRecord) -> None:
         del self._lost[lost.rkey]

@@ -104,8 +104,7 @@ class RegisterAcceptor(NodeProtocol):
     def _keep(self, slot: int, rkey: bytes, old: bytes, register: Register) -> None:
         base, record = old[: messages.DIGEST_BYTES], register.encode()
         self._shared.late_writes.keep_replaced(rkey, record, old)
-        self._store.put(slot, rkey, base, record)
-        self._chunks.append(messages.encode_rows([(slot, rkey, base, record)]))
+        self._journal.store(slot, rkey, base, record)
 
     def note_merged(self, rkey: bytes) -> None:
         """A hint or a repair has brought a state. Readers are told of it when it is on the disk."""
@@ -120,8 +119,7 @@ class RegisterAcceptor(NodeProtocol):
 
     def accept(self, chunk: Chunk, data: bytes, then: Callable[[], None]) -> None:
         """Stores records that were made from the present ones. `then` is called when they are on the disk."""
-        self._store.replace_many(chunk.slots, chunk.rkeys, chunk.bases, chunk.records)
-        self._chunks.append(data)
+        self._journal.store_chunk(chunk, data)
         self._changed.update(chunk.rkeys)
         self.votes.append(then)
 

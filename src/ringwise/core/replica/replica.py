@@ -26,7 +26,7 @@ from ringwise.core.data.register import is_register
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import NodeId, Read, ReadReply, Row, Write, WriteReply
+from ringwise.core.peers.messages import NodeId, Read, ReadReply, Write, WriteReply
 from ringwise.core.rate_limit import KeyRateLimit
 from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.eviction import Eviction
@@ -83,9 +83,8 @@ class Replica(NodeProtocol):
             return
         is_cache_hint = self._eviction.has_buckets and UNKNOWN in chunk.bases and is_memory_row(rkeys[0])
         if message.epoch >= self._topology.changed_max and not is_cache_hint:
-            others = self._store.replace_many(slots, rkeys, chunk.bases, chunk.records)
+            others = self._journal.store_chunk(chunk, message.chunk)
             if not others:
-                self._chunks.append(message.chunk)  # the same bytes: nothing is encoded twice
                 self.replies.append((link, WriteReply(message.id, [], [], [])))
                 return
         else:
@@ -109,13 +108,16 @@ class Replica(NodeProtocol):
 
     def _write_each(self, link: Link, message: Write, chunk: messages.Chunk, positions: list[int]) -> None:
         """Writes the records at these positions one by one. The others of the frame are in the memtable already."""
-        to_log: dict[int, Row] = dict(enumerate(zip(chunk.slots, chunk.rkeys, chunk.bases, chunk.records, strict=True)))
         unanswered: set[int] = set()  # refused, or answered later
         higher: list[tuple[int, int]] = []
         refused: list[tuple[int, int]] = []
-        as_sent = True  # only deltas of states that this node has, too: the log gets the bytes of the frame
         for position in positions:
-            slot, rkey, base, record = to_log[position]
+            slot, rkey, base, record = (
+                chunk.slots[position],
+                chunk.rkeys[position],
+                chunk.bases[position],
+                chunk.records[position],
+            )
             if self._topology.changed[slot] > message.epoch:
                 refused.append((position, messages.STALE))
             elif not record and is_whole_slot(rkey):
@@ -129,26 +131,11 @@ class Replica(NodeProtocol):
             elif collection_sync.is_stub(record):
                 self._write_large(link, message.id, position, slot, rkey, local, record)
             else:
-                is_old = (
-                    not local
-                    and is_memory_row(rkey)
-                    and base == UNKNOWN
-                    and self._eviction.may_be_overwritten(slot, record)
-                )
-                state = local if is_old else self._merge(link, slot, rkey, local, record, position, higher)
-                if state[:8] == local[:8]:
-                    as_sent = False
-                    del to_log[position]
-                else:
-                    as_sent = as_sent and deltas.is_delta(record) and base[:8] == local[:8]
-                    to_log[position] = slot, rkey, local[:8], state
+                is_repair = not local and is_memory_row(rkey) and base == UNKNOWN
+                if not (is_repair and self._eviction.may_be_overwritten(slot, record)):
+                    self._merge(link, slot, rkey, local, record, position, higher)
                 continue
             unanswered.add(position)
-            del to_log[position]
-        if as_sent and not unanswered:
-            self._chunks.append(message.chunk)
-        elif to_log:
-            self._chunks.append(messages.encode_rows(list(to_log.values())))
         answered = [i for i in range(len(chunk.slots)) if i not in unanswered] if unanswered else []
         if answered or refused or not unanswered:
             self.replies.append((link, WriteReply(message.id, answered, higher, refused)))
@@ -184,19 +171,19 @@ class Replica(NodeProtocol):
         record: bytes,
         position: int,
         higher: list[tuple[int, int]],
-    ) -> bytes:
-        """Stores and returns the merged state. `higher` gets the stamp of a version that hides the write (V5)."""
+    ) -> None:
+        """Stores the merged state. `higher` gets the stamp of a version that hides the write (V5)."""
         if not record and is_memory_row(rkey):  # S7: this node has missed a write, which the sender has evicted since
             self._eviction.evict(slot, rkey, local)
-            return b""
+            return
         if not local and is_memory_row(rkey) and (deltas.is_delta(record) or rows.is_excerpt(record)):
             # S7: a part of an evicted collection would look like all of it.
             self._catch_up.bring(link.peer, slot, rkey, partial(self._merge_fetched, link, slot, rkey, record))
-            return b""
+            return
         if rows.is_excerpt(record):
             record = rows.delta_from_excerpt(local, record)
             if not record:
-                return local
+                return
         state = versions.merge(local, record)
         if is_register(record):
             self._shared.late_writes.keep_replaced(rkey, state, local, record)
@@ -205,22 +192,19 @@ class Replica(NodeProtocol):
             state = record
         stamp = versions.shadowing_stamp(state, record) if state != record else 0
         if state != local:
-            self._store.put(slot, rkey, local[:8], state)
+            self._journal.store(slot, rkey, local[:8], state)
             if is_register(state):
                 self._acceptor.note_merged(rkey)
         if stamp:
             higher.append((position, stamp))
         if isinstance(state, rows.IndexedCollection) and len(state.cloud) + len(state.progress.missing) > GAP_DOTS:
             self._fill_gap(link, slot, rkey)
-        return state
 
     def _merge_fetched(self, link: Link, slot: int, rkey: bytes, change: bytes, _state: bytes | None) -> None:
         """Applies a change to an evicted collection that was fetched again, because the fetched state may lack it."""
         local = self._store.find(slot, rkey)
         if local and not (is_register(local) or self._store.failed) and rkey[:BUCKET_BYTES] in self._live:
-            state = self._merge(link, slot, rkey, local, change, 0, [])
-            if state[:8] != local[:8]:
-                self._chunks.append(messages.encode_rows([(slot, rkey, local[:8], state)]))
+            self._merge(link, slot, rkey, local, change, 0, [])
 
     def _fill_gap(self, link: Link, slot: int, rkey: bytes) -> None:
         """V3: asks the sender for the missing changes of a collection. If they do not come, hints and repair bring them."""
@@ -246,10 +230,8 @@ class Replica(NodeProtocol):
         if collection_sync.is_stub(record):
             self._write_large(link, request_id, position, slot, rkey, local, record)
             return
-        reply, base = self._late_write(link, request_id), local[:8]
-        state = self._merge(link, slot, rkey, local, record, position, reply.higher)
-        if state[:8] != base:
-            self._chunks.append(messages.encode_rows([(slot, rkey, base, state)]))
+        reply = self._late_write(link, request_id)
+        self._merge(link, slot, rkey, local, record, position, reply.higher)
         reply.positions.append(position)
 
     def _refusal(self, message: Write) -> int:

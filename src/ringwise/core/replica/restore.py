@@ -99,8 +99,9 @@ class RestoreReceiver(NodeProtocol):
             self._clock.follow(batch.stamp, self._now.wall_ms)
             for slot, rkey, record in batch.rows:
                 present = self._store.find(slot, rkey)
-                self._store.put(slot, rkey, None if present is None else present[:CHECKSUM_BYTES], record)
-            self._chunks += batch.chunks
+                self._journal.stage(slot, rkey, None if present is None else present[:CHECKSUM_BYTES], record)
+            for chunk in batch.chunks:
+                self._journal.log_staged(chunk)
         done(refusal)
 
     def _misfit(self, batch: _Batch) -> Failure | None:

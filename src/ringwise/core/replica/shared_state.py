@@ -16,6 +16,7 @@ from ringwise.core.errors import StampTooFar
 from ringwise.core.hybrid_clock import HybridClock, wall_of
 from ringwise.core.peers import messages
 from ringwise.core.peers.requests import Peers
+from ringwise.core.replica.journal import Journal
 from ringwise.core.replica.late_writes import LateWrites
 from ringwise.core.replica.record_loader import RecordLoader
 from ringwise.core.replica.store_interface import Store
@@ -46,9 +47,9 @@ class SharedState:
     def __post_init__(self) -> None:
         self.buckets = BucketCatalog(self.topology)
         self.now = TurnClock(self.config.max_clock_offset_ms // 2)
-        self.chunks: list[bytes] = []  # the turn's entries for the commit log, which gets them before anything is sent
-        self.loader = RecordLoader(self.store, self.dots, self.config, self.conditions, self.rng, self.chunks)
-        self.late_writes = LateWrites(self.store, self.dots)
+        self.journal = Journal(self.store)
+        self.loader = RecordLoader(self.store, self.dots, self.config, self.conditions, self.rng, self.journal)
+        self.late_writes = LateWrites(self.store, self.journal, self.dots)
         self.keeps_records = False  # S8: a backup waits for this node's snapshot, so no record is deleted
 
 
@@ -68,7 +69,7 @@ class NodeProtocol:
         self._config = shared.config
         self._rng = shared.rng
         self._conditions = shared.conditions
-        self._chunks = shared.chunks
+        self._journal = shared.journal
         self._loader = shared.loader
 
     def _refuse_epoch(self, epoch: int) -> int:

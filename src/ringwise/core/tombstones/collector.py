@@ -303,7 +303,7 @@ class TombstoneCollector(NodeProtocol):
 
     def _wait_for_quiescence(self) -> None:
         self._enter(Step.QUIESCE)
-        self._clock.last = self._stamp = self._clock.last + 1
+        self._stamp = self._clock.issue()
         self._not_quiescent = set(self._topology.members)
         request_id = self._peers.next_id()
         frame = encode(Quiesce(request_id, self._epoch, self._stamp))

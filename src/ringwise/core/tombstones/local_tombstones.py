@@ -33,7 +33,6 @@ from ringwise.core.peers.messages import (
     DropTombstones,
     Quiesce,
     QuiesceReply,
-    Row,
     encode,
 )
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
@@ -166,7 +165,6 @@ class LocalTombstones(NodeProtocol):
         if self._shared.keeps_records:  # S8: the first owner keeps them, too, and finds them again
             then()
             return
-        rows: list[Row] = []
         cold: list[DeadRecord] = []
         members: dict[bytes, list[bytes]] = {}
         for dead in map(lookup.records.__getitem__, lookup.same):
@@ -183,8 +181,7 @@ class LocalTombstones(NodeProtocol):
             elif record[:DIGEST_BYTES] == digest and not self._store.failed:
                 self._dots.retire(record)
                 left = without_state(record)
-                self._store.put(slot, rkey, digest, left)
-                rows.append((slot, rkey, digest, left))
+                self._journal.store(slot, rkey, digest, left)
         for rkey, names in members.items() if not self._store.failed else ():
             slot = slot_of_row(rkey)
             record = self._store.find(slot, rkey)
@@ -193,10 +190,7 @@ class LocalTombstones(NodeProtocol):
                 self._drop_from_register(slot, rkey, record, names)
                 continue
             left, base = versions.without_members(record, names), record[:DIGEST_BYTES]
-            self._store.put(slot, rkey, base, left)
-            rows.append((slot, rkey, base, left))
-        if rows:
-            self._chunks.append(messages.encode_rows(rows))
+            self._journal.store(slot, rkey, base, left)
         if cold and not self._store.failed:
             self._look_up(Lookup(cold, partial(self._drop, stamp, then), confirmed=True))
         else:

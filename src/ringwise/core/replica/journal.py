@@ -1,0 +1,58 @@
+"""The one way by which protocols store a record (S2): into the memtable at once, and into the log at the end of the turn, before
+anything is sent."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.record import size_of
+from ringwise.core.peers.messages import Chunk, Row, encode_rows
+from ringwise.core.replica.store_interface import LogFailed, Store
+
+CHUNK_ROWS_MAX, ROW_BYTES_MAX = 256, 16 * 1024  # a larger record begins a chunk
+
+
+class Journal:
+    """What this turn has stored."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self.entries: list[bytes | list[Row]] = []  # chunks, encoded or not
+        self.first: list[bytes | list[Row]] = []
+        # A batch of writes is encoded once, for the log and for its frames. So it stages its rows, and logs them when it closes.
+        self.stage, self.log_staged = store.put, self.entries.append
+
+    def store(
+        self, slot: int, rkey: bytes, base: bytes | None, record: bytes, *, first: bool = False, chunk: bytes = b""
+    ) -> None:
+        """`base`: the checksum of the present record; None if that cannot be read.
+
+        `first`: for hints, so that a log with a torn end has no copy without its hint. `chunk`: the row, if it is encoded
+        already.
+        """
+        self._store.put(slot, rkey, base, record)
+        entries, row = self.first if first else self.entries, (slot, rkey, base or b"", record)
+        last = entries[-1] if entries and not chunk and size_of(record) <= ROW_BYTES_MAX else None
+        if isinstance(last, list) and len(last) < CHUNK_ROWS_MAX and last[0][1].startswith(rkey[:BUCKET_BYTES]):
+            last.append(row)
+        else:
+            entries.append(chunk or [row])
+
+    def store_chunk(self, chunk: Chunk, encoded: bytes) -> list[int]:
+        """The same for the records of a frame that were made from the present ones. Returns the positions of the others. HOT"""
+        others = self._store.replace_many(chunk.slots, chunk.rkeys, chunk.bases, chunk.records)
+        if not others:
+            self.entries.append(encoded)
+        elif len(left := set(others)) < len(chunk.slots):
+            rows = zip(chunk.slots, chunk.rkeys, chunk.bases, chunk.records, strict=True)
+            self.entries.append([row for position, row in enumerate(rows) if position not in left])
+        return others
+
+    def commit(self) -> None:
+        """One append. If it fails, the store says so, and the operations that rely on it are refused."""
+        chunks = [each if isinstance(each, bytes) else encode_rows(each) for each in self.first + self.entries]
+        self.first.clear()
+        self.entries.clear()
+        with suppress(LogFailed):
+            self._store.append(chunks)
