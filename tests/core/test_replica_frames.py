@@ -462,7 +462,7 @@ def test_s2_a_new_collection_is_logged_even_if_its_base_is_its_own_checksum() ->
         other = DotSource(b"others", b"inc1").put(b"", b"concurrent", 7)  # so the frame needs more than replacements
         assert owner.answers(owner.write([encoded(held), other, LATER[2]], bases=[held[:8], b"", VALUES[2][:8]]))
         logged = [rkey for chunk in owner.store.log for rkey in messages.decode_chunk(chunk).rkeys]
-        assert logged == RKEYS and owner.store.records[RKEYS[0]] == held
+        assert sorted(logged) == RKEYS and owner.store.records[RKEYS[0]] == held
 
 
 def test_s2_news_from_an_excerpt_is_logged_as_a_state() -> None:

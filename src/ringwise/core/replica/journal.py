@@ -19,7 +19,7 @@ class Journal:
     def __init__(self, store: Store) -> None:
         self._store = store
         self.entries: list[bytes | list[Row]] = []  # chunks, encoded or not
-        self.first: list[bytes | list[Row]] = []
+        self.first: list[Row] = []  # one chunk, which the log has as a whole or not at all
         # A batch of writes is encoded once, for the log and for its frames. So it stages its rows, and logs them when it closes.
         self.stage, self.log_staged = store.put, self.entries.append
 
@@ -32,9 +32,11 @@ class Journal:
         already.
         """
         self._store.put(slot, rkey, base, record)
-        entries, row = self.first if first else self.entries, (slot, rkey, base or b"", record)
+        entries, row = self.entries, (slot, rkey, base or b"", record)
         last = entries[-1] if entries and not chunk and size_of(record) <= ROW_BYTES_MAX else None
-        if isinstance(last, list) and len(last) < CHUNK_ROWS_MAX and last[0][1].startswith(rkey[:BUCKET_BYTES]):
+        if first:
+            self.first.append(row)
+        elif isinstance(last, list) and len(last) < CHUNK_ROWS_MAX and last[0][1].startswith(rkey[:BUCKET_BYTES]):
             last.append(row)
         else:
             entries.append(chunk or [row])
@@ -51,7 +53,9 @@ class Journal:
 
     def commit(self) -> None:
         """One append. If it fails, the store says so, and the operations that rely on it are refused."""
-        chunks = [each if isinstance(each, bytes) else encode_rows(each) for each in self.first + self.entries]
+        chunks = [
+            each if isinstance(each, bytes) else encode_rows(each) for each in (self.first, *self.entries) if each
+        ]
         self.first.clear()
         self.entries.clear()
         with suppress(LogFailed):
