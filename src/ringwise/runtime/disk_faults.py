@@ -18,7 +18,7 @@ from ringwise.storage.engine import Worker
 from ringwise.storage.engines import BTREE_DIRECTORY, LSM_DIRECTORY
 from ringwise.storage.errors import DataLost, EngineDamaged
 from ringwise.storage.identity import summary_of
-from ringwise.storage.store import ROOM_BYTES
+from ringwise.storage.store_log import ROOM_BYTES
 
 CHECK_S = 1.0
 SLOW_SHOWN_S = 10.0  # after the end of a slow sync: the node may not have answered during it
