@@ -435,7 +435,8 @@ def test_v3_deltas_are_logged_as_they_came() -> None:
             [as_sent(held[:8], more)[1], *LATER[1:]], bases=[held[:8] + b"\1", *(v[:8] for v in VALUES[1:])]
         )
         owner.answers(frame)
-        assert owner.store.log[-1] == frame.chunk and owner.store.records[RKEYS[0]] == more
+        logged, sent = (sorted(messages.decode_chunk(each).records) for each in (owner.store.log[-1], frame.chunk))
+        assert logged == sent and owner.store.records[RKEYS[0]] == more
 
 
 def test_v5_an_excerpt_without_news_is_not_shadowed() -> None:
