@@ -66,12 +66,7 @@ def renaming(lines: list[str], meanwhile: list[str]) -> tuple[Connection, FakeNo
         (["SET a 1"], ["SET a 2"], "GET a", b"$1\r\n2\r\n"),
         (["SADD a x"], ["DEL a", "SET a 2"], "GET a", b"$1\r\n2\r\n"),
         (["SET a 1"], ["DEL a"], "EXISTS a", b":0\r\n"),
-        (
-            ["SET a 1"],
-            ["INCR a"],
-            "EXISTS a",
-            b":0\r\n",
-        ),  # V9: an increment that a deletion has not seen counts as before it
+        (["SET a 1"], ["INCR a"], "MGET a b", b"*2\r\n$-1\r\n$1\r\n2\r\n"),  # an increment moves with its counter
         (["SADD a x"], ["SADD a y"], "SMEMBERS a", b"*1\r\n$1\r\ny\r\n"),
         (["PFADD a x"], ["PFADD a y"], "PFCOUNT a", b":2\r\n"),  # with what that addition had seen
         (["SET a 1"], [], "EXISTS a", b":0\r\n"),
@@ -91,7 +86,7 @@ def test_in_between_both_are_there() -> None:
     connection, node = renaming(["SET a 1", "SET b 0"], [])
     node.release()  # the read
     node.release()  # the copy; the deletion is applied and not answered
-    assert [entry[:2] for entry in node.log[-3:]] == [("get", b"a"), ("place", b"b"), ("forget", b"a")]
+    assert [entry[:2] for entry in node.log[-3:]] == [("get", b"a"), ("place", b"b"), ("move_out", b"a")]
     assert connection.finish() == b"+OK\r\n"
 
 

@@ -16,7 +16,7 @@ from ringwise.core.data import or_set as sets
 from ringwise.core.data import record as records
 from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context, DotSet
-from ringwise.core.data.counter import is_value
+from ringwise.core.data.counter import CONTRIBUTION, is_value
 from ringwise.core.data.hyperloglog import ESTIMATE
 from ringwise.core.data.or_map import HASH, SORTED
 from ringwise.core.data.record import Sibling
@@ -25,6 +25,8 @@ from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.maps import store_all
 from ringwise.core.operations.sets import set_store
 from ringwise.core.operations.strings import delete
+
+_INCREMENTS = CONTRIBUTION, HASH.contribution, SORTED.contribution
 
 
 def copied_values(record: bytes, version: Sibling, wall_ms: int) -> list[bytes]:
@@ -77,3 +79,15 @@ def forget(draft: Draft, context: bytes) -> None:
         draft.write(Write(cut, sets.MARK, context=versions.context_with_versions(seen, marks)))
     else:
         draft.write(Write(b"", tombstone=True, context=seen))
+
+
+def move_out(draft: Draft, context: bytes) -> bytes:
+    """As `forget`. But later increments are sums on what was copied, so here they would be lost or count twice. With these, it
+    deletes everything, and returns the record to copy again."""
+    record = draft.record
+    later = unseen(records.unpack(record).siblings, DotSet(msgspec.msgpack.decode(context, type=Context)))
+    if any(each.content_type in _INCREMENTS for each in later) and not any(map(is_value, later)):
+        forget(draft, read_context(record))
+        return record
+    forget(draft, context)
+    return b""

@@ -34,7 +34,7 @@ _ALL: Sequence[Callable[..., object]] = (
     *(strings.put, strings.put_unless_seen, strings.put_if_current, strings.set_, strings.append, strings.set_range),
     *(strings.delete, strings.delete_if_current, strings.take, counters.increment, counters.increment_once),
     *(conditional.set_if, conditional.delete_if, conditional.expire_if, conditional.hash_set_new),
-    *(conditional.increment_present, sets.set_add, sets.set_remove, sets.set_pop, sets.set_store),
+    *(conditional.increment_present, copy.move_out, sets.set_add, sets.set_remove, sets.set_pop, sets.set_store),
     *(maps.hash_set, maps.hash_increment, maps.hash_remove),
     *(maps.score_set, maps.score_increment, maps.score_remove, maps.score_pop, maps.score_remove_range),
 )

@@ -1,13 +1,15 @@
 """COPY and RENAME: a read of one key, then a write of another (core/operations/copy.py).
 
-Writes to the source between the two steps are not in the copy. RENAME then deletes what it has read, and nothing else.
+Writes to the source between the two steps are not in the copy. RENAME then deletes what it has read, and nothing else;
+only after increments does it take everything, and write the target again.
 """
 
 from __future__ import annotations
 
+from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.data import versions
 from ringwise.core.data.record import Sibling
-from ringwise.core.operations.copy import copied_values, forget, place, read_context
+from ringwise.core.operations.copy import copied_values, forget, move_out, place, read_context
 from ringwise.server.commands.buckets import numbered_bucket
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.function import Key
@@ -41,7 +43,12 @@ def rename(view: View, source: Key, target: Key) -> Value:
     if version is None:
         raise CommandError("ERR no such key")
     if is_moved := source != target and _write(view, target, replaces, record, version):
-        view.send(source, forget, read_context(record))
+        if view.node.topology.format < FORMAT_STEPS:
+            view.send(source, forget, read_context(record))
+        else:
+            record = view.apply(source, move_out, read_context(record))
+            if (version := versions.visible_version(record, view.wall_ms)) is not None:
+                _write(view, target, True, record, version)
     return DONE if replaces else int(is_moved)
 
 
