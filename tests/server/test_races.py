@@ -91,6 +91,17 @@ def test_a_counter_repeats_no_number_at_any_moment_of_a_move(seed):
     assert cluster.client()("GET k") == str(len(replies))
 
 
+@pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.parametrize("rounds", [5, long(100)])
+def test_updates_take_turns_while_a_condition_makes_their_key_linearizable(nodes, rounds):
+    cases = [
+        ("PING", "SETNX $k 50", *["INCR $k"] * 11),
+        ("SET $k 5", "SET $k 50 XX GET", "GETDEL $k"),
+        *in_both_sizes([("HSET $k m 1", "HSETNX $k n 50", *["HINCRBY $k n 1"] * 5)]),
+    ]
+    assert list(faults(Racing(nodes), cases * rounds)) == []
+
+
 def over_http(cluster, method, query="", headers=(), count=CLIENTS):
     """The answers to requests about "k" that race. The value of each is its number."""
 

@@ -151,7 +151,8 @@ class Node:
         self.hints = HintedHandoff(shared)
         self.fallbacks = Fallbacks(shared, self.hints)
         self.catch_up = CatchUp(shared)
-        self.acceptor = RegisterAcceptor(shared)
+        self.reservations = reservations = Reservations(shared)
+        self.acceptor = RegisterAcceptor(shared, reservations)
         self.replica = Replica(shared, self.catch_up, self.hints, self.acceptor, self.eviction)
         self.restore = RestoreReceiver(shared)
         self._relay = Relay(shared, self.replica)
@@ -165,7 +166,6 @@ class Node:
         self.reads = reads = ReadCoordinator(shared, forming, forwarding, registers, self.fallbacks, self.catch_up)
         self.writes = WriteCoordinator(shared, forming, forwarding, registers, reads, self.hints, self.fallbacks)
         self.relays = self.writes.quorum.relays
-        self.reservations = reservations = Reservations(shared)
         self.updates = Updates(shared, forming, forwarding, registers, reads, self.writes, reservations, self.eviction)
         self.reserving = self.updates.reserving
         steps = partial(commands, self)

@@ -29,7 +29,7 @@ from ringwise.storage.purge import Purge
 from ringwise.storage.reclaim import SpaceReclaimer
 from ringwise.storage.records import Records, empty_tables
 from ringwise.storage.replay import Replay
-from ringwise.storage.store_log import MEBIBYTE, RETRY_MS, StoreLog
+from ringwise.storage.store_log import MEBIBYTE, RETRY_MS, ROOM_BYTES, StoreLog
 
 T = TypeVar("T")
 

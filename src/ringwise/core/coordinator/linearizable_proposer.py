@@ -128,7 +128,7 @@ class RegisterProposer(NodeProtocol):
         is_first = not (registers.is_register(record) or key.runs or key.tries or isinstance(record, records.Indexed))
         if reads:
             self._ask(key, Question(key.slot, key.rkey, b"", known=known), state)
-        elif is_first and self._has_all_owners(key):
+        elif is_first and not self._acceptor.reservations.is_held(key.rkey) and self._has_all_owners(key):
             self._run(key, ballot_of(self._clock.issue(), self._proposer, fast=True), NO_BALLOT, state, 0, record)
         else:
             self._dots.retire(register.ordinary)  # V2: the newest state may lack the last dots of this node

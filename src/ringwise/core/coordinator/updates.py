@@ -32,7 +32,7 @@ from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.strings import DELETE
 from ringwise.core.operations.table import COMMANDS, Step, outcome_of
 from ringwise.core.replica.eviction import Eviction
-from ringwise.core.replica.reservations import Reservations
+from ringwise.core.replica.reservations import IN_REGISTER, Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import Sink
 
@@ -114,6 +114,9 @@ class Updates(NodeProtocol):
             self.end(turn)
         elif (checksum := self._reservations.checksum(turn.slot, turn.rkey)) is None:
             self._loader.load(turn.slot, turn.rkey, partial(self.read, turn), partial(turn.failed, 0))
+        elif checksum == IN_REGISTER or IN_REGISTER in turn.told:
+            self.reserving.release(turn)
+            self.begin(turn, in_register=True)
         elif turn.told <= {checksum} and checksum != UNKNOWN:
             self.apply(turn, b"")
         else:

@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import compress, count
 
 from ringwise.core.data import register as registers
 from ringwise.core.data.keys import BUCKET_BYTES
@@ -36,6 +37,7 @@ from ringwise.core.peers.messages import (
     WriteReply,
     encode,
 )
+from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 Then = Callable[[Vote], None]
@@ -50,8 +52,9 @@ _NOT_IN_MEMORY = b"\xff" * messages.DIGEST_BYTES  # a question about the key alo
 class RegisterAcceptor(NodeProtocol):
     """Votes for this node and for the proposers on other nodes."""
 
-    def __init__(self, shared: SharedState) -> None:
+    def __init__(self, shared: SharedState, reservations: Reservations) -> None:
         super().__init__(shared)
+        self.reservations = reservations
         # Calls that tell votes, and the keys that these have changed: of this turn, and of earlier ones by log position.
         self.votes: list[Callable[[], None]] = []
         self._changed: set[bytes] = set()
@@ -75,6 +78,10 @@ class RegisterAcceptor(NodeProtocol):
         if ballot and not record and stamp_of(ballot) < self._clock.floor:
             # V8: the record was dropped, and with it the promises from before.
             then(Vote(b"", refused=messages.OBSOLETE_FRAME))
+            return
+        if ballot and not is_register(record) and self.reservations.is_held(rkey):
+            # R11: a register would refuse the write of the holder.
+            self.reservations.after_holder(rkey, partial(self._vote_late, self._topology.epoch, question, then))
             return
         register = registers.decode(record)
         if ballot and ballot < register.promised:
@@ -100,6 +107,12 @@ class RegisterAcceptor(NodeProtocol):
             self.votes.append(partial(then, vote))
         else:
             then(vote)
+
+    def _vote_late(self, epoch: int, question: Question, then: Then) -> None:
+        if self._topology.changed[question.slot] > epoch:
+            then(Vote(b"", refused=messages.STALE))
+        else:
+            self.vote(question, then)
 
     def _keep(self, slot: int, rkey: bytes, old: bytes, register: Register) -> None:
         base, record = old[: messages.DIGEST_BYTES], register.encode()
@@ -138,6 +151,7 @@ class RegisterAcceptor(NodeProtocol):
         if b"".join(present) != message.digests:
             sent = [message.digests[at : at + size] for at in range(0, len(message.digests), size)]
             others = {position for position, digest in enumerate(present) if digest != sent[position]}
+        others.update(compress(count(), map(self.reservations.is_held, rkeys)))  # `vote` waits for the holder
         records = chunk.records
         if any(map(is_change, records)):
             records = list(records)

@@ -152,7 +152,9 @@ class Replica(NodeProtocol):
 
         def caught_up(state: bytes | None) -> None:
             reply = self._late_write(link, request_id)
-            if state is not None and collection_sync.has_all(state, stub):
+            if is_register(self._store.find(slot, rkey) or b""):  # V10: it has voted meanwhile, without this write
+                reply.refused.append((position, messages.LINEARIZABLE))
+            elif state is not None and collection_sync.has_all(state, stub):
                 reply.positions.append(position)
             else:
                 reply.refused.append((position, messages.LACKING))

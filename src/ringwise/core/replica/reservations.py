@@ -10,16 +10,20 @@ Invariant: a queue has at most one entry for each node, because a node takes one
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import takewhile
 from typing import Protocol
 
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import CHECKSUM_BYTES, UNKNOWN
+from ringwise.core.data.register import is_register
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Granted, NodeId, Reserve, encode
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+
+IN_REGISTER = b"R"  # in the place of a checksum: this owner would refuse an ordinary write (V10)
 
 
 class Asker(Protocol):
@@ -54,7 +58,13 @@ class Reservations(NodeProtocol):
         self._queues: dict[bytes, dict[NodeId, Asker]] = {}
         # Keys whose last holder has written another record than this node has, and since when. Its write may be on the way.
         self._doubted: dict[bytes, float] = {}
+        self._between: dict[bytes, list[Callable[[], None]]] = {}
         self.ended_early = 0
+        self.is_held = self._holders.__contains__
+
+    def after_holder(self, rkey: bytes, then: Callable[[], None]) -> None:
+        """Calls `then` between the present holder of the key and the next one."""
+        self._between.setdefault(rkey, []).append(then)
 
     def has_older(self) -> bool:
         """Whether a key is held under an older topology, so that a new owner must not copy it yet (T4)."""
@@ -64,6 +74,8 @@ class Reservations(NodeProtocol):
     def checksum(self, slot: int, rkey: bytes) -> bytes | None:
         """That of the record; UNKNOWN if it may lack the last update; None if it is not in memory."""
         record = self._store.find(slot, rkey)
+        if record and is_register(record):
+            return IN_REGISTER
         return None if record is None else UNKNOWN if rkey in self._doubted else record[:CHECKSUM_BYTES]
 
     def reserve(self, asker: Asker, slot: int, rkey: bytes) -> bool:
@@ -94,6 +106,8 @@ class Reservations(NodeProtocol):
 
     def _end(self, rkey: bytes) -> None:
         _, slot, _ = self._holders.pop(rkey)
+        for then in self._between.pop(rkey, ()) if self._between else ():
+            then()
         if self._queues and (queue := self._queues.pop(rkey, None)):
             asker = queue.pop(next(iter(queue)))
             self._queues[rkey] = queue
