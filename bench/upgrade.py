@@ -81,7 +81,7 @@ class Upgrade:
             self._wait_for_clients()
             self._check_versions(number)
             self._change_keys()
-            self._update_at_once(f"shared{number}:")
+            self._update_at_once(f"shared{number}:", is_mixed=number < NODES)
             backup = self._command("backup", str(node.data.with_name("backups")))
             if backup.returncode:
                 self.failures.append(f"backup after {node.name}: {backup.stderr}")
@@ -128,7 +128,8 @@ class Upgrade:
                 run(node.port, changes(BEFORE, "changed:", self._changes))
             self.failures += differences(reader.port, run(self._witness.port, READS))
 
-    def _update_at_once(self, prefix: str) -> None:
+    def _update_at_once(self, prefix: str, is_mixed: bool) -> None:
+        """Beside the earlier version no key is reserved (R11), so two INCR or SPOP may get the same reply."""
         keys, names = [f"{prefix}{n}" for n in range(SHARED_KEYS)], [node.name for node in self._nodes]
         run(self._nodes[0].port, [f"0 SADD {key}:pool {' '.join(names)}" for key in keys])
         together = Barrier(NODES, timeout=READABLE_S)
@@ -146,7 +147,7 @@ class Upgrade:
                 counts, locks, popped, *others = zip(*pool.map(update, self._nodes, [key] * NODES), strict=True)
                 holders = [name for name, reply in zip(names, locks, strict=True) if reply]
                 in_turn = sorted(counts) == list(range(1, NODES + 1)) and set(popped) == set(names)
-                if not in_turn or len(holders) != 1 or set(others) != {(1,) * NODES}:
+                if not (in_turn or is_mixed) or len(holders) != 1 or set(others) != {(1,) * NODES}:
                     self.failures.append(f"{key}: INCR {counts}, SET NX {locks}, SPOP {popped}, the others {others}")
                 expected |= {f"0 GET {key}:count": str(NODES), f"0 GET {key}:lock": ",".join(holders)}
                 expected |= {f"0 HLEN {key}:hash": NODES, f"0 SMEMBERS {key}:pool": sorted(set(names) - set(popped))}
@@ -203,7 +204,7 @@ def work(given: argparse.Namespace, failures: list[str]) -> None:
         f"{NODES} nodes upgraded from {BEFORE} under {len(story.operations):,} operations, "
         f"{len(story.keys) + len(story.counters) + len(READS):,} keys read back: {len(failures)} failures"
     )
-    for failure in failures[:100]:
+    for failure in failures[:10]:
         print(f"FAILED {failure}")
 
 
