@@ -4,6 +4,7 @@
 """
 
 import json
+import re
 import socket
 import subprocess
 import sys
@@ -24,6 +25,8 @@ from ringwise.storage.engines import Engines
 from .conftest import free_base, until
 from .test_backup import ringwise, running
 
+# Linearizable keys need only a majority (R7), and a hint of a `memory` bucket may evict the old copy instead (S7).
+NOT_BY_HINTS = re.compile(r"^(exact|cache) |:(lock|released|agreed)$")
 FIRST_FORMS = {record.PLAIN, record.GENERAL, record.ROWS, record.DELTA}
 FORMS = {
     FIRST: FIRST_FORMS,
@@ -70,10 +73,12 @@ def test_the_directories_of_a_version_before_open_whole(release, stack, tmp_path
 
     fixtures.start(nodes[:3])
     until(lambda: [info(node)["hints_waiting"] for node in nodes[:3]] == answers["hints"], "the hints to be loaded")
+    assert differences(nodes[1].port, answers["last"]) == []
     fixtures.start(nodes, running=3)
     until(lambda: not any(info(node)["hints_waiting"] for node in nodes), "n4 to get its hints")
+    hinted = {read: answer for read, answer in answers["last"].items() if not NOT_BY_HINTS.search(read)}
     for node in reversed(nodes):
-        assert differences(node.port, answers["last"], "one") == [], "each owner answers from its own copy"
+        assert "\n".join(differences(node.port, hinted, "one")) == "", "each owner answers from its own copy"
     assert differences(nodes[0].port, answers["last"], "all") == []
 
     run(nodes[3].port, changes(release, FLUSHED, 5))
