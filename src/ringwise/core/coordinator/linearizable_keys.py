@@ -8,7 +8,6 @@ Any owner may propose, but one proposer at a time is fastest, so the others forw
 
 from __future__ import annotations
 
-from collections import deque
 from dataclasses import dataclass
 from functools import partial
 
@@ -58,11 +57,6 @@ class Registers(NodeProtocol):
         self._send(key, step, sink if step.name == COMMANDS else _Shown(sink, self._now), index, bucket, ordered)
 
     def _send(self, key: bytes, step: Step, sink: Sink, index: int, bucket: Bucket, ordered: bool = True) -> None:
-        reads = self._agreed_reads
-        if reads.under_way and step.name != READ_LATEST and (rkey := bucket.row_key(key)) in reads.under_way:
-            again = partial(self._send, key, step, sink, index, bucket, ordered)
-            reads.waiting.setdefault(rkey, deque()).append(again)
-            return
         topology, slot = self._topology, bucket.slot_of(key)
         if self._forming.holds_writes:
             self._forming.wait(partial(self._send, key, step, sink, index, bucket, ordered), sink, index)
@@ -95,9 +89,6 @@ class Registers(NodeProtocol):
         """The sink gets the latest state with `found`."""
         bucket = bucket or self._buckets.home
         slot, rkey = bucket.slot_of(key), bucket.row_key(key)
-        if rkey in self._agreed_reads.waiting:
-            self._agreed_reads.waiting[rkey].append(partial(self.read, key, sink, index, bucket, ordered=ordered))
-            return
         found = _Found(sink, self._now)
         ask_proposer = partial(self._send, key, Step(READ_LATEST), found, index, bucket, ordered)
         record = (

@@ -5,14 +5,10 @@
 
 The checksum covers the accepted ballot and the state. If a majority had accepted a later state before the read began, one of the
 owners that agree now would have that one.
-
-A client that sends GET and SET together expects the earlier value from its GET (B1). So changes of a key wait for the reads of
-this node that are under way, and new reads wait behind these changes.
 """
 
 from __future__ import annotations
 
-from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -69,8 +65,6 @@ class AgreedReads(NodeProtocol):
         self._acceptor = acceptor
         self.open: dict[tuple[int, bytes, int], _Batch] = {}  # of this turn, by owners, bucket and need
         self._sent: dict[int, _Batch] = {}
-        self.under_way: Counter[bytes] = Counter()  # reads by row key
-        self.waiting: dict[bytes, deque[Callable[[], None]]] = {}  # by row key: operations that begin after these (B1)
 
     def add(self, slot: int, rkey: bytes, record: bytes, reader: Reader) -> bool:
         """Reads a key for which this owner has `record`. Returns False if only the proposer can tell."""
@@ -94,7 +88,6 @@ class AgreedReads(NodeProtocol):
         batch.rkeys.append(rkey)
         batch.records.append(record)
         batch.readers.append([reader])
-        self.under_way[rkey] += 1
         return True
 
     def seal(self) -> None:
@@ -149,12 +142,6 @@ class AgreedReads(NodeProtocol):
                 sink.updated(index, state, state)
             else:
                 ask_proposer()
-        rkey = batch.rkeys[position]
-        self.under_way[rkey] -= 1
-        if not self.under_way[rkey]:
-            del self.under_way[rkey]
-            for begin in self.waiting.pop(rkey, ()):
-                begin()
 
     def tick(self) -> None:
         """If the owners are slow, the proposers get the reads. They ask again until the deadline."""

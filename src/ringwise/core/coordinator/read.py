@@ -57,11 +57,7 @@ class ReadCoordinator(NodeProtocol):
         self._find = self._store.find
         self._row_key = self._buckets.home.row_key
         self.open: dict[int, ReadBatch] = {}  # by bucket, owners and level
-        # B1: row keys of all unanswered reads of clients, and of some reads that were answered a moment ago.
-        self.recent = self._new_reads, self._old_reads = set[bytes](), set[bytes]()
-        self._epoch = self._topology.epoch  # of the last document that was applied
-        self._newest_sent = 0  # the last batch that was sent when `_old_reads` was last emptied
-        self._update_reads: set[bytes] = set()  # row keys that updates read, in open batches
+        self.open_keys: set[bytes] = set()  # their row keys
 
     def get(
         self,
@@ -77,7 +73,7 @@ class ReadCoordinator(NodeProtocol):
         """Reads one key, of the default bucket if none is given. The sink gets the merged record of R owners. HOT
 
         `about`: if the collection is large, the record is only complete for these members.
-        `ordered`: the record shows no write that began after this read on this node (B1).
+        `ordered`: it waits for the earlier writes of the key that this node has forwarded (B1).
         `raw`: the sink takes the record of a linearizable key as one owner has it (V10).
         """
         slot = slot_of(key) if bucket is None else bucket.slot_of(key)
@@ -127,10 +123,9 @@ class ReadCoordinator(NodeProtocol):
             local_record = (
                 self._remote_collections.get(rkey, b"") if about is None and not batch.replicas.parts else b""
             )
-        reads = self._new_reads if ordered else self._update_reads
-        if rkey in reads and batch.join(rkey, local_record, about, sink, index, raw):
+        if rkey in self.open_keys and batch.join(rkey, local_record, about, sink, index, raw):
             return
-        reads.add(rkey)
+        self.open_keys.add(rkey)
         if about is not None and (type(local_record) is not bytes or not batch.owned):
             batch.about[len(batch.slots)] = [about]
         if raw:
@@ -170,20 +165,10 @@ class ReadCoordinator(NodeProtocol):
         if not self.open:
             return
         batches, self.open = self.open, {}
-        self._update_reads.clear()
+        self.open_keys.clear()
         for batch in batches.values():
             if batch.slots:
                 self.quorum.send(batch)
-        sent = self.quorum.sent
-        if next(iter(sent), self._newest_sent + 1) > self._newest_sent:  # all reads in `_old_reads` are answered
-            self._newest_sent = next(reversed(sent), self._newest_sent)
-            self._old_reads.clear()
-            self._old_reads.update(self._new_reads)
-            self._new_reads.clear()
-
-    def is_open(self, rkey: bytes) -> bool:
-        """Whether a read of the key waits for the end of the turn."""
-        return any(rkey in batch.rkeys for batch in self.open.values())
 
     def fetch_lost(self) -> None:
         """Reads the records that this node has lost, from so many others that they have all acknowledged writes (S4)."""
@@ -209,7 +194,6 @@ class ReadCoordinator(NodeProtocol):
         self._row_key = self._buckets.home.row_key
         sent, opened = self.quorum.sent, self.open
         begun = [batch for batch in (*sent.values(), *opened.values()) if self._is_concerned(batch, change)]
-        self._epoch = self._topology.epoch
         for batch in begun:
             sent.pop(batch.id, None)
         self.open = {code: batch for code, batch in opened.items() if batch not in begun}
@@ -222,11 +206,7 @@ class ReadCoordinator(NodeProtocol):
                     self.get(key, batch.level, sink, index, batch.bucket, ordered=False, raw=i in batch.raw)
 
     def _is_concerned(self, batch: ReadBatch, change: TopologyChange) -> bool:
-        if batch.rkeys and batch.rkeys[0][:BUCKET_BYTES] in change.ended:
-            return True
-        if change.moved and batch.asked_all:  # B1: a write has followed, which a second read would show
-            return any(self._topology.changed[slot] > self._epoch for slot in batch.slots)
-        return change.moved
+        return change.moved or bool(batch.rkeys and batch.rkeys[0][:BUCKET_BYTES] in change.ended)
 
 
 def _meet_each_majority(nodes: PreferenceList, replicas: Replicas) -> bool:

@@ -41,7 +41,6 @@ class ReadBatch(QuorumBatch):
     is_fallback: bool = field(init=False, default=False)  # this node takes the place of an owner (R2)
     by_fallback: set[int] = field(init=False, default_factory=set)  # positions for which a fallback node has counted
     asked: set[NodeId] = field(init=False, default_factory=set)
-    asked_all: bool = field(init=False, default=False)  # every owner that was up was asked, and no node will be (B1)
     hedges: int = field(init=False, default=0)
     unsynced: bool = field(init=False, default=False)  # our own records count only after the next sync of the log
     # Positions whose readers take the record of a linearizable key as it is (V10).

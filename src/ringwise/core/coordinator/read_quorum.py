@@ -83,7 +83,7 @@ class ReadQuorum(NodeProtocol):
         missing = tally.need - fewest - len(batch.pending) - batch.unsynced + extra
         if batch.replicas.parts:  # R10: any of the owners may be the one that its data centre needs
             missing = len(batch.replicas.owners)
-        if missing > 0 and not batch.asked_all:
+        if missing > 0:
             self._turn += 1
             up = self._peers.up(batch.replicas.serving)
             candidates = [owner for owner in up if owner not in batch.asked]
@@ -113,23 +113,6 @@ class ReadQuorum(NodeProtocol):
         batch.asked.add(node)
         batch.pending[node] = None
         return True
-
-    def ask_all(self, rkey: bytes) -> bool:
-        """B1: this node is about to write the key. An owner that is asked later would show the write, so unanswered reads of the
-        key ask all their owners now, and none later.
-
-        Returns whether such a read may wait for another data centre. There, a write through a relay could overtake it.
-        """
-        is_distant = False
-        for batch in self.sent.values():
-            if self._topology.spans_datacenters and batch.replicas.datacenter is None and rkey in batch.rkeys:
-                is_distant = True
-            if not batch.asked_all and rkey in batch.rkeys:
-                batch.asked_all = True
-                for owner in self._peers.up(batch.replicas.serving):
-                    if owner not in batch.asked:
-                        self._ask(batch, owner)
-        return is_distant
 
     # -- answers
 

@@ -81,7 +81,6 @@ class Updates(NodeProtocol):
         slot, rkey = bucket.slot_of(key), bucket.row_key(key)
         turn, is_owner = self._turns.get(rkey), self._peers.me in self._topology.serving[slot]
         if level.linearizable or (turn is None and is_owner and is_register(self._store.find(slot, rkey) or b"")):
-            self._writes.let_reads_pass(key, bucket)
             self._registers.update(key, step, sink, index, bucket)
         elif not is_owner or bucket.dropped:
             self._forwarding.send_step(key, step, level, sink, index, bucket)

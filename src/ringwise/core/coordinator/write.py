@@ -71,13 +71,14 @@ class WriteCoordinator(NodeProtocol):
         self.batches = WriteBatches(shared)
         self.quorum = WriteQuorum(shared, self.batches, registers, hints, fallbacks)
         self.open = self.batches.open
-        self._new_reads, self._old_reads = reads.recent
+        self._open_reads = (
+            reads.open_keys
+        )  # these leave before a write of their key, or the owners would seem to differ
         self._owner_set = self._topology.owner_set
         self._find = self._store.find
         self._stage = self._journal.stage
         self._make_record = self._dots.put
         self._name_rows()
-        self._behind_reads = False  # whether an open write must not overtake a read in another data centre (B1)
 
     def _name_rows(self) -> None:
         """Row keys of the default bucket begin with these, by the length of the key."""
@@ -96,8 +97,8 @@ class WriteCoordinator(NodeProtocol):
         else:
             rkey = bucket.row_key(key)
             code |= bucket.code
-        if rkey in self._new_reads or rkey in self._old_reads:
-            self._let_reads_pass(rkey)
+        if rkey in self._open_reads:
+            self.seal()
         batch = self.open.get(code)
         if batch is None:
             if level.linearizable:
@@ -142,7 +143,6 @@ class WriteCoordinator(NodeProtocol):
         The context of a client may be from the future only if the key is, too (V7).
         """
         if level.linearizable:
-            self.let_reads_pass(key, bucket)
             self._registers.write(key, write, sink, index, bucket)
             return
         bucket = bucket or self._buckets.home
@@ -237,18 +237,6 @@ class WriteCoordinator(NodeProtocol):
 
     # -- batches
 
-    def let_reads_pass(self, key: bytes, bucket: Bucket | None) -> None:
-        """As for a write: before an operation on a linearizable key."""
-        rkey = (bucket or self._buckets.home).row_key(key)
-        if rkey in self._new_reads or rkey in self._old_reads:
-            self._let_reads_pass(rkey)
-
-    def _let_reads_pass(self, rkey: bytes) -> None:
-        """B1: earlier reads of the key ask the owners before this write leaves, so they show nothing of it."""
-        if self._reads.is_open(rkey):
-            self.seal()
-        self._behind_reads |= self._reads.quorum.ask_all(rkey)
-
     def batch_for(
         self,
         slot: int,
@@ -261,8 +249,8 @@ class WriteCoordinator(NodeProtocol):
         bucket: Bucket,
     ) -> WriteBatch | None:
         """The batch for a write; None if the write was refused, or `again` will begin it once more."""
-        if rkey in self._new_reads or rkey in self._old_reads:
-            self._let_reads_pass(rkey)
+        if rkey in self._open_reads:
+            self.seal()
         code = bucket.code | self._owner_set[slot] << 20 | level.code << 1 | blind
         return self.open.get(code) or self._open_batch(code, slot, level, blind, again, sink, index, bucket)
 
@@ -347,9 +335,8 @@ class WriteCoordinator(NodeProtocol):
         self._reads.seal()
 
     def _send_open(self) -> None:
-        directly, self._behind_reads = self._behind_reads, False
         for batch in self.batches.close():
-            self.quorum.send(batch, directly)
+            self.quorum.send(batch)
 
     # -- a new topology
 

@@ -61,11 +61,8 @@ class WriteQuorum(NodeProtocol):
 
     # -- sending
 
-    def send(self, batch: WriteBatch, directly: bool = False) -> None:
-        """Puts a closed batch into the log of this turn, and into the outboxes of the other owners. HOT
-
-        `directly`: not through relays in other data centres.
-        """
+    def send(self, batch: WriteBatch) -> None:
+        """Puts a closed batch into the log of this turn, and into the outboxes of the other owners. HOT"""
         batch.counter = self
         batch.id = self._peers.next_id()
         batch.epoch = self._topology.epoch
@@ -95,7 +92,7 @@ class WriteQuorum(NodeProtocol):
         owners: Sequence[NodeId] = replicas.writers
         if batch.is_repair and replicas.distant:  # a local read has found nothing wrong in other data centres
             owners = [owner for owner in owners if owner not in replicas.distant]
-        if self._topology.spans_datacenters and not (directly or is_fallback or batch.in_pages):
+        if self._topology.spans_datacenters and not (is_fallback or batch.in_pages):
             owners = self._send_to_relays(batch, owners)
         for owner in owners:
             if owner == self._me:
