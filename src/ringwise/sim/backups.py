@@ -24,6 +24,7 @@ class MediumSnapshot(Snapshot):
         self._records = sorted(medium.records.items())
         self.manifest = Manifest(NAME, node, b"", len(self._records), 0)
         self.document = document
+        self._late = None
 
     def rows(self) -> Iterator[StoredRow]:
         return ((key, *split_storage_key(key), record) for key, record in self._records)
