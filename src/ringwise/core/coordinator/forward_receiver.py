@@ -133,6 +133,7 @@ class ForwardReceiver(NodeProtocol):
             return
         is_late = self._is_late(sender, message.wall_ms)
         is_given_up = message.stamp < self._clock.floor
+        self._clock.follow(message.stamp, self._now.wall_ms)  # V5: updates get stamps after the time of their request
         outcomes = _Outcomes(self, link, message.id)
         for position, operation in enumerate(message.operations):
             key, level, bucket = operation.key, level_named(operation.level), self._buckets.get(operation.bucket)
