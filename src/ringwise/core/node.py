@@ -539,7 +539,7 @@ class BucketView:
     """
 
     def __init__(self, node: Node, bucket: Bucket) -> None:
-        self._node = node
+        self._node, self.id, self.topology = node, node.id, node.topology
         self.bucket = bucket
         self.recent = RecentReads(node.reads, node.store, node.topology, node.id, node.now, bucket)
 

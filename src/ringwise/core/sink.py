@@ -52,6 +52,43 @@ class Sink(Protocol):
         raise NotImplementedError
 
 
+class Collector(Sink):
+    """The outcomes of several operations, by index, in whatever order they arrive. After the last one, it calls `complete`."""
+
+    def __init__(self, count: int) -> None:
+        self.records: list[bytes] = [b""] * count  # what was read, or stored; of updates, the state before
+        self.after: list[bytes] = [b""] * count  # of updates, the state that they left
+        self.failures: dict[int, Failure] = {}
+        self.sloppy = False  # a fallback node counted (R2)
+        self._left = count
+
+    def complete(self) -> None:
+        raise NotImplementedError
+
+    def fallback_counted(self, index: int) -> None:
+        self.sloppy = True
+
+    def stored(self, index: int, record: bytes) -> None:
+        self.records[index] = record
+        self._left -= 1
+        if not self._left:
+            self.complete()
+
+    def found(self, index: int, record: bytes) -> None:
+        self.stored(index, record)
+
+    def replied(self, index: int, reply: bytes) -> None:
+        self.stored(index, reply)
+
+    def updated(self, index: int, before: bytes, after: bytes) -> None:
+        self.after[index] = after
+        self.found(index, before)
+
+    def failed(self, index: int, error: Failure) -> None:
+        self.failures[index] = error
+        self.stored(index, b"")
+
+
 class FanOut(Sink):
     """Passes the outcome of one read on to several sinks (B5)."""
 

@@ -141,6 +141,9 @@ class Client:
         """As CLIENT SETINFO gave it; empty if the client has not said."""
         return self.library.get("lib-name", "")
 
+    def flush(self) -> None:
+        raise NotImplementedError
+
     def authenticate(self) -> None:
         """The client has sent the right password."""
         self.authenticated = True
@@ -157,7 +160,7 @@ class Client:
     def _update_level(self) -> None:
         """R2: the level of the connection, else that of the bucket, else that of the node."""
         if self.node.bucket.dropped and self.node.bucket.rules.is_numbered:  # it has got slots of its own
-            self.select(self.node.select(self.node.bucket.label))
+            self.select(self.node.select(self.node.bucket.label) or self.node)
         self.level = self._own_level or self.node.bucket.level or default_level(self.node)
         self._note_level(self.level)
 

@@ -46,9 +46,6 @@ class ReplyBatch(Sink):
             client.is_dirty = True
             client.node.dirty.append(client)
 
-    def updated(self, index: int, before: bytes, after: bytes) -> None:
-        raise AssertionError("a batch never asks for an update")
-
     def failed(self, index: int, failure: Failure) -> None:
         """The one place where an error becomes a reply."""
         self.fill(index, error(failure.reply()))

@@ -15,7 +15,6 @@ from msgspec import msgpack
 
 from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.consistency import LEVELS, Level
-from ringwise.core.data.versions import value_of
 from ringwise.core.errors import Failure
 from ringwise.server.arguments import check_key
 from ringwise.server.call import Call, CommandTable, misfit, subcommand_of
@@ -26,7 +25,7 @@ from ringwise.server.gather import Gather
 from ringwise.server.one_step import NOT_ONE_STEP, OneStep
 from ringwise.server.reply_batch import ReplyBatch
 from ringwise.server.steps import Commands
-from ringwise.wire.replies import OK, bulk, error
+from ringwise.wire.replies import OK, error
 from ringwise.wire.resp import Request
 
 # As MGET (commands/strings.py). Replies beyond it are errors; the batch goes on, since its writes cannot be undone.
@@ -254,13 +253,3 @@ class TransactionBatch(ReplyBatch):
 
     def stored(self, index: int, record: bytes) -> None:
         self.fill(index, OK)
-
-    def found(self, index: int, record: bytes) -> None:
-        try:
-            value = value_of(record, self.client.now.wall_ms) if record else None
-        except Failure as failure:
-            self.failed(index, failure)
-        except Exception as mistake:
-            self.client.crash(mistake)
-        else:
-            self.fill(index, self.client.null if value is None else bulk(value))

@@ -36,7 +36,7 @@ from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, NodeId, ScanReply, encode
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
-from ringwise.core.sink import NullSink
+from ringwise.core.sink import Collector
 
 # With more members than this, a page asks only the owners of some slots, so that it does not disturb all of them.
 MEMBERS_ASKED_MAX = 8
@@ -283,8 +283,8 @@ class ScanCoordinator(NodeProtocol):
             self._reads.get(key, page.level, reads, index, page.bucket)
 
     def _add_records(self, page: _PageInProgress, batch: Names, reads: _Reads) -> None:
-        if reads.failure is not None:
-            page.done(reads.failure)
+        if reads.failures:
+            page.done(reads.failures.popitem()[1])
             return
         wall_ms = self._now.wall_ms
         page.size += reads.size
@@ -349,13 +349,11 @@ class ScanCoordinator(NodeProtocol):
                 self.ask_more(request, extra=1)
 
 
-class _Reads(NullSink):
+class _Reads(Collector):
     """Collects the records of some keys. `done` is called when all reads have ended.
 
     If no majority can agree on a linearizable key, `read_copies` reads it at the level of the scan, which promises no more.
     """
-
-    __slots__ = ("_done", "_pending", "_read_again", "_read_copies", "_wall_ms", "failure", "records", "size")
 
     def __init__(
         self, count: int, done: Callable[[_Reads], None], read_copies: Callable[[int], None], wall_ms: int
@@ -364,26 +362,20 @@ class _Reads(NullSink):
         self.size = 0  # bytes of the whole records
         self._read_copies = read_copies
         self._read_again: set[int] = set()
-        self._pending = count
         self._done = done
-        self.records: list[bytes] = [b""] * count
-        self.failure: Failure | None = None
+        super().__init__(count)
 
     def found(self, index: int, record: bytes) -> None:
         record = decode(record).state if index in self._read_again else record
         self.size += size_of(record)
-        self.records[index] = outline(record, self._wall_ms)
-        self._count()
+        super().found(index, outline(record, self._wall_ms))
 
     def failed(self, index: int, error: Failure) -> None:
         if not (isinstance(error, ReadNotAnswered) or index in self._read_again):
             self._read_again.add(index)
             self._read_copies(index)
             return
-        self.failure = error
-        self._count()
+        super().failed(index, error)
 
-    def _count(self) -> None:
-        self._pending -= 1
-        if not self._pending:
-            self._done(self)
+    def complete(self) -> None:
+        self._done(self)

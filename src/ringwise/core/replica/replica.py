@@ -108,37 +108,35 @@ class Replica(NodeProtocol):
 
     def _write_each(self, link: Link, message: Write, chunk: messages.Chunk, positions: list[int]) -> None:
         """Writes the records at these positions one by one. The others of the frame are in the memtable already."""
-        unanswered: set[int] = set()  # refused, or answered later
-        higher: list[tuple[int, int]] = []
-        refused: list[tuple[int, int]] = []
-        for position in positions:
-            slot, rkey, base, record = (
-                chunk.slots[position],
-                chunk.rkeys[position],
-                chunk.bases[position],
-                chunk.records[position],
-            )
-            if self._topology.changed[slot] > message.epoch:
-                refused.append((position, messages.STALE))
-            elif not record and is_whole_slot(rkey):
-                self._eviction.evict_slot(rkey[:BUCKET_BYTES], slot, partial(self._written, link, message.id, position))
-            elif (local := self._store.find(slot, rkey)) is None:
-                again = partial(self._write_loaded, link, message.id, message.epoch, position, slot, rkey, record)
-                self._loader.load(slot, rkey, again, partial(self._refuse_write, link, message.id, position))
-            elif is_register(local) and not is_register(record):
-                self._refuse_ordinary(link, rkey)
-                refused.append((position, messages.LINEARIZABLE))
-            elif collection_sync.is_stub(record):
-                self._write_large(link, message.id, position, slot, rkey, local, record)
-            else:
-                is_repair = not local and is_memory_row(rkey) and base == UNKNOWN
-                if not (is_repair and self._eviction.may_be_overwritten(slot, record)):
-                    self._merge(link, slot, rkey, local, record, position, higher)
-                continue
-            unanswered.add(position)
-        answered = [i for i in range(len(chunk.slots)) if i not in unanswered] if unanswered else []
-        if answered or refused or not unanswered:
-            self.replies.append((link, WriteReply(message.id, answered, higher, refused)))
+        reply = WriteReply(message.id, [], [], [])
+        unanswered = {at for at in positions if not self._write_one(link, message, chunk, at, reply)}
+        reply.positions.extend(at for at in range(len(chunk.slots)) if unanswered and at not in unanswered)
+        if reply.positions or reply.refused or not unanswered:
+            self.replies.append((link, reply))
+
+    def _write_one(self, link: Link, message: Write, chunk: messages.Chunk, position: int, reply: WriteReply) -> bool:
+        """Returns False if the record is refused, or answered later."""
+        slot, rkey, record = chunk.slots[position], chunk.rkeys[position], chunk.records[position]
+        if self._store.failed:
+            reply.refused.append((position, messages.NOT_WRITING))
+        elif rkey[:BUCKET_BYTES] not in self._live or self._topology.changed[slot] > message.epoch:
+            reply.refused.append((position, messages.STALE))
+        elif not record and is_whole_slot(rkey):
+            self._eviction.evict_slot(rkey[:BUCKET_BYTES], slot, partial(self._written, link, message.id, position))
+        elif (local := self._store.find(slot, rkey)) is None:
+            again = partial(self._write_loaded, link, message, chunk, position)
+            self._loader.load(slot, rkey, again, partial(self._refuse_write, link, message.id, position))
+        elif is_register(local) and not is_register(record):
+            self._refuse_ordinary(link, rkey)
+            reply.refused.append((position, messages.LINEARIZABLE))
+        elif collection_sync.is_stub(record):
+            self._write_large(link, message.id, position, slot, rkey, local, record)
+        else:
+            is_repair = not local and is_memory_row(rkey) and chunk.bases[position] == UNKNOWN
+            if not (is_repair and self._eviction.may_be_overwritten(slot, record)):
+                self._merge(link, slot, rkey, local, record, position, reply.higher)
+            return True
+        return False
 
     def _refuse_ordinary(self, link: Link, rkey: bytes) -> None:
         """V10: the sender does not know that the key is linearizable. If it is an owner, it gets the record by a hint."""
@@ -213,28 +211,10 @@ class Replica(NodeProtocol):
         if self._gap_limit.allows(rkey, self._now.now_ms):
             self._catch_up.bring(link.peer, slot, rkey, lambda _state: None)
 
-    def _write_loaded(
-        self, link: Link, request_id: int, epoch: int, position: int, slot: int, rkey: bytes, record: bytes
-    ) -> None:
+    def _write_loaded(self, link: Link, message: Write, chunk: messages.Chunk, position: int) -> None:
         """The old record is in memory now. Meanwhile, the log may have failed, or the slot or the bucket may have changed."""
-        if self._store.failed:
-            self._refuse_write(link, request_id, position, None)
-            return
-        if rkey[:BUCKET_BYTES] not in self._live or self._topology.changed[slot] > epoch:
-            self._late_write(link, request_id).refused.append((position, messages.STALE))
-            return
-        local = self._store.find(slot, rkey)
-        assert local is not None
-        if is_register(local) and not is_register(record):
-            self._refuse_ordinary(link, rkey)
-            self._late_write(link, request_id).refused.append((position, messages.LINEARIZABLE))
-            return
-        if collection_sync.is_stub(record):
-            self._write_large(link, request_id, position, slot, rkey, local, record)
-            return
-        reply = self._late_write(link, request_id)
-        self._merge(link, slot, rkey, local, record, position, reply.higher)
-        reply.positions.append(position)
+        if self._write_one(link, message, chunk, position, self._late_write(link, message.id)):
+            self._written(link, message.id, position)
 
     def _refusal(self, message: Write) -> int:
         """The reason why nothing of this frame may be applied, or 0."""
@@ -344,7 +324,7 @@ class Replica(NodeProtocol):
         reply = ReadReply(request_id, [], [], [])
         return self._late_reads.setdefault((id(link), request_id, synced), (link, reply, synced))[1]
 
-    def _refuse_write(self, link: Link, request_id: int, position: int, error: Failure | None) -> None:
+    def _refuse_write(self, link: Link, request_id: int, position: int, error: Failure) -> None:
         self._late_write(link, request_id).refused.append((position, _reason(error)))
 
     def _refuse_read(self, link: Link, request_id: int, synced: bool, position: int, error: Failure) -> None:
@@ -353,7 +333,10 @@ class Replica(NodeProtocol):
     def gather_late(self) -> None:
         """Before the end of a turn: adds the replies about keys that were loaded in it."""
         if self._late_writes:
-            self.replies += self._late_writes.values()
+            # A reply without positions would acknowledge the whole frame.
+            self.replies += [
+                (link, each) for link, each in self._late_writes.values() if each.positions or each.refused
+            ]
             self._late_writes = {}
         if self._late_reads:
             for late_read in self._late_reads.values():
@@ -369,7 +352,5 @@ def _overwrites(record: bytes, local: bytes) -> bool:
     return newest is not None and newest.stamp > versions.max_stamp(local)
 
 
-def _reason(error: Failure | None) -> int:
-    if error is None:
-        return messages.NOT_WRITING
+def _reason(error: Failure) -> int:
     return messages.OVERLOADED if isinstance(error, Overloaded) else messages.DAMAGED

@@ -21,7 +21,7 @@ def rw_repair(call: Call) -> None:
             peer = repair.with_peer
             status: dict[bytes | str, Value] = {
                 "running": int(repair.running),
-                "with": topology.members[peer].name if peer in topology.members else "",
+                "with": topology.members[peer].name if peer and peer in topology.members else "",
                 "left": repair.left,
                 "ready": repair.ready,
             }

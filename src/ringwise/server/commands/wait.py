@@ -92,7 +92,7 @@ def _confirmed(answer: _Answer, keys: list[bytes], r: int, w: int, copies: int, 
         client.write_levels[:] = [client.level]
         answer.send(r - 1)
         return
-    reached = [failure.acknowledged for failure in gather.failures if isinstance(failure, QuorumNotReached)]
+    reached = [failure.acknowledged for failure in gather.failures.values() if isinstance(failure, QuorumNotReached)]
     fewer = min(reached) if len(reached) == len(gather.failures) else 0
     if max(w, copies - w) < fewer < r:
         _confirm(answer, keys, fewer, w, copies)  # fewer owners are up than WAIT asks for: check those

@@ -14,7 +14,7 @@ from ringwise.core.coordinator.scan import Page
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, NoSuchBucket
 from ringwise.core.operations.table import Step
-from ringwise.core.sink import Sink
+from ringwise.core.sink import Collector
 from ringwise.server.errors import printable
 from ringwise.server.node_interface import Node
 
@@ -24,36 +24,13 @@ if TYPE_CHECKING:
 Outcome: TypeAlias = bytes | Failure
 
 
-class _Outcomes(Sink):
-    """The sink of a few operations. It completes the future after the last of them."""
-
-    __slots__ = ("_future", "_left", "outcomes", "sloppy")
-
+class _Outcomes(Collector):
     def __init__(self, count: int, future: Future[None]) -> None:
-        self.outcomes: list[Outcome] = [b""] * count
-        self.sloppy = False
-        self._left = count
+        super().__init__(count)
         self._future = future
 
-    def fallback_counted(self, index: int) -> None:
-        self.sloppy = True
-
-    def found(self, index: int, record: bytes) -> None:
-        self._add(index, record)
-
-    def stored(self, index: int, record: bytes) -> None:
-        self._add(index, record)
-
-    def updated(self, index: int, before: bytes, after: bytes) -> None:
-        self._add(index, after)
-
-    def failed(self, index: int, error: Failure) -> None:
-        self._add(index, error)
-
-    def _add(self, index: int, outcome: Outcome) -> None:
-        self.outcomes[index] = outcome
-        self._left -= 1
-        if not self._left and not self._future.done():
+    def complete(self) -> None:
+        if not self._future.done():
             self._future.set_result(None)
 
 
@@ -107,7 +84,7 @@ class Operations:
                 sink.failed(index, failure)
         await done
         self.sloppy = self.sloppy or sink.sloppy
-        return sink.outcomes
+        return [sink.failures.get(index) or sink.after[index] or record for index, record in enumerate(sink.records)]
 
     async def scan(self, cursor: int, count: int, level: Level) -> Page:
         """Raises Failure."""
