@@ -148,6 +148,12 @@ def test_a_slow_pipeline_of_redis_py_stays_in_order_though_it_repeats_a_command(
     assert client.pipeline(f"SET {key} 2", f"SET {key} 1") == [moved(key, 2)] * 2
 
 
+def test_redis_py_is_redirected_once_more_after_its_pipeline():
+    client, key = Client(node_of(1), "redis-py"), key_of(2)
+    assert client.pipeline("PING", f"INCR {key}") == [b"PONG", moved(key, 2)]
+    assert [client(f"INCR {key}"), client(f"INCR {key}")] == [moved(key, 2), 1]
+
+
 def test_what_a_library_cannot_repeat_is_served():
     key = key_of(2)
     assert Client(node_of(1), "jedis").pipeline(*[f"INCR {key}"] * 3) == [1, 2, 3]

@@ -88,7 +88,7 @@ class ClusterSession(Session):
                 del self._redirects[slot]
             Session._run(self, [arguments])
             return
-        if not is_full:
+        if may_repeat and not is_full:  # redis-py learns nothing in a pipeline, so its first repetition gets MOVED too
             awaited.add(command)
         self._new_batch().fill(0, reply)
 
