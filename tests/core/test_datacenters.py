@@ -121,17 +121,6 @@ def test_a_relay_passes_no_old_frame_to_an_owner_that_may_have_restarted() -> No
     assert len(world.holders(OLD).intersection(world.us)) == 1
 
 
-def test_a_write_does_not_overtake_a_read_of_its_client() -> None:
-    world, heard = World(), Heard()
-    writer = world.eu[0]
-    writer.get(KEY, EACH_QUORUM, heard, 0)
-    writer.put(KEY, NEW, EACH_QUORUM, heard, 1)
-    world.step(writer)
-    for node in world.us:
-        read, write = [frame for frame in world.links[writer.id, node.id].wire if writer.bucket.row_key(KEY) in frame]
-        assert NEW not in read and NEW in write
-
-
 def test_both_sides_of_a_cut_go_on_and_keep_both_values() -> None:
     world = World()
     world.split(*world.us)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 import pytest
-from tests.core.cluster import Cluster, Heard, change_slots
+from tests.core.cluster import Cluster, Heard
 from tests.core.moves import FORGETFUL, KEY, NEW, SLOT, Moves
 from tests.core.test_replace import FAST, LIVE, write
 
@@ -14,7 +14,6 @@ from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import ReadReply
-from ringwise.core.replica.shared_state import TopologyChange
 from ringwise.core.replica.store_interface import NamesCallback
 
 
@@ -173,16 +172,3 @@ def test_a_copy_for_an_owner_that_gives_up_its_slot_goes_to_the_others() -> None
     cluster.until(cluster.is_quiescent)
     stores = dict(zip([node.id for node in cluster.nodes], cluster.stores, strict=True))
     assert all(NEW in stores[node.id].records.get(LIVE.row_key(KEY), b"") for node in staying)
-
-
-def test_b1_a_read_does_not_show_the_next_write_because_another_slot_moves() -> None:
-    """Seed 939 with data centres."""
-    cluster, heard = Moves(), Heard()
-    node = cluster.owners[0]
-    node.get(KEY, QUORUM, heard, 0)
-    node.put(KEY, NEW, QUORUM, heard, 1)
-    cluster.step(node)
-    change_slots(node.topology, SLOT + 1, later=1)
-    node.reads.apply_topology(TopologyChange(frozenset(), moved=True))
-    cluster.until(lambda: 0 in heard.outcomes)
-    assert heard.outcomes[0] == ("found", b"")

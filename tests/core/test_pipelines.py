@@ -2,30 +2,11 @@
 
 from __future__ import annotations
 
-import pytest
 from tests.core.cluster import Cluster, Heard
 from tests.core.test_coordination import parts
 from tests.core.test_node import value
 
 from ringwise.core.consistency import QUORUM
-
-
-@pytest.mark.parametrize("dying", [1, 2])
-@pytest.mark.parametrize("later", [False, True], ids=["in one turn", "a turn later"])
-def test_a_read_whose_owner_dies_does_not_show_the_write_after_it(later: bool, dying: int) -> None:
-    cluster, heard = Cluster(3), Heard()
-    first = cluster.nodes[0]
-    first.put(b"k", b"old", QUORUM, heard, 0)
-    cluster.run()
-    first.get(b"k", QUORUM, heard, 1)
-    if later:
-        cluster.step(first)
-    first.put(b"k", b"new", QUORUM, heard, 2)
-    cluster.step(first)
-    cluster.cut(first, cluster.nodes[dying])
-    cluster.run()
-    assert value(heard, 1) == b"old"
-    assert heard.outcomes[2][0] == "stored"
 
 
 def test_a_read_through_another_node_does_not_show_the_write_after_it() -> None:

@@ -15,6 +15,8 @@ pipelines = pytest.mark.parametrize(
     "pipeline",
     [
         "GET k, SET k new",
+        "GET k, SET k new XX",
+        "RW.AT linearizable GET k, SET k new",
         "RW.AT quorum MGET k, SETEX k 60 new",
         "MULTI, GET k, SET k new, EXEC",
         "GET k, MULTI, SET k new, EXEC",
@@ -60,4 +62,14 @@ def test_the_slot_gets_other_owners_in_between(pipeline):
     moving = slot_moves.start_copying(slot_moves.plan_moves(a.topology.document, owners), d.id)
     for node in cluster.nodes:
         node.paxos.receive(d.id, Learn(moving.encode()), cluster.now_ms)
+    check(cluster, client)
+
+
+@pipelines
+@pytest.mark.parametrize("dying", [1, 2])
+def test_the_owner_that_was_asked_dies(pipeline, dying):
+    cluster, client = sent(pipeline)
+    cluster.cut(cluster.owners[0], cluster.owners[dying])
+    cluster.run()
+    cluster.heal()
     check(cluster, client)

@@ -120,15 +120,6 @@ def test_an_expired_ordinary_key_can_be_taken_at_once() -> None:
     assert state(heard, 1) == b"new"
 
 
-def test_b1_an_earlier_read_shows_nothing_of_a_conditional_write() -> None:
-    cluster, heard = Cluster(), Heard()
-    node = first_owner(cluster, b"k")
-    node.get(b"k", QUORUM, heard, 0)
-    node.update(b"k", "set_if", (NX, b"", b"new", 0, 0, 0), LINEARIZABLE, heard, 1)
-    cluster.run()
-    assert (state(heard, 0), state(heard, 1)) == (None, b"new")
-
-
 def test_a_minority_refuses_at_once() -> None:
     cluster, heard = Cluster(), Heard()
     alone, *others = cluster.nodes
