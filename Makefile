@@ -74,7 +74,7 @@ test:
 	$(PYTEST)
 
 long: $(VENV)/.test test-programs
-	@scripts/debian-packages libfaketime
+	@scripts/debian-packages libfaketime iproute2
 	$(PYTEST) --long
 
 bench: $(VENV)/.test
