@@ -252,3 +252,19 @@ def test_an_update_that_finds_nothing_spares_a_key_that_has_not_crossed_yet():
     cache.heal()
     cache.until(cache.is_quiescent)
     assert versions.value_of(cache.read(eu[0]), cache.wall_ms) == NEW
+
+
+@pytest.mark.parametrize("is_stale", [False, True])
+def test_a_register_does_not_begin_with_a_copy_that_other_owners_lack(is_stale):
+    cache = Cache(3)
+    a, b, c = cache.owners
+    cache.set(a, OLD)
+    cache.read(a)
+    for _ in range(120):
+        cache.pass_time(10)
+    cache.split(c)
+    if is_stale:
+        cache.evict(b)
+    cache.view(a).update(KEY, "append", (b"!", 100), LINEARIZABLE, heard := Heard(), 0)
+    assert cache.is_acknowledged(heard)
+    assert versions.value_of(heard.outcomes[0][1][1], cache.wall_ms) == (b"!" if is_stale else OLD + b"!")

@@ -212,7 +212,12 @@ class RegisterProposer(NodeProtocol):
             self._remember(key.rkey, question.ballot + accepted)
             self.ready.append(key)
             return
-        self._run(key, question.ballot, accepted, round_.state_of(accepted), round_.last_operation if is_chosen else 0)
+        state = round_.state_of(accepted)
+        if accepted == NO_BALLOT and state and key.bucket.rules.evicts and round_.has_empty_owner:
+            # S7: that one may have evicted a later write, and a register would keep the old value for good.
+            is_on_its_way = self._now.wall_ms - wall_of(versions.max_stamp(state)) < self._config.request_timeout_ms
+            state = state if is_on_its_way else self._ended(state)
+        self._run(key, question.ballot, accepted, state, round_.last_operation if is_chosen else 0)
 
     def _has_common_record(self, key: PendingKey, promised: bytes, accepted: bytes) -> bool:
         """Whether the owners that have just voted should have the same record as this node."""
@@ -298,6 +303,9 @@ class RegisterProposer(NodeProtocol):
         its stamp is just above the value: a late SET still takes effect (V10)."""
         if versions.visible_version(state, 0) is None or versions.visible_version(state, at_ms):
             return state
+        return self._ended(state)
+
+    def _ended(self, state: bytes) -> bytes:
         return self._dots.write(state, structs.replace(DELETE, context=versions.context_of(state)), 0)
 
     def end(self, key: PendingKey, ballot: bytes, next_ballot: bytes, accepted: bytes = b"") -> None:

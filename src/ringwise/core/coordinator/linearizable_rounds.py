@@ -65,6 +65,10 @@ class Round:
         owners = replicas.writers if replicas.gives_up else replicas.owners
         return [node for node in owners if node in self.votes and node != replicas.filling]
 
+    @property
+    def has_empty_owner(self) -> bool:
+        return any(not (self.votes[node].base or self.votes[node].state) for node in self.voting_owners)
+
     def newest(self) -> bytes:
         """The ballot of the state to go on from. A fast one counts only if it may last; then no other one may."""
         ballots = {vote.accepted for vote in self.votes.values()}
