@@ -626,3 +626,12 @@ def test_a_write_stays_while_the_register_of_its_key_is_collected(level):
     first.get(b"k", LINEARIZABLE, heard, 1)
     until(cluster, lambda: 1 in heard.outcomes)
     assert heard.outcomes[0][0] == "stored" and versions.value_of(heard.outcomes[1][1], cluster.wall_ms) == b"new"
+
+
+def test_owners_refuse_given_up_frames_from_the_second_check_on():
+    cluster, floors = cluster_of(), []
+    set_and_delete(cluster)
+    collector = first_of(cluster).tombstones
+    collector._drop = lambda: floors.extend(node.clock.floor for node in cluster.nodes)
+    until(cluster, lambda: floors)
+    assert min(floors) == collector._stamp > 0

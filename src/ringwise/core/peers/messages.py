@@ -267,6 +267,8 @@ class CheckTombstones(_Request, frozen=True, tag=15):
     digests: bytes  # of their records, in one string
     members: list[bytes | None] = []  # for each row: None, or the removed member if the collection itself lives
 
+    floor: int = 0  # after quiescence: earlier frames are refused, so that none brings an old copy after this check
+
 
 class CheckReply(Answer, frozen=True, tag=16):
     """The positions that this owner agrees to drop."""

@@ -253,9 +253,10 @@ class TombstoneCollector(NodeProtocol):
         request_id = self._peers.next_id()
         self._asked[owner, request_id] = candidates
         records = [candidate.record for candidate in candidates]
+        floor = self._stamp if self._after_check == self._drop else 0
         if link is None:
             if self._step is Step.CHECK:
-                self._local.check(records, partial(self._checked, owner, request_id))
+                self._local.check(records, partial(self._checked, owner, request_id), floor)
             else:
                 self._local.drop(records, self._stamp, partial(self._dropped, owner, request_id))
             return
@@ -264,7 +265,7 @@ class TombstoneCollector(NodeProtocol):
         if not any(member is not None for member in members):
             members = []
         if self._step is Step.CHECK:
-            frame = encode(CheckTombstones(request_id, self._epoch, rkeys, digests, members))
+            frame = encode(CheckTombstones(request_id, self._epoch, rkeys, digests, members, floor))
         else:
             frame = encode(DropTombstones(request_id, self._epoch, self._stamp, rkeys, digests, members))
         self._peers.ask_in_background(link, request_id, self, frame)

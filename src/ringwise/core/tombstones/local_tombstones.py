@@ -104,8 +104,10 @@ class LocalTombstones(NodeProtocol):
 
     # -- checking
 
-    def check(self, records: Sequence[DeadRecord], then: Callable[[list[int]], None]) -> None:
+    def check(self, records: Sequence[DeadRecord], then: Callable[[list[int]], None], floor: int = 0) -> None:
         """When it is on the disk, `then` gets the positions of the records that this node has in the same form, or not at all."""
+        if floor and self._observe(floor):
+            self._clock.floor = max(self._clock.floor, floor)
         self._look_up(Lookup(records, lambda lookup: self._unsynced.append((lookup, then))))
 
     def _look_up(self, lookup: Lookup) -> None:
@@ -217,7 +219,7 @@ class LocalTombstones(NodeProtocol):
             refusal = self._refusal(message.epoch)
             self._peers.post(link, encode(CheckReply(message.id, [] if refusal else positions, refusal)))
 
-        self.check(_records_in(message), checked)
+        self.check(_records_in(message), checked, message.floor)
 
     def answer_quiesce(self, link: Link, message: Quiesce) -> None:
         """Answers when this node is quiescent. Without an answer, the asker gives up."""
