@@ -20,8 +20,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import redis
-from bench import servers
-from bench.servers import NODES, BenchmarkError, Process
+from harness import servers
+from harness.servers import NODES, BenchmarkError, Process
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 

@@ -27,8 +27,8 @@ from pathlib import Path
 from typing import Any
 
 import redis
-from bench import servers
-from bench.servers import BenchmarkError
+from harness import servers
+from harness.servers import BenchmarkError
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 

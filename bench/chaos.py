@@ -39,12 +39,12 @@ from statistics import quantiles
 from typing import Any, Literal
 
 import redis
-from bench import report, servers
-from bench.chaos_load import Increments, Key, Kind, Load, Operation, Role, Story
-from bench.register_load import RegisterLoad, explain
+from harness import report, servers
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from bench.chaos_load import Increments, Key, Kind, Load, Operation, Role, Story
+from bench.register_load import RegisterLoad, explain
 from ringwise.admin.supervision.supervisor import ask as ask_supervisor
 
 CALM_S = 5.0  # load before the fault, and the least after it

@@ -19,8 +19,8 @@ from contextlib import ExitStack
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
-from bench import generator, redis_benchmark, report, servers
-from bench.servers import BenchmarkError, System
+from harness import generator, redis_benchmark, report, servers
+from harness.servers import BenchmarkError, System
 
 CONNECTIONS = 50
 EVERYONE = ("redis", "redis_replicas", "ringwise_one", "ringwise_quorum")

@@ -32,9 +32,11 @@ from functools import partial
 from pathlib import Path
 from statistics import median
 
-from bench import compare, generator, redis_benchmark, report, servers
-from bench.redis_benchmark import Figures
-from bench.servers import BenchmarkError, Process, System
+from harness import generator, redis_benchmark, report, servers
+from harness.redis_benchmark import Figures
+from harness.servers import BenchmarkError, Process, System
+
+from bench import compare
 
 CASSANDRA_VERSION, ETCD_VERSION = "5.0.9", "3.7.3"
 ROOT = Path(__file__).parent.parent

@@ -22,10 +22,11 @@ from pathlib import Path
 from typing import Any
 
 import redis
-from bench import generator, openloop, report, servers
+from harness import generator, report, servers
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from bench import openloop
 from ringwise.admin.supervision.supervisor import ask
 
 LATENCY_MS = 40

@@ -2,7 +2,7 @@
 
     python -m bench.django_sessions [--sessions 3000] [--seed N] [--logs DIRECTORY]
 
-Each node is a `ringwise serve` with default settings, on a host of its own (bench/network.py). Each fault has its own sessions,
+Each node is a `ringwise serve` with default settings, on a host of its own (harness/network.py). Each fault has its own sessions,
 so that later writes do not hide a loss. A few sessions go on into the next fault. Every request picks its nodes at random.
 
     each fault:  most sessions log in ─▶ fault ─ log in, change, log out ─▶ fault ends ─ the last requests ─▶ all nodes are up
@@ -30,11 +30,13 @@ from pathlib import Path
 from typing import Any
 
 import redis
-from bench import django_site, report, servers
-from bench.django_site import ACKNOWLEDGED, REFUSED, STALE, UNKNOWN, Session
-from bench.network import Network, address_of
+from harness import report, servers
+from harness.network import Network, address_of
 from redis.backoff import NoBackoff
 from redis.retry import Retry
+
+from bench import django_site
+from bench.django_site import ACKNOWLEDGED, REFUSED, STALE, UNKNOWN, Session
 
 NODES, NEWCOMER = 5, 6
 PORT, PEER_PORT = 7379, 9379

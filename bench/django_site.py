@@ -14,12 +14,13 @@ from typing import Any, NamedTuple
 
 import django
 import redis
-from bench.chaos_load import Key
 from django.conf import settings
 from django.contrib.sessions.exceptions import SessionInterrupted
 from django.contrib.sessions.middleware import SessionMiddleware
 from django.core.cache.backends.redis import RedisCache
 from django.http import HttpRequest, HttpResponse
+
+from bench.chaos_load import Key
 
 TIMEOUT_S = 10.0
 ACKNOWLEDGED, REFUSED, UNKNOWN, STALE = "acknowledged", "refused", "unknown", "stale"

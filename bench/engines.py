@@ -25,11 +25,12 @@ from statistics import median
 from unittest.mock import patch
 
 import uvloop
-from bench import openloop, servers
-from bench.generator import command, key_of
-from bench.one_node import BUCKET, OneNode, send_all
+from harness import servers
+from harness.generator import command, key_of
 from rocksdict import Options
 
+from bench import openloop
+from bench.one_node import BUCKET, OneNode, send_all
 from ringwise.client.key_hashing import stored_key
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.keys import ENGINES, MEMORY, BucketIncarnation, storage_key

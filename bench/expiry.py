@@ -21,7 +21,8 @@ from contextlib import ExitStack
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from bench import generator, report, servers
+from harness import generator, report, servers
+
 from bench.openloop import Bench
 from bench.refill import BEFORE_S, CAPACITY_LIMIT_MS, Clock, Phase, info, load, table
 

@@ -40,11 +40,11 @@ from statistics import quantiles
 from typing import Any, Literal
 
 import redis
-from bench import generator, report, servers
+from harness import generator, report, servers
+
 from bench.chaos import client_of, read_all, read_all_counters
 from bench.chaos_load import Increments, Key, Load, Operation
 from bench.grow_clients import Story, steady_clients
-
 from ringwise.admin.supervision.supervisor import ask as ask_supervisor
 
 SHARE = 0.3  # of the capacity

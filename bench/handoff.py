@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 import redis
-from bench import servers
+from harness import servers
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 

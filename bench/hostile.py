@@ -32,7 +32,9 @@ from pathlib import Path
 from threading import Event, Thread
 
 import uvloop
-from bench import members, report, servers
+from harness import report, servers
+
+from bench import members
 from bench.chaos import client_of
 from bench.chaos_load import Key, Load, Operation, Story
 from bench.compare import others_cpu_seconds

@@ -15,8 +15,9 @@ from typing import Any, NamedTuple, cast
 
 import hiredis
 import redis
+from harness.generator import command
+
 from bench.chaos_load import Key
-from bench.generator import command
 
 ANSWER_S = 10.0  # a client that waits longer gives the write up
 AFTER_ERROR_S = 0.1

@@ -25,9 +25,9 @@ from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
 
-from bench import generator, servers
-from bench.generator import Kind, command, key_of
-from bench.servers import BenchmarkError, System
+from harness import generator, servers
+from harness.generator import Kind, command, key_of
+from harness.servers import BenchmarkError, System
 
 KEYS = 10_000
 MEMBERS = 1_000_000  # so most SADDs add a new member

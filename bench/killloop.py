@@ -24,7 +24,7 @@ from itertools import count, cycle, islice, product
 from pathlib import Path
 from typing import Any
 
-from bench.threads import Worker
+from harness.threads import Worker
 
 from ringwise.core.cluster.document import BucketRules
 from ringwise.core.cluster.ring import slot_of

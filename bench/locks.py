@@ -26,9 +26,9 @@ from dataclasses import asdict, dataclass, field
 from itertools import pairwise
 from pathlib import Path
 
-from bench import report, servers
-from bench.chaos import client_of
+from harness import report, servers
 
+from bench.chaos import client_of
 from ringwise import Client
 from ringwise.admin.supervision.supervisor import ask as ask_supervisor
 from ringwise.client import RingwiseError

@@ -7,7 +7,7 @@ Each command goes to one key, unpipelined, from 50 connections of the unmodified
 `quorum`. Fifty writers of ten members are often at the same member, which a node then writes once for all of them; with
 `--connections 1` each write is made by itself, and what remains of the difference is that of the size. Writes are measured once
 more, beside Redis with `WAIT 1` behind each, which then knows as much of a second copy; there both are driven by
-bench/generator.py. Systems and sizes take turns, and a ratio is taken inside a pair. *CPU* is the processor time of one command,
+harness/generator.py. Systems and sizes take turns, and a ratio is taken inside a pair. *CPU* is the processor time of a command,
 of all servers of a system together, until they are quiet again. *Growth* is that time beside the smallest collection's (1:
 nothing more). Bytes are what one SADD adds to the commit log of each node. `--alone` leaves Redis out.
 
@@ -29,7 +29,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from statistics import median
 
-from bench import generator, redis_benchmark, report, servers
+from harness import generator, redis_benchmark, report, servers
 
 CONNECTIONS = 50
 BATCH = 500  # members of a command that fills a collection

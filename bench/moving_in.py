@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 import redis
-from bench import report, servers
+from harness import report, servers
 
 DATABASES = (0, 3)
 KINDS = {"string": 700, "counter": 100, "hash": 80, "set": 55, "zset": 55, "hll": 5, "list": 4, "stream": 1}

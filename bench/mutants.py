@@ -29,8 +29,8 @@ from types import CodeType, FrameType, FunctionType
 from typing import Any, TypeAlias
 
 import pytest
-from bench.mutations import Mutant, mutants_of
 
+from bench.mutations import Mutant, mutants_of
 from ringwise.sim.notes import add_note, read_notes
 
 ROOT = Path(__file__).parent.parent

@@ -14,9 +14,9 @@ from itertools import islice
 from pathlib import Path
 
 import hiredis
-from bench import servers
-from bench.generator import command
-from bench.servers import BenchmarkError, ask
+from harness import servers
+from harness.generator import command
+from harness.servers import BenchmarkError, ask
 
 BUCKET = "bench"
 PIPELINE = 500

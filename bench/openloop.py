@@ -28,9 +28,9 @@ from typing import cast
 
 import hiredis
 import uvloop
-from bench import generator, report, servers
-from bench.latency import BUCKETS, BUCKETS_PER_SECOND, Histogram
-from bench.servers import System
+from harness import generator, report, servers
+from harness.latency import BUCKETS, BUCKETS_PER_SECOND, Histogram
+from harness.servers import System
 
 LIMITS_MS = (10.0, 5.0)
 BRIEF_RATE = 150_000  # requests a second: what the brief asks of a cluster

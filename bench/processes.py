@@ -20,9 +20,9 @@ from multiprocessing import get_context
 from multiprocessing.synchronize import Event
 from pathlib import Path
 
-from bench.generator import preload
-from bench.redis_benchmark import run
-from bench.servers import BenchmarkError, Process, free_ports, pids_listening, run_to_the_end, wait_until_ready
+from harness.generator import preload
+from harness.redis_benchmark import run
+from harness.servers import BenchmarkError, Process, free_ports, pids_listening, run_to_the_end, wait_until_ready
 
 COUNTS = (1, 2)
 KEYS = 100_000

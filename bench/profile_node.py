@@ -16,8 +16,8 @@ import tempfile
 from collections import Counter
 from pathlib import Path
 
-from bench import report, servers
-from bench.servers import BenchmarkError
+from harness import report, servers
+from harness.servers import BenchmarkError
 
 STOP_SECONDS_MAX = 10
 SAMPLES_PER_SECOND = 500

@@ -25,8 +25,9 @@ from pathlib import Path
 from typing import Protocol
 
 import uvloop
-from bench import generator, report, servers
-from bench.latency import Histogram
+from harness import generator, report, servers
+from harness.latency import Histogram
+
 from bench.openloop import Bench, Load, drive
 
 CHUNK_S = 2.0

@@ -28,9 +28,11 @@ from pathlib import Path
 from typing import Any
 
 import redis
-from bench import releases, servers
+from harness import servers
+from harness.servers import BenchmarkError, Node, until
+
+from bench import releases
 from bench.releases import FIRST, ROOT, changes, creations, numbered, reads, run
-from bench.servers import BenchmarkError, Node, until
 
 DIRECTORY = ROOT / "tests/cluster/releases"
 NODES = 4

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import redis
-from bench.servers import BenchmarkError
+from harness.servers import BenchmarkError
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 

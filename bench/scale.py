@@ -10,7 +10,6 @@ import time
 from collections.abc import Callable, Iterator
 
 from bench.spread import cluster
-
 from ringwise.core.cluster.document import Document, NodeId
 from ringwise.core.cluster.document_changes import first_document, form, join, plan_owners, with_planned_table
 from ringwise.core.cluster.slot_moves import end_copying, end_moves, plan_moves, start_copying

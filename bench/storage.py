@@ -18,7 +18,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from bench.threads import Worker
+from harness.threads import Worker
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.dots import DotSource

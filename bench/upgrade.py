@@ -31,12 +31,13 @@ from threading import Barrier
 from typing import Any
 
 import redis
-from bench import releases, report, servers
+from harness import report, servers
+from harness.servers import Node
+
+from bench import releases
 from bench.chaos import read_all, read_all_counters
 from bench.chaos_load import Load, Story
 from bench.releases import BEFORE, changes, creations, differences, reads, run
-from bench.servers import Node
-
 from ringwise import __version__
 from ringwise.cli.jobs import document_in
 from ringwise.core.cluster.document import FORMAT

@@ -27,9 +27,10 @@ from itertools import accumulate
 from pathlib import Path
 
 import hiredis
-from bench import servers
-from bench.generator import command, key_of
-from bench.latency import Histogram
+from harness import servers
+from harness.generator import command, key_of
+from harness.latency import Histogram
+
 from bench.one_node import BUCKET, OneNode, memory_limit, send_all
 
 VALUE_BYTES = 1000

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from bench import ports
+from harness import ports
 from hypothesis import settings
 
 # Without cached bytecode, each of the many hundred processes that tests start would compile Ringwise again.

@@ -6,12 +6,12 @@ import sys
 from pathlib import Path
 
 import pytest
-from bench import ports
+from harness import ports
 
 
 def test_ports_stay_reserved_while_no_server_listens():
     first = ports.free_base()
-    program = f"from bench import ports; print(ports._reserve([{first}]))"
+    program = f"from harness import ports; print(ports._reserve([{first}]))"
     assert subprocess.check_output([sys.executable, "-c", program], cwd=Path(__file__).parents[1]) == b"False\n"
 
 

@@ -8,8 +8,8 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from bench.ports import free_ports
 from click.testing import CliRunner
+from harness.ports import free_ports
 
 from ringwise.admin.node_client import Credentials, NodeClient, NodeError, UnreachableError
 from ringwise.admin.supervision.dev_layout import Layout

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 import redis
-from bench.ports import free_base
+from harness.ports import free_base
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 

@@ -1,7 +1,7 @@
 """Real servers to import from: single ones, a Redis Cluster, and a master with Sentinels."""
 
 import redis
-from bench import servers
+from harness import servers
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 

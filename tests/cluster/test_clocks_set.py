@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 import redis
-from bench import servers
+from harness import servers
 
 
 @pytest.mark.long

@@ -11,9 +11,10 @@ from typing import Any
 
 import pytest
 import redis
-from bench import moving_in, servers
+from bench import moving_in
 from bench.moving_in import contents, differences
 from click.testing import CliRunner
+from harness import servers
 from tests.runtime import certificates
 
 from ringwise import Client

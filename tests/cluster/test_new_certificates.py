@@ -4,7 +4,7 @@ import ssl
 import sys
 from contextlib import ExitStack
 
-from bench.servers import Process
+from harness.servers import Process
 from tests.runtime.test_tls_reload import files_of, renew_with_rsa, trust
 
 from .conftest import free_base, until

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from bench import report
 from bench.refill import run
+from harness import report
 
 
 def test_an_empty_node_is_filled_under_load(tmp_path: Path) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from bench import ports
+from harness import ports
 
 PATIENCE_S = 30.0  # of a busy machine
 

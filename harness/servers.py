@@ -19,8 +19,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import hiredis
-from bench.generator import command
-from bench.ports import free_base, free_ports
+
+from harness.generator import command
+from harness.ports import free_base, free_ports
 
 START_SECONDS_MAX = 60.0
 STOP_SECONDS_MAX = 30.0

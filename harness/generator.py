@@ -6,7 +6,7 @@ must be cheap: requests are built before the clock starts, an answer is compared
 latency is one increment, and nothing is allocated for a request. Fifty connections, one request each in flight:
 the next is sent from the callback that saw the last answer.
 
-    python -m bench.generator --port 6379 [--port …] [--wait] [-n 300000]
+    python -m harness.generator --port 6379 [--port …] [--wait] [-n 300000]
 """
 
 import argparse
@@ -19,7 +19,8 @@ from time import perf_counter
 from typing import cast
 
 import uvloop
-from bench.latency import BUCKETS, BUCKETS_PER_SECOND, Histogram
+
+from harness.latency import BUCKETS, BUCKETS_PER_SECOND, Histogram
 
 OK = b"+OK\r\n"
 PRELOAD_CHUNK = 200  # requests in one write while preloading: some tens of KB, well inside every server's buffers

@@ -17,7 +17,7 @@ from contextlib import ExitStack
 from itertools import permutations
 from pathlib import Path
 
-from bench.servers import BenchmarkError
+from harness.servers import BenchmarkError
 
 CLONE_NEWUSER, CLONE_NEWNET = 0x10000000, 0x40000000
 

@@ -7,7 +7,7 @@ import subprocess
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from bench.servers import BenchmarkError
+from harness.servers import BenchmarkError
 
 RUN_SECONDS_MAX = 900
 

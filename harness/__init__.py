@@ -1,0 +1,1 @@
+"""What bench/, checks/ and tests/ share: processes, ports, networks, load and reports."""
