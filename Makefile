@@ -86,14 +86,14 @@ cost: $(VENV)/.test
 	$(BIN)/python -m bench.cost
 
 chaos: $(VENV)/.test
-	$(BIN)/python -m bench.chaos
+	$(BIN)/python -m checks.chaos
 
 grow: $(VENV)/.test
-	$(BIN)/python -m bench.grow
+	$(BIN)/python -m checks.grow
 
 hostile: $(VENV)/.test
 	@scripts/debian-packages redis-server redis-tools libfaketime
-	$(BIN)/python -m bench.hostile
+	$(BIN)/python -m checks.hostile
 
 sim: setup
 	$(BIN)/python -m ringwise.sim --seeds $(SEEDS) $(if $(RESUME),--resume $(RESUME))
@@ -102,7 +102,7 @@ spread: setup
 	$(BIN)/python bench/spread.py
 
 mutants: $(VENV)/.test
-	nice -n 15 $(BIN)/python -m bench.mutants
+	nice -n 15 $(BIN)/python -m checks.mutants
 
 clean:
 	rm -rf $(VENV) .mutants .mypy_cache .ruff_cache .pytest_cache .hypothesis

@@ -14,7 +14,7 @@ LINK = re.compile(r"\]\((?!https?:)([^)#\s]*)(?:#([^)\s]+))?\)")
 TARGET = re.compile(r"^\[\w+\]: (?!https?:)([^#\s]*)(?:#(\S+))?$", re.MULTILINE)
 # A file or directory in backticks: relative to the repository, or to src/ringwise.
 FILE = re.compile(
-    r"`((?:admin|bench|cli|core|deploy|docs|examples|scripts|server|sim|src|storage|tests|wire)/[\w./]*)`"
+    r"`((?:admin|bench|checks|harness|cli|core|deploy|docs|examples|scripts|server|sim|src|storage|tests|wire)/[\w./]*)`"
 )
 
 

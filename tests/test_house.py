@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-SOURCE = Path(__file__).parent.parent / "src" / "ringwise"
+ROOT = Path(__file__).parent.parent
+SOURCE = ROOT / "src" / "ringwise"
 
 IMPURE = {"asyncio", "os", "select", "selectors", "socket", "subprocess", "threading", "time", "uvloop", "secrets"}
 ALLOWED = {
@@ -157,3 +158,19 @@ def test_what_is_pure_stays_pure(room: str) -> None:
 )
 def test_one_place_stores_records_and_one_makes_stamps(pattern, place):
     assert [file.name for file in (SOURCE / "core").rglob("*.py") if re.search(pattern, file.read_text())] == [place]
+
+
+@pytest.mark.parametrize(
+    ("folder", "above"), [("harness", {"bench", "checks"}), ("bench", {"checks"}), ("checks", set())]
+)
+def test_a_tool_imports_only_from_below(folder: str, above: set[str]) -> None:
+    for file in sorted((ROOT / folder).glob("*.py")):
+        assert not {name.split(".")[0] for name in imports(file)} & {*above, "tests"}, file.name
+
+
+def test_no_tool_is_imported_by_its_earlier_name() -> None:
+    """It would be loaded twice, with two sets of classes and of reserved ports."""
+    earlier = {f"bench.{file.stem}" for folder in ("checks", "harness") for file in (ROOT / folder).glob("*.py")}
+    for folder in ("bench", "checks", "scripts", "tests"):
+        for file in sorted((ROOT / folder).rglob("*.py")):
+            assert not imports(file) & earlier, file

@@ -1,12 +1,12 @@
-"""The mutants that `python -m bench.mutants` tries (bench/mutations.py): small mistakes, each of them a program."""
+"""The mutants that `python -m checks.mutants` tries (checks/mutations.py): small mistakes, each of them a program."""
 
 from __future__ import annotations
 
 from types import FunctionType
 from typing import Any
 
-from bench.mutants import SOURCE, reasons
-from bench.mutations import mutants_of
+from checks.mutants import SOURCE, reasons
+from checks.mutations import mutants_of
 
 SMALL = '''
 LIMIT = 3

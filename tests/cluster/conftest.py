@@ -39,10 +39,10 @@ def until(condition: Callable[[], bool], what: str, patience_s: float = PATIENCE
         time.sleep(0.02)
 
 
-def run_bench(name: str, figures: Path, *options: str) -> tuple[Any, str]:
-    """Runs `python -m bench.NAME`, which has to end well. Returns the figures that it has written, and what it has printed."""
+def run_program(name: str, figures: Path, *options: str) -> tuple[Any, str]:
+    """Runs `python -m NAME`, which has to end well. Returns the figures that it has written, and what it has printed."""
     done = subprocess.run(
-        [sys.executable, "-m", f"bench.{name}", *options, "--json", str(figures)],
+        [sys.executable, "-m", name, *options, "--json", str(figures)],
         cwd=HERE.parents[1],
         capture_output=True,
         text=True,

@@ -9,12 +9,12 @@ import pytest
 from ringwise.admin.autoscaling.observer import Observer
 from ringwise.admin.node_client import CallError, Credentials, NodeClient
 
-from .conftest import Cluster, run_bench, until
+from .conftest import Cluster, run_program, until
 
 
 def test_a_node_comes_and_goes_with_the_load_although_the_autoscaler_is_killed(tmp_path: Path) -> None:
     """The benchmark fails if a request fails or a write is lost. It judges no rates."""
-    figures, printed = run_bench("autoscale", tmp_path / "figures.json", "--short")
+    figures, printed = run_program("checks.autoscale", tmp_path / "figures.json", "--short")
     assert [nodes for _, nodes, _, _ in figures["rows"]] == [3, 3, 4, 3]
     assert figures["served"] and figures["directories"] == ["n1", "n2", "n3"]
     assert printed.index("add 1 node") < printed.index("drain n4") < printed.index("release n4")

@@ -14,7 +14,7 @@ from unittest.mock import Mock
 
 import pytest
 import redis
-from bench.backup import connect, run, value_of
+from checks.backup import connect, run, value_of
 from click.testing import CliRunner
 from tests.cluster.conftest import Cluster
 

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from bench.chaos_load import Key
+from checks.chaos_load import Key
 
-from .conftest import run_bench
+from .conftest import run_program
 
 
 def test_a_node_that_nobody_hears_costs_the_clients_of_the_others_nothing(tmp_path: Path) -> None:
     """Bounds of time are none here: it waits for what it looks for, and judges what is lost and who gets an error."""
     options = ["--scenarios", "out", "--seconds", "2", "--rate", "300", "--detect-max-s", "90", "--converge-max-s", "0"]
-    told, said = run_bench("chaos", tmp_path / "figures.json", *options)
+    told, said = run_program("checks.chaos", tmp_path / "figures.json", *options)
     (result,) = told["results"]
     assert result["failures"] == result["lost"] == result["wrong_reads"] == []
     assert result["acknowledged"] > 100 and result["sample"] > 0

@@ -10,11 +10,11 @@ import redis
 
 from ringwise import Client
 
-from .conftest import Cluster, run_bench
+from .conftest import Cluster, run_program
 
 
 def test_an_outage_and_a_cut_lose_nothing(tmp_path: Path) -> None:
-    figures, _ = run_bench("datacenters", tmp_path / "figures.json", "--short")
+    figures, _ = run_program("bench.datacenters", tmp_path / "figures.json", "--short")
     assert figures["a write crosses once"]["crossings"] > 1
     assert figures["a write crosses once"]["ms of one write at each_quorum"] >= 80
     assert figures["the network is cut"]["acknowledged writes"] > 0

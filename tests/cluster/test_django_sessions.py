@@ -11,7 +11,7 @@ from .conftest import HERE
 @pytest.mark.long
 @pytest.mark.timeout(700)
 def test_no_change_is_lost_and_no_session_is_back():
-    command = ["timeout", "600", sys.executable, "-m", "bench.django_sessions"]  # SIGTERM lets it stop its nodes
+    command = ["timeout", "600", sys.executable, "-m", "checks.django_sessions"]  # SIGTERM lets it stop its nodes
     done = subprocess.run(command, cwd=HERE.parents[1], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "acknowledged: 3,000 sessions" in done.stdout

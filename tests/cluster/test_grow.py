@@ -6,9 +6,9 @@ import json
 import threading
 from pathlib import Path
 
-from bench.chaos_load import Increments
+from checks.chaos_load import Increments
 
-from .conftest import Cluster, run_bench, until
+from .conftest import Cluster, run_program, until
 
 KEYS = [f"k:{number}" for number in range(3000)]
 
@@ -61,7 +61,7 @@ def test_a_node_is_added_and_another_removed_without_a_lost_key(cluster: Cluster
 
 def test_clients_notice_nothing_while_a_killed_node_joins_and_another_leaves(tmp_path: Path) -> None:
     """`make grow` in small. It judges errors and lost writes, but no times."""
-    told, _ = run_bench("grow", tmp_path / "figures.json", "--short", "--capacity", "500")
+    told, _ = run_program("checks.grow", tmp_path / "figures.json", "--short", "--capacity", "500")
     grown, shrunk = told["steps"]
     assert grown["killed"] == ["the newcomer"]
     assert grown["moved"] == shrunk["moved"] == 12288

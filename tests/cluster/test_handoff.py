@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from bench import handoff
+from checks import handoff
 
 
 @pytest.mark.timeout(300)

@@ -1,19 +1,19 @@
-"""`python -m bench.hostile` in small; and its ledger finds whatever is missing or wrong."""
+"""`python -m checks.hostile` in small; and its ledger finds whatever is missing or wrong."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from bench.chaos_load import Key
-from bench.hostile_load import Ledger
+from checks.chaos_load import Key
+from checks.hostile_load import Ledger
 
-from .conftest import Cluster, run_bench
+from .conftest import Cluster, run_program
 
 
 def test_more_clients_than_files_are_refused_and_cost_the_others_nothing(tmp_path: Path) -> None:
     """Bounds of time are none here: it judges errors, what is lost, and whether each node survives."""
     options = ["--quick", "--scenes", "connections", "--seconds", "2", "--slowest-max-ms", "0"]
-    told, _ = run_bench("hostile", tmp_path / "figures.json", *options)
+    told, _ = run_program("checks.hostile", tmp_path / "figures.json", *options)
     (result,) = told["results"]
     assert result["failures"] == result["lost"] == []
     assert result["errors"] == result["bystander_errors"] == {}

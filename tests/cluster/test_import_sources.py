@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 import redis
-from bench.moving_in import contents, differences
+from checks.moving_in import contents, differences
 from click.testing import CliRunner
 
 from ringwise.admin.transfer.entry import Entry, TransferError, Version

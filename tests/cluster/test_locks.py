@@ -1,16 +1,16 @@
-"""`python -m bench.locks` in small: nobody has a lock that another one has, and a fenced resource refuses who is late."""
+"""`python -m checks.locks` in small: nobody has a lock that another one has, and a fenced resource refuses who is late."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from bench.locks import Holder, Result, judge
+from checks.locks import Holder, Result, judge
 
-from .conftest import run_bench
+from .conftest import run_program
 
 
 def test_a_lock_has_one_holder_while_nodes_are_killed_and_paused(tmp_path: Path) -> None:
-    told, _ = run_bench("locks", tmp_path / "figures.json", "--clients", "12", "--seconds", "8")
+    told, _ = run_program("checks.locks", tmp_path / "figures.json", "--clients", "12", "--seconds", "8")
     assert told["holders"] > 10 and len(told["faults"]) > 1
     assert told["out_of_order"] == told["together"] == []
 

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 import redis
-from bench import moving_in
-from bench.moving_in import contents, differences
+from checks import moving_in
+from checks.moving_in import contents, differences
 from click.testing import CliRunner
 from harness import servers
 from tests.runtime import certificates

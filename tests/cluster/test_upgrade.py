@@ -1,6 +1,6 @@
 """What the earlier releases have stored opens whole, and the last one runs beside this version (T6).
 
-`python -m bench.release_fixtures` has made the archives, and says what is in them.
+`python -m checks.release_fixtures` has made the archives, and says what is in them.
 """
 
 import json
@@ -12,9 +12,9 @@ import tarfile
 from contextlib import ExitStack, closing
 
 import pytest
-from bench import release_fixtures as fixtures
-from bench.release_fixtures import FLUSHED, info
-from bench.releases import BEFORE, FIRST, RELEASES, ROOT, changes, differences, run
+from checks import release_fixtures as fixtures
+from checks.release_fixtures import FLUSHED, info
+from checks.releases import BEFORE, FIRST, RELEASES, ROOT, changes, differences, run
 
 from ringwise.core.data import record
 from ringwise.core.peers.messages import decode_chunk
@@ -112,7 +112,7 @@ def test_an_export_of_the_version_before_is_imported(tmp_path):
 
 def test_clients_notice_nothing_while_a_cluster_is_upgraded_node_by_node():
     done = subprocess.run(
-        [sys.executable, "-m", "bench.upgrade"], cwd=ROOT, capture_output=True, text=True, timeout=280, check=False
+        [sys.executable, "-m", "checks.upgrade"], cwd=ROOT, capture_output=True, text=True, timeout=280, check=False
     )
     assert done.returncode == 0, done.stdout + done.stderr
     assert "5 nodes upgraded" in done.stdout and ": 0 failures" in done.stdout

@@ -20,7 +20,7 @@ from django.contrib.sessions.middleware import SessionMiddleware
 from django.core.cache.backends.redis import RedisCache
 from django.http import HttpRequest, HttpResponse
 
-from bench.chaos_load import Key
+from checks.chaos_load import Key
 
 TIMEOUT_S = 10.0
 ACKNOWLEDGED, REFUSED, UNKNOWN, STALE = "acknowledged", "refused", "unknown", "stale"

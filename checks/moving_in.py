@@ -179,7 +179,7 @@ def work(keys: int) -> None:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m bench.moving_in", description=(__doc__ or "").partition("\n")[0])
+    parser = argparse.ArgumentParser(prog="python -m checks.moving_in", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--keys", type=int, default=200_000)
     keys = parser.parse_args().keys
     return servers.run_to_the_end(lambda: work(keys))

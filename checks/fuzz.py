@@ -1,6 +1,6 @@
-"""Feeds each decoder of bench/decoders.py with mutations of valid inputs.
+"""Feeds each decoder of checks/decoders.py with mutations of valid inputs.
 
-    python -m bench.fuzz [--inputs 20000] [--seed 0] [NAME ...]
+    python -m checks.fuzz [--inputs 20000] [--seed 0] [NAME ...]
 
 A decoder has to return a value, or raise one of its stated errors. It fails if it
 
@@ -22,7 +22,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NoReturn
 
-from bench.decoders import DECODERS, Decoder
+from checks.decoders import DECODERS, Decoder
 
 HANG_S = 2.0
 HANG_IN_C_S = 20.0  # Python cannot interrupt a library, so SIGPROF ends the process

@@ -1,6 +1,6 @@
 """Django's sessions on five nodes, through partitions, kills, a join and a leave: no change is lost, and no session is back.
 
-    python -m bench.django_sessions [--sessions 3000] [--seed N] [--logs DIRECTORY]
+    python -m checks.django_sessions [--sessions 3000] [--seed N] [--logs DIRECTORY]
 
 Each node is a `ringwise serve` with default settings, on a host of its own (harness/network.py). Each fault has its own sessions,
 so that later writes do not hide a loss. A few sessions go on into the next fault. Every request picks its nodes at random.
@@ -35,8 +35,8 @@ from harness.network import Network, address_of
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from bench import django_site
-from bench.django_site import ACKNOWLEDGED, REFUSED, STALE, UNKNOWN, Session
+from checks import django_site
+from checks.django_site import ACKNOWLEDGED, REFUSED, STALE, UNKNOWN, Session
 
 NODES, NEWCOMER = 5, 6
 PORT, PEER_PORT = 7379, 9379
@@ -273,7 +273,7 @@ def work(count: int, seed: int, logs: Path | None) -> None:
 
 def main() -> int:
     summary = (__doc__ or "").partition("\n")[0]
-    parser = argparse.ArgumentParser(prog="python -m bench.django_sessions", description=summary)
+    parser = argparse.ArgumentParser(prog="python -m checks.django_sessions", description=summary)
     parser.add_argument("--sessions", type=int, default=3000, help="default: %(default)s")
     parser.add_argument("--seed", type=int, default=1, help="for the choice of requests and nodes")
     parser.add_argument("--logs", type=Path, help="keep the nodes' logs and the history of each loss in this directory")

@@ -1,4 +1,4 @@
-"""Client processes for bench.chaos, bench.grow and bench.hostile: redis-py, unmodified, with a few threads.
+"""Client processes for checks.chaos, checks.grow and checks.hostile: redis-py, unmodified, with a few threads.
 
 Every thread has a connection and keys of its own.
 

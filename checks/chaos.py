@@ -1,8 +1,8 @@
 """What clients see while a node fails: real processes, real clients, one command, a table.
 
-    python -m bench.chaos [--scenarios kill,freeze] [--seconds N] [--rate 1000] [--json FILE] [--markdown FILE]
+    python -m checks.chaos [--scenarios kill,freeze] [--seconds N] [--rate 1000] [--json FILE] [--markdown FILE]
 
-Each scenario has a new cluster of three (`ringwise dev`) and three client processes (bench.chaos_load), all at `quorum`:
+Each scenario has a new cluster of three (`ringwise dev`) and three client processes (checks.chaos_load), all at `quorum`:
 
     plain    GET, SET, DEL                          through a node that stays healthy
     rmw      APPEND, RW.GET and RW.PUT with context   through the other healthy node
@@ -43,8 +43,8 @@ from harness import report, servers
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from bench.chaos_load import Increments, Key, Kind, Load, Operation, Role, Story
-from bench.register_load import RegisterLoad, explain
+from checks.chaos_load import Increments, Key, Kind, Load, Operation, Role, Story
+from checks.register_load import RegisterLoad, explain
 from ringwise.admin.supervision.supervisor import ask as ask_supervisor
 
 CALM_S = 5.0  # load before the fault, and the least after it
@@ -608,7 +608,7 @@ def _seconds(seconds: float | None) -> str:
 
 
 def parse() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m bench.chaos", description="What clients see while a node fails")
+    parser = argparse.ArgumentParser(prog="python -m checks.chaos", description="What clients see while a node fails")
     parser.add_argument("--scenarios", default=",".join(SCENARIOS), help="with commas between (default: %(default)s)")
     parser.add_argument("--rate", type=float, default=1000.0, help="operations a second, of all clients (default 1000)")
     parser.add_argument("--seconds", type=float, help="how long each fault lasts (default: 10 to 30)")

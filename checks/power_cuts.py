@@ -1,6 +1,6 @@
 """Cuts the power under the real store and commit log, on a simulated disk (S3).
 
-    python -m bench.power_cuts [--cuts 10000] [--seed 0]
+    python -m checks.power_cuts [--cuts 10000] [--seed 0]
 
 A machine starts, writes, loses power, and starts again on the same disk. A cut comes between two turns, inside an append, or
 right before or after a sync, also during a start. It leaves any prefix of the unsynced bytes of each file. Every second cut

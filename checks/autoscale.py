@@ -1,6 +1,6 @@
 """Automatic scaling from end to end: the load rises and falls, and `ringwise autoscale` adds and drains real nodes.
 
-    .venv/bin/python -m bench.autoscale [--short]
+    .venv/bin/python -m checks.autoscale [--short]
 
 All nodes share the processors of one machine, and a new node brings no real capacity. So the load generator caps each node at
 a fixed rate, and does not send the requests beyond it. Like a load balancer, it avoids nodes that join or leave. It repeats no

@@ -1,6 +1,6 @@
 """A backup under load, restored into a cluster of another size (S8).
 
-    python -m bench.backup [--keys 300000] [--nodes 3] [--new-nodes 4]
+    python -m checks.backup [--keys 300000] [--nodes 3] [--new-nodes 4]
 
 Three things are checked, with buckets of all engines:
 

@@ -1,9 +1,9 @@
 """What clients notice while a cluster grows, shrinks and replaces a lost disk: real processes, one command, a table.
 
-    python -m bench.grow [--short] [--keys 20000] [--capacity OPERATIONS/S] [--json FILE] [--markdown FILE] [--logs DIRECTORY]
+    python -m checks.grow [--short] [--keys 20000] [--capacity OPERATIONS/S] [--json FILE] [--markdown FILE] [--logs DIRECTORY]
 
-The cluster starts with three nodes (`ringwise dev`). Client processes with redis-py (bench.chaos_load, "mixed") use every node at
-`quorum`: 80% GET, the rest SET of 100 bytes, DEL and INCR. The rate is 30% of what the same clients reach without a pause.
+The cluster starts with three nodes (`ringwise dev`). Client processes with redis-py (checks.chaos_load, "mixed") use every node
+at `quorum`: 80% GET, the rest SET of 100 bytes, DEL and INCR. The rate is 30% of what the same clients reach without a pause.
 
     each step:  load ─ before ─▶ the members change ─ during ─▶ the change is over ─ after ─▶ load ends, all keys are read back
                                  └ a member is killed with `kill -9` in the middle, and started again
@@ -14,7 +14,7 @@ All processes share this machine. So a larger cluster answers more slowly, also 
 that before and after, whichever is worse. A process that starts takes a whole processor for most of a second. What clients notice
 of that is a figure of its own.
 
-Two more clients (bench/grow_clients.py) are started once and used through all steps. They know one node, which stays.
+Two more clients (checks/grow_clients.py) are started once and used through all steps. They know one node, which stays.
 """
 
 from __future__ import annotations
@@ -42,9 +42,9 @@ from typing import Any, Literal
 import redis
 from harness import generator, report, servers
 
-from bench.chaos import client_of, read_all, read_all_counters
-from bench.chaos_load import Increments, Key, Load, Operation
-from bench.grow_clients import Story, steady_clients
+from checks.chaos import client_of, read_all, read_all_counters
+from checks.chaos_load import Increments, Key, Load, Operation
+from checks.grow_clients import Story, steady_clients
 from ringwise.admin.supervision.supervisor import ask as ask_supervisor
 
 SHARE = 0.3  # of the capacity
@@ -535,7 +535,7 @@ def _keep_logs(data: Path, kept: Path) -> None:
 
 
 def parse() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m bench.grow", description=(__doc__ or "").partition("\n")[0])
+    parser = argparse.ArgumentParser(prog="python -m checks.grow", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--short", action="store_true", help="3 → 4 → 3 nodes with few keys, in about a minute")
     parser.add_argument("--keys", type=int, help=f"written beforehand (default {KEYS:,}; with --short {KEYS // 2:,})")
     parser.add_argument("--capacity", type=float, help="operations a second, where it was measured before")

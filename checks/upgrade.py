@@ -1,10 +1,10 @@
 """Upgrades a cluster from the version before this one, node by node, while clients write: one command that finds any loss.
 
-    python -m bench.upgrade [--rate OPERATIONS/S] [--logs DIRECTORY]
+    python -m checks.upgrade [--rate OPERATIONS/S] [--logs DIRECTORY]
 
 Five nodes run the earlier version, which `git archive` takes from the history of this clone. They get keys of all types. Client
-processes with redis-py (bench.chaos_load, "mixed") use every node at `quorum`: GET, SET, DEL and INCR. At each step, the keys of
-bench.releases change through a node of each version, and have to read as on a lone node that keeps the earlier version.
+processes with redis-py (checks.chaos_load, "mixed") use every node at `quorum`: GET, SET, DEL and INCR. At each step, the keys of
+checks.releases change through a node of each version, and have to read as on a lone node that keeps the earlier version.
 Then a client of each node updates the same keys at once, so that updates are forwarded from either version to the other.
 
     for each node:  its clients end ─▶ it stops ─▶ the clients of the others go on ─▶ it starts with this version ─▶ new clients
@@ -34,10 +34,10 @@ import redis
 from harness import report, servers
 from harness.servers import Node
 
-from bench import releases
-from bench.chaos import read_all, read_all_counters
-from bench.chaos_load import Load, Story
-from bench.releases import BEFORE, changes, creations, differences, reads, run
+from checks import releases
+from checks.chaos import read_all, read_all_counters
+from checks.chaos_load import Load, Story
+from checks.releases import BEFORE, changes, creations, differences, reads, run
 from ringwise import __version__
 from ringwise.cli.jobs import document_in
 from ringwise.core.cluster.document import FORMAT
@@ -216,7 +216,7 @@ def _keep_logs(data: Path, kept: Path) -> None:
 
 
 def parse() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m bench.upgrade", description=(__doc__ or "").partition("\n")[0])
+    parser = argparse.ArgumentParser(prog="python -m checks.upgrade", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--rate", type=float, default=RATE, help="operations a second (default %(default)s)")
     parser.add_argument("--logs", type=Path, help="keep the nodes' logs in this directory")
     return parser.parse_args()

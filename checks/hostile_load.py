@@ -17,7 +17,7 @@ import hiredis
 import redis
 from harness.generator import command
 
-from bench.chaos_load import Key
+from checks.chaos_load import Key
 
 ANSWER_S = 10.0  # a client that waits longer gives the write up
 AFTER_ERROR_S = 0.1

@@ -1,6 +1,6 @@
 """What a node that was away gets by hint, and what happens where there is no room for hints (R2, R4). Real processes.
 
-    .venv/bin/python -m bench.handoff [--keys 100000] [--value 100] [--json FILE]
+    .venv/bin/python -m checks.handoff [--keys 100000] [--value 100] [--json FILE]
 
     away   three nodes. n3 falls silent (SIGSTOP) while keys are written, is killed, and started when all are written
     full   five nodes with room for few hints. Two are killed, keys are written, the two are started; anti-entropy brings the rest
@@ -199,7 +199,7 @@ def lost(ports: Sequence[int], keys: Sequence[str], value: str) -> list[str]:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="python -m bench.handoff", description=__doc__.partition("\n")[0])
+    parser = argparse.ArgumentParser(prog="python -m checks.handoff", description=__doc__.partition("\n")[0])
     parser.add_argument("--keys", type=int, default=100_000)
     parser.add_argument("--value", type=int, default=100, help="bytes")
     parser.add_argument("--json", type=Path)

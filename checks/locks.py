@@ -1,6 +1,6 @@
 """Many clients on one lock while nodes are killed and paused: who has it, and what a fenced resource accepts.
 
-    python -m bench.locks [--clients 50] [--seconds 30] [--json FILE]
+    python -m checks.locks [--clients 50] [--seconds 30] [--json FILE]
 
 Each client takes the lock through its own node (`Client.lock`), writes to a resource with its fencing token, and gives the lock
 back. One in twenty stands still for longer than the lock lasts, and writes too late. The resource refuses a smaller token than it
@@ -28,7 +28,7 @@ from pathlib import Path
 
 from harness import report, servers
 
-from bench.chaos import client_of
+from checks.chaos import client_of
 from ringwise import Client
 from ringwise.admin.supervision.supervisor import ask as ask_supervisor
 from ringwise.client import RingwiseError
@@ -190,7 +190,7 @@ def work(given: argparse.Namespace, results: list[Result]) -> None:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m bench.locks", description=(__doc__ or "").partition("\n")[0])
+    parser = argparse.ArgumentParser(prog="python -m checks.locks", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--clients", type=int, default=50)
     parser.add_argument("--seconds", type=float, default=30.0)
     parser.add_argument("--json", type=Path, help="write every figure")

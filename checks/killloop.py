@@ -1,4 +1,4 @@
-"""`kill -9` at named points of flush, ingest, checkpoint, snapshot and compaction: `python -m bench.killloop --rounds 500`.
+"""`kill -9` at named points of flush, ingest, checkpoint, snapshot and compaction: `python -m checks.killloop --rounds 500`.
 
 For each engine, a process writes known keys through the real store, to a bucket of this engine and to one of `lsm`. It flushes,
 makes snapshots and compacts all the time, and tells its parent each logged write. It is killed before, within or after

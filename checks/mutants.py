@@ -1,9 +1,9 @@
-"""Mutation testing: would the tests notice a small mistake? `python -m bench.mutants core/peers/tally.py`, or `make mutants`.
+"""Mutation testing: would the tests notice a small mistake? `python -m checks.mutants core/peers/tally.py`, or `make mutants`.
 
-    each mutant (bench/mutations.py) ─▶ the unit tests that call its function, most specific first ─▶ histories of the simulator
+    each mutant (checks/mutations.py) ─▶ the unit tests that call its function, most specific first ─▶ histories of the simulator
                                          └─▶ found: one of them fails, hangs, or takes far longer     └─▶ found, or it survives
 
-Survivors that do no harm stand in `bench/harmless.toml`, each with its reason; any other ends the run with 1. What was found is
+Survivors that do no harm stand in `checks/harmless.toml`, each with its reason; any other ends the run with 1. What was found is
 remembered in `.mutants/`, so a run goes on where it was stopped; `--again` tries the survivors once more.
 
 Tests are imported once. Each mutant is a fork of that process in which the code of one function is replaced, so no file is ever
@@ -30,7 +30,7 @@ from typing import Any, TypeAlias
 
 import pytest
 
-from bench.mutations import Mutant, mutants_of
+from checks.mutations import Mutant, mutants_of
 from ringwise.sim.notes import add_note, read_notes
 
 ROOT = Path(__file__).parent.parent

@@ -1,6 +1,6 @@
 """Has an earlier release write the fixture of tests/cluster/test_upgrade.py.
 
-    scripts/debian-packages libfaketime && python -m bench.release_fixtures RELEASE
+    scripts/debian-packages libfaketime && python -m checks.release_fixtures RELEASE
 
 Four nodes of the release get keys of every kind (releases.py). tests/cluster/releases/RELEASE.tar.xz then has:
 
@@ -31,8 +31,8 @@ import redis
 from harness import servers
 from harness.servers import BenchmarkError, Node, until
 
-from bench import releases
-from bench.releases import FIRST, ROOT, changes, creations, numbered, reads, run
+from checks import releases
+from checks.releases import FIRST, ROOT, changes, creations, numbered, reads, run
 
 DIRECTORY = ROOT / "tests/cluster/releases"
 NODES = 4
@@ -156,6 +156,6 @@ def work(release: str) -> None:
 
 
 if __name__ == "__main__":
-    parser = argparse.ArgumentParser(prog="python -m bench.release_fixtures", description=__doc__.partition("\n")[0])
+    parser = argparse.ArgumentParser(prog="python -m checks.release_fixtures", description=__doc__.partition("\n")[0])
     parser.add_argument("release", choices=releases.RELEASES)
     sys.exit(servers.run_to_the_end(lambda: work(parser.parse_args().release)))

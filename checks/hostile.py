@@ -1,9 +1,9 @@
 """A hostile hour: what clients see while others do their worst. Real nodes, one command, a table.
 
-    python -m bench.hostile [--scenes hot,large] [--seconds 30] [--json FILE] [--markdown FILE] [--quick]
+    python -m checks.hostile [--scenes hot,large] [--seconds 30] [--json FILE] [--markdown FILE] [--quick]
 
-Each scene has a new cluster of three (`ringwise serve`), a crowd of clients (bench.hostile_load), and a bystander: a process of
-its own (bench.chaos_load) that writes and reads values of 100 bytes under other keys, through every node.
+Each scene has a new cluster of three (`ringwise serve`), a crowd of clients (checks.hostile_load), and a bystander: a process of
+its own (checks.chaos_load) that writes and reads values of 100 bytes under other keys, through every node.
 
     bystander ─ idle ─▶ crowd ─ `ringwise status` every few seconds ─▶ crowd ends ─▶ status, until all is well
                                                                                   └ everything read back through two nodes
@@ -32,13 +32,13 @@ from pathlib import Path
 from threading import Event, Thread
 
 import uvloop
+from bench import members
+from bench.compare import others_cpu_seconds
 from harness import report, servers
 
-from bench import members
-from bench.chaos import client_of
-from bench.chaos_load import Key, Load, Operation, Story
-from bench.compare import others_cpu_seconds
-from bench.hostile_load import Crowd, Ledger, Write, without_numbers
+from checks.chaos import client_of
+from checks.chaos_load import Key, Load, Operation, Story
+from checks.hostile_load import Crowd, Ledger, Write, without_numbers
 
 BYSTANDER_RATE = 150.0  # operations a second, over all nodes
 IDLE_S = 5.0
@@ -528,7 +528,7 @@ def notes(results: list[Result]) -> list[str]:
 
 
 def parse() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m bench.hostile", description="What clients see in a hostile hour")
+    parser = argparse.ArgumentParser(prog="python -m checks.hostile", description="What clients see in a hostile hour")
     parser.add_argument("--scenes", default=",".join(SCENES), help="with commas between (default: %(default)s)")
     parser.add_argument("--seconds", type=float, default=30.0, help="how long the crowd stays (default 30)")
     parser.add_argument("--quick", action="store_true", help="few members and values, to see that everything runs")

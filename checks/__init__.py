@@ -1,0 +1,1 @@
+"""Programs that check correctness. Each exits with 1 if a promise is broken."""
