@@ -48,6 +48,8 @@ def imports(file: Path) -> set[str]:
             names.update(alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom) and node.module:
             names.update({node.module, *(f"{node.module}.{alias.name}" for alias in node.names)})
+        elif isinstance(node, ast.ImportFrom):
+            names.update(f".{alias.name}" for alias in node.names)
     return names
 
 
@@ -174,3 +176,8 @@ def test_no_tool_is_imported_by_its_earlier_name() -> None:
     for folder in ("bench", "checks", "scripts", "tests"):
         for file in sorted((ROOT / folder).rglob("*.py")):
             assert not imports(file) & earlier, file
+
+
+def test_tests_import_helpers_and_not_each_other() -> None:
+    for file in sorted((ROOT / "tests").rglob("*.py")):
+        assert not {name for name in imports(file) if ".test_" in f".{name}"}, file

@@ -8,7 +8,7 @@ import hiredis
 import pytest
 from click.testing import CliRunner
 from tests.server.fake import Connection, FakeNode, formed_topology
-from tests.server.test_members import advance, plan_all
+from tests.server.member_plans import advance, plan_all
 
 from ringwise.admin.node_client import NodeClient, NodeError, Reply
 from ringwise.cli import cli

@@ -7,6 +7,7 @@ import gc
 import random
 
 import pytest
+from tests.client.real_nodes import addresses
 
 from ringwise import AsyncClient
 from ringwise.client import RingwiseError
@@ -15,7 +16,6 @@ from ringwise.client.backends.asynchronous import Connection
 from ringwise.client.routing import Address
 
 from .conftest import Cluster
-from .test_cluster import addresses
 
 pytestmark = [pytest.mark.cluster, pytest.mark.xdist_group("cluster")]
 CALLS = 10_000

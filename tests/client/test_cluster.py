@@ -10,6 +10,7 @@ import threading
 from pathlib import Path
 
 import pytest
+from tests.client.real_nodes import addresses, seeing_both
 
 from ringwise import AsyncClient, Client
 from ringwise.client import (
@@ -29,17 +30,6 @@ from .conftest import Cluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.xdist_group("cluster")]
 EXAMPLE = Path(__file__).parents[2] / "examples" / "ten_lines.py"
-
-
-def addresses(cluster: Cluster) -> list[str]:
-    return [f"127.0.0.1:{cluster.port + node}" for node in range(cluster.nodes)]
-
-
-def seeing_both(kv: Client, key: str) -> None:
-    """Two versions that have not seen each other: both were made from the same context."""
-    seen = kv.put(key, "base").context
-    kv.put(key, "left", context=seen)
-    kv.put(key, "right", context=seen)
 
 
 def test_the_whole_of_a_key(shared: Cluster) -> None:

@@ -13,6 +13,7 @@ import hiredis
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.client.requests import ADDRESSES, decoded
 
 from ringwise import AsyncClient, Client
 from ringwise.client import commands, errors
@@ -26,14 +27,7 @@ from ringwise.wire.replies import encode
 from ringwise.wire.resp import RequestParser
 
 T = TypeVar("T")
-ADDRESSES = ["a:1", "b:2", "c:3"]
 NODES = [parse_address(text) for text in ADDRESSES]
-
-
-def decoded(reply: bytes) -> object:
-    reader = hiredis.Reader()
-    reader.feed(reply)
-    return reader.gets()
 
 
 def exchange(*asked: commands.Command[T], timeout: float = 8.0) -> Exchange[T]:

@@ -6,11 +6,11 @@ import re
 from pathlib import Path
 
 import pytest
+from tests.client.real_nodes import addresses, seeing_both
 
 from ringwise import Client
 
 from .conftest import Cluster
-from .test_cluster import addresses, seeing_both
 
 pytestmark = [pytest.mark.cluster, pytest.mark.xdist_group("cluster")]
 PAGE = Path(__file__).parents[2] / "docs" / "client.md"

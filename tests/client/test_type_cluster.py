@@ -6,12 +6,12 @@ import asyncio
 import threading
 
 import pytest
+from tests.client.real_nodes import addresses
 
 from ringwise import AsyncClient, Client
 from ringwise.client import InvalidRequest, QuorumNotReached, RingwiseError, UnknownOutcome
 
 from .conftest import Cluster
-from .test_cluster import addresses
 
 pytestmark = [pytest.mark.cluster, pytest.mark.xdist_group("cluster")]
 

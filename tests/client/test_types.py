@@ -10,7 +10,7 @@ import hiredis
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.client.test_core import ADDRESSES, decoded
+from tests.client.requests import ADDRESSES, decoded
 
 from ringwise import AsyncClient, Client
 from ringwise.client import errors, types

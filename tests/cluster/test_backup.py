@@ -6,8 +6,8 @@ import asyncio
 import json
 import os
 import shutil
-from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Callable
+from contextlib import closing
 from importlib import import_module
 from pathlib import Path
 from unittest.mock import Mock
@@ -15,10 +15,8 @@ from unittest.mock import Mock
 import pytest
 import redis
 from checks.backup import connect, run, value_of
-from click.testing import CliRunner
-from tests.cluster.conftest import Cluster
+from tests.cluster.backup_commands import ringwise, running
 
-from ringwise.cli import cli
 from ringwise.runtime.jobs import NodeJobs
 from ringwise.runtime.worker import ThreadWorker
 from ringwise.storage.backup import begin_snapshot, snapshots_in
@@ -28,24 +26,6 @@ from ringwise.storage.errors import BackupUnusable
 
 VALUES = {f"k{number}": value_of(number) for number in range(1500)}
 NAME = "20260101-000000.000"
-
-
-def ringwise(*arguments: object, code: int = 0) -> str:
-    """In this process, which saves the start of Python."""
-    result = CliRunner().invoke(cli, list(map(str, arguments)))
-    text = result.output + (str(result.exception) if result.exit_code == 1 else "")
-    assert result.exit_code == code, text
-    return text
-
-
-@contextmanager
-def running(directory: Path, nodes: int) -> Iterator[Cluster]:
-    cluster = Cluster(directory, nodes=nodes)
-    try:
-        cluster.start()
-        yield cluster
-    finally:
-        cluster.abandon()
 
 
 @pytest.fixture(scope="module")

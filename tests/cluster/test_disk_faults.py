@@ -19,13 +19,13 @@ import pytest
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
+from tests.cluster.served import ports
 
 from ringwise.storage.errors import FlushFailed
 from ringwise.storage.lsm import LsmEngine
 
 from .conftest import PATIENCE_S, RINGWISE, free_base, until
 from .file_systems import MEBIBYTE, FileSystem, file_system
-from .test_start_errors import ports
 
 ENGINES = ("lsm", "btree")
 FILES = {"lsm": "engine/*.sst", "btree": "btree/data.mdb"}

@@ -14,11 +14,11 @@ from itertools import count
 
 import pytest
 import redis
+from tests.cluster.languages import install, node_folder
 
 from ringwise.client import Client, routing
 
 from .conftest import Cluster, until
-from .test_languages import install, node_folder
 
 KEYS = sorted(f"key:{number}" for number in range(200))
 

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 import redis
+from tests.cluster.served import Served, serve
 
 from .conftest import PATIENCE_S, RINGWISE, free_base, until
-from .test_start_errors import Served, serve
 
 
 def ringwise(*arguments: str) -> str:

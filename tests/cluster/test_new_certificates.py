@@ -5,10 +5,10 @@ import sys
 from contextlib import ExitStack
 
 from harness.servers import Process
-from tests.runtime.test_tls_reload import files_of, renew_with_rsa, trust
+from tests.cluster.served import ports
+from tests.runtime.renewal import files_of, renew_with_rsa, trust
 
 from .conftest import free_base, until
-from .test_start_errors import ports
 
 IMPATIENT = "import ringwise.runtime.serve as s, ringwise.cli as c; s.CERTIFICATE_CHECK_S = 0.1; c.main()"
 

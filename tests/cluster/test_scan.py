@@ -11,9 +11,9 @@ import pytest
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
+from tests.cluster.served import Served
 
 from .conftest import PATIENCE_S, free_base, until
-from .test_start_errors import Served
 
 KEYS = 20_000
 DELETED = 1_000

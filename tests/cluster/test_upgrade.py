@@ -15,6 +15,7 @@ import pytest
 from checks import release_fixtures as fixtures
 from checks.release_fixtures import FLUSHED, info
 from checks.releases import BEFORE, FIRST, RELEASES, ROOT, changes, differences, run
+from tests.cluster.backup_commands import ringwise, running
 
 from ringwise.core.data import record
 from ringwise.core.peers.messages import decode_chunk
@@ -23,7 +24,6 @@ from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines import Engines
 
 from .conftest import free_base, until
-from .test_backup import ringwise, running
 
 # Linearizable keys need only a majority (R7), and a hint of a `memory` bucket may evict the old copy instead (S7).
 NOT_BY_HINTS = re.compile(r"^(exact|cache) |:(lock|released|agreed)$")

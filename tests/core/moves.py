@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from msgspec import structs
 from tests.core.cluster import Cluster, Heard
-from tests.core.test_replace import FAST
+from tests.core.replacing import FAST
 
 from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.ring import slot_of

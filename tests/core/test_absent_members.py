@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
+from tests.core.buckets import changed, create, view
 from tests.core.moves import FORGETFUL, KEY, NEW, OLD, Moves
-from tests.core.test_bucket_rules import changed, create, view
 
 from ringwise.core.cluster import bucket_rules, slot_moves
 from ringwise.core.cluster.bucket_rules import Settings

@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 import msgspec
 import pytest
 from tests.core.cluster import Cluster, Heard
-from tests.core.test_hints import ROW, isolate, rejoin, settle
-from tests.core.test_node import R3, W3, error, value
+from tests.core.outages import ROW, isolate, rejoin, settle
+from tests.core.outcomes import R3, W3, error, value
 
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import QUORUM

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import msgspec
 import pytest
+from tests.core.buckets import changed, create, document, flush, get, names, put, view
 from tests.core.cluster import Cluster, Heard
-from tests.core.test_node import error, value
+from tests.core.outcomes import error, value
 
 from ringwise.core.cluster import bucket_rules as buckets
 from ringwise.core.cluster import document_changes
@@ -22,63 +23,7 @@ from ringwise.core.data.or_set import MEMBER
 from ringwise.core.data.record import decode
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, Flushed, NoSuchBucket, UnknownOutcome
-from ringwise.core.node import BucketView, Node
-
-
-def document(node: Node) -> Document:
-    assert node.topology.document is not None
-    return node.topology.document
-
-
-def view(node: Node, label: str) -> BucketView:
-    selected = node.select(label)
-    assert isinstance(selected, BucketView)
-    return selected
-
-
-def changed(cluster: Cluster, change: object) -> Document | Failure:
-    answers: list[Document | Failure] = []
-    cluster.nodes[0].change_buckets(change, answers.append)  # type: ignore[arg-type]
-    for _ in range(30):
-        cluster.pass_time(50)
-    (answer,) = answers
-    return answer
-
-
-def create(cluster: Cluster, name: str, settings: Settings = Settings()) -> None:  # noqa: B008
-    assert isinstance(changed(cluster, lambda before: buckets.create(before, name, settings)), Document)
-
-
-def flush(cluster: Cluster, at: Node | BucketView) -> None:
-    answers: list[Failure | None] = []
-    at.flush(answers.append)
-    for _ in range(30):
-        if not answers:
-            cluster.pass_time(50)
-    assert answers == [None]
-
-
-def put(cluster: Cluster, at: Node | BucketView, key: bytes, text: bytes) -> None:
-    heard = Heard()
-    at.put(key, text, QUORUM, heard, 0)
-    cluster.run()
-    assert heard.outcomes[0][0] == "stored"
-
-
-def get(cluster: Cluster, at: Node | BucketView, key: bytes, level: Level = QUORUM) -> bytes | None:
-    heard = Heard()
-    at.get(key, level, heard, 0)
-    cluster.run()
-    return value(heard, 0)
-
-
-def names(cluster: Cluster, at: Node | BucketView) -> set[bytes]:
-    pages: list[Page | Failure] = []
-    at.scan(0, 1000, QUORUM, pages.append)
-    cluster.run()
-    (page,) = pages
-    assert isinstance(page, Page) and not page.cursor
-    return {key for key, _ in page.found}
+from ringwise.core.node import BucketView
 
 
 @pytest.mark.parametrize("count", [1, 3, 5])

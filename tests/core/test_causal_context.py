@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import product
 
 import pytest
-from tests.core.test_versions import compact
+from tests.core.plain_dots import compact
 
 from ringwise.core.data.causal_context import Context, DotSet, Progress
 from ringwise.core.errors import BadContext

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from tests.core.cluster import Cluster, Heard
-from tests.core.test_node import error, value
+from tests.core.outcomes import error, value
 
 from ringwise.core.consistency import ONE, QUORUM
 from ringwise.core.data.versions import Write

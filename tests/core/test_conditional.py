@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 from tests.core.changes import Change
 from tests.core.cluster import Cluster, Heard
-from tests.core.test_collector import cluster_of, first_of, gone, held, until
+from tests.core.deletions import cluster_of, first_of, gone, held, until
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import BucketRules

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 from tests.core.cluster import Cluster, Heard
-from tests.core.test_hints import isolate, settle
-from tests.core.test_node import error, value
+from tests.core.key_owners import parts
+from tests.core.outages import isolate, settle
+from tests.core.outcomes import error, value
 
-from ringwise.core.cluster.ring import slot_of
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, ONE, QUORUM, Level
 from ringwise.core.data import record, versions
@@ -19,12 +19,6 @@ from ringwise.core.peers import messages
 
 ROW = BucketIncarnation(0, 1).row_key(b"k")
 SEEN_NOTHING = Write(value=b"v", context=versions.context_of(b""))
-
-
-def parts(cluster: Cluster) -> tuple[Node, list[Node]]:
-    """A node that owns no copy of `k`, and the owners, the coordinator of what it forwards first."""
-    owners = [cluster.by_id[owner] for owner in cluster.nodes[0].topology.owners[slot_of(b"k")]]
-    return next(node for node in cluster.nodes if node not in owners), owners
 
 
 def versions_held(cluster: Cluster) -> set[tuple[bytes, int, bytes]]:

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from tests.core.changes import AddElements, AddMembers, AddToField, Copy, SetFields, SetScores
-from tests.core.test_counter import NOW_MS, Replica, meet, merge_keeps_its_laws, replicas
+from tests.core.replicas import NOW_MS, Replica, meet, merge_keeps_its_laws, replicas
 
 from ringwise.core.data import hyperloglog, record, versions
 from ringwise.core.data.hyperloglog import of_elements

@@ -2,92 +2,24 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from decimal import Decimal
-from itertools import pairwise, permutations
+from itertools import pairwise
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.core.changes import Change, Expire, Increment, without_origins
+from tests.core.changes import without_origins
+from tests.core.replicas import NOW_MS, meet, merge_keeps_its_laws, replicas
 
 from ringwise.core.data import counter as counters
 from ringwise.core.data import record, versions
 from ringwise.core.data.counter import VisibleValue
-from ringwise.core.data.dots import DotSource
 from ringwise.core.data.record import alarms
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import NotANumber, NumberOverflow, SequenceGap, TooManySessions
-from ringwise.core.operations.counters import increment_once
 
-NOW_MS = 1_000_000
 EVENTS = ["once", "lost", "again", "other", "incr", "take"]  # of a client that numbers its increments, and of others
-
-
-@dataclass
-class Replica:
-    """A node with its copy of one key; `known`: the operations in it, in the model."""
-
-    name: int
-    dots: DotSource = field(init=False)
-    state: bytes = b""
-    stamp: int = 0
-    known: frozenset[int] = frozenset()
-
-    def __post_init__(self) -> None:
-        self.dots = DotSource(bytes([self.name]) * 6, b"here")
-
-    def next_stamp(self) -> int:
-        self.stamp = max(self.stamp, versions.max_stamp(self.state)) + 1
-        return self.stamp
-
-    def set(self, value: bytes, expiry_ms: int = 0, tombstone: bool = False) -> None:
-        write = Write(value, expiry_ms=expiry_ms, tombstone=tombstone)
-        self.state = self.dots.write(self.state, write, self.next_stamp())
-
-    def incr(self, amount: int | str = 1, wall_ms: int = NOW_MS) -> bytes:
-        number = amount if isinstance(amount, int) else counters.decimal_of(amount.encode())
-        self.state = Increment(number).apply(self.dots, self.state, self.next_stamp(), wall_ms)
-        shown = self.value(wall_ms)
-        assert shown is not None
-        return shown
-
-    def once(self, amount: int, counter: int, session: bytes = b"s", wall_ms: int = NOW_MS) -> bytes | None:
-        change = Change(increment_once, amount, session, counter)
-        self.state = change.apply(self.dots, self.state, self.next_stamp(), wall_ms)
-        return self.value(wall_ms)
-
-    def expire(self, expiry_ms: int, wall_ms: int = NOW_MS) -> None:
-        self.state = Expire(expiry_ms).apply(self.dots, self.state, self.next_stamp(), wall_ms)
-
-    def value(self, wall_ms: int = NOW_MS) -> bytes | None:
-        return versions.value_of(self.state, wall_ms)
-
-    def merge(self, state: bytes) -> None:
-        self.state = versions.merge(self.state, state)
-
-
-def replicas(count: int = 3) -> list[Replica]:
-    return [Replica(name + 1) for name in range(count)]
-
-
-def meet(*nodes: Replica) -> None:
-    for a in nodes:
-        for b in nodes:
-            a.merge(b.state)
-
-
-def merge_keeps_its_laws(*states: bytes) -> None:
-    """Commutative, associative, idempotent, and one encoding for one state."""
-
-    def merge(x: bytes, y: bytes) -> bytes:
-        return record.encoded(versions.merge(x, y))
-
-    for x, y, z in permutations(states):
-        assert merge(x, y) == merge(y, x)
-        assert merge(merge(x, y), z) == merge(x, merge(y, z))
-        assert merge(x, merge(x, y)) == merge(x, y)
-        assert record.encode(record.decode(merge(x, y))) == merge(x, y)
 
 
 # -- the law

@@ -7,7 +7,7 @@ from itertools import product
 from hypothesis import given
 from hypothesis import strategies as st
 from tests.core.forms import ALWAYS, NEVER, opening
-from tests.core.test_versions import INCARNATION, NODE, compact, dots_of, expand, plain
+from tests.core.plain_dots import INCARNATION, NODE, compact, dots_of, expand, plain
 
 from ringwise.core.data import collection_sync, deltas
 from ringwise.core.data import indexed_collection as rows

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.core.cluster import Cluster, Heard
-from tests.core.test_node import error
+from tests.core.outcomes import error
 
 from ringwise.core.consistency import QUORUM
 from ringwise.core.coordinator.scan import Page

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 from tests.core.cluster import Heard
 from tests.core.moves import FORGETFUL, KEY, NEW, OLD, SLOT, Moves
-from tests.core.test_replace import FAST
+from tests.core.replacing import FAST
 
 from ringwise.core.cluster import bucket_rules
 from ringwise.core.consistency import ALL, LINEARIZABLE, LOCAL_QUORUM, QUORUM, Level

@@ -5,8 +5,9 @@ from __future__ import annotations
 import msgspec
 import pytest
 from tests.core.cluster import Cluster, Heard
-from tests.core.test_hints import isolate, rejoin, rows_of_hints, settle
-from tests.core.test_node import error, value
+from tests.core.outages import isolate, rejoin, rows_of_hints, settle
+from tests.core.outcomes import error, value
+from tests.core.roles import parts
 
 from ringwise.core.cluster.ring import Ring, slot_of, successors
 from ringwise.core.config import NodeConfig
@@ -19,14 +20,6 @@ from ringwise.core.node import Node
 from ringwise.core.peers import messages
 
 ROW = BucketIncarnation(0, 1).row_key(b"k")
-
-
-def parts(cluster: Cluster) -> tuple[list[Node], list[Node]]:
-    """The owners of `k` in order of preference, and the other nodes in the order in which they are fallback nodes."""
-    node = cluster.nodes[0]
-    owners = node.topology.owners[slot_of(b"k")]
-    order = node.fallbacks.order(node.topology.sets[node.topology.owner_set[slot_of(b"k")]])
-    return [cluster.by_id[owner] for owner in owners], [cluster.by_id[other] for other in order]
 
 
 def held(cluster: Cluster, node: Node) -> bytes:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from tests.core.buckets import create, view
 from tests.core.cluster import Heard
 from tests.core.moves import FORGETFUL, KEY, NEW, OLD, SLOT, Moves
-from tests.core.test_bucket_rules import create, view
-from tests.core.test_replace import lose
+from tests.core.replacing import lose
 
 from ringwise.core.cluster.bucket_rules import Settings
 from ringwise.core.consistency import LINEARIZABLE, STRONG

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 from tests.core.cluster import Cluster, Heard
-from tests.core.test_fallbacks import parts
-from tests.core.test_node import error, value
+from tests.core.outcomes import error, value
+from tests.core.roles import parts
 
 from ringwise.core.cluster.document_changes import make_table
 from ringwise.core.cluster.paxos_messages import Learn

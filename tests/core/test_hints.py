@@ -7,7 +7,8 @@ from itertools import pairwise
 
 import pytest
 from tests.core.cluster import Cluster, Heard
-from tests.core.test_node import error
+from tests.core.outages import LIVE, ROW, TICK_MS, isolate, rejoin, rows_of_hints, settle
+from tests.core.outcomes import error
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.cluster.topology import Topology
@@ -17,43 +18,11 @@ from ringwise.core.coordinator.explain import Explanation
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import POSITION_BITS, BucketIncarnation
 from ringwise.core.errors import Failure, QuorumNotReached
-from ringwise.core.handoff.hints import BUCKET, FRAME_BYTES
+from ringwise.core.handoff.hints import FRAME_BYTES
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
 from ringwise.core.replica.store_interface import NamesCallback
-
-LIVE = BucketIncarnation(0, 1)
-ROW = LIVE.row_key(b"k")
-TICK_MS = 10.0
-
-
-def isolate(cluster: Cluster, node: Node) -> None:
-    for other in cluster.nodes:
-        if other is not node:
-            cluster.cut(node, other)
-
-
-def rejoin(cluster: Cluster, node: Node) -> None:
-    for other in cluster.nodes:
-        if other is not node:
-            cluster.connect(node, other)
-            cluster.connect(other, node)
-
-
-def settle(cluster: Cluster) -> None:
-    """Ticks until nobody has a hint that can be handed over."""
-    for _ in range(400):
-        cluster.pass_time(TICK_MS)
-        if not any(node.hints.waiting or not node.hints.ready for node in cluster.nodes):
-            cluster.run()
-            return
-    raise AssertionError([node.hints.waiting for node in cluster.nodes])
-
-
-def rows_of_hints(cluster: Cluster, number: int) -> list[bytes]:
-    records = cluster.stores[number].records
-    return [rkey for rkey, record in records.items() if rkey.startswith(BUCKET.prefix) and record]
 
 
 def test_a_write_that_an_owner_missed_is_handed_over_when_it_is_back() -> None:

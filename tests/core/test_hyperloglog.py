@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.core.changes import AddElements, AddMembers, Change, Increment
-from tests.core.test_counter import NOW_MS, Replica, meet, merge_keeps_its_laws, replicas
+from tests.core.replicas import NOW_MS, Replica, meet, merge_keeps_its_laws, replicas
 
 from ringwise.core.data import hyperloglog, record, versions
 from ringwise.core.data.collection_json import ESTIMATE_TYPE

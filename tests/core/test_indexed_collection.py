@@ -24,8 +24,8 @@ from tests.core.changes import (
     StoreMembers,
 )
 from tests.core.forms import ALWAYS, NEVER, opening
-from tests.core.test_counter import NOW_MS, Replica, replicas
-from tests.core.test_or_map import MEGABYTE, change
+from tests.core.map_changes import MEGABYTE, change
+from tests.core.replicas import NOW_MS, Replica, replicas
 
 from ringwise.core.data import collection_sync, deltas, record, versions
 from ringwise.core.data import counter as counters

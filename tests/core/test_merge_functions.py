@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 import pytest
+from tests.core.buckets import changed, create, document, get, put, view
 from tests.core.cluster import Cluster, Heard
-from tests.core.test_bucket_rules import changed, create, document, get, put, view
-from tests.core.test_node import value
+from tests.core.outcomes import value
 
 from ringwise.core.cluster import bucket_rules as buckets
 from ringwise.core.cluster.bucket_rules import Settings

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from tests.core.cluster import Cluster, Heard
-from tests.core.test_hints import isolate, rejoin, settle
+from tests.core.outages import isolate, rejoin, settle
 
 from ringwise.core.consistency import ALL, QUORUM, Level
 from ringwise.core.data import indexed_collection, versions

@@ -14,8 +14,8 @@ import pytest
 from msgspec import structs
 from tests.core.cluster import Heard
 from tests.core.moves import FORGETFUL, KEY, NEW, OLD, SLOT, Moves
+from tests.sim.move_faults import earlier_owner_counts_alone, new_owner_counts_alone, read_before_it_is_copied
 from tests.sim.planted import Patch
-from tests.sim.test_move_faults import earlier_owner_counts_alone, new_owner_counts_alone, read_before_it_is_copied
 
 from ringwise.core.cluster import slot_moves
 from ringwise.core.cluster.document import PreferenceList

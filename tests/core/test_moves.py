@@ -2,47 +2,18 @@
 
 from __future__ import annotations
 
-import msgspec
 import pytest
 from tests.core.cluster import Cluster, Heard
+from tests.core.growing import add, settle
 from tests.core.moves import FORGETFUL, KEY, NEW, SLOT, Moves
-from tests.core.test_replace import FAST, LIVE, write
+from tests.core.replacing import FAST, LIVE, write
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import ALL, QUORUM, STRONG
 from ringwise.core.data.keys import POSITION_BITS
-from ringwise.core.node import Node
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import ReadReply
 from ringwise.core.replica.store_interface import NamesCallback
-
-
-def add(cluster: Cluster, name: str = "") -> Node:
-    number = len(cluster.nodes)
-    old = cluster.nodes[0].member
-    member = msgspec.structs.replace(old, name=name, id=bytes([50 + number]) * 6, peer_port=9400 + number)
-    node = cluster.start_empty(number, member)
-    cluster.ask_to_join(node, cluster.nodes[0])
-    assert node.topology.epoch
-    return node
-
-
-def settle(cluster: Cluster, ticks: int = 5000) -> int:
-    for tick in range(ticks):
-        cluster.pass_time(10)
-        for store in cluster.stores:
-            store.sync()
-        documents = [node.topology.document for node in cluster.nodes]
-        if all(document is not None and not document.settled for document in documents) and all(
-            node.surplus_copies.is_quiescent and node.hints.is_quiescent for node in cluster.nodes if not node.replaced
-        ):
-            return tick
-    raise AssertionError(
-        [
-            (n.name, n.topology.epoch, n.bootstrap.donors, n.surplus_copies.is_quiescent, n.hints.is_quiescent)
-            for n in cluster.nodes
-        ]
-    )
 
 
 def check(cluster: Cluster, count: int, value: bytes = b"v") -> None:

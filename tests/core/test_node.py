@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from tests.core.cluster import Cluster, Heard
+from tests.core.outcomes import R3, W3, error, value
 
 from ringwise.core.cluster.paxos_messages import EpochReport
 from ringwise.core.cluster.ring import slot_of
@@ -13,7 +14,6 @@ from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import (
-    Failure,
     NotReady,
     Overloaded,
     QuorumNotReached,
@@ -25,20 +25,6 @@ from ringwise.core.errors import (
 from ringwise.core.hybrid_clock import stamp_at
 
 W1 = Level.parse(b"w=1")
-W3 = Level.parse(b"w=3")
-R3 = Level.parse(b"r=3")
-
-
-def value(heard: Heard, index: int, wall_ms: int = 1_700_000_000_000) -> bytes | None:
-    kind, record = heard.outcomes[index]
-    assert kind == "found" and isinstance(record, bytes)
-    return versions.value_of(record, wall_ms)
-
-
-def error(heard: Heard, index: int) -> Failure:
-    kind, failure = heard.outcomes[index]
-    assert kind == "failed" and isinstance(failure, Failure)
-    return failure
 
 
 def row(key: bytes) -> bytes:

@@ -27,7 +27,8 @@ from tests.core.changes import (
     without_origins,
 )
 from tests.core.forms import both_forms as both_forms
-from tests.core.test_counter import NOW_MS, Replica, meet, merge_keeps_its_laws, replicas
+from tests.core.map_changes import MEGABYTE, change
+from tests.core.replicas import NOW_MS, Replica, meet, merge_keeps_its_laws, replicas
 
 from ringwise.core.data import counter as counters
 from ringwise.core.data import or_map as maps
@@ -46,12 +47,7 @@ from ringwise.core.operations.draft import GT, LT, NX, XX
 from ringwise.core.operations.strings import delete
 from ringwise.core.operations.table import OPERATIONS
 
-MEGABYTE = 1 << 20
 NAMES = (b"f", b"g", b"h")
-
-
-def change(node: Replica, what: Change, wall_ms: int = NOW_MS) -> None:
-    node.state = what.apply(node.dots, node.state, node.next_stamp(), wall_ms)
 
 
 class Hash:

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.core.changes import AddMembers, Change, RemoveMembers, StoreMembers
 from tests.core.forms import both_forms as both_forms
-from tests.core.test_counter import NOW_MS, Replica, meet, merge_keeps_its_laws, replicas
+from tests.core.replicas import NOW_MS, Replica, meet, merge_keeps_its_laws, replicas
 
 from ringwise.core.data import dots, record, versions
 from ringwise.core.data.collection_json import SET_TYPE

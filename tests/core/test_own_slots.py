@@ -5,12 +5,12 @@ from __future__ import annotations
 from itertools import combinations, cycle
 
 import pytest
+from tests.core.buckets import changed, create, document, flush, get, names, put, view
 from tests.core.cluster import Cluster, Heard
-from tests.core.test_bucket_rules import changed, create, document, flush, get, names, put, view
-from tests.core.test_hints import isolate, rejoin
-from tests.core.test_moves import add, settle
-from tests.core.test_node import value
-from tests.core.test_replace import FAST, lose
+from tests.core.growing import add, settle
+from tests.core.outages import isolate, rejoin
+from tests.core.outcomes import value
+from tests.core.replacing import FAST, lose
 
 from ringwise.core.cluster import bucket_rules as buckets
 from ringwise.core.cluster.bucket_rules import Settings

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.core.test_paxos import add_bucket, cluster_of, document_is_safe, member
+from tests.core.agreement import add_bucket, cluster_of, document_is_safe, member
 
 from ringwise.core.cluster.bucket_rules import Settings, create, drop
 from ringwise.core.cluster.document import Document, Member, NodeId

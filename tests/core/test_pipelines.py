@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from tests.core.cluster import Cluster, Heard
-from tests.core.test_coordination import parts
-from tests.core.test_node import value
+from tests.core.key_owners import parts
+from tests.core.outcomes import value
 
 from ringwise.core.consistency import QUORUM
 

@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 from tests.core.cluster import Cluster, Heard
-from tests.core.test_hints import isolate, rejoin, settle
-from tests.core.test_node import error
+from tests.core.outages import isolate, rejoin, settle
+from tests.core.outcomes import error
+from tests.core.replacing import FAST, LIVE, lose, write
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.cluster.topology import Topology
@@ -23,28 +24,6 @@ from ringwise.core.peers.messages import decode
 from ringwise.core.topology_requests import LostMember
 from ringwise.server.cluster_map import ClusterMap
 from ringwise.wire.frame import FrameReader
-
-LIVE = BucketIncarnation(0, 1)
-FAST = NodeConfig(repair_interval_ms=0, step_pause_ms=0)
-
-
-def lose(cluster: Cluster, asked: Node, name: str) -> LostMember | Failure:
-    told: list[LostMember | Failure] = []
-    asked.replace(name, told.append)
-    for _ in range(20):
-        cluster.run()
-        if told:
-            return told[0]
-        cluster.pass_time(10)
-    raise AssertionError("no answer")
-
-
-def write(cluster: Cluster, node: Node, count: int, value: bytes = b"v") -> None:
-    heard = Heard()
-    for i in range(count):
-        node.put(b"key-%d" % i, value, QUORUM, heard, i)
-    cluster.run()
-    assert {outcome for outcome, _ in heard.outcomes.values()} == {"stored"}
 
 
 def empty_third(cluster: Cluster) -> tuple[Node, Node]:

@@ -8,9 +8,9 @@ from itertools import permutations
 import msgspec
 import pytest
 from tests.core.cluster import Cluster, Heard, member_of
-from tests.core.test_collector import ROW, cluster_of, first_of, gone, held, idle, set_and_delete, until
-from tests.core.test_fallbacks import parts
-from tests.core.test_hints import isolate, rejoin
+from tests.core.deletions import ROW, cluster_of, first_of, gone, held, idle, set_and_delete, until
+from tests.core.outages import isolate, rejoin
+from tests.core.roles import parts
 
 from ringwise.core.cluster.bucket_rules import Settings, create, flush_all
 from ringwise.core.cluster.document import BucketRules, Document

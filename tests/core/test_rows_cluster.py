@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 from tests.core.cluster import Cluster, Heard
-from tests.core.test_fallbacks import parts
-from tests.core.test_hints import isolate, rejoin, settle
+from tests.core.outages import isolate, rejoin, settle
+from tests.core.roles import parts
 
 from ringwise.core.consistency import QUORUM, STRONG, Level
 from ringwise.core.coordinator.explain import Explanation

@@ -3,7 +3,7 @@
 import pytest
 from tests.core.cluster import Heard
 from tests.core.moves import FORGETFUL, KEY, NEW, OLD
-from tests.core.test_datacenters import THREE, World
+from tests.core.world import THREE, World
 
 from ringwise.core.consistency import ALL, LOCAL_QUORUM
 

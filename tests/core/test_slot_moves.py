@@ -10,7 +10,7 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tests.core.test_topology import formed, joined, member
+from tests.core.documents import formed, joined, member
 
 from ringwise.core.cluster import slot_moves
 from ringwise.core.cluster.bucket_rules import Settings, change

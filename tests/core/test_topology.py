@@ -5,6 +5,7 @@ from itertools import pairwise
 
 import msgspec
 import pytest
+from tests.core.documents import CLUSTER, cluster, formed, joined, member
 
 from ringwise.core.cluster.document import (
     FORMAT,
@@ -27,30 +28,6 @@ from ringwise.core.cluster.document_changes import (
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.slot_moves import declare_lost
 from ringwise.core.cluster.topology import Topology
-
-CLUSTER = b"c" * 16
-
-
-def member(number: int, rack: str = "") -> Member:
-    return Member(f"n{number}", b"node-%d" % number, f"10.0.0.{number}", 9379, 7379, 8379, rack=rack)
-
-
-def joined(document: Document, newcomer: Member) -> Document:
-    result = join(document, newcomer)
-    assert result is not None
-    return result
-
-
-@cache
-def cluster(count: int) -> Document:
-    return first_document(CLUSTER, member(1)) if count == 1 else joined(cluster(count - 1), member(count))
-
-
-@cache
-def formed(count: int) -> Document:
-    document = form(cluster(count))
-    assert document is not None
-    return document
 
 
 def test_the_founder_owns_everything_and_is_its_own_voter() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 from tests.core.cluster import Cluster, Heard
-from tests.core.test_node import error, value
+from tests.core.outcomes import error, value
 
 from ringwise.core.cluster import document_changes
 from ringwise.core.cluster.document import BucketRules, Document

@@ -9,6 +9,7 @@ from itertools import product
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.core.plain_dots import INCARNATION, NEVER, NODE, compact, dots_of, expand, plain
 from xxhash import xxh32_digest
 
 from ringwise.core.data import versions
@@ -19,8 +20,6 @@ from ringwise.core.data.record import COUNTER_MAX, FORM_AT, PLAIN, Record, Sibli
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import BadContext, RecordDamaged
 
-NODE, INCARNATION = b"\1" * 6, b"\1" * 4
-NEVER = 0
 NOW_MS = 1_000_000
 
 # Actors of zeros and ones: prefixes then also turn up across the borders of entries, where they mean nothing.
@@ -28,11 +27,6 @@ tails = st.binary(min_size=6, max_size=6).map(lambda raw: bytes(byte & 1 for byt
 own_actors = tails.map(lambda tail: NODE + INCARNATION + tail)
 any_actors = own_actors | st.binary(min_size=16, max_size=16).map(lambda raw: bytes(byte & 1 for byte in raw))
 counters = st.integers(1, 3) | st.sampled_from([255, 256, COUNTER_MAX - 1, COUNTER_MAX])
-
-
-def plain(context: dict[bytes, int], actor: bytes, stamp: int = 5, value: bytes = b"old") -> bytes:
-    one = Sibling(actor, context[actor], stamp, NEVER, 0, "", False, value)
-    return encode(Record(sorted(context.items()), [], [one]))
 
 
 @st.composite
@@ -156,22 +150,6 @@ def test_the_256th_actor_makes_a_record_general_and_nothing_is_lost() -> None:
 # --- merge on any states, against sets of dots
 
 
-def expand(state: Record) -> set[tuple[bytes, int]]:
-    """The obvious form of a context: every dot by itself."""
-    return {(actor, n) for actor, counter in state.vector for n in range(1, counter + 1)} | set(state.cloud)
-
-
-def compact(seen: set[tuple[bytes, int]]) -> tuple[list[tuple[bytes, int]], list[tuple[bytes, int]]]:
-    vector: dict[bytes, int] = {}
-    for actor, _ in seen:
-        reached = 0
-        while (actor, reached + 1) in seen:
-            reached += 1
-        vector[actor] = reached
-    context = sorted((actor, counter) for actor, counter in vector.items() if counter)
-    return context, sorted((actor, counter) for actor, counter in seen if counter > vector[actor])
-
-
 @st.composite
 def states(draw: st.DrawFn, contents: int = 1) -> bytes:
     """Any record over two actors; a dot has the same content everywhere unless `contents` allows more."""
@@ -207,10 +185,6 @@ def test_merge_is_what_sets_of_dots_say(a: bytes, b: bytes) -> None:
     assert versions.merge(a, b) == slow_merge(a, b)
     assert versions.covers(a, b) == (slow_merge(a, b) == a)
     assert alarms["dot_collision"] == before
-
-
-def dots_of(context: Context) -> set[tuple[bytes, int]]:
-    return {(actor, n) for actor, counter in context.vector for n in range(1, counter + 1)} | set(context.cloud)
 
 
 @given(states(), states())

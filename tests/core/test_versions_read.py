@@ -18,8 +18,8 @@ from tests.core.changes import (
     SetScores,
 )
 from tests.core.forms import ALWAYS, NEVER, opening
-from tests.core.test_counter import NOW_MS, replicas
-from tests.core.test_or_map import MEGABYTE, change
+from tests.core.map_changes import MEGABYTE, change
+from tests.core.replicas import NOW_MS, replicas
 
 from ringwise.core.data import collection_sync, deltas, versions
 from ringwise.core.data import indexed_collection as rows

@@ -3,8 +3,9 @@
 from dataclasses import replace
 
 import pytest
+from tests.runtime.http_server import GET, PUT, run
 
-from .test_http import GET, LIMITS, PUT, run
+from ringwise.runtime.http import LIMITS
 
 BATCH = b"POST /api/v1/batch/put HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
 

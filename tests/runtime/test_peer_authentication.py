@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from tests.runtime.certificates import certificates, directory
+from tests.runtime.introductions import introduce
 
 from ringwise.core.status_conditions import Conditions
 from ringwise.runtime.peer_authentication import Authenticator, NotAMember, PasswordAuthenticator
@@ -17,16 +18,6 @@ from ringwise.runtime.settings import StartError
 from ringwise.runtime.tls import Certificates, TlsAuthenticator
 
 KEY, OTHER = b"k" * 32, b"o" * 32
-
-
-def introduce(dialler: Authenticator, acceptor: Authenticator, size: int = 10_000) -> None:
-    """Carries bytes between two ends, `size` at a time, until neither has more to send."""
-    while there := dialler.data_to_send():
-        for at in range(0, len(there), size):
-            acceptor.receive(there[at : at + size])
-        back = acceptor.data_to_send()
-        for at in range(0, len(back), size):
-            dialler.receive(back[at : at + size])
 
 
 def proofs(dials: list[bytes], accepts: list[bytes]) -> tuple[PasswordAuthenticator, PasswordAuthenticator]:

@@ -1,38 +1,19 @@
 """New certificate files replace the old ones, and add nothing to them."""
 
 import os
-import shutil
 import ssl
 
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import rsa
-from tests.runtime.certificates import certificates, directory
-from tests.runtime.test_peer_authentication import introduce
+from tests.runtime.certificates import certificates
+from tests.runtime.introductions import introduce
+from tests.runtime.renewal import files_of, renew_with_rsa, trust
 
-from ringwise.cli.authority import make_certificate
 from ringwise.core.status_conditions import Conditions
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.peer_authentication import NotAMember
 from ringwise.runtime.tls import Certificates, TlsAuthenticator
-
-
-def trust(file, *authorities):
-    file.with_suffix(".new").write_bytes(b"".join((directory(each) / "ca.pem").read_bytes() for each in authorities))
-    file.with_suffix(".new").replace(file)
-
-
-def files_of(authority, path):
-    """The files of a node of this authority that trusts both."""
-    shutil.copytree(directory(authority), path)
-    trust(path / "trusted.pem", "ours", "theirs")
-    return path / "node.pem", path / "node-key.pem", path / "trusted.pem"
-
-
-def renew_with_rsa(path, monkeypatch):
-    with monkeypatch.context() as patch:
-        patch.setattr("ringwise.cli.authority.ec.generate_private_key", lambda _: rsa.generate_private_key(65537, 2048))
-        make_certificate(path, "node", ["127.0.0.1"])
 
 
 @pytest.mark.parametrize("keeps_time", [False, True])

@@ -25,9 +25,7 @@ from typing import Self
 
 import hiredis
 from tests.cluster.conftest import Cluster
-from tests.server.fake import request
-from tests.server.map_commands import random_unordered_hash_command, random_unordered_sorted_command
-from tests.server.test_differential import (
+from tests.server.differential import (
     KEYS,
     NUMBERS,
     ON_PURPOSE,
@@ -35,6 +33,8 @@ from tests.server.test_differential import (
     random_batch,
     random_command,
 )
+from tests.server.fake import request
+from tests.server.map_commands import random_unordered_hash_command, random_unordered_sorted_command
 
 Arguments = list[bytes]
 

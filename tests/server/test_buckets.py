@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from tests.server.fake import FakeNode, request
-from tests.server.test_commands import Client
+from tests.server.redis_client import Client
 
 from ringwise.core.cluster.bucket_rules import NAMED_MAX
 

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-import hiredis
 import pytest
 from tests.server.fake import MEMBERS, Connection, FakeNode, request
+from tests.server.redis_client import Client
 
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import ONE
@@ -14,26 +12,6 @@ from ringwise.core.data.causal_context import Context
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import QuorumNotReached, UnknownOutcome
 from ringwise.server.commands.table import TABLE
-
-
-class Client:
-    """Commands as words, replies as Python values; RESP3 unless told."""
-
-    def __init__(self, node: FakeNode | None = None, protocol: int = 3) -> None:
-        self.node = node or FakeNode()
-        self.connection = Connection(self.node)
-        if protocol == 3:
-            self.connection.run("HELLO", "3")
-
-    def __call__(self, line: str, *more: bytes | str) -> Any:
-        return self.parse(self.connection.run(*line.split(), *more))
-
-    def parse(self, data: bytes) -> Any:
-        reader = hiredis.Reader(replyError=str)  # type: ignore[arg-type]  # an error is just its text
-        reader.feed(data)
-        reply = reader.gets()
-        assert reader.gets() is False
-        return reply
 
 
 def concurrent(node: FakeNode, key: bytes, *values: bytes) -> None:

@@ -8,9 +8,7 @@ from __future__ import annotations
 from hashlib import sha1
 
 import pytest
-from tests.server.fake import FakeNode
-from tests.server.test_commands import Client
-from tests.server.test_differential import (
+from tests.server.differential import (
     ADD,
     ADD_TO_PRESENT,
     EXTEND_LOCK,
@@ -20,6 +18,8 @@ from tests.server.test_differential import (
     RENEW,
     REPLACE,
 )
+from tests.server.fake import FakeNode
+from tests.server.redis_client import Client
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from tests.server.differential import RealRedis
+from tests.server.differential import redis as redis_fixture
 from tests.server.fake import Connection, FakeNode, request
-from tests.server.test_differential import RealRedis
-from tests.server.test_differential import redis as redis_fixture
 
 from ringwise.core.errors import QuorumNotReached, UnknownOutcome
 

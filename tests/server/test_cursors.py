@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from tests.server.test_commands import Client
-from tests.server.test_http import Http, told
+from tests.server.http_client import Http, told
+from tests.server.redis_client import Client
 
 from ringwise.server.pages import PAGES_MAX
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 from tests.server.compare_replies import DIFFERENCES, Difference, Peer, Step, compare, explained, split_replies
+from tests.server.differential import redis as redis_fixture
 from tests.server.fake import Connection, FakeNode, request
-from tests.server.test_differential import redis as redis_fixture
 
 redis = redis_fixture
 

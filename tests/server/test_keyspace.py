@@ -7,10 +7,10 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
+from tests.server.differential import RealRedis
+from tests.server.differential import redis as redis
 from tests.server.fake import FakeNode, request
-from tests.server.test_commands import Client
-from tests.server.test_differential import RealRedis
-from tests.server.test_differential import redis as redis
+from tests.server.redis_client import Client
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.errors import QuorumNotReached

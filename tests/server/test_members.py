@@ -6,9 +6,9 @@ from typing import Any
 
 import hiredis
 from tests.server.fake import Connection, FakeNode, formed_topology
+from tests.server.member_plans import advance, plan_all
 
-from ringwise.core.cluster.placement import plan
-from ringwise.core.cluster.slot_moves import end_copying, plan_moves, start_copying
+from ringwise.core.cluster.slot_moves import end_copying, start_copying
 
 
 def run(node: FakeNode, *arguments: str) -> Any:
@@ -17,16 +17,6 @@ def run(node: FakeNode, *arguments: str) -> Any:
     reader = hiredis.Reader()
     reader.feed(connection.run("RW.MEMBERS", *arguments))
     return reader.gets()
-
-
-def advance(node: FakeNode, *changes: Any) -> None:
-    for change in changes:
-        node.change_buckets(change, lambda _: None)
-
-
-def plan_all(document: Any) -> Any:
-    members = [member for member in document.members if member.weight]
-    return plan_moves(document, plan(members, document.replicas, document.owners()))
 
 
 def test_without_arguments_it_names_the_addresses() -> None:

@@ -7,8 +7,8 @@ from pathlib import Path
 import hiredis
 import pytest
 from tests.server.compare_replies import Peer
+from tests.server.differential import redis as redis_fixture
 from tests.server.fake import Connection, FakeNode
-from tests.server.test_differential import redis as redis_fixture
 
 from ringwise.server.commands.table import TABLE
 from ringwise.server.redis_commands import REDIS_COMMANDS

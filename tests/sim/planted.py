@@ -38,3 +38,13 @@ def expect_caught(
         if failed & checks:
             return
     pytest.fail(f"not found in {seeds} seeds; other violations: {sorted(failed) or 'none'}")
+
+
+def planting_test(faults: list[Fault]) -> Callable[[Fault, Patch], None]:
+    """A test that every fault fits the code. Renamed functions show up in it at once, and not after minutes of histories."""
+
+    @pytest.mark.parametrize("fault", faults, ids=lambda fault: fault[0].__name__)
+    def test(fault: Fault, monkeypatch: Patch) -> None:
+        fault[0](monkeypatch)
+
+    return test

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 from msgspec import structs
-from tests.sim.planted import Fault, Patch, expect_caught, replace_operation
-from tests.sim.test_faults import ADDING, ADDING_MEMBERS, FIELDS, KILLS, NETWORK, SCORED
+from tests.sim.planted import Fault, Patch, expect_caught, planting_test, replace_operation
+from tests.sim.scenarios import ADDING, ADDING_MEMBERS, FIELDS, KILLS, NETWORK, SCORED
 
 from ringwise.core.data import indexed_collection as rows
 from ringwise.core.data import versions
@@ -21,8 +21,6 @@ from ringwise.core.operations.sets import set_add
 from ringwise.sim.scenario import LONG_TURN_MS, MIXES, Scenario
 from ringwise.sim.simulator import run
 from ringwise.storage.replay import Replay
-
-pytestmark = pytest.mark.long
 
 FIRST = len(MIXES)  # the first seed in which all collections are indexed (simulator.run)
 
@@ -109,6 +107,7 @@ NAMES = [f"{fault.__name__}-{number}" for number, (fault, *_) in enumerate(FAULT
 
 
 @pytest.mark.parametrize(("fault", "scenario", "checks", "seeds"), FAULTS, ids=NAMES)
+@pytest.mark.long
 def test_a_deliberate_fault_is_caught(
     fault: Callable[[Patch], None], scenario: Scenario, checks: set[str], seeds: int, monkeypatch: Patch
 ) -> None:
@@ -119,7 +118,11 @@ def test_a_deliberate_fault_is_caught(
     "scenario",
     [MEMBERS, CROWDED, PARTITIONS, LOST_CHANGES, RESTARTS, *(replace(ADDING, mix=mix) for mix in (FIELDS, SCORED))],
 )
+@pytest.mark.long
 def test_the_scenarios_have_no_violation_without_the_faults(scenario: Scenario) -> None:
     for seed in (FIRST, FIRST + 1):
         assert run(seed, scenario).violations == []
     assert rows.INDEX_FROM_BYTES < rows.INDEX_FROM_BYTES_DEFAULT, "collections are indexed"
+
+
+test_a_fault_can_be_planted = planting_test(FAULTS)

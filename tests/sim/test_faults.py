@@ -10,7 +10,8 @@ from typing import Any
 
 import msgspec
 import pytest
-from tests.sim.planted import Fault, Patch, expect_caught, replace_operation
+from tests.sim.planted import Fault, Patch, expect_caught, planting_test, replace_operation
+from tests.sim.scenarios import ADDING, ADDING_MEMBERS, FIELDS, KILLS, NETWORK, SCORED, WRITES
 
 from ringwise.core import topology_requests
 from ringwise.core.cluster.bucket_catalog import Bucket
@@ -60,10 +61,6 @@ from ringwise.storage.purge import Purge
 from ringwise.storage.replay import Replay
 from ringwise.storage.store import Store
 
-pytestmark = pytest.mark.long
-
-KILLS = Scenario(faults=("crash", "crash all", "crash all after a reply", "crash while writing", "break", "partition"))
-WRITES = Mix(kinds=(("set", 3), ("inspect", 1)), levels=(("one", 1), ("quorum", 1)), stampede=0.5, keys=10)
 POWER = Scenario(power=True, work_ms=100.0, faults=("crash all after a reply",), mix=WRITES)
 LOST_TAILS = replace(POWER, faults=("crash after a send",), mix=replace(WRITES, kinds=(("set", 1),), keys=60))
 FORWARDS = Scenario(
@@ -74,7 +71,6 @@ DISORDER = Scenario(
     faults=("disorder",),
     mix=Mix(kinds=(("put", 1), ("inspect", 1))),
 )
-NETWORK = Scenario(faults=("partition", "one way", "break", "loss", "pause", "disorder"))
 SCANS = replace(
     NETWORK,
     nodes=4,
@@ -660,19 +656,9 @@ def bootstrap_from_one_donor(patch: Patch) -> None:
     patch.setattr(Bootstrap, "_has_enough", lambda self: any(donor.done for donor in self.donors.values()))
 
 
-ADDING = Scenario(
-    nodes=6,
-    work_ms=10.0,
-    network=Quality(20.0, 20.0),
-    mix=Mix(kinds=(("incr", 10), ("count", 1)), levels=(("quorum", 1),), counters=20),
-    faults=("crash", "break"),
-)
-ADDING_MEMBERS = Mix(kinds=(("add", 5), ("remove", 3), ("members", 3)), levels=(("quorum", 1),), sets=2)
 # Few keys, so that many changes of one come at once.
 ADDING_FIELDS = Mix(kinds=(("hincr", 6), ("fields", 2)), levels=(("quorum", 1),), hashes=12)
 ADDING_SCORES = Mix(kinds=(("zincr", 6), ("scores", 2)), levels=(("quorum", 1),), sorted_sets=14)
-FIELDS = Mix(kinds=(("hset", 5), ("hdel", 3), ("fields", 3)), levels=(("quorum", 1),), hashes=4)
-SCORED = Mix(kinds=(("zadd", 5), ("zrem", 3), ("scores", 3)), levels=(("quorum", 1),), sorted_sets=4)
 ESTIMATES = Mix(kinds=(("pfadd", 5), ("estimate", 3)), levels=(("quorum", 1),), estimates=4)
 FAULTS: list[Fault] = [
     (one_acknowledgement_too_few, NETWORK, {"stale", "lost", "shadowed", "blind"}, 4),
@@ -756,6 +742,7 @@ FAULTS: list[Fault] = [
 
 
 @pytest.mark.parametrize(("fault", "scenario", "checks", "seeds"), FAULTS, ids=[fault.__name__ for fault, *_ in FAULTS])
+@pytest.mark.long
 def test_a_deliberate_fault_is_caught(
     fault: Callable[[Patch], None], scenario: Scenario, checks: set[str], seeds: int, monkeypatch: Patch
 ) -> None:
@@ -763,17 +750,20 @@ def test_a_deliberate_fault_is_caught(
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3, 4])
+@pytest.mark.long
 def test_no_node_is_called_dead_for_a_pause(seed: int) -> None:
     """The scenario of the liveness faults has no violation without them."""
     assert run(seed, PAUSES).violations == []
 
 
+@pytest.mark.long
 def test_writes_under_way_are_no_difference() -> None:
     """The scenario of the fault has no violation without it."""
     for seed in (1, 2, 3, 4):
         assert run(seed, SLOW).violations == []
 
 
+@pytest.mark.long
 def test_a_scan_shows_all_keys_of_one_position(monkeypatch: Patch) -> None:
     """The scenario of the fault has no violation without it."""
     few_positions(monkeypatch)
@@ -782,13 +772,18 @@ def test_a_scan_shows_all_keys_of_one_position(monkeypatch: Patch) -> None:
 
 
 @pytest.mark.parametrize("mix", [ADDING_FIELDS, ADDING_SCORES, FIELDS, SCORED, ESTIMATES])
+@pytest.mark.long
 def test_hashes_and_sorted_sets_lose_nothing(mix: Mix) -> None:
     """The scenarios of these faults have no violation without them."""
     report = run(1, replace(ADDING, mix=mix))
     assert report.violations == [] and report.operations > 700
 
 
+@pytest.mark.long
 def test_a_lost_disk_loses_nothing() -> None:
     """The scenario of these faults has no violation without them."""
     for seed in (1, 2, 3, 4):
         assert run(seed, LOST_DISKS).violations == []
+
+
+test_a_fault_can_be_planted = planting_test(FAULTS)

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 from msgspec import structs
-from tests.sim.planted import Fault, Patch, expect_caught
-from tests.sim.test_faults import KILLS, NETWORK
+from tests.sim.planted import Fault, Patch, expect_caught, planting_test
+from tests.sim.scenarios import KILLS, NETWORK
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.coordinator.merge_functions import MergeFunctions
@@ -25,8 +25,6 @@ from ringwise.sim.history import EXPIRING
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import run
 from ringwise.sim.workload import POLICIES
-
-pytestmark = pytest.mark.long
 
 PARTITIONS = replace(NETWORK, mix=POLICIES)
 CRASHES = replace(KILLS, mix=POLICIES)
@@ -93,6 +91,7 @@ FAULTS: list[Fault] = [
 
 
 @pytest.mark.parametrize(("fault", "scenario", "checks", "seeds"), FAULTS, ids=[each[0].__name__ for each in FAULTS])
+@pytest.mark.long
 def test_a_deliberate_fault_is_caught(
     fault: Callable[[Patch], None], scenario: Scenario, checks: set[str], seeds: int, monkeypatch: Patch
 ) -> None:
@@ -100,6 +99,10 @@ def test_a_deliberate_fault_is_caught(
 
 
 @pytest.mark.parametrize("scenario", [PARTITIONS, CRASHES], ids=["partitions", "crashes"])
+@pytest.mark.long
 def test_the_scenarios_have_no_violation_without_the_faults(scenario: Scenario) -> None:
     for seed in range(3):
         assert run(seed, scenario).violations == []
+
+
+test_a_fault_can_be_planted = planting_test(FAULTS)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 import pytest
-from tests.sim.planted import Fault, Patch, expect_caught
+from tests.sim.planted import Fault, Patch, expect_caught, planting_test
 
 from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.data import versions
@@ -21,8 +21,6 @@ from ringwise.sim.network import Quality
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import Simulation, run
 from ringwise.sim.workload import DELETIONS, Mix
-
-pytestmark = pytest.mark.long
 
 COLLECTION = Scenario(
     nodes=5,
@@ -129,6 +127,7 @@ FAULTS: list[Fault] = [
 
 
 @pytest.mark.parametrize(("fault", "scenario", "checks", "seeds"), FAULTS, ids=[fault.__name__ for fault, *_ in FAULTS])
+@pytest.mark.long
 def test_a_deliberate_fault_is_caught(
     fault: Callable[[Patch], None], scenario: Scenario, checks: set[str], seeds: int, monkeypatch: Patch
 ) -> None:
@@ -136,12 +135,14 @@ def test_a_deliberate_fault_is_caught(
 
 
 @pytest.mark.parametrize("scenario", [COLLECTION, SLOW_NETWORK], ids=["usual", "slow"])
+@pytest.mark.long
 def test_no_deleted_value_comes_back(scenario: Scenario) -> None:
     """The scenarios of the faults have no violation without them."""
     for seed in (1, 2, 3):
         assert run(seed, scenario).violations == []
 
 
+@pytest.mark.long
 def test_empty_collections_are_removed_and_others_stay() -> None:
     """Most collections have one member or none, since there are many of them, and more removals than additions."""
     removed: set[bytes] = set()
@@ -155,3 +156,6 @@ def test_empty_collections_are_removed_and_others_stay() -> None:
         assert not report.violations and report.counts, str(report)
         removed |= {key[:1] for key, versions in simulation.cluster.witness.keys.items() if versions.collections}
     assert removed == {b"h", b"z", b"s"}
+
+
+test_a_fault_can_be_planted = planting_test(FAULTS)

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from tests.storage.fakes import BUCKET, row
+from tests.storage.flushing import flush
 
 from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.data.keys import POSITION_BITS, BucketIncarnation, key_of, position_of, storage_key
@@ -41,14 +42,6 @@ def reopen(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.M
 
     yield open_
     opened.pop().close()
-
-
-def flush(engine: Engine, records: dict[bytes, bytes], position: int, stamp: int = 0, slice_: int = 3) -> None:
-    writer = engine.flush()
-    pairs = sorted(records.items())
-    for at in range(0, len(pairs), slice_):
-        writer.add(pairs[at : at + slice_])
-    writer.finish(position, stamp)
 
 
 def now_and_reopened(engine: Engine, reopen: Open) -> Iterator[Engine]:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from tests.storage.fakes import ManualWorker, MemoryDisk, chunk, record
-from tests.storage.test_engine import flush
+from tests.storage.flushing import flush
 
 from ringwise.core.cluster.document import BucketRules
 from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END, slot_of

@@ -10,7 +10,8 @@ import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
-from tests.storage.fakes import BUCKET, ManualWorker, StoreMachine, chunk, record, row
+from tests.storage.fakes import BUCKET, ManualWorker, chunk, record, row
+from tests.storage.machine import SMALL, Machine
 
 from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS, slot_of
 from ringwise.core.data.keys import POSITION_BITS, key_of, position_of, storage_key
@@ -18,46 +19,6 @@ from ringwise.sim.engine import ModelEngine, ModelWriter
 from ringwise.storage.errors import ReadFailed, WritingEnded
 from ringwise.storage.reclaim import CALM_MS
 from ringwise.storage.store import RETRY_MS, Store, StoreConfig, _record_count
-
-SMALL = StoreConfig(sync_mode="batch", memtable_bytes=1, cache_bytes=3_000, segment_bytes=2_000, cold_queue_max=4)
-
-
-class Machine(StoreMachine):
-    """Its records have numbers."""
-
-    def __init__(self, config: StoreConfig = SMALL, early: Callable[[], float] = lambda: 0.0) -> None:
-        super().__init__(config, early)
-        self.records: dict[int, bytes] = {}  # the last written ones
-
-    def write(self, number: int, value: bytes) -> bytes:
-        old = self.records.get(number, b"")
-        new = self.records[number] = record(value, old)
-        self.replace(*row(number), old, new)
-        return new
-
-    def remove(self, number: int) -> None:
-        """As tombstone collection does."""
-        self.replace(*row(number), self.records.pop(number, b""), b"")
-
-    @property
-    def cached_records(self) -> int:
-        return sum(map(len, self.store._cache._shards))
-
-    def find(self, number: int) -> bytes | None:
-        return self.store.find(*row(number))
-
-    def load(self, number: int, then: Callable[[], None]) -> bool:
-        return self.store.load(*row(number), then)
-
-    def flush(self) -> None:
-        """Flush the memtable into the engine and the cache."""
-        while self.store.background(100.0) or self.worker.jobs:
-            self.worker.drain()
-
-    def flush_and_forget(self) -> None:
-        """Flush, and restart, so that no record is in memory."""
-        self.flush()
-        self.open()
 
 
 @pytest.fixture

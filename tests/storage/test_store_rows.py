@@ -6,7 +6,7 @@ import pytest
 from tests.core.changes import AddMembers, RemoveMembers
 from tests.core.cluster import Cluster, Heard
 from tests.storage.fakes import BUCKET, ManualWorker, row
-from tests.storage.test_store import Machine
+from tests.storage.machine import Machine
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import ONE

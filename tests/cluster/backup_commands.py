@@ -1,0 +1,30 @@
+"""Starts clusters and runs commands, for the tests of backup and restore."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from click.testing import CliRunner
+from tests.cluster.conftest import Cluster
+
+from ringwise.cli import cli
+
+
+def ringwise(*arguments: object, code: int = 0) -> str:
+    """In this process, which saves the start of Python."""
+    result = CliRunner().invoke(cli, list(map(str, arguments)))
+    text = result.output + (str(result.exception) if result.exit_code == 1 else "")
+    assert result.exit_code == code, text
+    return text
+
+
+@contextmanager
+def running(directory: Path, nodes: int) -> Iterator[Cluster]:
+    cluster = Cluster(directory, nodes=nodes)
+    try:
+        cluster.start()
+        yield cluster
+    finally:
+        cluster.abandon()

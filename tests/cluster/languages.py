@@ -1,0 +1,37 @@
+"""Installs the Redis clients of other languages."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+CLIENTS = Path(__file__).parent.parent / "clients"
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "ringwise-tests"
+INSTALL_TIMEOUT_S = 240
+
+
+def install(language: str, tool: str, *commands: list[str]) -> Path:
+    """A copy of the language's folder, with everything it needs beside it."""
+    if shutil.which(tool) is None:
+        pytest.skip(f"{tool} is not on this machine")
+    folder = CACHE / language
+    shutil.copytree(CLIENTS / language, folder, dirs_exist_ok=True)
+    for command in commands:
+        try:
+            done = subprocess.run(
+                command, cwd=folder, capture_output=True, text=True, timeout=INSTALL_TIMEOUT_S, check=False
+            )
+        except subprocess.TimeoutExpired:
+            pytest.fail(f"{' '.join(command)} did not end within {INSTALL_TIMEOUT_S} s")
+        if done.returncode:
+            pytest.fail(f"{' '.join(command)}: {(done.stderr or done.stdout).strip()[-500:]}")
+    return folder
+
+
+def node_folder() -> Path:
+    npm = ["npm", "install", "--no-package-lock", "--no-audit", "--no-fund", "--loglevel=error"]
+    return install("node", "npm", npm)

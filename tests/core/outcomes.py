@@ -1,0 +1,26 @@
+"""Levels of operations, and their values and errors."""
+
+from __future__ import annotations
+
+from tests.core.cluster import Heard
+
+from ringwise.core.consistency import Level
+from ringwise.core.data import versions
+from ringwise.core.errors import (
+    Failure,
+)
+
+W3 = Level.parse(b"w=3")
+R3 = Level.parse(b"r=3")
+
+
+def value(heard: Heard, index: int, wall_ms: int = 1_700_000_000_000) -> bytes | None:
+    kind, record = heard.outcomes[index]
+    assert kind == "found" and isinstance(record, bytes)
+    return versions.value_of(record, wall_ms)
+
+
+def error(heard: Heard, index: int) -> Failure:
+    kind, failure = heard.outcomes[index]
+    assert kind == "failed" and isinstance(failure, Failure)
+    return failure
