@@ -1,6 +1,6 @@
 """The table of all decoders of bytes from a disk or a wire, for checks/fuzz.py.
 
-To add one, write a function that returns a `Decoder`, and name the modules that it covers. tests/test_fuzz.py fails if a
+To add one, write a function that returns a `Decoder`, and name the modules that it covers. tests/checks/test_fuzz.py fails if a
 module decodes bytes and is not named here. TLS and the framing of HTTP are left to OpenSSL and aiohttp.
 """
 

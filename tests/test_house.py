@@ -181,3 +181,11 @@ def test_no_tool_is_imported_by_its_earlier_name() -> None:
 def test_tests_import_helpers_and_not_each_other() -> None:
     for file in sorted((ROOT / "tests").rglob("*.py")):
         assert not {name for name in imports(file) if ".test_" in f".{name}"}, file
+
+
+def test_the_folders_of_tests_mirror_the_packages() -> None:
+    folders = {str(file.parent.relative_to(ROOT / "tests")) for file in (ROOT / "tests").rglob("test_*.py")}
+    packages = {str(file.parent.relative_to(SOURCE)) for file in SOURCE.rglob("__init__.py")}
+    assert folders - packages <= {"cluster", "bench", "checks", "harness", "scripts"}
+    assert {folder.split("/")[0] for folder in folders} >= {package.split("/")[0] for package in packages}
+    assert folders >= {f"core/{package}" for package in CORE}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import msgspec
-from tests.core.cluster import Cluster
+from tests.core.nodes import Cluster
 
 from ringwise.core.node import Node
 

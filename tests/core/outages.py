@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.core.cluster import Cluster
+from tests.core.nodes import Cluster
 
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.handoff.hints import BUCKET

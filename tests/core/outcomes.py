@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.core.cluster import Heard
+from tests.core.nodes import Heard
 
 from ringwise.core.consistency import Level
 from ringwise.core.data import versions

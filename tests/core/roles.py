@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.core.cluster import Cluster
+from tests.core.nodes import Cluster
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.node import Node

@@ -6,8 +6,8 @@ from dataclasses import replace
 from itertools import count
 
 import pytest
-from tests.core.cluster import Heard
-from tests.core.moves import FORGETFUL, KEY, NEW, OLD, SLOT, Moves
+from tests.core.nodes import Heard
+from tests.core.rebalancing.moves import FORGETFUL, KEY, NEW, OLD, SLOT, Moves
 
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, LINEARIZABLE, ONE, QUORUM

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.core.cluster import Cluster, Heard
+from tests.core.nodes import Cluster, Heard
 from tests.core.outcomes import error
 
 from ringwise.core.consistency import QUORUM

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from tests.core.cluster import Cluster, Heard
+from tests.core.nodes import Cluster, Heard
 from tests.core.outcomes import R3, W3, error, value
 
 from ringwise.core.cluster.paxos_messages import EpochReport

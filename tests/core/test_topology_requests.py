@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 import pytest
-from tests.core.cluster import Cluster, Heard
+from tests.core.nodes import Cluster, Heard
 from tests.core.outcomes import error, value
 
 from ringwise.core.cluster import document_changes

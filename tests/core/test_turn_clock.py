@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.core.cluster import Cluster, Heard
+from tests.core.nodes import Cluster, Heard
 
 from ringwise.core.consistency import ALL, QUORUM
 from ringwise.core.turn_clock import TurnClock

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from tests.core.cluster import Heard
-from tests.core.moves import KEY, NEW, SLOT, Moves
+from tests.core.nodes import Heard
+from tests.core.rebalancing.moves import KEY, NEW, SLOT, Moves
 from tests.core.replacing import FAST
 
 from ringwise.core.cluster import bucket_rules

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 import msgspec
 import pytest
 import uvloop
-from tests.core.cluster import DictStore
+from tests.core.nodes import DictStore
 from tests.runtime.helpers import IdleNode, free_ports, until
 
 from ringwise.core.cluster.document import Document, Member

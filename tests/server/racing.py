@@ -14,8 +14,8 @@ from urllib.parse import unquote_to_bytes
 
 import hiredis
 from msgspec import structs
-from tests.core.cluster import Heard
-from tests.core.moves import Moves
+from tests.core.nodes import Heard
+from tests.core.rebalancing.moves import Moves
 from tests.server.fake import Connection, request
 
 from ringwise.core.consistency import QUORUM

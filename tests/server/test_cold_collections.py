@@ -3,7 +3,7 @@
 import weakref
 
 import pytest
-from tests.core.cluster import Cluster
+from tests.core.nodes import Cluster
 from tests.server.fake import Connection
 
 from ringwise.core.data import indexed_collection, versions

@@ -3,7 +3,7 @@
 import random
 
 import pytest
-from tests.core.moves import Moves
+from tests.core.rebalancing.moves import Moves
 from tests.server.fake import Connection, request
 
 from ringwise.core.cluster import bucket_rules

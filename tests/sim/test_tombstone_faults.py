@@ -1,6 +1,6 @@
 """Planted faults in tombstone collection (V8): each is a shortcut that some system takes, and the simulator shows the damage.
 
-Reads, hints and frames that are under way for a long time have tests in tests/core/test_collector.py.
+Reads, hints and frames that are under way for a long time have tests in tests/core/tombstones/test_collector.py.
 """
 
 import random

@@ -3,7 +3,7 @@
 from contextlib import closing
 
 import pytest
-from tests.core.cluster import Cluster
+from tests.core.nodes import Cluster
 
 from ringwise.core.cluster.ring import slot_of, slot_of_row
 from ringwise.core.data import register, versions

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from tests.core.changes import AddMembers, RemoveMembers
-from tests.core.cluster import Cluster, Heard
+from tests.core.nodes import Cluster, Heard
 from tests.storage.fakes import BUCKET, ManualWorker, row
 from tests.storage.machine import Machine
 

@@ -5,12 +5,11 @@ order in which they come. With three owners, one of the two is this node, so tha
 checksums of the owners: if they agree, no other read is needed.
 
 Nothing is applied before all are held. So a coordinator can give up an owner that is slow or dead, and begin again.
-tests/core/test_reservation_model.py checks these rules.
+tests/core/replica/test_reservation_model.py checks these rules.
 """
 
 from __future__ import annotations
 
-from ringwise.core.peers.messages import Answer
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -18,7 +17,7 @@ from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.consistency import MAJORITY, Level
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
-from ringwise.core.peers.messages import Granted, NodeId, Reserve, encode
+from ringwise.core.peers.messages import Answer, Granted, NodeId, Reserve, encode
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange

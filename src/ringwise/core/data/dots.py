@@ -11,7 +11,7 @@ begins a new key epoch if
 **The caller stores each record before it asks for the next dot of the same key.**
 
 The hot function `put` works on slices of plain records. It gives exactly the bytes that the decoded state would give:
-tests/core/test_versions.py compares them.
+tests/core/data/test_versions.py compares them.
 """
 
 import struct

@@ -10,7 +10,7 @@ with the versions of each member. It is never changed. A write makes the next st
 If a change arrives before one that it covers, the earlier one is *missing* until it comes, too (core/data/causal_context.py).
 
 As bytes, such a record is its checksum and its form. So most code need not know about it; disks get `record.encoded`. It
-behaves as the bytes of the same state do: tests/core/test_indexed_collection.py holds both to it.
+behaves as the bytes of the same state do: tests/core/data/test_indexed_collection.py holds both to it.
 """
 
 from __future__ import annotations

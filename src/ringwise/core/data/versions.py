@@ -18,7 +18,7 @@ Invariants
   stamp of the living versions is the greatest that the record has ever seen (`max_stamp`).
 
 The hot functions (`value_of`, and `merge` if one side is newer) work on slices of plain records. They give exactly the bytes
-that the decoded states would give: tests/core/test_versions.py compares them. Other modules call `versions.merge` and its
+that the decoded states would give: tests/core/data/test_versions.py compares them. Other modules call `versions.merge` and its
 neighbours through the module, so that tests can put faults in their place.
 """
 

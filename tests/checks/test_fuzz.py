@@ -1,0 +1,50 @@
+"""The short form of checks/fuzz.py, and the proof that it finds faults."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+from checks import fuzz
+from checks.decoders import DECODERS, MODULES, Decoder
+
+from ringwise.core.data import record
+from ringwise.wire import frame
+
+SOURCE = Path(__file__).parents[2] / "src" / "ringwise"
+DECODES = re.compile(r"(msgpack|json)\.(Decoder|decode|loads)\(|unpack_from|hiredis\.Reader|\.decompress\(")
+NOT_FUZZED = {
+    "core/data/dots.py": "reads records that were checked before",
+    "core/operations/copy.py": "has one typed decoder, for an argument that a node has made",
+    "server/commands/backup.py": "has one typed decoder, and refuses all its errors",
+    "runtime/merging.py": "reads the pipe from its own child process",
+    "runtime/merge_subprocess.py": "reads the pipe from its parent process",
+    "admin/supervision/supervisor.py": "reads the private socket of `ringwise dev`",
+    "admin/autoscaling/stateful_set.py": "reads the text of an error of Kubernetes",
+}
+
+
+@pytest.mark.parametrize("name", DECODERS)
+def test_a_decoder_gives_a_value_or_a_stated_error(name: str, request: pytest.FixtureRequest) -> None:
+    assert not fuzz.fuzz(DECODERS[name](), 20_000 if request.config.getoption("--long") else 600).failures
+
+
+def test_every_module_that_decodes_is_in_the_table() -> None:
+    decoding = {str(file.relative_to(SOURCE)) for file in SOURCE.rglob("*.py") if DECODES.search(file.read_text())}
+    assert {name for name in decoding if not name.startswith("sim/")} - MODULES == NOT_FUZZED.keys()
+
+
+def test_a_crash_behind_a_checksum_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(frame, "MALFORMED", frame.MALFORMED[:1])
+    assert "crash with UnicodeDecodeError" in fuzz.fuzz(DECODERS["peer_frame"](), 3_000).failures
+
+
+def test_a_wrong_value_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(record, "is_intact", bool)
+    assert "wrong value" in fuzz.fuzz(DECODERS["collection_supplement"](), 1_000).failures
+
+
+def test_a_hang_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fuzz, "HANG_S", 0.05)
+    assert "hang" in fuzz.fuzz(Decoder([b"1."], re.compile(rb"([0-9]+)+\.").fullmatch), 10_000).failures

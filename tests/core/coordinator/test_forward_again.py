@@ -1,0 +1,272 @@
+"""A SET or DEL whose coordinator died, or is silent, is forwarded once more, and takes effect once (R1)."""
+
+from __future__ import annotations
+
+import pytest
+from tests.core.nodes import Cluster, Heard
+from tests.core.outcomes import error, value
+from tests.core.roles import parts
+
+from ringwise.core.cluster.document_changes import make_table
+from ringwise.core.cluster.paxos_messages import Learn
+from ringwise.core.cluster.ring import slot_of
+from ringwise.core.consistency import QUORUM, STRONG
+from ringwise.core.errors import Flushed
+from ringwise.core.node import Node
+from ringwise.core.peers import messages
+
+
+def run_but_lose(cluster: Cluster, sender: Node, receiver: Node) -> None:
+    """Runs the cluster, and loses the answers of `sender` to `receiver`."""
+    for _ in range(10):
+        for node in cluster.nodes:
+            cluster.step(node)
+        cluster.back[receiver.id, sender.id].wire.clear()
+        cluster.deliver()
+
+
+def read(cluster: Cluster, heard: Heard, node: Node, number: int) -> bytes | None:
+    node.get(b"k", STRONG, heard, number)
+    cluster.run()
+    return value(heard, number)
+
+
+def test_a_set_that_was_applied_and_overwritten_is_not_written_again() -> None:
+    cluster, heard = Cluster(5), Heard()
+    (a, _, c), (x, _) = parts(cluster)
+    x.put(b"k", b"first", QUORUM, heard, 0)
+    run_but_lose(cluster, a, x)
+    assert 0 not in heard.outcomes
+    assert read(cluster, heard, c, 1) == b"first"
+    c.put(b"k", b"second", QUORUM, heard, 2)
+    cluster.run()
+    cluster.cut(x, a)
+    cluster.run()
+    assert error(heard, 0).reply().startswith("UNKNOWN outcome: ")
+    assert read(cluster, heard, c, 3) == b"second"
+
+
+def test_a_set_that_was_applied_and_deleted_does_not_come_back() -> None:
+    cluster, heard = Cluster(5), Heard()
+    (a, _, c), (x, _) = parts(cluster)
+    x.put(b"k", b"v", QUORUM, heard, 0)
+    run_but_lose(cluster, a, x)
+    c.update(b"k", "delete", (), QUORUM, heard, 1)
+    cluster.run()
+    cluster.cut(x, a)
+    cluster.run()
+    assert error(heard, 0).reply().startswith("UNKNOWN outcome: ")
+    assert read(cluster, heard, c, 2) is None
+
+
+def test_a_set_that_was_applied_is_acknowledged_as_it_is() -> None:
+    cluster, heard = Cluster(5), Heard()
+    (a, _, c), (x, _) = parts(cluster)
+    x.put(b"k", b"v", QUORUM, heard, 0)
+    run_but_lose(cluster, a, x)
+    c.get(b"k", STRONG, heard, 1)
+    cluster.run()
+    before = heard.outcomes[1][1]
+    cluster.cut(x, a)
+    cluster.run()
+    assert heard.outcomes[0][0] == "stored"
+    c.get(b"k", STRONG, heard, 2)
+    cluster.run()
+    assert heard.outcomes[2][1] == before, "no second dot"
+
+
+def test_a_set_that_was_not_applied_is_written_by_the_next_owner() -> None:
+    cluster, heard = Cluster(5), Heard()
+    (a, _, c), (x, _) = parts(cluster)
+    c.put(b"k", b"before", QUORUM, heard, 0)
+    cluster.run()
+    cluster.pass_time(10)
+    x.put(b"k", b"v", QUORUM, heard, 1)
+    cluster.step(x)
+    cluster.links[x.id, a.id].wire.clear()
+    cluster.cut(x, a)
+    cluster.run()
+    assert heard.outcomes[1][0] == "stored"
+    assert read(cluster, heard, c, 2) == b"v"
+
+
+def test_a_deletion_that_is_forwarded_again_does_not_delete_a_later_value() -> None:
+    cluster, heard = Cluster(5), Heard()
+    (a, _, c), (x, _) = parts(cluster)
+    c.put(b"k", b"first", QUORUM, heard, 0)
+    cluster.run()
+    x.update(b"k", "delete", (), QUORUM, heard, 1)
+    run_but_lose(cluster, a, x)
+    assert 1 not in heard.outcomes
+    assert read(cluster, heard, c, 2) is None
+    c.put(b"k", b"second", QUORUM, heard, 3)
+    cluster.run()
+    cluster.cut(x, a)
+    cluster.run()
+    assert read(cluster, heard, c, 4) == b"second"
+
+
+def test_a_deletion_that_was_applied_is_acknowledged() -> None:
+    cluster, heard = Cluster(5), Heard()
+    (a, _, c), (x, _) = parts(cluster)
+    c.put(b"k", b"v", QUORUM, heard, 0)
+    cluster.run()
+    x.update(b"k", "delete", (), QUORUM, heard, 1)
+    run_but_lose(cluster, a, x)
+    cluster.cut(x, a)
+    cluster.run()
+    assert heard.outcomes[1][0] == "updated"
+
+
+def pass_without(cluster: Cluster, frozen: Node, ms: int) -> None:
+    """One process pauses, and its links stay up."""
+    for _ in range(0, ms, 10):
+        cluster.now_ms += 10
+        cluster.wall_ms += 10
+        for node in cluster.nodes:
+            if node is not frozen:
+                node.begin(cluster.wall_ms, cluster.now_ms)
+                node.tick()
+                cluster.step(node)
+        for other in cluster.nodes:
+            if other is not frozen:
+                cluster.links[other.id, frozen.id].wire.clear()
+                cluster.back[frozen.id, other.id].wire.clear()
+        cluster.deliver()
+
+
+@pytest.mark.parametrize("what", ["set", "delete"])
+def test_another_owner_gets_the_write_if_one_is_frozen(what: str) -> None:
+    cluster, heard = Cluster(5), Heard()
+    (a, _, c), (x, _) = parts(cluster)
+    c.put(b"k", b"before", QUORUM, heard, 9)
+    cluster.run()
+    cluster.pass_time(10)
+    if what == "set":
+        x.put(b"k", b"v", QUORUM, heard, 0)
+    else:
+        x.update(b"k", "delete", (), QUORUM, heard, 0)
+    cluster.step(x)
+    cluster.links[x.id, a.id].wire.clear()
+    pass_without(cluster, a, 3000)
+    assert heard.outcomes[0][0] in ("stored", "updated")
+
+
+def test_a_forward_that_an_owner_finds_after_a_pause_overwrites_nothing() -> None:
+    """Another owner has applied the write meanwhile, and it was overwritten."""
+    cluster, heard = Cluster(5), Heard()
+    (a, _, c), (x, _) = parts(cluster)
+    cluster.pass_time(10)
+    x.put(b"k", b"first", QUORUM, heard, 0)
+    cluster.step(x)
+    waits = list(cluster.links[x.id, a.id].wire)
+    cluster.links[x.id, a.id].wire.clear()
+    pass_without(cluster, a, 3000)
+    assert heard.outcomes[0][0] == "stored"
+    c.put(b"k", b"second", QUORUM, heard, 1)
+    pass_without(cluster, a, 100)
+    assert heard.outcomes[1][0] == "stored"
+    cluster.links[x.id, a.id].wire.extend(waits)
+    a.begin(cluster.wall_ms, cluster.now_ms)
+    cluster.run()
+    assert read(cluster, heard, c, 2) == b"second"
+
+
+def test_another_owner_gets_the_write_if_one_takes_none() -> None:
+    cluster, heard = Cluster(5), Heard()
+    (a, *_), (x, _) = parts(cluster)
+    cluster.stores[cluster.nodes.index(a)].failed = True
+    x.put(b"k", b"v", QUORUM, heard, 0)
+    cluster.run()
+    assert heard.outcomes[0][0] == "stored"
+
+
+@pytest.mark.parametrize("skew_ms", [-20_000, 0, 20_000])
+def test_a_forward_that_was_late_on_its_way_is_refused_however_clocks_differ(skew_ms: int) -> None:
+    """Another owner has applied the write meanwhile. Then the key was deleted, and its tombstone collected."""
+    cluster, heard = Cluster(5), Heard()
+    (a, _, c), (x, _) = parts(cluster)
+    x.now.wall_ms += skew_ms
+    x.put(b"k", b"before", QUORUM, heard, 0)
+    cluster.run()
+    assert heard.outcomes[0][0] == "stored"
+    back, link = cluster.back[x.id, a.id], cluster.links[x.id, a.id]
+    x.now.wall_ms = cluster.wall_ms + skew_ms
+    x.put(b"k", b"late", QUORUM, heard, 1)
+    cluster.step(x)
+    waits, link.wire = list(link.wire), []
+    assert waits
+    for _ in range(150):
+        cluster.now_ms += 10
+        cluster.wall_ms += 10
+        for node in cluster.nodes:
+            node.begin(cluster.wall_ms + (skew_ms if node is x else 0), cluster.now_ms)
+            node.tick()
+            cluster.step(node)
+        link.wire, back.wire = [], []
+        cluster.deliver()
+    assert heard.outcomes[1][0] == "stored", "by another owner"
+    c.update(b"k", "delete", (), QUORUM, heard, 2)
+    cluster.run()
+    for store in cluster.stores:
+        store.records.clear()  # as a flush, or the end of a tombstone, leaves it
+    link.wire = waits
+    cluster.run()
+    assert read(cluster, heard, c, 3) is None
+
+
+def test_an_update_that_a_flush_has_ended_is_not_forwarded_again() -> None:
+    """Its dot was issued, although the write is void."""
+    cluster, heard = Cluster(5), Heard()
+    (a, *_), (x, _) = parts(cluster)
+    x.update(b"k", "append", (b"x", 100), QUORUM, heard, 0)
+    cluster.step(x)
+    ((group),) = x.forwarding._sent.values()
+    refused = messages.Outcome(0, b"", b"", Flushed.code, "flushed")
+    x.receive(cluster.links[x.id, a.id], messages.ForwardReply(group.id, [refused], 0))
+    assert error(heard, 0).reply().startswith("TRYAGAIN")
+
+
+def test_another_owner_gets_the_operation_if_the_link_breaks_before_it_is_sent() -> None:
+    cluster, heard = Cluster(5), Heard()
+    (a, *_), (x, _) = parts(cluster)
+    x.put(b"k", b"1", QUORUM, heard, 0)
+    cluster.cut(x, a)
+    cluster.run()
+    assert heard.outcomes[0][0] == "stored"
+
+
+def move(cluster: Cluster, earlier: Node, new: Node) -> None:
+    """Gives the key another owner. The earlier one is the first to know."""
+    document, slot = earlier.topology.document, slot_of(b"k")
+    assert document is not None
+    owners, changed = document.owners(), document.changed()
+    owners[slot] = tuple(new.id if owner == earlier.id else owner for owner in owners[slot])
+    changed[slot] = document.epoch + 1
+    following = document.successor(table=make_table(document.members, owners, changed))
+    earlier.receive(cluster.back[new.id, earlier.id], Learn(following.encode()))
+
+
+def test_another_owner_gets_the_operation_if_the_first_one_has_ceased_to_be_an_owner() -> None:
+    cluster, heard = Cluster(5), Heard()
+    (a, *_), (x, y) = parts(cluster)
+    x.put(b"k", b"1", QUORUM, heard, 0)
+    cluster.step(x)
+    move(cluster, a, y)
+    cluster.run()
+    assert heard.outcomes[0][0] == "stored"
+
+
+def test_an_update_begins_anew_if_its_coordinator_ceases_to_be_an_owner() -> None:
+    cluster, heard = Cluster(5), Heard()
+    (a, *_), (x, y) = parts(cluster)
+    a.update(b"k", "increment", (b"1", 0), QUORUM, heard, 0)
+    x.update(b"k", "increment", (b"1", 0), QUORUM, heard, 1)
+    cluster.step(x)
+    cluster.step(a)
+    cluster.deliver()
+    cluster.step(a)
+    move(cluster, a, y)
+    cluster.run()
+    assert heard.outcomes[0][0] == heard.outcomes[1][0] == "updated"
+    assert read(cluster, heard, x, 2) == b"2"

@@ -1,0 +1,145 @@
+"""A cluster that holds data takes in members, and lets them go (T4)."""
+
+from __future__ import annotations
+
+import pytest
+from tests.core.growing import add, settle
+from tests.core.nodes import Cluster, Heard
+from tests.core.rebalancing.moves import FORGETFUL, KEY, NEW, SLOT, Moves
+from tests.core.replacing import FAST, LIVE, write
+
+from ringwise.core.cluster.ring import slot_of
+from ringwise.core.consistency import ALL, QUORUM, STRONG
+from ringwise.core.data.keys import POSITION_BITS
+from ringwise.core.peers import messages
+from ringwise.core.peers.messages import ReadReply
+from ringwise.core.replica.store_interface import NamesCallback
+
+
+def check(cluster: Cluster, count: int, value: bytes = b"v") -> None:
+    for node in cluster.nodes:
+        if node.replaced:
+            continue
+        heard = Heard()
+        for i in range(count):
+            node.get(b"key-%d" % i, QUORUM, heard, i)
+        cluster.run()
+        assert all(isinstance(record, bytes) and value in record for _, record in heard.outcomes.values())
+    stores = {node.id: store for node, store in zip(cluster.nodes, cluster.stores, strict=True)}
+    topology = next(node for node in cluster.nodes if not node.replaced).topology
+    for i in range(count):
+        key = b"key-%d" % i
+        holders = {node for node, store in stores.items() if store.records.get(LIVE.row_key(key))}
+        assert holders == set(topology.owners[slot_of(key)]), key
+
+
+def test_a_new_member_takes_its_share_with_the_data() -> None:
+    cluster = Cluster(config=FAST)
+    write(cluster, cluster.nodes[0], 300)
+    new = add(cluster)
+    settle(cluster)
+    assert new.name == "n4"
+    owners = new.topology.owners
+    assert sum(new.id in each for each in owners) == 12288
+    check(cluster, 300)
+
+
+def test_a_member_leaves_with_its_data() -> None:
+    cluster = Cluster(4, config=FAST)
+    write(cluster, cluster.nodes[0], 300)
+    told: list[object] = []
+    cluster.nodes[0].set_weight("n2", 0.0, told.append)
+    settle(cluster)
+    assert cluster.nodes[1].replaced is not None
+    assert len(cluster.nodes[0].topology.members) == 3
+    check_owned = cluster.nodes[0].topology.owners
+    assert not any(cluster.nodes[1].id in each for each in check_owned)
+    cluster.die(1)
+    check(cluster, 300)
+
+
+def test_a_copy_stays_until_an_owner_has_answered_for_it() -> None:
+    """An owner may refuse some keys, and load others from its disk before it answers for them."""
+    cluster = Cluster(4, config=FAST)
+    node, owner = cluster.nodes[0], cluster.nodes[1]
+    keys = [key for key in (b"k%d" % i for i in range(99)) if not node.topology.stores(node.id, slot_of(key))]
+    rkeys = [LIVE.row_key(key) for key in keys[:2]]
+    surplus, link = node.surplus_copies, cluster.links[node.id, owner.id]
+    surplus._asked[owner.id, 7] = list(rkeys)
+    surplus.answer(link, ReadReply(7, [], [], [(0, messages.STALE)]))
+    assert not node.hints.unneeded
+    surplus._asked[owner.id, 8] = list(rkeys)
+    surplus.answer(link, ReadReply(8, [], [], []))
+    assert node.hints.unneeded.keys() == set(rkeys)
+
+
+@pytest.mark.parametrize("damaged", ["new", "earlier"])
+def test_a_new_owner_has_all_data_although_its_disk_or_that_of_the_earlier_owner_is_damaged(damaged: str) -> None:
+    cluster = Moves(config=FORGETFUL)
+    (a, b, c), (d, _) = cluster.owners, cluster.others
+    cluster.split(a)
+    assert cluster.write(b, NEW, STRONG)
+    cluster.heal()
+    cluster.stores[cluster.nodes.index(d if damaged == "new" else c)].fail_walks = True
+    cluster.move(a, b, d)
+    cluster.until(lambda: d.id in a.topology.serving[SLOT])
+    cluster.split(a, d)
+    assert cluster.shows(NEW, a)
+
+
+def test_copies_in_a_damaged_place_are_left_out_and_reported() -> None:
+    """The present owners have the data, and a member that cannot read its copies can still leave."""
+    cluster = Moves()
+    d = cluster.others[0]
+    store = cluster.stores[cluster.nodes.index(d)]
+    keys = [key for key in (b"key-%d" % i for i in range(50)) if not d.topology.stores(d.id, slot_of(key))]
+    write(cluster, d, 50)
+    for key in keys:
+        rkey = LIVE.row_key(key)
+        store.records[rkey] = next(other.records[rkey] for other in cluster.stores if rkey in other.records)
+    names, damaged = store.names, slot_of(keys[0]) << POSITION_BITS
+
+    def fail(bucket: bytes, start: int, end: int, limit: int, then: NamesCallback) -> bool:
+        if bucket or not start <= damaged < end:
+            return names(bucket, start, end, limit, then)
+        then(None, start)
+        return True
+
+    store.names = fail  # type: ignore[method-assign]
+    cluster.until(cluster.is_quiescent)
+    assert [key for key in keys if store.records[LIVE.row_key(key)]] == keys[:1]
+    assert "copies_unreadable" in {each.name for each in d.conditions.all()}
+
+
+def test_two_lost_members_can_be_removed_at_once() -> None:
+    """Of some slots, only one owner is left to copy from."""
+    cluster = Moves()
+    a, b, c = cluster.owners
+    assert cluster.write(a, NEW, ALL)
+    cluster.split(b, c)
+    for lost in (b, c):
+        a.remove(lost.name, lambda _: None)
+    cluster.until(lambda: not {b.id, c.id} & a.topology.members.keys())
+    cluster.until(lambda: not cluster.is_moving(a))
+    assert {a.id, *(node.id for node in cluster.others)} == set(a.topology.owners[SLOT])
+    assert cluster.shows(NEW, a, ALL)
+
+
+def test_a_copy_for_an_owner_that_gives_up_its_slot_goes_to_the_others() -> None:
+    """One owner and a fallback node have acknowledged a write. The fallback node keeps its copy for the owner that leaves."""
+    cluster = Moves(4)
+    # The leaving owner asks the first one about surplus copies, which has the write.
+    first, (fallback,) = min(cluster.owners, key=lambda node: node.id), cluster.others
+    first.hints.keep = lambda *_: None  # type: ignore[method-assign]  # it has no room for hints of its own
+    cluster.split(first, fallback)
+    assert cluster.write(first, NEW, QUORUM)
+    (leaving,) = fallback.hints.hints_of(LIVE.row_key(KEY))
+    staying = [node for node in cluster.owners if node.id != leaving]
+    hand_over, fallback.hints.tick = fallback.hints.tick, lambda: None  # type: ignore[method-assign]
+    cluster.heal()
+    cluster.move(*staying)
+    cluster.until(lambda: cluster.by_id[leaving].given_up.is_done)
+    fallback.hints.tick = hand_over  # type: ignore[method-assign]
+    cluster.until(cluster.is_quiescent)
+    stores = dict(zip([node.id for node in cluster.nodes], cluster.stores, strict=True))
+    assert all(NEW in stores[node.id].records.get(LIVE.row_key(KEY), b"") for node in staying)

@@ -1,0 +1,270 @@
+"""Owners evict different keys. A read may then miss, but it shows no old value and no part of a collection (S7)."""
+
+from __future__ import annotations
+
+import random
+from functools import partial
+
+import pytest
+from tests.core.nodes import Heard
+from tests.core.rebalancing.moves import FORGETFUL, KEY, NEW, OLD, SLOT, Moves
+from tests.core.replacing import FAST
+
+from ringwise.core.cluster import bucket_rules
+from ringwise.core.consistency import ALL, LINEARIZABLE, LOCAL_QUORUM, QUORUM, Level
+from ringwise.core.data import versions
+from ringwise.core.data.record import alarms
+from ringwise.core.node import BucketView, Node
+
+BYTES_MAX = 1 << 25
+
+
+class Cache(Moves):
+    def __init__(self, count=4, config=FAST, datacenters=("",)) -> None:
+        super().__init__(count, config, datacenters)
+        self.level = LOCAL_QUORUM if datacenters[0] else QUORUM
+        create = partial(bucket_rules.create, name="cache", settings=bucket_rules.Settings(engine="memory"))
+        self.nodes[0].change_buckets(create, lambda _: None)
+        self.until(lambda: all(node.select("cache") for node in self.nodes))
+        self.rkey = self.view(self.nodes[0]).bucket.row_key(KEY)
+
+    def view(self, node: Node) -> BucketView:
+        view = node.select("cache")
+        assert isinstance(view, BucketView)
+        return view
+
+    def set(self, node: Node, value: bytes) -> None:
+        self.view(node).put(KEY, value, self.level, heard := Heard(), 0)
+        assert self.is_acknowledged(heard)
+
+    def update(self, node: Node, operation: str, *arguments: bytes | int) -> None:
+        self.view(node).update(KEY, operation, arguments, self.level, heard := Heard(), 0)
+        assert self.is_acknowledged(heard), heard.outcomes
+
+    def read(self, node: Node, level: Level = ALL) -> bytes:
+        self.view(node).get(KEY, level, heard := Heard(), 0)
+        self.until(lambda: 0 in heard.outcomes)
+        _, record = heard.outcomes[0]
+        assert isinstance(record, bytes), record
+        return record
+
+    def evict(self, *nodes: Node) -> None:
+        for node in nodes:
+            self.stores[self.nodes.index(node)].victims.append(self.rkey)
+            self.step(node)
+
+    def holders(self) -> list[Node]:
+        return [node for node in self.nodes if node.store.find(SLOT, self.rkey)]
+
+
+def hash_arguments(fields: dict[bytes, bytes]) -> list[bytes | int]:
+    return [BYTES_MAX, *(word for pair in fields.items() for word in pair)]
+
+
+@pytest.mark.parametrize("is_down", [False, True])
+@pytest.mark.parametrize("last", [1, 2])
+def test_a_deletion_reaches_the_last_copy(last: int, is_down: bool) -> None:
+    cache = Cache()
+    first, holder = cache.owners[0], cache.owners[last]
+    cache.set(first, OLD)
+    cache.evict(first, cache.owners[3 - last])
+    if is_down:
+        cache.split(holder)
+    cache.update(first, "delete")
+    cache.heal()
+    cache.read(holder, QUORUM)  # before the hint arrives
+    cache.until(cache.is_quiescent)
+    assert versions.value_of(cache.read(holder), cache.wall_ms) is None
+
+
+def test_an_owner_that_missed_a_write_evicts_its_old_value_if_the_new_one_is_evicted() -> None:
+    cache = Cache(3)
+    a, b, c = cache.owners
+    cache.set(a, OLD)
+    cache.split(c)
+    cache.set(a, NEW)
+    cache.evict(a, b, *cache.others)
+    cache.heal()
+    cache.until(cache.is_quiescent)
+    assert not cache.holders()
+
+
+def test_v2_no_dot_is_issued_twice_after_an_older_copy_has_come_back() -> None:
+    cache = Cache()
+    a = cache.owners[0]
+    cache.set(a, OLD)
+    older, collisions = cache.read(a), alarms["dot_collision"]
+    cache.set(a, b"evicted")
+    cache.evict(a)
+    a.store.put(SLOT, cache.rkey, b"", older)
+    cache.set(a, NEW)
+    assert versions.value_of(cache.read(a), cache.wall_ms) == NEW and alarms["dot_collision"] == collisions
+
+
+def test_a_set_replaces_what_its_coordinator_has_evicted() -> None:
+    cache = Cache()
+    a = cache.owners[0]
+    cache.update(a, "hash_set", *hash_arguments({b"field": OLD}))
+    for value in (OLD, NEW):
+        cache.evict(a)
+        cache.set(a, value)
+    assert OLD not in cache.read(a)
+
+
+def test_many_evicted_collections_are_fetched_one_after_another() -> None:
+    cache = Cache()
+    a, arguments = cache.owners[0], tuple(hash_arguments({b"%d" % each: bytes(500) for each in range(100)}))
+    for key in [b"{k}%d" % number for number in range(24)]:
+        cache.rkey = cache.view(a).bucket.row_key(key)
+        for _ in range(2):
+            cache.view(a).update(key, "hash_set", arguments, QUORUM, heard := Heard(), 0)
+            assert cache.is_acknowledged(heard)
+            cache.evict(a)
+
+
+def test_cached_keys_move_with_their_slot() -> None:
+    cache = Cache()
+    a, b, _ = cache.owners
+    cache.set(a, NEW)
+    cache.evict(b)
+    cache.move(a, b, *cache.others)
+    cache.until(cache.is_quiescent)
+    assert {a, *cache.others} <= set(cache.holders()) <= {a, b, *cache.others}
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_read_shows_the_last_value_or_nothing(seed: int) -> None:
+    cache, rng = Cache(), random.Random(seed)
+    last = None
+    for number in range(300):
+        node, action = rng.choice(cache.nodes), rng.choice(["set", "delete", "get", "get"])
+        cache.evict(*rng.sample(cache.owners, rng.randrange(3)))
+        if action == "set":
+            cache.set(node, last := b"%d" % number)
+        elif action == "delete":
+            cache.update(node, "delete")
+            last = None
+        else:
+            assert versions.value_of(cache.read(node, QUORUM), cache.wall_ms) in (last, None)
+
+
+@pytest.mark.parametrize("size", [3, 200, 1500])
+@pytest.mark.parametrize("seed", range(2))
+def test_a_read_shows_the_whole_hash_or_nothing(seed: int, size: int) -> None:
+    cache, rng = Cache(), random.Random(seed)
+    fields: dict[bytes, bytes] = {}
+    for number in range(120):
+        node = rng.choice(cache.nodes)
+        cache.until(lambda: all(each.catch_up.is_quiescent and each.hints.is_quiescent for each in cache.nodes))
+        cache.evict(*rng.sample(cache.owners, rng.choice([0, 0, 1, 1, 2])))
+        if not cache.holders():
+            fields = {b"field %d" % each: b"first" for each in range(size)}
+            cache.update(node, "hash_set", *hash_arguments(fields))
+        elif rng.random() < 0.5:
+            change = {b"field %d" % rng.randrange(2 * size): b"%d" % number}
+            cache.update(node, "hash_set", *hash_arguments(change))
+            fields |= change
+        else:
+            assert dict(versions.fields(cache.read(node, QUORUM), cache.wall_ms) or {}) in (fields, {})
+
+
+@pytest.mark.parametrize("is_evicted", [False, True])
+def test_a_data_centre_drops_what_it_has_missed_without_a_hint(is_evicted):
+    cache = Cache(6, FORGETFUL, ("eu", "us"))
+    eu, us = cache.nodes[::2], cache.nodes[1::2]
+    cache.set(eu[0], OLD)
+    cache.split(*us)
+    cache.set(eu[0], NEW)
+    cache.evict(*eu * is_evicted)
+    cache.heal()
+    cache.until(cache.is_quiescent)
+    assert all(OLD not in cache.read(node, LOCAL_QUORUM) for node in us)
+
+
+def test_repair_finds_an_old_copy_whose_hint_was_lost():
+    cache = Cache(3)
+    a, b, c = cache.owners
+    cache.set(a, OLD)
+    cache.split(c)
+    cache.set(a, NEW)
+    cache.die(cache.nodes.index(a))
+    cache.heal()
+    b.repair.begin()
+    cache.until(lambda: not b.repair.running)
+    assert NEW in c.store.find(SLOT, cache.rkey) and b.repair.tally.differing == 1
+
+
+def test_repair_evicts_an_old_copy_if_the_hint_is_lost_and_the_write_evicted():
+    cache = Cache(3)
+    a, b, c = cache.owners
+    cache.set(a, OLD)
+    old = cache.read(a)
+    cache.set(a, NEW)
+    cache.read(a)
+    c.store.put(SLOT, cache.rkey, c.store.find(SLOT, cache.rkey)[:8], old)
+    cache.evict(a, b)
+    c.repair.begin()
+    cache.until(lambda: not c.repair.running)
+    assert not cache.holders()
+
+
+def test_a_fallback_node_does_not_evict_a_late_write():
+    cache = Cache(5)
+    cache.view(cache.owners[0]).put(KEY, OLD, LINEARIZABLE, heard := Heard(), 0)
+    assert cache.is_acknowledged(heard)
+    cache.split(*cache.others)
+    cache.pass_time(10)
+    cache.set(cache.others[0], NEW)
+    cache.evict(*cache.others)
+    cache.heal()
+    cache.until(cache.is_quiescent)
+    assert versions.value_of(cache.read(cache.owners[0]), cache.wall_ms) == NEW
+
+
+def test_a_late_hint_does_not_bring_back_what_an_evicted_write_has_replaced():
+    cache = Cache(5)
+    cache.split(*cache.others)
+    cache.set(cache.others[0], OLD)
+    cache.set(cache.owners[0], NEW)
+    cache.evict(*cache.owners)
+    cache.heal()
+    cache.until(cache.is_quiescent)
+    assert not cache.holders()
+
+
+def test_a_hash_survives_the_move_of_a_dead_owners_slot():
+    cache = Cache(5)
+    a, b, c = cache.owners
+    cache.update(a, "hash_set", *hash_arguments({b"%d" % each: bytes(500) for each in range(17)}))
+    cache.die(cache.nodes.index(c))
+    cache.update(a, "hash_set", *hash_arguments({b"last": NEW}))
+    a.remove(c.name, lambda _: None)
+    cache.until(lambda: c.id not in a.topology.owners[SLOT] and cache.is_quiescent())
+    assert len(versions.fields(cache.read(b), cache.wall_ms)) == 18
+
+
+def test_an_update_that_finds_nothing_spares_a_key_that_has_not_crossed_yet():
+    cache = Cache(6, FAST, ("eu", "us"))
+    eu, us = cache.nodes[::2], cache.nodes[1::2]
+    cache.split(*us)
+    cache.set(us[0], NEW)
+    cache.update(eu[0], "expire", cache.wall_ms + 60_000, 0)
+    cache.heal()
+    cache.until(cache.is_quiescent)
+    assert versions.value_of(cache.read(eu[0]), cache.wall_ms) == NEW
+
+
+@pytest.mark.parametrize("is_stale", [False, True])
+def test_a_register_does_not_begin_with_a_copy_that_other_owners_lack(is_stale):
+    cache = Cache(3)
+    a, b, c = cache.owners
+    cache.set(a, OLD)
+    cache.read(a)
+    for _ in range(120):
+        cache.pass_time(10)
+    cache.split(c)
+    if is_stale:
+        cache.evict(b)
+    cache.view(a).update(KEY, "append", (b"!", 100), LINEARIZABLE, heard := Heard(), 0)
+    assert cache.is_acknowledged(heard)
+    assert versions.value_of(heard.outcomes[0][1][1], cache.wall_ms) == (b"!" if is_stale else OLD + b"!")

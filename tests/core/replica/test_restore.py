@@ -1,0 +1,214 @@
+"""Backup and restore (S8), without files: what snapshots contain, how copies merge, and what a new cluster accepts."""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import permutations
+
+import msgspec
+import pytest
+from tests.core.nodes import Cluster, Heard, member_of
+from tests.core.outages import isolate, rejoin
+from tests.core.roles import parts
+from tests.core.tombstones.deletions import ROW, cluster_of, first_of, gone, held, idle, set_and_delete, until
+
+from ringwise.core.cluster.bucket_rules import Settings, create, flush_all
+from ringwise.core.cluster.document import BucketRules, Document
+from ringwise.core.cluster.document_changes import ChangeRefused, first_document, form, join
+from ringwise.core.cluster.paxos import Change
+from ringwise.core.cluster.quorum import Replicas
+from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore
+from ringwise.core.cluster.ring import OWN_NUMBERS, SLOTS
+from ringwise.core.consistency import QUORUM
+from ringwise.core.data import versions
+from ringwise.core.data.dots import DotSource
+from ringwise.core.data.keys import BucketIncarnation
+from ringwise.core.data.or_map import pack_field
+from ringwise.core.data.record import with_checksum
+from ringwise.core.data.register import Register, ballot_of
+from ringwise.core.data.versions import Write
+from ringwise.core.errors import Failure
+from ringwise.core.hybrid_clock import stamp_at
+from ringwise.storage.backup import merge_copies, slots_at_risk
+
+DOTS = DotSource(b"source", b"run1")
+OLD = DOTS.put(b"", b"old", 1)
+NEW = DOTS.put(OLD, b"new", 2)
+OTHER = DotSource(b"second", b"run1").put(OLD, b"other", 3)
+SAVED = SavedBuckets([BucketRules()], 0, [])
+NEW_CLUSTER = first_document(bytes(16), member_of(1))
+
+
+def test_a_node_keeps_a_tombstone_until_its_snapshot() -> None:
+    """Else the old value in the earlier snapshot of another node would come back."""
+    cluster = cluster_of()
+    late = next(node for node in cluster.nodes if node is not first_of(cluster))
+    late.keep_records(True)
+    early_snapshot = set_and_delete(cluster)
+    idle(cluster)
+    assert versions.value_of(versions.merge(early_snapshot, held(cluster)[cluster.nodes.index(late)]), 0) is None
+    late.keep_records(False)
+    until(cluster, partial(gone, cluster))
+
+
+def test_a_fallback_node_keeps_its_copy_until_its_snapshot() -> None:
+    """The owner may have made its snapshot before the handover."""
+    cluster = cluster_of(4)
+    (a, b, _), (fallback,) = parts(cluster)
+    isolate(cluster, b)
+    a.put(b"k", b"v", QUORUM, Heard(), 0)
+    cluster.run()
+    rejoin(cluster, b)
+    for _ in range(100):  # until the handover is under way
+        cluster.now_ms += 20
+        cluster.begin(fallback)
+        fallback.hints.tick()
+        fallback.end_turn()
+        if fallback.hints.bytes:
+            break
+    fallback.keep_records(True)
+    idle(cluster, 20)
+    assert fallback.hints.handed_over and all(held(cluster))
+    fallback.keep_records(False)
+    until(cluster, lambda: not held(cluster)[cluster.nodes.index(fallback)])
+
+
+def accepted(state: bytes, stamp: int, promised: int = 0, *, fast: bool = False) -> bytes:
+    ballot = ballot_of(stamp, bytes(10), fast=fast)
+    return Register(ballot_of(promised or stamp, bytes(10)), ballot, state, OLD if fast else b"").encode()
+
+
+FAST = accepted(NEW, 5, fast=True)
+
+
+@pytest.mark.parametrize(
+    ("copies", "expected"),
+    [
+        ([OLD, NEW, b""], NEW),
+        ([OLD, NEW, OTHER], versions.merge(NEW, OTHER)),
+        ([accepted(OLD, 5, promised=9), accepted(NEW, 6), OLD], accepted(NEW, 6)),
+        ([FAST, FAST, FAST], FAST),
+        ([FAST, FAST, None], FAST),  # None: this owner has no snapshot
+        ([FAST, OTHER, OTHER], OTHER),
+        ([FAST, b"", b""], OLD),
+        ([FAST, FAST, FAST, FAST, accepted(OTHER, 6, fast=True)], FAST),
+    ],
+    ids=["newer", "siblings", "promise", "fast", "fast-unknown", "fast-lost", "fast-alone", "two-fast"],
+)
+def test_copies_merge_to_what_was_acknowledged(copies: list[bytes | None], expected: bytes) -> None:
+    owners = tuple(bytes([number]) for number in range(len(copies)))
+    for order in permutations(copies):
+        present = {node: copy for node, copy in zip(owners, order, strict=True) if copy is not None}
+        stored = {node: copy for node, copy in present.items() if copy}
+        assert merge_copies(stored, Replicas(owners, owners), present) == expected
+
+
+def test_a_majority_of_one_data_centre_may_be_alone_with_a_write() -> None:
+    members = [member_of(number, "eu" if number < 3 else "us") for number in range(6)]
+    document = first_document(bytes(16), members[0])
+    for member in members[1:]:
+        document = join(document, member) or document
+    ids = [member.id for member in members]
+    assert slots_at_risk(document, ids[1:5]) == 0
+    assert slots_at_risk(document, ids[2:]) == SLOTS
+
+
+def test_buckets_keep_their_numbers_and_get_an_n_that_fits() -> None:
+    buckets = [
+        BucketRules(n={"eu": 5}, incarnation=7),
+        BucketRules(OWN_NUMBERS + 1, "two", n=2),
+        BucketRules(OWN_NUMBERS + 512, "home", n={"eu": 5}),
+    ]
+    document = begin_restore(NEW_CLUSTER, "b", SavedBuckets(buckets, 4, [2, 1]), 1)
+    assert document is not None and Document.decode(document.encode()) == document
+    assert document.buckets == [msgspec.structs.replace(each, n=n) for each, n in zip(buckets, (3, 2, 3), strict=True)]
+    assert len(document.owners()) == SLOTS + 512 and all(document.owners())
+    assert begin_restore(document, "b", SAVED, 1) is None
+    with pytest.raises(ChangeRefused, match="a part of backup b"):
+        begin_restore(document, "c", SAVED, 1)
+
+
+@pytest.mark.parametrize("change", [form, flush_all, partial(create, name="a", settings=Settings())])
+def test_only_a_new_cluster_is_restored(change: Change) -> None:
+    with pytest.raises(ChangeRefused, match="start a new one"):
+        begin_restore(change(NEW_CLUSTER) or NEW_CLUSTER, "b", SAVED, 1)
+
+
+@pytest.mark.parametrize(
+    "rules",
+    [
+        BucketRules(0),
+        BucketRules(-1),
+        BucketRules(16, "a"),
+        BucketRules(OWN_NUMBERS, "a"),
+        BucketRules(1, incarnation=1 << 32),
+        BucketRules(1, w="nonsense"),
+    ],
+)
+def test_impossible_buckets_are_refused(rules: BucketRules) -> None:
+    with pytest.raises(ChangeRefused):
+        begin_restore(NEW_CLUSTER, "b", SavedBuckets([BucketRules(), rules], 0, []), 1)
+
+
+def decide(cluster: Cluster, change: Change) -> Document | Failure:
+    results: list[Document | Failure] = []
+    cluster.nodes[0].change_buckets(change, results.append)
+    until(cluster, lambda: bool(results))
+    return results[0]
+
+
+def restoring() -> Cluster:
+    cluster = Cluster(3, formed=False)
+    assert isinstance(decide(cluster, partial(begin_restore, backup="b", saved=SAVED, members_expected=3)), Document)
+    return cluster
+
+
+def load(cluster: Cluster, *rows: tuple[bytes, bytes]) -> Failure | None:
+    results: list[Failure | None] = []
+    batch = msgspec.msgpack.encode(rows)
+    cluster.nodes[0].restore.load("b", 0, len(batch), batch, results.append)
+    until(cluster, lambda: bool(results))
+    return results[0]
+
+
+def test_nothing_else_changes_the_cluster_until_the_restore_ends() -> None:
+    cluster, heard = restoring(), Heard()
+    node = cluster.nodes[0]
+    ahead = stamp_at(cluster.wall_ms + 20_000)
+    assert load(cluster, (ROW, accepted(NEW, ahead))) is None
+    assert node.clock.last >= ahead
+    node.put(b"a", b"v", QUORUM, heard, 0)
+    cluster.run()
+    assert "not finished" in str(heard.outcomes[0][1])
+    assert "not finished" in str(decide(cluster, flush_all))
+    assert "not finished" in str(decide(cluster, partial(join, member=member_of(9))))
+    assert [each.name for each in node.conditions.all()] == ["restoring"]
+    decide(cluster, partial(end_restore, backup="b"))
+    node.put(b"a", b"v", QUORUM, heard, 1)
+    cluster.run()
+    assert heard.outcomes[1][0] == "stored" and not node.conditions.all()
+    assert "only while" in str(load(cluster, (ROW, OLD)))
+
+
+def test_a_batch_with_a_malformed_row_is_refused_as_a_whole() -> None:
+    cluster = restoring()
+    versions_of_types = [
+        ("\0c", bytes(9) + b"no number"),
+        ("\0z", pack_field(b"member", b"\0short")),
+        ("\0h", b"\xff"),
+        ("\0p", b"\1\xff\xff\1"),
+        ("\0?", pack_field(b"")),
+    ]
+    records = [
+        b"",
+        NEW[:-1],
+        *(with_checksum(bytes([form]) + b"\x90") for form in range(12)),
+        accepted(accepted(NEW, 1), 2),
+        accepted(NEW, 1 << 62),
+        DOTS.put(b"", b"from the future", 1 << 62),
+        *(DOTS.write(b"", Write(value, content_type=role), 1) for role, value in versions_of_types),
+    ]
+    rkeys = [b"", ROW + b"x", BucketIncarnation(0, 2).row_key(b"k"), BucketIncarnation(0xFFFF, 1).row_key(b"k")]
+    for row in [*((ROW, record) for record in records), *((rkey, NEW) for rkey in rkeys)]:
+        assert load(cluster, (ROW, OLD), row) is not None, row
+        assert not cluster.stores[0].records
