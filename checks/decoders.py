@@ -53,9 +53,11 @@ from ringwise.core.replica import restore
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.peer_authentication import NotAMember, PasswordAuthenticator
 from ringwise.runtime.settings import StartError
+from ringwise.server.commands.table import TABLE, forwarded_commands
 from ringwise.server.glob import matcher
 from ringwise.server.http import login, parse, values
 from ringwise.server.http.message import JSON, Refusal, Request
+from ringwise.server.steps import Commands
 from ringwise.sim.disk import TornDisk
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage import backup, btree, cold_reads, compression, engines, entries, identity
@@ -139,6 +141,8 @@ def _example(kind: inspect.Type) -> Any:
             return [_example(each) for each in union.types]
         case inspect.ListType():
             return [_example(kind.item_type)]
+        case inspect.DictType():
+            return {_example(kind.key_type): _example(kind.value_type)}
         case inspect.TupleType():
             return tuple(map(_example, kind.item_types))
         case inspect.UnionType():
@@ -499,6 +503,19 @@ def chunk() -> Decoder:
     return Decoder(
         CHUNKS, messages.decode_chunk, IN_MESSAGE, is_right=lambda _, rows: len(rows.slots) == len(rows.records)
     )
+
+
+@covers("server/steps.py")
+def forwarded_step() -> Decoder:
+    def decode(data: bytes) -> object:
+        return forwarded_commands(None, [data]).parts()
+
+    lines = [[b"INCR", b"k"], [b"APPEND", b"k", b"more"]]
+    steps = [
+        Commands(None, TABLE, 2, 1, lines[:1]),
+        Commands(None, TABLE, 3, 1, lines, b"+watch", {b"other": b"record"}),
+    ]
+    return Decoder([step.arguments()[0] for step in steps], decode, IN_MESSAGE)
 
 
 @covers("core/cluster/document.py")

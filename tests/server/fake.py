@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
+from copy import copy
 from functools import cache, partial
 from types import SimpleNamespace
 from typing import Any, TypeVar
@@ -56,6 +57,13 @@ def formed_topology(members: int = len(MEMBERS)) -> Topology:
         document = join(document, member) or document
     topology = Topology()
     topology.install(form(document) or document)
+    return topology
+
+
+def older_topology() -> Topology:
+    """As during an upgrade. It is a copy, because all tests share `formed_topology`."""
+    topology = copy(formed_topology())
+    topology.format = 10
     return topology
 
 

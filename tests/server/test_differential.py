@@ -20,7 +20,7 @@ from tests.server.differential import (
     random_command,
 )
 from tests.server.differential import redis as redis
-from tests.server.fake import Connection, FakeNode, request
+from tests.server.fake import Connection, FakeNode, older_topology, request
 
 from ringwise.core.operations.table import Step
 
@@ -47,8 +47,7 @@ class BesideOlderOwners(FakeNode):
     """During an upgrade, it forwards single operations, and gets only records back."""
 
     def __init__(self):
-        super().__init__()
-        self.topology.format = 10
+        super().__init__(topology=older_topology())
 
     def run(self, key, step, *rest):
         super().run(key, Step(step.name, step.arguments()), *rest)

@@ -8,7 +8,7 @@ from ringwise.server import transaction
 from ringwise.server.clients import Clients
 from ringwise.server.http.message import refusal_of
 
-from .fake import Connection, FakeNode, request
+from .fake import Connection, FakeNode, older_topology, request
 
 FULL = Overloaded("send", 1)
 
@@ -37,7 +37,7 @@ def test_an_update_that_was_applied_is_not_refused_for_its_reply():
     node = FakeNode()
     connection = Connection(node)
     send(connection, "SADD before x", "SET after v")
-    node.topology.format = 10
+    node.topology = older_topology()
     node.run = lambda *arguments: arguments[-2].updated(0, node.records[b"before"], node.records[b"after"])
     assert send(connection, "GETSET k v").startswith(b"-UNKNOWN outcome: the write was applied")
 
