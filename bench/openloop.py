@@ -18,13 +18,13 @@ import json
 import random
 import sys
 import tempfile
-from collections import deque
-from collections.abc import Sequence
+from collections import Counter, deque
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from time import perf_counter
-from typing import cast
+from typing import Protocol, cast
 
 import hiredis
 import uvloop
@@ -39,6 +39,7 @@ FIRST_RATE = 4_000
 RATE_MAX = 500_000
 PRECISION = 1.05
 PROBE_SECONDS = 4.0
+RAMP_SECONDS = 2.0
 BEHIND_SECONDS_MAX = 1.0  # more unanswered than this much load: the rate is lost, and going on measures only the queue
 DRAIN_SECONDS_MAX = 15.0
 LANES_PER_NODE = 8
@@ -65,11 +66,25 @@ class Probe:
         return not self.lost and not self.failures and self.p99_ms < limit_ms and self.achieved >= 0.99 * self.offered
 
 
-class Load:
-    """The schedule and the tally, shared by all lanes."""
+class Requests(Protocol):
+    """They are sent in a circle."""
 
-    def __init__(self, requests: Sequence[bytes], rate: float, seconds: float) -> None:
+    def __len__(self) -> int: ...
+    def __getitem__(self, number: int, /) -> bytes: ...
+
+
+class Load:
+    """The schedule and the tally, shared by all lanes.
+
+    It ends if it falls behind, unless it `persists`. Then it drops the requests of a connection that takes no more bytes.
+    """
+
+    def __init__(self, requests: Requests, rate: float, seconds: float, *, persists: bool = False) -> None:
         self.requests = requests
+        self.persists = persists
+        self.behind_max = max(rate * BEHIND_SECONDS_MAX, 1000)  # unanswered requests
+        self.dropped = 0
+        self.errors: Counter[str] = Counter()  # by their first word
         self.rate = rate
         self.total = int(rate * seconds)
         self.started = 0.0
@@ -90,25 +105,27 @@ class Load:
         if first >= end:
             return
         self.lateness.add(now - (started + first / rate))
-        self.sent = end
+        self.sent, count = end, len(requests)
         for start in range(first, min(first + len(lanes), end)):
             lane = lanes[start % len(lanes)]
             numbers = range(start, end, len(lanes))
+            if self.persists and lane.transport.get_write_buffer_size():
+                self.dropped += len(numbers)
+                continue
             lane.due.extend([started + number / rate for number in numbers])
-            lane.transport.write(b"".join([requests[number % PREPARED] for number in numbers]))
+            lane.transport.write(b"".join([requests[number % count] for number in numbers]))
 
     async def run(self) -> bool:
         """True when all was sent and answered."""
         tick = 0 if self.rate <= IDLE_RATE else TICK_SECONDS  # at idle a timer's millisecond would be all that is seen
-        behind_max = max(self.rate * BEHIND_SECONDS_MAX, 1000)
         self.started = perf_counter()
         while self.sent < self.total:
             self.send_due()
-            if self.broken or self.sent - self.answered > behind_max:
+            if self.broken or (self.sent - self.answered > self.behind_max and not self.persists):
                 return False
             await asyncio.sleep(tick)
         deadline = perf_counter() + DRAIN_SECONDS_MAX
-        while self.answered < self.total and not self.broken and perf_counter() < deadline:
+        while self.answered < self.total and not (self.broken or self.persists) and perf_counter() < deadline:
             await asyncio.sleep(tick)
         return self.answered == self.total
 
@@ -135,15 +152,16 @@ class _Lane(asyncio.Protocol):
             counts[min(int((now - take_due()) * BUCKETS_PER_SECOND), BUCKETS)] += 1
             if answer is None or isinstance(answer, Exception):
                 load.failures += 1
+                load.errors[str(answer).partition(" ")[0]] += 1
                 load.first_failure = load.first_failure or str(answer or "a key that was written was not found")
         load.answered += answered
         load.send_due()
 
 
-async def drive(load: Load, ports: Sequence[int]) -> tuple[bool, float]:
+async def drive(load: Load, ports: Sequence[int], lanes_per_node: int = LANES_PER_NODE) -> tuple[bool, float]:
     loop = asyncio.get_running_loop()
     try:
-        for number in range(LANES_PER_NODE * len(ports)):
+        for number in range(lanes_per_node * len(ports)):
             port = ports[number % len(ports)]
             load.lanes.append((await loop.create_connection(lambda: _Lane(load), "127.0.0.1", port))[1])
         gc.collect()
@@ -154,6 +172,41 @@ async def drive(load: Load, ports: Sequence[int]) -> tuple[bool, float]:
         gc.enable()
         for lane in load.lanes:
             lane.transport.abort()
+
+
+def watch(load: Load, ports: Sequence[int], look: Callable[[int], None], lanes_per_node: int = LANES_PER_NODE) -> None:
+    """Runs a load, and calls `look` after each second of it, with the number of seconds."""
+
+    async def both() -> None:
+        driver = asyncio.ensure_future(drive(load, ports, lanes_per_node))
+        while not (load.started or driver.done()):
+            await asyncio.sleep(TICK_SECONDS)
+        for second in range(1, round(load.total / load.rate) + 1):
+            await asyncio.sleep(load.started + second - perf_counter())
+            if load.sent < load.total and driver.done():
+                await driver
+                raise servers.BenchmarkError(f"a connection was closed, or the load fell behind, after {second} s")
+            look(second)
+        await driver
+
+    uvloop.run(both())
+
+
+def best_rate(system: System, requests: Callable[[float], Requests], lanes_per_node: int = LANES_PER_NODE) -> float:
+    """The most good answers a second, whatever their latency: doubles the offered rate until the system falls behind.
+
+    `requests` makes those for a rate.
+    """
+    best, rate = 0.0, float(IDLE_RATE * 2)
+    while best >= 0.9 * rate / 2 or not best:
+        load = Load(requests(rate), rate, RAMP_SECONDS, persists=True)
+        _, took = uvloop.run(drive(load, system.ports, lanes_per_node))
+        served = (load.answered - load.failures) / took
+        report.say(f"{rate:,.0f}/s offered, {served:,.0f}/s served")
+        if not served:
+            raise servers.BenchmarkError(f"no request was served: {load.first_failure}")
+        best, rate = max(best, served), rate * 2
+    return best
 
 
 class Bench:

@@ -93,6 +93,15 @@ def rss_bytes(pids: Sequence[int]) -> int:
     return sum(int(Path(f"/proc/{pid}/statm").read_text().split()[1]) for pid in pids) * PAGE_BYTES
 
 
+def disk_bytes(directory: Path) -> int:
+    blocks = 0
+    for folder, _, names in os.walk(directory):
+        for name in names:
+            with suppress(FileNotFoundError):  # servers delete files while we look
+                blocks += Path(folder, name).stat().st_blocks
+    return blocks * 512
+
+
 @dataclass
 class System:
     key: str

@@ -1,0 +1,118 @@
+"""Sessions that expire after a minute, for half an hour at half of capacity: memory, disk and p99 must stay flat.
+
+    python -m checks.soak [--minutes 30] [--rate 5000] [--expiry 60] [-- OPTIONS OF THE NODES]
+
+A third of the requests make a new session, and the others read one that is at most half as old as the expiry. The load is an open
+loop (bench/openloop.py). Flat means that the last quarter of the run stays within `GROWTH_MAX` of the quarter before; steady
+growth from nothing would show as 1.33. Exits with 1 if it does not, or if a request fails.
+"""
+
+import argparse
+import random
+import sys
+import tempfile
+from collections.abc import Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from statistics import median
+
+from bench.openloop import LANES_PER_NODE, Load, best_rate, watch
+from harness import report, servers
+from harness.latency import Histogram
+from harness.servers import BenchmarkError
+
+GROWTH_MAX = {"memory": 1.1, "disk": 1.15, "p99": 1.5}  # peaks of the first two; the median of p99, which is noisy
+LANES = LANES_PER_NODE * servers.NODES
+VALUE_BYTES = 100
+
+
+class Sessions:
+    """Requests without end. A session is read over the connection that made it, so it must be found."""
+
+    def __init__(self, expiry_s: int, rate: float) -> None:
+        rng = random.Random(rate)
+        key = b"$24\r\nsession:%04x%%012d\r\n" % rng.getrandbits(16)
+        value, expiry = rng.randbytes(VALUE_BYTES // 2).hex().encode(), b"%d" % expiry_s
+        rest = b"$%d\r\n%b\r\n$2\r\nEX\r\n$%d\r\n%b\r\n" % (len(value), value, len(expiry), expiry)
+        self._set, self._get = b"*5\r\n$3\r\nSET\r\n" + key + rest, b"*2\r\n$3\r\nGET\r\n" + key
+        self._recent = max(1, int(rate * expiry_s / 2 / 3 / LANES))  # sessions of one connection
+        self._random = rng.random
+
+    def __len__(self) -> int:
+        return sys.maxsize
+
+    def __getitem__(self, number: int) -> bytes:
+        row, lane = divmod(number, LANES)
+        newest, is_read = divmod(row, 3)
+        if not is_read:
+            return self._set % (newest * LANES + lane)
+        return self._get % ((newest - int(self._random() * min(newest, self._recent))) * LANES + lane)
+
+
+@dataclass(frozen=True)
+class Line:
+    """A minute of the run: the peaks of memory and disk, in MB of all nodes, and p99 in ms."""
+
+    memory: float
+    disk: float
+    p99: float
+
+
+def growth(lines: Sequence[Line]) -> dict[str, float]:
+    """The last quarter, divided by the one before."""
+    quarter = len(lines) // 4
+    before, last = lines[-2 * quarter : -quarter], lines[-quarter:]
+    return {
+        "memory": max(line.memory for line in last) / max(line.memory for line in before),
+        "disk": max(line.disk for line in last) / max(line.disk for line in before),
+        "p99": median(line.p99 for line in last) / median(line.p99 for line in before),
+    }
+
+
+def soak(minutes: float, rate: float | None, expiry: int, options: Sequence[str]) -> None:
+    seconds = max(4, round(minutes * 60))
+    line_seconds = min(60, seconds // 4)
+    lines: list[Line] = []
+    sizes: list[tuple[float, float]] = []
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-soak-")))
+        system = servers.ringwise(stack, directory / "cluster", "quorum", more=options)
+        rate = rate or round(best_rate(system, partial(Sessions, expiry)) / 2)
+        load = Load(Sessions(expiry, rate), rate, seconds)
+        load.behind_max = rate * expiry / 2  # later reads would find their sessions expired
+
+        def look(second: int) -> None:
+            sizes.append((system.rss_bytes() / 1e6, servers.disk_bytes(directory) / 1e6))
+            if second % line_seconds:
+                return
+            latencies, load.latencies = load.latencies, Histogram()
+            line = Line(max(memory for memory, _ in sizes), max(disk for _, disk in sizes), latencies.percentile_ms(99))
+            lines.append(line)
+            sizes.clear()
+            served = f"{latencies.total() / line_seconds:9,.0f} {latencies.percentile_ms(50):7.1f} {line.p99:7.1f}"
+            print(f"{second / 60:6.1f} {served} {line.memory:9,.0f} {line.disk:7,.0f} {load.failures:6}", flush=True)
+
+        print(f"{rate:,.0f} requests a second\nminute  served/s  p50 ms  p99 ms memory MB disk MB failed", flush=True)
+        watch(load, system.ports, look)
+    found = growth(lines)
+    rows = [[name, f"{found[name]:.2f}", f"{most:.2f}"] for name, most in GROWTH_MAX.items()]
+    print(report.markdown_table(("", "last quarter ÷ the one before", "at most"), rows))
+    faults = [f"{name} is not flat" for name, most in GROWTH_MAX.items() if found[name] > most]
+    faults += [f"{load.failures:,} requests failed, the first with: {load.first_failure}"] if load.failures else []
+    if faults:
+        raise BenchmarkError("; ".join(faults))
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m checks.soak", description=__doc__.partition("\n")[0])
+    parser.add_argument("--minutes", type=float, default=30.0)
+    parser.add_argument("--rate", type=float, help="requests a second (default: half of the best rate, measured first)")
+    parser.add_argument("--expiry", type=int, default=60, help="of a session, in seconds")
+    parser.add_argument("options", nargs="*", help="of `ringwise dev`, after --")
+    return servers.run_to_the_end(partial(soak, **vars(parser.parse_args())))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
