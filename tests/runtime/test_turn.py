@@ -31,7 +31,7 @@ class FakeNode:
     def end_turn(self) -> None:
         self._note("end")
 
-    def tick(self) -> None:
+    def tick(self, delay_ms: float) -> None:
         self._note("tick")
 
     pressure = 0.0

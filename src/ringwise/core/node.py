@@ -328,13 +328,14 @@ class Node:
         self._timers_set += 1
         heapq.heappush(self._timers, (self.now.now_ms + delay_ms, self._timers_set, call))
 
-    def tick(self) -> None:
-        """Deadlines, retries and background work, every ten milliseconds or so."""
+    def tick(self, delay_ms: float = 0.0) -> None:
+        """Deadlines, retries and background work, every ten milliseconds or so. It has come `delay_ms` after it was due."""
+        self.now.tick(delay_ms)
         now_ms = self.now.now_ms
         timers = self._timers
         while timers and timers[0][0] <= now_ms:
             heapq.heappop(timers)[2]()
-        self.peers.tick(now_ms, self.config.request_timeout_ms)
+        self.peers.tick(now_ms, self.config.request_timeout_ms * self.now.slowness)
         self.liveness.tick(now_ms)
         self._skew.tick()
         self.writes.quorum.tick()

@@ -10,11 +10,19 @@ time when
 - the jump only takes back an earlier jump backwards.
 
 If a majority of the members says that this clock is wrong, the node uses their time (core/peers/clock_skew.py).
+
+A node that is short of processor time has not read the answers that wait for it, and its peers are often as slow as itself. So
+it multiplies its timeouts by `slowness` (B3), as Lifeguard does for probes. Only its own delays count, and no silent peer.
 """
 
 from __future__ import annotations
 
 from math import inf
+
+DELAY_MS_USUAL = 20.0  # of a tick: a long turn, and a slice of background work
+DELAY_MS_PER_TIMEOUT = 250.0  # so much recent delay adds one timeout: an update takes four turns on two nodes
+DELAY_HALF_LIFE_MS = 2_000.0
+SLOWNESS_MAX = 10.0  # clients get an answer in the end, and what waits for one is limited
 
 
 class TurnClock:
@@ -24,12 +32,14 @@ class TurnClock:
         "_greatest_offset_ms",
         "_majority_offset_ms",
         "_offset_ms",
+        "_ticked_ms",
         "jump_max_ms",
         "jumped",
         "machine_ms",
         "now_ms",
         "skew_ms",
         "slow_clocks",
+        "slowness",
         "uncertainty_ms",
         "wall_ms",
     )
@@ -37,6 +47,8 @@ class TurnClock:
     def __init__(self, jump_max_ms: int = 30_000) -> None:
         self.wall_ms = 0
         self.now_ms = 0.0
+        self.slowness = 1.0
+        self._ticked_ms = 0.0
         self.machine_ms = 0  # the time by the machine's clock
         self.jump_max_ms = jump_max_ms
         self.jumped = False  # a jump is being ignored
@@ -65,6 +77,12 @@ class TurnClock:
             self._offset_ms = offset_ms
             self._greatest_offset_ms = max(self._greatest_offset_ms, offset_ms)
             self.wall_ms = machine_ms
+
+    def tick(self, delay_ms: float) -> None:
+        """A tick has come so long after it was due."""
+        since_ms, self._ticked_ms = self.now_ms - self._ticked_ms, self.now_ms
+        before = (self.slowness - 1) * 0.5 ** (max(0.0, since_ms) / DELAY_HALF_LIFE_MS)
+        self.slowness = min(SLOWNESS_MAX, 1 + before + max(0.0, delay_ms - DELAY_MS_USUAL) / DELAY_MS_PER_TIMEOUT)
 
     @property
     def certain_ms(self) -> int:

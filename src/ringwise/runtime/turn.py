@@ -25,7 +25,7 @@ class TurnHandler(Protocol):
     def begin(self, wall_ms: int, now_ms: float) -> None: ...
     def advance(self, past_ms: float) -> None: ...
     def end_turn(self) -> None: ...
-    def tick(self) -> None: ...
+    def tick(self, delay_ms: float) -> None: ...
 
 
 class BackgroundWork(Protocol):
@@ -159,10 +159,11 @@ class Turn:
                     durations.add((ended_ms - began_ms) / 1000, weight)
 
     def _tick(self) -> None:
-        self.lags.add(max(0.0, _elapsed_ms() - self._tick_due_ms) / 1000)
+        delay_ms = max(0.0, _elapsed_ms() - self._tick_due_ms)
+        self.lags.add(delay_ms / 1000)
         try:
             self.enter()
-            self._node.tick()
+            self._node.tick(delay_ms)
             if self._slice_timer is None:
                 self._run_slice()
         except BaseException as error:

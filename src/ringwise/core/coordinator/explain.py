@@ -124,7 +124,7 @@ class Explanations(NodeProtocol):
 
     def tick(self) -> None:
         """Ends the explanations that are past their deadline."""
-        late_ms = self._now.now_ms - self._config.request_timeout_ms
+        late_ms = self._now.now_ms - self._timeout_ms
         for question in [question for question in self._open.values() if question.started_ms <= late_ms]:
             self._end(question)
 

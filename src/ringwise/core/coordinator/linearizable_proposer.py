@@ -91,9 +91,8 @@ class RegisterProposer(NodeProtocol):
         if len(register.waiting) >= WAITING_MAX:
             sink.failed(index, Overloaded("key", WAITING_MAX))
             return
-        deadline_ms = self._now.now_ms + self._config.request_timeout_ms
         number = self._last_operation = self._last_operation + 1
-        register.waiting.append(Operation(number, step, sink, index, deadline_ms, origin))
+        register.waiting.append(Operation(number, step, sink, index, self._now.now_ms, origin))
         self._handover.origins[origin] += 1
 
     # -- rounds
@@ -367,18 +366,16 @@ class RegisterProposer(NodeProtocol):
     def tick(self) -> None:
         """Begins the rounds whose pause is over, and gives up operations past their deadline."""
         self._handover.tick()
-        now_ms = self._now.now_ms
+        now_ms, timeout_ms = self._now.now_ms, self._timeout_ms
         for key in list(self.keys.values()):
-            late = [operation for operation in key.operations() if operation.deadline_ms <= now_ms]
+            late = [operation for operation in key.operations() if operation.arrived_ms + timeout_ms <= now_ms]
             if late:
                 self._give_up(key, late)
             age_ms = 0.0 if key.round is None else now_ms - key.round.started_ms
             if key.round is not None and is_fast(key.round.question.ballot):
                 if age_ms > self._hedge_ms(key.round.replicas.owners):  # an owner is slow
                     self.retry(key, at_once=True)
-            elif (
-                age_ms > 2 * self._config.request_timeout_ms
-            ):  # a vote is missing, such as this node's own: its log has failed
+            elif age_ms > 2 * timeout_ms:  # a vote is missing, such as this node's own: its log has failed
                 self.retry(key)
             elif key.round is None and key.tries and now_ms >= key.not_before_ms and key not in self.ready:
                 self.ready.append(key)

@@ -24,7 +24,7 @@ class Operation:
     step: Step
     sink: Sink
     index: int
-    deadline_ms: float
+    arrived_ms: float
     origin: NodeId = b""  # the node that has forwarded it, if another one has
 
 

@@ -135,7 +135,7 @@ class ScanCoordinator(NodeProtocol):
             done(Page(0, []))
             return
         start = cursor + (bucket.slots.start << POSITION_BITS)
-        deadline_ms = self._now.now_ms + self._config.request_timeout_ms
+        deadline_ms = self._now.now_ms + self._timeout_ms
         count = max(1, min(count, self.count_max))
         self._begin(_PageInProgress(start, count, level, done, first_only, deadline_ms, bucket))
 

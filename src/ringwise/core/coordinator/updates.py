@@ -9,6 +9,7 @@ A node takes one turn at a time on a key. Steps that come meanwhile share the ne
 from __future__ import annotations
 
 from functools import partial
+from itertools import filterfalse
 from typing import TypeAlias
 
 from msgspec import structs
@@ -205,11 +206,17 @@ class Updates(NodeProtocol):
         self.reserving.tick()
         late_ms = self._now.now_ms - DEADLINE_TIMEOUTS * self._config.request_timeout_ms
         for turn in [each for each in self._turns.values() if each.waiting and each.waiting[0][4] <= late_ms]:
-            late = [each for each in turn.waiting if each[4] <= late_ms]
-            del turn.waiting[: len(late)]
+            late = list(filter(self._is_late, turn.waiting))
+            turn.waiting[:] = filterfalse(self._is_late, turn.waiting)
             is_silent = turn.tries and not turn.running
             for _, _, sink, index, _ in late:
                 sink.failed(index, QuorumNotReached(len(turn.owners), 1) if is_silent else Busy(KEY_IS_BUSY))
+
+    def _is_late(self, waiting: Waiting) -> bool:
+        """A slow node waits longer (B3), but not with a DEL, which its sender may have given to another owner (R1)."""
+        step, _, _, _, arrived_ms = waiting
+        timeout_ms = self._config.request_timeout_ms if step.name == "delete" else self._timeout_ms
+        return arrived_ms + DEADLINE_TIMEOUTS * timeout_ms <= self._now.now_ms
 
 
 class _Turn(Claim, Sink):

@@ -151,7 +151,7 @@ class Reservations(NodeProtocol):
         self._end_early([item for item in self._holders.items() if item[1][0].peer == peer])
 
     def tick(self) -> None:
-        late_ms = self._now.now_ms - self._config.request_timeout_ms
+        late_ms = self._now.now_ms - self._timeout_ms
         if self._holders:
             self._end_early(list(takewhile(lambda item: item[1][2] <= late_ms, self._holders.items())))
         for rkey, _ in list(takewhile(lambda item: item[1] <= late_ms, self._doubted.items())):

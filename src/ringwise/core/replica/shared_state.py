@@ -83,10 +83,16 @@ class NodeProtocol:
         distant, round_trips_ms = self._topology.distant, self._peers.round_trips_ms
         return sorted(nodes, key=lambda node: round_trips_ms.get(node, inf) if node in distant else -1.0)
 
+    @property
+    def _timeout_ms(self) -> float:
+        """How long this node waits for an answer: the request timeout, or longer while it is slow itself (B3)."""
+        return self._config.request_timeout_ms * self._now.slowness
+
     def _hedge_ms(self, nodes: Iterable[messages.NodeId]) -> float:
         """After this time, the answers of these nodes count as slow. The way to another data centre takes longer."""
         distant = self._topology.distant.intersection(nodes)
-        return self._config.hedge_ms + max((self._peers.round_trips_ms.get(node, 0.0) for node in distant), default=0.0)
+        way_ms = max((self._peers.round_trips_ms.get(node, 0.0) for node in distant), default=0.0)
+        return self._config.hedge_ms * self._now.slowness + way_ms
 
     def _observe(self, stamp: int) -> bool:
         """V7: the clock advances past another member's stamp. Returns False if this is too far in the future."""

@@ -1,0 +1,66 @@
+"""A busy machine makes a node slower, not wrong (B3)."""
+
+import pytest
+from tests.core.nodes import Cluster, Heard
+
+from ringwise.core.consistency import QUORUM
+from ringwise.core.turn_clock import DELAY_MS_USUAL, SLOWNESS_MAX, TurnClock
+
+OPERATIONS = {
+    "update": lambda node, heard, key, index: node.update(key, "append", (b"x", 100), QUORUM, heard, index),
+}
+
+
+def pass_without_frames(cluster, ms, delay_ms):
+    cluster.now_ms += ms
+    cluster.wall_ms += ms
+    for node in cluster.nodes:
+        cluster.begin(node)
+        node.tick(delay_ms)
+        cluster.step(node)
+
+
+def begin(name):
+    cluster, heard = Cluster(), Heard()
+    for index in range(12):
+        OPERATIONS[name](cluster.nodes[index % 3], heard, b"key%d" % index, index)
+    for node in cluster.nodes:
+        cluster.step(node)
+    return cluster, heard
+
+
+def failures(heard):
+    return [error for kind, error in heard.outcomes.values() if kind == "failed"]
+
+
+@pytest.mark.parametrize("name", OPERATIONS)
+def test_nodes_that_stood_still_fail_no_request(name):
+    cluster, heard = begin(name)
+    pass_without_frames(cluster, 1_900, delay_ms=1_890)
+    assert all(node.is_up(other.id) for node in cluster.nodes for other in cluster.nodes)
+    cluster.run()
+    for _ in range(50):
+        cluster.pass_time(10)
+    assert len(heard.outcomes) == 12 and not failures(heard)
+
+
+@pytest.mark.parametrize("name", OPERATIONS)
+def test_a_node_that_runs_on_time_waits_no_longer_for_silent_peers(name):
+    cluster, heard = begin(name)
+    for _ in range(65):
+        pass_without_frames(cluster, 20, delay_ms=10)
+    assert len(failures(heard)) == 12
+
+
+def test_slowness_has_a_limit_and_fades():
+    now = TurnClock()
+
+    def tick(now_ms, delay_ms):
+        now.begin(now_ms, now_ms)
+        now.tick(delay_ms)
+        return now.slowness
+
+    assert tick(100, DELAY_MS_USUAL) == 1
+    assert tick(60_000, 59_000) == SLOWNESS_MAX
+    assert tick(62_000, 0) == (1 + SLOWNESS_MAX) / 2
+    assert tick(80_000, 0) < 1.01
