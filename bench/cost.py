@@ -1,9 +1,11 @@
 """What an operation costs in instructions, which noise cannot blur: `make cost`.
 
-    client bytes ─▶ Session ─▶ n1 ─ frames ─▶ n2, n3 ─ frames ─▶ n1 ─▶ reply bytes      three nodes in one process, no sockets
+    client bytes ─▶ Session ─▶ n1 ─ frames ─▶ n2, n3 ─ frames ─▶ n1 ─▶ reply bytes      all nodes in one process, no sockets
 
 valgrind's callgrind counts the instructions of a whole process. Calls of `getppid`, which nothing else makes, separate the
 operations: callgrind writes a count at each. Hash seed, clocks and random numbers are fixed, so two runs differ by less than 1%.
+
+The cluster has three nodes, unless the row says 12. There, n1 owns the keys, but none of those that it forwards.
 
 `bench/cost.toml` has the figures to compare with, and the Python that they hold for. A commit that makes an operation more than
 3% dearer writes them anew (`--write`) and says what was bought with it.
@@ -19,20 +21,25 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import time
 import tomllib
 from collections import deque
 from collections.abc import Callable, Collection, Iterator
+from functools import partial
+from itertools import count, islice
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from ringwise.core.cluster.document import Document, Member
 from ringwise.core.cluster.document_changes import first_document, form, join
+from ringwise.core.cluster.ring import slot_of
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.data.dots import DotSource
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.node import Node
 from ringwise.core.peers.messages import Message, NodeId, decode
+from ringwise.runtime import turn
 from ringwise.runtime.memory import tune_garbage_collector
 from ringwise.runtime.turn import Turn
 from ringwise.server.clients import Clients
@@ -52,6 +59,7 @@ WARM_UP, ROUNDS = 40, 60  # turns of the node that the clients are connected to
 CLIENTS = 16  # whose requests share a turn
 KEYS = 2_000
 MEMBERS = 100
+LARGE = 12  # nodes
 SLICE_TURNS = 5  # from one slice of the store's background work to the next
 
 
@@ -152,11 +160,11 @@ def _fail(error: BaseException) -> None:
 
 
 class Cluster:
-    """Three machines, and clients that are connected to the first."""
+    """Some machines, and clients that are connected to the first."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, size: int = 3) -> None:
         document: Document | None = None
-        members = [Member(f"n{i}", bytes([i]) * 6, "127.0.0.1", 9000 + i, 7000 + i, 8000 + i) for i in (1, 2, 3)]
+        members = [Member(f"n{i}", bytes([i]) * 6, f"127.0.0.{i}", 9000, 7000, 8000) for i in range(1, size + 1)]
         for member in members:
             document = join(document, member) if document is not None else first_document(b"c" * 16, member)
         assert document is not None
@@ -192,6 +200,13 @@ class Cluster:
         while sum(machine.work() for machine in self.machines):
             pass
 
+    def keys(self, kind: str, owned: bool = True) -> list[str]:
+        """Keys of which the first machine has a copy, or none."""
+        node = self.machines[0].node
+        names = (f"{kind}:{number:012}" for number in count())
+        chosen = (name for name in names if (node.id in node.topology.serving[slot_of(name.encode())]) == owned)
+        return list(islice(chosen, KEYS))
+
     def serve(self, requests: list[bytes], number: int) -> None:
         """One request of each client, from its bytes to its reply."""
         if number % SLICE_TURNS == 0:
@@ -211,58 +226,99 @@ def encoded(*arguments: bytes | str | int) -> bytes:
     return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%b\r\n" % (len(part), part) for part in parts)
 
 
-def cases(only: Collection[str] = ()) -> dict[str, tuple[int, Callable[[random.Random], bytes]]]:
-    """By name: how many operations a request has, and the requests."""
+class Case(NamedTuple):
+    """A row. Its functions get a key, and the random numbers."""
+
+    keys: str  # their prefix
+    request: Callable[[str, random.Random], bytes]
+    before: Callable[[str, random.Random], bytes] | None = None  # runs first for each request, and is not counted
+    operations: int = 1  # in a request
+    nodes: int = 3
+    owned: bool = True
+
+
+def cases(only: Collection[str] = ()) -> dict[str, Case]:
     value = b"v" * 100
 
-    def key(chance: random.Random, kind: str) -> str:
-        return f"{kind}:{chance.randrange(KEYS):012}"
+    def command(name: str, *rest: bytes | str | int) -> Callable[[str, random.Random], bytes]:
+        return lambda key, _: encoded(name, key, *rest)
 
-    def pipeline(chance: random.Random) -> bytes:
-        pairs = [encoded("GET", key(chance, "key")) + encoded("SET", key(chance, "new"), value) for _ in range(8)]
-        return b"".join(pairs)
+    def pipeline(_: str, chance: random.Random) -> bytes:
+        def key(kind: str) -> str:
+            return f"{kind}:{chance.randrange(KEYS):012}"
+
+        return b"".join([encoded("GET", key("key")) + encoded("SET", key("new"), value) for _ in range(8)])
 
     def member(chance: random.Random) -> str:
         return f"member:{chance.randrange(MEMBERS)}"
 
-    def at_linearizable(*arguments: bytes | str) -> bytes:
-        return encoded("RW.AT", "linearizable", *arguments)
+    def linearizable(key: str) -> bytes:
+        return encoded("RW.AT", "linearizable", "SET", key, value)
 
+    put, put_expiring, get = command("SET", value), command("SET", value, "EX", 600), command("GET")
     every = {
-        "SET": (1, lambda chance: encoded("SET", key(chance, "key"), value)),
-        "GET": (1, lambda chance: encoded("GET", key(chance, "key"))),
-        "INCR": (1, lambda chance: encoded("INCR", key(chance, "counter"))),
-        "HSET": (1, lambda chance: encoded("HSET", key(chance, "hash")[:-1], member(chance), value)),
-        "ZADD": (1, lambda chance: encoded("ZADD", key(chance, "board")[:-1], chance.randrange(1000), member(chance))),
-        "pipeline of 16": (16, pipeline),
-        "linearizable": (1, lambda chance: at_linearizable("SET", f"lock:{chance.randrange(KEYS // 10)}", value)),
-        "first of a key": (1, lambda chance: at_linearizable("SET", f"new:{chance.getrandbits(64)}", value)),
+        "SET": Case("key", put),
+        "GET": Case("key", get),
+        "INCR": Case("counter", command("INCR")),
+        "HSET": Case("hash", lambda key, chance: encoded("HSET", key[:-1], member(chance), value)),
+        "ZADD": Case("board", lambda key, chance: encoded("ZADD", key[:-1], chance.randrange(1000), member(chance))),
+        "pipeline of 16": Case("key", pipeline, operations=16),
+        "linearizable": Case("lock", lambda _, chance: linearizable(f"lock:{chance.randrange(KEYS // 10)}")),
+        "first of a key": Case("new", lambda _, chance: linearizable(f"new:{chance.getrandbits(64)}")),
+        "SET EX": Case("ttl", put_expiring),
+        "GET, expiring": Case("ttl", get),
+        "SADD": Case("set", lambda key, chance: encoded("SADD", key[:-1], member(chance))),
+        "EXPIRE": Case("aging", command("EXPIRE", 600), before=put),
+        "DEL": Case("gone", command("DEL"), before=put),
+        "SET, 12 nodes": Case("key", put, nodes=LARGE),
+        "GET, 12 nodes": Case("key", get, nodes=LARGE),
+        "INCR, 12 nodes": Case("counter", command("INCR"), nodes=LARGE),
+        "SET, forwarded": Case("key", put, nodes=LARGE, owned=False),
     }
     return {name: case for name, case in every.items() if not only or name in only}
 
 
-def run_inside(only: Collection[str]) -> None:
+def stop_clocks() -> None:
+    """Time passes only by being read. Otherwise a node would take the slowness of valgrind for a pause of its own."""
+    turn._clock = count(1000.0, 1e-5).__next__
+    time.time_ns = count(1_800_000_000 * 10**9, 10_000).__next__
+
+
+def run_inside(only: Collection[str], mark: Callable[[], object] = os.getppid) -> None:
     """Under callgrind: every case, with a call of `getppid` before and after what is to be counted."""
+    stop_clocks()
     with tempfile.TemporaryDirectory() as directory:
-        cluster = Cluster(Path(directory))
-        tune_garbage_collector()
-        for operations, request in cases(only).values():
-            chance = random.Random(1)
-            rounds = [[request(chance) for _ in range(CLIENTS)] for _ in range(WARM_UP + ROUNDS)]
-            cluster.replies.clear()
-            for number, requests in enumerate(rounds):
-                if number == WARM_UP:
-                    os.getppid()
-                cluster.serve(requests, number)
-            os.getppid()
-            lines = b"".join(cluster.replies).split(b"\r\n")
-            refused = [line for line in lines if line.startswith(b"-")]
-            if refused or len(lines) <= operations * CLIENTS * len(rounds):
-                raise SystemExit(f"{len(lines)} lines of replies, with these errors: {refused[:3]}")
+        clusters: dict[int, Cluster] = {}
+        for case in cases(only).values():
+            if case.nodes not in clusters:
+                clusters[case.nodes] = Cluster(Path(directory) / str(case.nodes), case.nodes)
+                tune_garbage_collector()
+            _run_case(clusters[case.nodes], case, mark)
+
+
+def _run_case(cluster: Cluster, case: Case, mark: Callable[[], object]) -> None:
+    chance, keys = random.Random(1), cluster.keys(case.keys, case.owned)
+    if case.before is not None:  # each key is used once, so that the request finds what `before` has left
+        drawn = iter(keys).__next__
+        for number in range(WARM_UP + ROUNDS):
+            cluster.serve([case.before(key, chance) for key in keys[number * CLIENTS :][:CLIENTS]], number)
+    else:
+        drawn = partial(chance.choice, keys)
+    rounds = [[case.request(drawn(), chance) for _ in range(CLIENTS)] for _ in range(WARM_UP + ROUNDS)]
+    cluster.replies.clear()
+    for number, requests in enumerate(rounds):
+        if number == WARM_UP:
+            mark()
+        cluster.serve(requests, number)
+    mark()
+    lines = b"".join(cluster.replies).split(b"\r\n")
+    refused = [line for line in lines if line.startswith(b"-")]
+    if refused or len(lines) <= case.operations * CLIENTS * len(rounds):
+        raise SystemExit(f"{len(lines)} lines of replies, with these errors: {refused[:3]}")
 
 
 def measure(only: Collection[str] = (), python: str = PYTHON) -> dict[str, int]:
-    """Instructions of an operation, by case, on all three nodes together."""
+    """Instructions of an operation, by case, on all nodes together."""
     with tempfile.TemporaryDirectory() as directory:
         output = Path(directory) / "counts"
         valgrind = ["valgrind", "--tool=callgrind", "--dump-before=getppid", f"--callgrind-out-file={output}"]
@@ -281,13 +337,13 @@ def measure(only: Collection[str] = (), python: str = PYTHON) -> dict[str, int]:
             raise SystemExit(f"valgrind ended with {done.returncode}:\n{done.stderr[-3000:]}")
         counts = list(_counts(output, len(cases(only))))
     return {
-        name: round(count / ROUNDS / CLIENTS / operations)
-        for (name, (operations, _)), count in zip(cases(only).items(), counts[1::2], strict=True)
+        name: round(total / ROUNDS / CLIENTS / case.operations)
+        for (name, case), total in zip(cases(only).items(), counts[1::2], strict=True)
     }
 
 
-def _counts(output: Path, count: int) -> Iterator[int]:
-    for number in range(1, 2 * count + 1):
+def _counts(output: Path, rows: int) -> Iterator[int]:
+    for number in range(1, 2 * rows + 1):
         text = output.with_name(f"{output.name}.{number}").read_text()
         found = re.search(r"^(?:totals|summary): (\d+)", text, re.MULTILINE)
         assert found is not None, "callgrind writes a total at the end of each file"
@@ -320,13 +376,13 @@ def main() -> int:
     found = measure(options.only, options.python)
     print(f"{'instructions':<16}{'now':>10}{'before':>10}")
     dearer = []
-    for name, count in found.items():
-        before = known.get(name, count)
-        print(f"{name:<16}{count:>10,}{before:>10,}{count / before - 1:>+8.1%}")
-        if count > before * DEARER_MAX:
+    for name, now in found.items():
+        before = known.get(name, now)
+        print(f"{name:<16}{now:>10,}{before:>10,}{now / before - 1:>+8.1%}")
+        if now > before * DEARER_MAX:
             dearer.append(name)
     if options.write:
-        lines = [f'"{name}" = {count}' for name, count in (known | found).items()]
+        lines = [f'"{name}" = {figure}' for name, figure in (known | found).items()]
         FIGURES.write_text("\n".join([f'python = "{version}"', "", "[instructions]", *lines]) + "\n")
         return 0
     if dearer:
