@@ -27,10 +27,10 @@ def _count_alone(patch: Patch, partner: str) -> None:
     real = Tally.add
 
     def add(self: Tally, node: bytes, positions: Sequence[int]) -> Sequence[int]:
-        pair = self._replicas.extra, self._replicas.partner
+        pair = self._sets[0].extra, self._sets[0].partner
         if self._reading or node not in pair:
             return real(self, node, positions)
-        counted = pair if node == getattr(self._replicas, partner) else ()
+        counted = pair if node == getattr(self._sets[0], partner) else ()
         return [position for each in counted for position in real(self, each, positions)]
 
     patch.setattr(Tally, "add", add)

@@ -62,7 +62,7 @@ def local_write_is_forwarded_to_any_data_centre(patch: Patch) -> None:
 
 
 def no_hint_if_the_relay_fails(patch: Patch) -> None:
-    patch.setattr(WriteQuorum, "send_directly", lambda _self, _batch, _owner: None)
+    patch.setattr(WriteQuorum, "send_directly", lambda _self, _request: None)
 
 
 FAULTS: list[Fault] = [

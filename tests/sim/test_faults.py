@@ -4,6 +4,7 @@ If it did not, its silence about the real code would prove nothing.
 """
 
 from collections.abc import Callable, Container, Sequence
+from copy import copy
 from dataclasses import replace
 from math import inf
 from typing import Any
@@ -27,7 +28,7 @@ from ringwise.core.coordinator.read_quorum import ReadQuorum
 from ringwise.core.coordinator.read_repair import ReadRepair
 from ringwise.core.coordinator.scan import ScanCoordinator
 from ringwise.core.coordinator.write import WriteCoordinator
-from ringwise.core.coordinator.write_batch import WriteBatch
+from ringwise.core.coordinator.write_batch import WriteBatch, WriteRequest
 from ringwise.core.coordinator.write_quorum import WriteQuorum
 from ringwise.core.data import hyperloglog, keys, versions
 from ringwise.core.data import or_set as sets
@@ -42,7 +43,7 @@ from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import Handover, HintedHandoff, OwnerHints
 from ringwise.core.node import Node
 from ringwise.core.operations.table import OPERATIONS
-from ringwise.core.peers import tally
+from ringwise.core.peers import batch as batches
 from ringwise.core.repair import hash_responder
 from ringwise.core.repair.bootstrap import Bootstrap
 from ringwise.core.repair.key_exchange import KeyExchange
@@ -126,25 +127,25 @@ LOADED = Scenario(memtable_bytes=20_000, cache_bytes=1_000, segment_bytes=4_000,
 
 
 def one_acknowledgement_too_few(patch: Patch) -> None:
-    close = WriteBatch.close
+    begin = WriteBatch.begin
 
-    def close_with_less(self: WriteBatch) -> None:
-        close(self)
+    def begin_with_less(self: WriteBatch, *arguments: Any) -> None:
+        begin(self, *arguments)
         self.tally.need = max(1, self.need - 1)
 
-    patch.setattr(WriteBatch, "close", close_with_less)
+    patch.setattr(WriteBatch, "begin", begin_with_less)
 
 
 def repeated_answer_counted_twice(patch: Patch) -> None:
     """An owner that gets a frame twice, and has to load the key, names its position twice. It still has one copy."""
 
-    new_positions = tally.new_positions
+    new_positions = batches.new_positions
 
-    def with_doubles(pending: Any, owner: bytes, positions: Sequence[int], count: int) -> list[int]:
-        fresh = new_positions(pending, owner, positions, count)
+    def with_doubles(missing: set[int], positions: Sequence[int]) -> list[int]:
+        fresh = new_positions(missing, positions)
         return [position for position in positions if position in fresh] if positions else fresh
 
-    patch.setattr(tally, "new_positions", with_doubles)
+    patch.setattr(batches, "new_positions", with_doubles)
 
 
 def newer_answer_ignored(patch: Patch) -> None:
@@ -188,11 +189,12 @@ def coordinated_by_a_node_that_is_no_owner(patch: Patch) -> None:
     """V2: a node opens a batch for keys that it does not own, so the second SET of a turn is not forwarded."""
     open_batch = WriteCoordinator._open_batch
 
-    def open_any(self: WriteCoordinator, code: int, *rest: Any) -> WriteBatch | None:
-        batch = open_batch(self, code, *rest)
-        if batch is not None:
-            self.open[code] = batch
-        return batch
+    def open_any(self: WriteCoordinator, *arguments: Any) -> WriteBatch | None:
+        batch = open_batch(self, *arguments)
+        if batch is None or batch.local:
+            return batch
+        forwarded, batch.local = copy(batch), True
+        return forwarded
 
     patch.setattr(WriteCoordinator, "_open_batch", open_any)
 
@@ -354,7 +356,7 @@ def hint_forgotten_on_handover(patch: Patch) -> None:
 
 def silence_leaves_no_hint(patch: Patch) -> None:
     """R4: a silent owner gets no hint."""
-    patch.setattr(WriteBatch, "forgotten", lambda *_: None)
+    patch.setattr(WriteRequest, "forgotten", lambda *_: None)
     patch.setattr(Handover, "forgotten", lambda *_: None)
 
 
@@ -370,9 +372,10 @@ def own_copy_and_hint_counted_as_two(patch: Patch) -> None:
     """R4: the hint of a coordinator counts, although its own copy has counted already."""
     missed, available = WriteQuorum._missed, Fallbacks.available
 
-    def counted(self: WriteQuorum, batch: WriteBatch, peer: bytes, positions: Any) -> None:
-        missed(self, batch, peer, positions)
-        if positions is None and batch.local and peer not in batch.pending:
+    def counted(self: WriteQuorum, request: WriteRequest, positions: Any = None) -> None:
+        missed(self, request, positions)
+        batch = request.batch
+        if positions is None and batch.local:
             batch.tally.need = max(1, batch.tally.need - 1)
 
     patch.setattr(WriteQuorum, "_missed", counted)

@@ -119,7 +119,7 @@ def test_a_read_asks_the_nearest_owners() -> None:
         reader.get(KEY, QUORUM, Heard(), 0)
         world.step(reader)
         [batch] = reader.reads.quorum.sent.values()
-        assert Counter(world.by_id[node].member.dc for node in batch.asked) == {"eu": 2, near: 2}
+        assert Counter(world.by_id[node].member.dc for node, _ in batch.asked) == {"eu": 2, near: 2}
         world.run()
 
 

@@ -11,14 +11,13 @@ from tests.core.forms import both_forms as both_forms
 from tests.core.nodes import Cluster, Heard
 
 from ringwise.core.consistency import ALL, QUORUM, Level
-from ringwise.core.coordinator.write_batch import WriteBatch
+from ringwise.core.coordinator.write_batch import WriteRequest
 from ringwise.core.coordinator.write_quorum import WriteQuorum
 from ringwise.core.data import versions
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.or_map import score_bytes
 from ringwise.core.data.record import encoded
 from ringwise.core.peers import messages
-from ringwise.core.peers.messages import NodeId
 from ringwise.server.commands.table import TABLE
 from ringwise.server.steps import Commands
 
@@ -180,9 +179,9 @@ def chunks(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     sizes: list[int] = []
     frame = WriteQuorum._frame
 
-    def measured(self: WriteQuorum, batch: WriteBatch, peer: NodeId) -> bytes:
-        sizes.append(len(batch.chunk))
-        return frame(self, batch, peer)
+    def measured(self: WriteQuorum, request: WriteRequest) -> bytes:
+        sizes.append(len(request.batch.chunk))
+        return frame(self, request)
 
     monkeypatch.setattr(WriteQuorum, "_frame", measured)
     return sizes

@@ -346,8 +346,8 @@ def test_a_replacement_that_failed_with_two_of_five_owners_is_raised(monkeypatch
         link.wire.clear()
     sent = a.writes.batches.sent
     batch = sent[max(sent)]
-    for peer in list(batch.pending):
-        batch.lost(peer)
+    for request in list(batch.pending):
+        request.lost(request.peer)
     assert heard.outcomes[2][0] == "failed"
     for link, frames in zip(links, first, strict=True):
         link.wire.extend(frames)

@@ -393,8 +393,9 @@ def test_an_owner_and_its_fallback_node_count_once() -> None:
     a.put(b"k", b"v", QUORUM, heard, 0)
     cluster.step(a)
     (group,) = a.writes.batches.sent.values()
-    first, second = (node for node in (d, e) if node.id in group.fallbacks)
-    owner = group.fallbacks[first.id]
+    fallbacks = {request.peer: request.stands_for for request in group.pending if request.stands_for}
+    first, second = (node for node in (d, e) if node.id in fallbacks)
+    owner = fallbacks[first.id]
     other = next(node for node in (b, c) if node.id != owner)
     cluster.links[a.id, other.id].wire.clear()
     cluster.links[a.id, second.id].wire.clear()

@@ -21,7 +21,7 @@ from ringwise.core.peers.tally import Tally, new_positions
 def test_a_position_is_reached_once_when_enough_owners_answered(
     count: int, need: int, answers: list[tuple[bool, set[int]]], closed: set[int]
 ) -> None:
-    tally = Tally(count, Replicas(tuple(range(5)), tuple(range(5))), need)
+    tally = Tally([Replicas(tuple(range(5)), tuple(range(5)))] * count, need)
     owners: list[set[int]] = [set() for _ in range(count)]
     reported: set[int] = set()
     shut: set[int] = set()
@@ -39,8 +39,8 @@ def test_a_position_is_reached_once_when_enough_owners_answered(
                 if i not in reported:
                     shut.add(i)
         assert tally.open == count - len(reported) - len(shut)
-        assert tally.unreached() == [i for i in range(count) if i not in reported and i not in shut]
-        assert tally.unreached() == [i for i in range(count) if tally.is_open(i)]
+        assert list(tally.unreached()) == [i for i in range(count) if i not in reported and i not in shut]
+        assert list(tally.unreached()) == [i for i in range(count) if tally.is_open(i)]
         assert all(tally.acknowledged(i) == len(owners[i]) for i in tally.unreached())
 
 
@@ -50,17 +50,28 @@ def test_a_position_is_reached_once_when_enough_owners_answered(
 )
 def test_one_owner_counts_once_for_each_position(count: int, answers: list[tuple[bytes, list[int]]]) -> None:
     """Its answers may come twice, in parts, in one message or in several, and name positions that nobody asked for."""
-    pending: dict[bytes, set[int] | None] = {b"a": None, b"b": None}
-    left = {owner: set(range(count)) for owner in pending}
+    missing = {b"a": set(range(count)), b"b": set(range(count))}
+    left = {owner: set(range(count)) for owner in missing}
     for owner, positions in answers:
-        if owner not in pending:
-            continue
-        fresh = new_positions(pending, owner, positions, count)
+        fresh = new_positions(missing[owner], positions)
         expected = left[owner] if not positions else left[owner].intersection(positions)
         assert sorted(fresh) == sorted(expected)
         left[owner] = left[owner] - expected
-        assert pending.keys() == {each for each in left if left[each]}
-        assert all(missing is None or missing == left[each] for each, missing in pending.items())
+        assert missing == left
+
+
+@pytest.mark.parametrize("seed", range(50))
+def test_positions_with_different_owners_are_each_counted_by_their_own(seed):
+    rng = random.Random(seed)
+    sets = [Replicas(owners := tuple(sorted(rng.sample(range(6), 3))), owners) for _ in range(rng.randint(1, 8))]
+    need = rng.randint(1, 3)
+    tally, answered, reported = Tally(sets, need), [set() for _ in sets], []
+    for node in rng.choices(range(6), k=20):  # some answer twice, or in parts
+        positions = [i for i, each in enumerate(sets) if node in each.owners and rng.random() < 0.8]
+        reported += tally.add(node, positions)
+        for i in positions:
+            answered[i].add(node)
+        assert sorted(reported) == [i for i, nodes in enumerate(answered) if len(nodes) >= need]
 
 
 def subsets(nodes):
@@ -94,6 +105,6 @@ def test_a_quorum_is_one_of_the_earlier_and_of_the_next_owners_in_each_data_cent
         expected = WON if all(futures) else PENDING if any(futures) else LOST
         for need in (count, replicas.needed(count)):
             assert replicas.outcome(agreed, waiting, need) is expected
-        tally = Tally(2, replicas, replicas.needed(count))
+        tally = Tally([replicas] * 2, replicas.needed(count))
         reported = [position for node in answers for position in tally.add(node, rng.choice(([0], [0, 1])))]
         assert reported.count(0) == (expected is WON)

@@ -39,6 +39,7 @@ class Replicas(msgspec.Struct, frozen=True):
     writers: PreferenceList = ()  # all that get the writes
     _voters: frozenset[NodeId] = frozenset()  # those with a vote of their own
     special: bool = False  # whether some acknowledgements are no votes of their own
+    votes_add_up: bool = True  # whether the vote of a node is the same, whoever else has answered
 
     def __post_init__(self) -> None:
         writers = self.owners if self.extra is None else (*self.owners, self.extra)
@@ -46,6 +47,7 @@ class Replicas(msgspec.Struct, frozen=True):
         msgspec.structs.force_setattr(self, "_voters", frozenset(self.serving) - {self.partner})
         special = self.extra is not None or len(self.serving) < len(self.owners) or bool(self.distant or self.parts)
         msgspec.structs.force_setattr(self, "special", special)
+        msgspec.structs.force_setattr(self, "votes_add_up", self.partner is None and not self.parts)
 
     @property
     def scope(self) -> int:

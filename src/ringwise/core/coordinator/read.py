@@ -17,6 +17,7 @@ from ringwise.core.cluster.forming import Forming
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import MAJORITY, Level
+from ringwise.core.coordinator.batch_groups import HEALTHY, BatchGroups
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.coordinator.read_batch import About, ReadBatch
@@ -56,7 +57,9 @@ class ReadCoordinator(NodeProtocol):
         self._remote_collections = self.quorum.repair.remote_collections
         self._find = self._store.find
         self._row_key = self._buckets.home.row_key
-        self.open: dict[int, ReadBatch] = {}  # by bucket, owners and level
+        self._owner_set = self._topology.owner_set
+        self.groups = BatchGroups(self._topology, self._peers)
+        self.open: dict[int, ReadBatch] = {}  # by bucket, group of owners and level
         self.open_keys: set[bytes] = set()  # their row keys
 
     def get(
@@ -77,8 +80,7 @@ class ReadCoordinator(NodeProtocol):
         `raw`: the sink takes the record of a linearizable key as one owner has it (V10).
         """
         slot = slot_of(key) if bucket is None else bucket.slot_of(key)
-        owner_set = self._topology.owner_set[slot]
-        code = owner_set << 20 | level.code
+        code = self.groups[self._owner_set[slot]] | level.code
         if bucket is None:
             rkey = self._row_key(key)
         else:
@@ -94,7 +96,7 @@ class ReadCoordinator(NodeProtocol):
                 self._forming.wait(again, sink, index)
                 return
             try:
-                batch = self._open_batch(code, owner_set, level, bucket)
+                batch = self._open_batch(self._owner_set[slot], level, bucket)
             except Failure as error:
                 sink.failed(index, error)
                 return
@@ -136,10 +138,12 @@ class ReadCoordinator(NodeProtocol):
         batch.sinks.append(sink)
         batch.indexes.append(index)
 
-    def _open_batch(self, code: int, owner_set: int, level: Level, bucket: Bucket | None) -> ReadBatch:
+    def _open_batch(self, owner_set: int, level: Level, bucket: Bucket | None) -> ReadBatch:
         """Raises the reason why this node cannot coordinate such reads now."""
         topology, me = self._topology, self._peers.me
         topology.check_member(me)
+        group = self.groups.present(owner_set)
+        code = group | level.code | (0 if bucket is None else bucket.code)
         if not topology.formed:
             code = -1 - len(self.open)  # a batch for one read: if a write comes now, later reads wait behind it
         replicas = topology.in_scope(owner_set, level.read_scope)
@@ -150,15 +154,15 @@ class ReadCoordinator(NodeProtocol):
         if bucket is not None:
             bucket.check()
         batch = ReadBatch(replicas, replicas.needed(level.r), me in serving, level, bucket)
-        up = replicas.votes([*filter(self._peers.is_up, serving)], reading=True)
+        batch.is_healthy = bool(group & HEALTHY)
+        up = len(serving) if batch.is_healthy else replicas.votes([*filter(self._peers.is_up, serving)], reading=True)
         if up < batch.need and level.sloppy:
             available = self._fallbacks.available(replicas, reading=True)
             batch.is_fallback = me in available
             up += len(available)
         if up < batch.need:
             raise ReadNotAnswered(needed=batch.need, acknowledged=up)
-        self.open[code] = batch
-        return batch
+        return self.open.setdefault(code, batch)
 
     def seal(self) -> None:
         """Closes the open batches, and asks other owners."""

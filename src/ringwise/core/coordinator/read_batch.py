@@ -1,16 +1,16 @@
-"""A read batch (B2, B5): reads of one turn with the same bucket, owners and level, which are one request to each owner."""
+"""A read batch (B2, B5): reads of one turn with the same bucket and level, which are one request to each owner that is asked."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
+from ringwise.core.peers.batch import BatchRequest, QuorumBatch
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Answer, NodeId, ReadReply
-from ringwise.core.peers.tally import QuorumBatch
 from ringwise.core.sink import FanOut, Sink
 
 Names: TypeAlias = Collection[bytes] | None
@@ -21,13 +21,28 @@ About: TypeAlias = Callable[[], Names]
 class AnswerCounter(Protocol):
     """Gets the answers to a batch (read_quorum.py)."""
 
-    def receive(self, batch: ReadBatch, link: Link, message: ReadReply) -> None: ...
+    def receive(self, request: ReadRequest, link: Link, message: ReadReply) -> None: ...
     def ask_more(self, batch: ReadBatch) -> None: ...
 
 
 @dataclass(eq=False, slots=True)
-class ReadBatch(QuorumBatch):
-    """Reads of one turn with the same bucket, owners and level. `records` are this node's own, b"" where it has none."""
+class ReadRequest(BatchRequest["ReadBatch"]):
+    """The reads of a batch that one node is asked for."""
+
+    is_fallback: bool = False  # the peer is no owner of these keys (R2)
+
+    def answer(self, link: Link, message: Answer) -> None:
+        if isinstance(message, ReadReply) and self in self.batch.pending:
+            self.batch.counter.receive(self, link, message)
+
+    def lost(self, peer: NodeId) -> None:
+        self.batch.pending.pop(self, None)
+        self.batch.counter.ask_more(self.batch)
+
+
+@dataclass(eq=False, slots=True)
+class ReadBatch(QuorumBatch[ReadRequest]):
+    """Reads of one turn with the same bucket and level. `records` are this node's own, b"" where it has none."""
 
     owned: bool  # whether this node is one of the serving owners, so that its own records count
     level: Level | None = None  # None: the read of a lost record (S4)
@@ -39,15 +54,15 @@ class ReadBatch(QuorumBatch):
     indexes: list[int] = field(init=False, default_factory=list)
     about: dict[int, list[About]] = field(init=False, default_factory=dict)  # by position, for reads of some members
     is_fallback: bool = field(init=False, default=False)  # this node takes the place of an owner (R2)
-    by_fallback: set[int] = field(init=False, default_factory=set)  # positions for which a fallback node has counted
-    asked: set[NodeId] = field(init=False, default_factory=set)
+    asked: list[tuple[NodeId, Sequence[int]]] = field(init=False, default_factory=list)  # each with its positions
     hedges: int = field(init=False, default=0)
     unsynced: bool = field(init=False, default=False)  # our own records count only after the next sync of the log
     # Positions whose readers take the record of a linearizable key as it is (V10).
     raw: set[int] = field(init=False, default_factory=set)
     differing: dict[int, list[bytes]] = field(init=False, default_factory=dict)  # records of others, by position
-    counter: AnswerCounter = field(init=False)  # set when the batch is sent, as is the frame
-    frame: bytes = field(init=False)
+    counter: AnswerCounter = field(init=False)  # set when the batch is sent, as are the following two
+    digests: list[bytes] = field(init=False)
+    synced: bool = field(init=False)  # owners answer only with what is on their disks (R3)
     _positions: dict[bytes, int] = field(init=False, default_factory=dict)  # by row key, of `_indexed_rows` reads
     _indexed_rows: int = field(init=False, default=0)
 
@@ -87,11 +102,3 @@ class ReadBatch(QuorumBatch):
                 return None
             names.update(some)
         return names if position in self.about else None
-
-    def answer(self, link: Link, message: Answer) -> None:
-        if isinstance(message, ReadReply) and link.peer in self.pending:
-            self.counter.receive(self, link, message)
-
-    def lost(self, peer: NodeId) -> None:
-        self.pending.pop(peer, None)
-        self.counter.ask_more(self)

@@ -8,11 +8,14 @@ breaks, or when an answer is slow.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Iterable, Sequence
 from functools import partial
+from typing import Any
 
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.coordinator.linearizable_keys import Registers
-from ringwise.core.coordinator.read_batch import ReadBatch
+from ringwise.core.coordinator.read_batch import ReadBatch, ReadRequest
 from ringwise.core.coordinator.read_repair import ReadRepair
 from ringwise.core.data import collection_sync, deltas, versions
 from ringwise.core.data.collection_sync import is_stub
@@ -20,9 +23,9 @@ from ringwise.core.data.indexed_collection import is_excerpt, lacks_only_sums
 from ringwise.core.errors import ReadNotAnswered
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.peers import messages
+from ringwise.core.peers.batch import picker
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, ReadReply, encode
-from ringwise.core.peers.tally import Tally
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
@@ -47,26 +50,47 @@ class ReadQuorum(NodeProtocol):
     def send(self, batch: ReadBatch) -> None:
         """Counts this node's own records, and asks other owners. HOT"""
         batch.counter = self
-        batch.tally = Tally(len(batch.slots), batch.replicas, batch.need, reading=True)
-        batch.id = self._peers.next_id()
-        batch.started_ms = self._now.now_ms
-        about = batch.about
-        digests = [
+        batch.begin(self._peers, self._topology, self._now.now_ms, reading=True)
+        about, tally = batch.about, batch.tally
+        batch.digests = [
             record[:8] if type(record) is bytes and not about else self._digest(batch, position)
             for position, record in enumerate(batch.records)
         ]
-        synced = self._store.sync_mode == "batch" and batch.repair  # R3: such a read shows only what is on the disk
-        batch.frame = encode(messages.Read(batch.id, self._topology.epoch, synced, batch.slots, batch.rkeys, digests))
+        batch.synced = (
+            self._store.sync_mode == "batch" and batch.repair
+        )  # R3: such a read shows only what is on the disk
         self.sent[batch.id] = batch
-        if batch.owned and synced:
+        if batch.owned and batch.synced:
             batch.unsynced = True
             self._unsynced.append(batch)
         elif batch.owned:
-            self._count(batch, batch.tally.positions)
+            self._count(batch, tally.positions)
         elif batch.is_fallback:
-            self._count(batch, self._copies(batch, batch.tally.positions, {}))
-        if batch.tally.open:
+            self._count(batch, self._copies(batch, tally.positions, {}))
+        are_all_near = batch.replicas.datacenter is not None or not self._topology.spans_datacenters
+        if tally.open and not (batch.is_healthy and are_all_near and self._ask_fewest(batch)):
             self.ask_more(batch)
+
+    def _ask_fewest(self, batch: ReadBatch) -> bool:
+        """Any owner will do, so each read joins the requests that there are already. False if one could not be sent. HOT"""
+        self._turn += 1
+        me, missing, shift = self._peers.me, batch.need - batch.owned, self._turn
+        chosen: dict[NodeId, list[int]] = {}
+        for position, replicas in enumerate(batch.sets if batch.is_mixed else batch.sets[:1]) if missing else ():
+            wanted, owners = missing, replicas.serving
+            for owner in owners if shift & 1 else reversed(owners):
+                if owner in chosen:
+                    chosen[owner].append(position)
+                    if not (wanted := wanted - 1):
+                        break
+            else:
+                others = [owner for owner in owners if owner != me and owner not in chosen]
+                for owner in (others * 2)[(shift + position) % len(others) :][:wanted]:
+                    chosen[owner] = [position]
+        for owner, positions in chosen.items():
+            if not self._ask(batch, owner, positions if batch.is_mixed else batch.tally.positions, batch.id):
+                return False
+        return True
 
     def _digest(self, batch: ReadBatch, position: int) -> bytes:
         """R3: reads that repair compare checksums, so that the copies agree as a whole. Others ask for what this node lacks."""
@@ -74,44 +98,53 @@ class ReadQuorum(NodeProtocol):
         return record[:8] if batch.repair and names is None else collection_sync.question(record, names)
 
     def ask_more(self, batch: ReadBatch, extra: int = 0) -> None:
-        """Asks as many further owners as the batch needs, and `extra` ones. Fails the reads that too few nodes can answer."""
-        tally = batch.tally
-        unreached = tally.unreached()
-        if not unreached:
-            return
-        fewest = min(map(tally.acknowledged, unreached))
-        missing = tally.need - fewest - len(batch.pending) - batch.unsynced + extra
-        if batch.replicas.parts:  # R10: any of the owners may be the one that its data centre needs
-            missing = len(batch.replicas.owners)
-        if missing > 0:
-            self._turn += 1
-            up = self._peers.up(batch.replicas.serving)
-            candidates = [owner for owner in up if owner not in batch.asked]
-            shift = self._turn % len(candidates) if candidates else 0
-            candidates = candidates[shift:] + candidates[:shift]
-            if self._topology.spans_datacenters and batch.replicas.datacenter is None:
-                candidates = self._nearest(candidates)
-            too_few = len(up) + batch.owned < tally.need  # R2: a slow owner is no reason to ask a fallback node
-            if too_few and batch.level is not None and batch.level.sloppy:
-                available = self._fallbacks.available(batch.replicas, reading=True)
-                candidates += [node for node in available if node != self._peers.me and node not in batch.asked]
-            for node in candidates:
-                if self._ask(batch, node):
-                    missing -= 1
-                    if not missing:
-                        break
-        remaining = len(batch.pending) + batch.unsynced
-        for i in unreached if fewest + remaining < tally.need else ():
-            if tally.acknowledged(i) + remaining < tally.need:
-                self.fail(batch, i)
-        if not tally.open:
+        """Asks as many further nodes as each read needs, and `extra` ones. Fails the reads that too few nodes can answer."""
+        self._turn += 1
+        chosen: dict[tuple[NodeId, bool], list[int]] = {}
+        hopeless: list[int] = []
+        for replicas, asked, answers, positions in _alike(batch):
+            # R10: with parts, any of the owners may be the one that its data centre needs.
+            missing = len(replicas.owners) if replicas.parts else batch.need - answers + extra
+            nodes = self._candidates(batch, replicas, asked)[:missing] if missing > 0 else []
+            if answers + len(nodes) < batch.need:
+                hopeless += positions
+                continue
+            for node in nodes:
+                chosen.setdefault((node, node not in replicas.owners), []).extend(positions)
+        sent = [
+            self._ask(batch, node, sorted(positions), self._peers.next_id(), is_fallback)
+            for (node, is_fallback), positions in chosen.items()
+        ]
+        for position in hopeless:
+            self.fail(batch, position)
+        if not batch.tally.open:
             self.sent.pop(batch.id, None)
+        elif not all(sent):
+            self.ask_more(batch)
 
-    def _ask(self, batch: ReadBatch, node: NodeId) -> bool:
-        if not self._peers.ask(node, batch, batch.frame):
+    def _candidates(self, batch: ReadBatch, replicas: Replicas, asked: Sequence[NodeId]) -> list[NodeId]:
+        """The nodes that may still be asked, the best first."""
+        up = self._peers.up(replicas.serving)
+        candidates = [owner for owner in up if owner not in asked]
+        shift = self._turn % len(candidates) if candidates else 0
+        candidates = candidates[shift:] + candidates[:shift]
+        if self._topology.spans_datacenters and replicas.datacenter is None:
+            candidates = self._nearest(candidates)
+        too_few = len(up) + batch.owned < batch.need  # R2: a slow owner is no reason to ask a fallback node
+        if too_few and batch.level is not None and batch.level.sloppy:
+            available = self._fallbacks.available(replicas, reading=True)
+            candidates += [node for node in available if node != self._peers.me and node not in asked]
+        return candidates
+
+    def _ask(
+        self, batch: ReadBatch, node: NodeId, positions: Sequence[int], request_id: int, is_fallback: bool = False
+    ) -> bool:
+        """HOT"""
+        request = ReadRequest(batch, node, positions, request_id, batch.started_ms, None, is_fallback)
+        batch.asked.append((node, positions))
+        if not self._peers.ask(node, request, _frame(request)):
             return False
-        batch.asked.add(node)
-        batch.pending[node] = None
+        batch.pending[request] = None
         return True
 
     # -- answers
@@ -133,66 +166,74 @@ class ReadQuorum(NodeProtocol):
             batch.unsynced = False
             self.ask_more(batch)
 
-    def receive(self, batch: ReadBatch, link: Link, message: ReadReply) -> None:
-        """A node has answered, for all reads of a batch or for some. HOT"""
+    def receive(self, request: ReadRequest, link: Link, message: ReadReply) -> None:
+        """A node has answered, for all reads of a request or for some. HOT"""
+        batch, asked = request.batch, request.positions
+        if len(asked) < batch.tally.count and (message.positions or message.differing or message.refused):
+            message = ReadReply(  # with the positions in the batch
+                message.id,
+                list(request.in_batch(message.positions)),
+                [(asked[at], record) for at, record in message.differing],
+                [(asked[at], reason) for at, reason in message.refused],
+            )
         if message.differing:
             to_fetch = {position for position, record in message.differing if _is_to_fetch(batch, position, record)}
             if to_fetch:
-                self._fetch_collections(batch, link, message, to_fetch)
+                self._fetch_collections(request, link, message, to_fetch)
                 return
-        self._receive_records(batch, link, message)
+        self._receive_records(request, link, message)
 
-    def _receive_records(self, batch: ReadBatch, link: Link, message: ReadReply) -> None:
+    def _receive_records(self, request: ReadRequest, link: Link, message: ReadReply) -> None:
         """An answer without records that stand for more. HOT"""
-        peer = link.peer
+        batch, peer = request.batch, link.peer
         if message.refused:
             reasons = {reason for _, reason in message.refused}
             sync_topology(self._peers, self._topology, link, reasons)
             if messages.BEHIND in reasons:  # it gets the topology, and then the request again
-                self._peers.ask(peer, batch, batch.frame)
+                self._peers.ask(peer, request, _frame(request))
                 return
         if message.positions or not message.refused:
-            fresh = batch.count_answer(self._peers, peer, message.positions)
-            if peer not in batch.replicas.owners:
-                fresh = self._copies(batch, fresh, dict(message.differing))
-            for position, record in message.differing:
-                if position in fresh:
-                    batch.differing.setdefault(position, []).append(record)
+            fresh = request.count_answer(self._peers, message.positions)
+            if message.differing or request.is_fallback:
+                differing = dict(message.differing)
+                fresh = self._copies(batch, fresh, differing) if request.is_fallback else fresh
+                for position in differing.keys() & fresh:
+                    batch.differing.setdefault(position, []).append(differing[position])
             self._count(batch, fresh, peer)
         if message.refused:
-            waiting = batch.pending.pop(peer, set())
-            self._peers.answered(peer, batch.id)
-            stale = {
-                i for i, reason in message.refused if reason == messages.STALE and (waiting is None or i in waiting)
-            }
-            if stale:  # these reads begin again when its newer topology is here
-                batch.pending[peer] = stale
-        if message.refused or peer not in batch.replicas.owners:
+            self._peers.answered(peer, request.id)
+            stale = {i for i, reason in message.refused if reason == messages.STALE}
+            request.missing = stale.intersection(
+                request.unanswered
+            )  # these begin again when its newer topology is here
+            if not request.missing:
+                batch.pending.pop(request, None)
+        if message.refused or request.is_fallback:
             self.ask_more(batch)
 
     def _copies(self, batch: ReadBatch, positions: Sequence[int], differing: dict[int, bytes]) -> list[int]:
         """R2: the positions for which a fallback node has a copy. Where it has none, that means nothing: it is no owner."""
         records = batch.records
         copies = [i for i in positions if _is_copy(differing.get(i, records[i]), records[i])]
-        batch.by_fallback.update(copies)
+        batch.by_fallback = batch.by_fallback.union(copies)
         return copies
 
-    def _fetch_collections(self, batch: ReadBatch, link: Link, message: ReadReply, positions: set[int]) -> None:
+    def _fetch_collections(self, request: ReadRequest, link: Link, message: ReadReply, positions: set[int]) -> None:
         """V4: this node first fetches what it lacks of these collections; all other records count now."""
-        self._peers.answered(link.peer, batch.id)  # the pages may take long, and the peer is not late
-        others = [position for position in message.positions or batch.tally.positions if position not in positions]
+        self._peers.answered(link.peer, request.id)  # the pages may take long, and the peer is not late
+        others = [position for position in message.positions or request.positions if position not in positions]
         if others or message.refused:
             differing = [pair for pair in message.differing if pair[0] not in positions]
-            self._receive_records(batch, link, ReadReply(message.id, others, differing, message.refused))
+            self._receive_records(request, link, ReadReply(message.id, others, differing, message.refused))
         for position, reply in message.differing:
             if position in positions:
-                self._fetch(batch, link, position, reply, batch.records[position])
+                self._fetch(request, link, position, reply, request.batch.records[position])
 
     def _fetch(
-        self, batch: ReadBatch, link: Link, position: int, reply: bytes, known: bytes, tries: int = FETCHES_MAX
+        self, request: ReadRequest, link: Link, position: int, reply: bytes, known: bytes, tries: int = FETCHES_MAX
     ) -> None:
         """`reply`: the stub or excerpt that the peer has answered with. `known`: the state that this node has."""
-        then = partial(self._fetched, batch, link, position, reply, tries - 1)
+        then, batch = partial(self._fetched, request, link, position, reply, tries - 1), request.batch
         slot, rkey = batch.slots[position], batch.rkeys[position]
         if batch.owned:  # if this takes many pages, an excerpt has to do
             self._catch_up.bring(link.peer, slot, rkey, then, peer_waits=is_excerpt(reply))
@@ -201,21 +242,21 @@ class ReadQuorum(NodeProtocol):
             self._catch_up.fetch(link.peer, slot, rkey, known, then)
 
     def _fetched(
-        self, batch: ReadBatch, link: Link, position: int, reply: bytes, tries: int, record: bytes | None
+        self, request: ReadRequest, link: Link, position: int, reply: bytes, tries: int, record: bytes | None
     ) -> None:
         """The fetch may have been under way for another read, or the pages were made for one. Then it lacks changes that the peer
         had when it answered."""
-        if link.peer not in batch.pending or batch.id not in self.sent:
+        if request not in request.batch.pending or request.batch.id not in self.sent:
             return
         if is_excerpt(reply):
             record = reply if record is None else versions.merge(record, reply)
         elif record is not None and tries and not collection_sync.has_all(record, reply):
-            self._fetch(batch, link, position, reply, record, tries)
+            self._fetch(request, link, position, reply, record, tries)
             return
         if record is None:
-            self._receive_records(batch, link, ReadReply(batch.id, [], [], [(position, messages.DAMAGED)]))
+            self._receive_records(request, link, ReadReply(request.id, [], [], [(position, messages.DAMAGED)]))
         else:
-            self._receive_records(batch, link, ReadReply(batch.id, [position], [(position, record)], []))
+            self._receive_records(request, link, ReadReply(request.id, [position], [(position, record)], []))
 
     def _count(self, batch: ReadBatch, positions: Sequence[int], peer: NodeId = b"") -> None:
         """Counts the copy of a peer, or else of this node, and answers the reads that have enough. HOT"""
@@ -253,9 +294,39 @@ class ReadQuorum(NodeProtocol):
                 self.sent.pop(batch.id, None)
                 for position in batch.tally.unreached():
                     self.fail(batch, position)
-            elif age_ms >= self._hedge_ms(batch.asked) + self._config.hedge_ms * batch.hedges:
+            elif age_ms >= self._hedge_ms(dict(batch.asked)) + self._config.hedge_ms * batch.hedges:
                 batch.hedges += 1
                 self.ask_more(batch, extra=1)
+
+
+def _frame(request: ReadRequest) -> bytes:
+    """HOT"""
+    batch = request.batch
+    columns: tuple[Any, Any, Any] = batch.slots, batch.rkeys, batch.digests
+    if len(request.positions) < len(batch.slots):
+        pick = picker(request.positions)
+        columns = pick(batch.slots), pick(batch.rkeys), pick(batch.digests)
+    return encode(messages.Read(request.id, batch.epoch, batch.synced, *columns))
+
+
+def _alike(batch: ReadBatch) -> Iterable[tuple[Replicas, Sequence[NodeId], int, Sequence[int]]]:
+    """The unfinished reads in groups: their replicas, the nodes that were asked, the answers that they have or await, and their
+    positions."""
+    tally = batch.tally
+    if not tally.open:
+        return ()
+    if tally.is_uniform and not (batch.asked or batch.is_mixed):  # so that no single read has to be looked at
+        return [(batch.replicas, (), tally.acknowledged(0) + batch.unsynced, tally.positions)]
+    asked: dict[int, list[NodeId]] = {position: [] for position in tally.unreached()}
+    for node, positions in batch.asked:
+        for position in asked.keys() & positions:
+            asked[position].append(node)
+    awaited = Counter(position for request in batch.pending for position in request.unanswered)
+    groups: dict[object, tuple[Replicas, Sequence[NodeId], int, list[int]]] = {}
+    for position, nodes in asked.items():
+        replicas, answers = batch.sets[position], tally.acknowledged(position) + awaited[position] + batch.unsynced
+        groups.setdefault((id(replicas), answers, *nodes), (replicas, nodes, answers, []))[3].append(position)
+    return groups.values()
 
 
 def _is_to_fetch(batch: ReadBatch, position: int, record: bytes) -> bool:

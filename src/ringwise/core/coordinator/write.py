@@ -19,6 +19,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.cluster.ring import slot_in, slot_of
 from ringwise.core.consistency import EVERYWHERE, Level
+from ringwise.core.coordinator.batch_groups import HEALTHY
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.coordinator.read import ReadCoordinator
@@ -75,6 +76,7 @@ class WriteCoordinator(NodeProtocol):
             reads.open_keys
         )  # these leave before a write of their key, or the owners would seem to differ
         self._owner_set = self._topology.owner_set
+        self._groups = reads.groups
         self._find = self._store.find
         self._stage = self._journal.stage
         self._make_record = self._dots.put
@@ -91,7 +93,7 @@ class WriteCoordinator(NodeProtocol):
     def put(self, key: bytes, value: bytes, level: Level, sink: Sink, index: int, bucket: Bucket | None = None) -> None:
         """A plain SET, in the default bucket if none is given. It replaces all that this node has of the key (V5). HOT"""
         slot = slot_of(key) if bucket is None else bucket.slot_of(key)
-        code = self._owner_set[slot] << 20 | level.code << 1 | 1
+        code = self._groups[self._owner_set[slot]] | level.code << 1 | 1
         if bucket is None:
             rkey = self._prefixes[len(key)] + key
         else:
@@ -105,12 +107,12 @@ class WriteCoordinator(NodeProtocol):
                 self._registers.put(key, value, sink, index, bucket)
                 return
             again = partial(self.put, key, value, level, sink, index, bucket)
-            batch = self._open_batch(code, slot, level, True, again, sink, index, bucket)
+            batch = self._open_batch(slot, level, True, again, sink, index, bucket or self._buckets.home)
             if batch is None:
                 return
-            if not batch.local:
-                self._forward(key, Write(value=value), level, True, sink, index, bucket)
-                return
+        if not batch.local:
+            self._forward(key, Write(value=value), level, True, sink, index, bucket)
+            return
         local_record = self._find(slot, rkey)
         if local_record is None:
             again = partial(self.put, key, value, level, sink, index, bucket)
@@ -251,8 +253,8 @@ class WriteCoordinator(NodeProtocol):
         """The batch for a write; None if the write was refused, or `again` will begin it once more."""
         if rkey in self._open_reads:
             self.seal()
-        code = bucket.code | self._owner_set[slot] << 20 | level.code << 1 | blind
-        return self.open.get(code) or self._open_batch(code, slot, level, blind, again, sink, index, bucket)
+        code = bucket.code | self._groups[self._owner_set[slot]] | level.code << 1 | blind
+        return self.open.get(code) or self._open_batch(slot, level, blind, again, sink, index, bucket)
 
     def _local_record(self, slot: int, rkey: bytes, again: Callable[[], None], sink: Sink, index: int) -> bytes | None:
         """This node's record; None if it has to be loaded, and `again` will run."""
@@ -269,32 +271,23 @@ class WriteCoordinator(NodeProtocol):
         return record
 
     def _open_batch(
-        self,
-        code: int,
-        slot: int,
-        level: Level,
-        blind: bool,
-        again: Callable[[], None],
-        sink: Sink,
-        index: int,
-        bucket: Bucket | None,
+        self, slot: int, level: Level, blind: bool, again: Callable[[], None], sink: Sink, index: int, bucket: Bucket
     ) -> WriteBatch | None:
-        """A new batch, open if this node stores it; None if the write was refused, or waits until the cluster has formed."""
-        topology = self._topology
+        """None if the write was refused, or waits until the cluster has formed. A batch that is not `local` only says that its
+        writes are forwarded."""
         if self._forming.holds_writes:
             self._forming.wait(again, sink, index)
             return None
         try:
-            topology.check_member(self._me)
-            batch = self._new_batch(slot, level, blind, bucket or self._buckets.home)
+            self._topology.check_member(self._me)
+            group = self._groups.present(self._owner_set[slot])
+            batch = self._new_batch(slot, level, blind, bucket, bool(group & HEALTHY))
         except Failure as error:
             sink.failed(index, error)
             return None
-        if batch.local:
-            self.open[code] = batch
-        return batch
+        return self.open.setdefault(bucket.code | group | level.code << 1 | blind, batch)
 
-    def _new_batch(self, slot: int, level: Level, blind: bool, bucket: Bucket) -> WriteBatch:
+    def _new_batch(self, slot: int, level: Level, blind: bool, bucket: Bucket, is_healthy: bool) -> WriteBatch:
         """Raises the reason why the writes cannot reach their level, or must not be taken now."""
         if self._now.skew_ms:
             raise ClockSkewed(self._now.skew_ms)
@@ -304,7 +297,8 @@ class WriteCoordinator(NodeProtocol):
         bucket.check()
         need = replicas.needed(level.w)  # of all owners, also while one of them is bootstrapping (T4)
         batch = WriteBatch(replicas, need, blind, level.sloppy, self._me in serving)
-        up = replicas.votes([*filter(self._peers.is_up, replicas.writers)])
+        batch.is_healthy = is_healthy
+        up = copies if is_healthy else replicas.votes([*filter(self._peers.is_up, replicas.writers)])
         if up < need and level.sloppy and (batch.local or not up):
             available = self._fallbacks.available(replicas)
             batch.local = batch.local or self._me in available  # V2: if no owner is up, a fallback node coordinates
@@ -316,7 +310,7 @@ class WriteCoordinator(NodeProtocol):
                 raise Overloaded("memtable", self._config.memtable_bytes)
             if up < need:
                 raise QuorumNotReached(needed=need, acknowledged=up)
-            if up - sum(map(self._peers.full, serving)) < need:
+            if not is_healthy and up - sum(map(self._peers.full, serving)) < need:
                 raise Overloaded("send", self._config.queue_bytes_max)
         return batch
 

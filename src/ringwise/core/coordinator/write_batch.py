@@ -1,32 +1,37 @@
-"""Write batches (B2, B3): writes of one turn with the same bucket, owners and level, which are logged, sent and counted together.
+"""Write batches (B2, B3): writes of one turn with the same bucket and level, which are logged, sent and counted together.
 
 open, until the turn ends ─▶ closed, in parts that fit into a frame ─▶ sent: write_quorum.py counts the acknowledgements
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from operator import itemgetter
 from typing import NamedTuple, Protocol, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import code_of
 from ringwise.core.cluster.document import NODE_ID_BYTES
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.consistency import EVERYWHERE, MAJORITY
+from ringwise.core.coordinator.batch_groups import GROUP_SHIFT
 from ringwise.core.data import collection_sync, versions
 from ringwise.core.data.counter import is_value
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import CHECKSUM_BYTES, UNKNOWN, Dot
 from ringwise.core.data.register import is_register
+from ringwise.core.peers.batch import BatchRequest, QuorumBatch
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Answer, NodeId, WriteReply
-from ringwise.core.peers.tally import QuorumBatch, Tally
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import Sink
 
 # Slot, row key, checksum of the record before, record, and the sink with the writer's index.
 Row: TypeAlias = tuple[int, bytes, bytes, bytes, Sink, int]
 WriteId: TypeAlias = tuple[bytes, Dot]  # the row key, and the dot that the write got
+_record_in = itemgetter(3)
 
 
 class IssuedWrite(NamedTuple):
@@ -39,13 +44,34 @@ class IssuedWrite(NamedTuple):
 class AnswerCounter(Protocol):
     """Gets the answers to a batch (write_quorum.py)."""
 
-    def receive(self, batch: WriteBatch, link: Link, message: WriteReply) -> None: ...
-    def lost(self, batch: WriteBatch, peer: NodeId) -> None: ...
+    def receive(self, request: WriteRequest, link: Link, message: WriteReply) -> None: ...
+    def lost(self, request: WriteRequest) -> None: ...
 
 
 @dataclass(eq=False, slots=True)
-class WriteBatch(QuorumBatch):
-    """Writes of one turn with the same bucket, owners and level."""
+class WriteRequest(BatchRequest["WriteBatch"]):
+    """The writes of a batch for one owner."""
+
+    stands_for: NodeId = b""  # that owner, if the peer is a fallback node
+    is_far_behind: bool = False  # the peer needs pages to catch up with a large collection
+
+    @property
+    def owner(self) -> NodeId:
+        return self.stands_for or self.peer
+
+    def answer(self, link: Link, message: Answer) -> None:
+        if isinstance(message, WriteReply) and self in self.batch.pending:
+            self.batch.counter.receive(self, link, message)
+
+    def lost(self, peer: NodeId) -> None:
+        self.batch.counter.lost(self)
+
+    forgotten = lost  # R4: a peer that is silent for so long is assumed to lack the write
+
+
+@dataclass(eq=False, slots=True)
+class WriteBatch(QuorumBatch[WriteRequest]):
+    """Writes of one turn with the same bucket and level."""
 
     blind: bool  # plain SETs, which are written again if an owner knows a greater stamp (V5)
     sloppy: bool = False
@@ -53,20 +79,19 @@ class WriteBatch(QuorumBatch):
     is_repair: bool = False  # records that were read, and no new writes
     in_pages: bool = False  # large records, of which each owner fetches what it lacks
     has_collections: bool = False  # indexed collections, of which only the changes are logged and sent (V3)
-    far_behind: set[NodeId] = field(default_factory=set)  # owners that need pages to catch up with such a collection
     is_again: bool = field(init=False, default=False)  # other nodes may have these writes from an earlier batch
     rows: list[Row] = field(init=False, default_factory=list)  # the columns are made of them when the batch is closed
     bases: Sequence[bytes] = field(init=False)  # a column, too
-    fallbacks: dict[NodeId, NodeId] = field(init=False, default_factory=dict)  # the owner that each of them stands for
+    fallbacks: frozenset[tuple[Replicas, NodeId]] = field(
+        init=False, default=frozenset()
+    )  # that were asked, for each set
     sent_again: frozenset[int] = field(init=False, default=frozenset())  # positions that later batches have (T4)
     greater_stamps: dict[int, int] = field(init=False, default_factory=dict)  # that owners know, by position (V5)
     # Set when the batch is sent:
     counter: AnswerCounter = field(init=False)
-    epoch: int = field(init=False)
     chunk: bytes = field(init=False)
     place: NodeId = field(init=False)  # the replica that this node is, or whose place it takes
     unlogged: bool = field(init=False)  # whether this node's own acknowledgement is still to come
-    by_fallback: bool = field(init=False)  # whether a fallback node has acknowledged, or this node is one
     # The writes in the first `_indexed_rows` rows, with their positions.
     _writes: dict[WriteId, tuple[int, IssuedWrite]] = field(init=False, default_factory=dict)
     _indexed_rows: int = field(init=False, default=0)
@@ -84,7 +109,16 @@ class WriteBatch(QuorumBatch):
     def close(self) -> None:
         """Turns the rows into columns. No row comes after that."""
         self.slots, self.rkeys, self.bases, self.records, self.sinks, self.indexes = zip(*self.rows, strict=True)
-        self.tally = Tally(len(self.rows), self.replicas, self.need)
+
+    def by_owner(self) -> dict[NodeId, Sequence[int]]:
+        """The positions of the writes that each node stores. HOT"""
+        if not self.is_mixed:
+            return dict.fromkeys(self.replicas.writers, self.tally.positions)
+        positions: defaultdict[NodeId, list[int]] = defaultdict(list)
+        for position, replicas in enumerate(self.sets):
+            for owner in replicas.writers:
+                positions[owner].append(position)
+        return dict(positions)
 
     def find_write(self, rkey: bytes, dot: Dot, actor_prefix: bytes) -> IssuedWrite | None:
         """The write that got the dot, if it is in this batch and has no answer yet."""
@@ -95,22 +129,13 @@ class WriteBatch(QuorumBatch):
         if (rkey, dot) not in self._writes:
             return None
         position, write = self._writes[rkey, dot]
-        return write if not self.rkeys or self.tally.is_open(position) else None
+        return write if not self.id or self.tally.is_open(position) else None
 
     def writes_at(self, position: int, actor_prefix: bytes) -> Iterator[tuple[WriteId, IssuedWrite]]:
         """The write of a value in a row, if it has one."""
         _, rkey, _, record, _, _ = self.rows[position]
         if not self.is_repair and (dot := dot_of(record, actor_prefix)) is not None:
             yield (rkey, dot), IssuedWrite(record, self.blind)
-
-    def answer(self, link: Link, message: Answer) -> None:
-        if isinstance(message, WriteReply) and link.peer in self.pending:
-            self.counter.receive(self, link, message)
-
-    def lost(self, peer: NodeId) -> None:
-        self.counter.lost(self, peer)
-
-    forgotten = lost  # R4: a peer that is silent for so long is assumed to lack the write
 
 
 def dot_of(record: bytes, actor_prefix: bytes) -> Dot | None:
@@ -126,7 +151,7 @@ class WriteBatches(NodeProtocol):
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
-        self.open: dict[int, WriteBatch] = {}  # by bucket, owners and level
+        self.open: dict[int, WriteBatch] = {}  # by bucket, group of owners and level
         self.sent: dict[int, WriteBatch] = {}  # unanswered, by id: the oldest first
 
     def add(
@@ -181,7 +206,9 @@ class WriteBatches(NodeProtocol):
             local, sloppy = first.local, first.sloppy
             if not first.below_majority:  # N may have grown since
                 need = replicas.needed(MAJORITY) if replicas.parts else max(need, replicas.needed(MAJORITY))
-        code = code_of(rkey) | number << 20 | 1 << 19 | blind << 18 | local << 17 | sloppy << 16 | in_pages << 15
+        code = (
+            code_of(rkey) | number << GROUP_SHIFT | 1 << 19 | blind << 18 | local << 17 | sloppy << 16 | in_pages << 15
+        )
         code |= is_repair << 14 | scope << 12 | need
         batch = self.open.get(code)
         if batch is None:
@@ -204,7 +231,7 @@ class WriteBatches(NodeProtocol):
         if batch.has_collections:
             sizes = [len(collection_sync.as_sent(row[2], row[3])[1]) for row in batch.rows]
         else:
-            sizes = [len(row[3]) for row in batch.rows]
+            sizes = list(map(len, map(_record_in, batch.rows)))
         if sum(sizes) <= size_max:
             return [batch]
         parts: list[WriteBatch] = []
@@ -215,6 +242,7 @@ class WriteBatches(NodeProtocol):
                 total = size
                 flags = batch.blind, batch.sloppy, batch.local, batch.is_repair, False, batch.has_collections
                 parts.append(WriteBatch(batch.replicas, batch.need, *flags))
+                parts[-1].is_healthy, parts[-1].is_again = batch.is_healthy, batch.is_again
             parts[-1].rows.append(row)
         return parts
 

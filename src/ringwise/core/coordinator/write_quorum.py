@@ -9,13 +9,13 @@ Invariant: nothing is sent, and no own acknowledgement counts, before the batch 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from itertools import takewhile
 
-from ringwise.core.cluster.quorum import LOST
+from ringwise.core.cluster.quorum import LOST, Replicas
 from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.coordinator.shadowed_writes import ShadowedWrites
-from ringwise.core.coordinator.write_batch import WriteBatch, WriteBatches
+from ringwise.core.coordinator.write_batch import WriteBatch, WriteBatches, WriteRequest
 from ringwise.core.coordinator.write_relay import RelaySender
 from ringwise.core.data import versions
 from ringwise.core.data.indexed_collection import IndexedCollection
@@ -24,6 +24,7 @@ from ringwise.core.errors import UnknownOutcome
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.peers import messages
+from ringwise.core.peers.batch import picker
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, WriteReply, encode
 from ringwise.core.peers.topology_sync import sync_topology
@@ -51,8 +52,8 @@ class WriteQuorum(NodeProtocol):
         self._shadowed_writes = ShadowedWrites(shared, batches)
         self.relays = RelaySender(shared, self)
         self._unlogged: list[WriteBatch] = []
-        # Batches that an owner has refused because it has a newer topology. It gets them again under that topology.
-        self._stale: dict[tuple[NodeId, int], WriteBatch] = {}
+        # Requests that an owner has refused because it has a newer topology. It gets the writes again under that topology.
+        self._stale: dict[WriteRequest, None] = {}
 
     @property
     def is_quiescent(self) -> bool:
@@ -64,9 +65,7 @@ class WriteQuorum(NodeProtocol):
     def send(self, batch: WriteBatch) -> None:
         """Puts a closed batch into the log of this turn, and into the outboxes of the other owners. HOT"""
         batch.counter = self
-        batch.id = self._peers.next_id()
-        batch.epoch = self._topology.epoch
-        batch.started_ms = self._now.now_ms
+        batch.begin(self._peers, self._topology, self._now.now_ms)
         if batch.in_pages:  # the owners get an offer, and fetch what they lack (core/replica/catch_up.py)
             changed = [row[:4] for row in batch.rows if row[2] != row[3][:8]]
             if changed and batch.local:
@@ -84,94 +83,128 @@ class WriteQuorum(NodeProtocol):
             if not batch.in_pages:
                 self._journal.log_staged(batch.chunk)
             self._unlogged.append(batch)
-        frame = self._frame(batch, self._me)  # the same for every owner
-        replicas, may_offer = batch.replicas, batch.has_collections
-        # A node that was an owner when it made the write is no fallback node at levels that count owners only. It has no vote.
-        is_fallback = batch.by_fallback = batch.local and batch.sloppy and self._me not in replicas.writers
         batch.place = self._me
-        owners: Sequence[NodeId] = replicas.writers
-        if batch.is_repair and replicas.distant:  # a local read has found nothing wrong in other data centres
-            owners = [owner for owner in owners if owner not in replicas.distant]
+        by_owner = batch.by_owner()
+        # A node that was an owner when it made the write is no fallback node at levels that count owners only. It has no vote.
+        is_fallback = by_owner.pop(self._me, None) is None and batch.local and batch.sloppy
+        if is_fallback:
+            self._take_place(batch, by_owner)
+        if batch.is_repair:  # a local read has found nothing wrong in other data centres
+            by_owner = {owner: all_ for owner, all_ in by_owner.items() if owner not in batch.replicas.distant}
         if self._topology.spans_datacenters and not (is_fallback or batch.in_pages):
-            owners = self._send_to_relays(batch, owners)
-        for owner in owners:
-            if owner == self._me:
+            self._send_to_relays(batch, by_owner)
+        ask, frame, is_shared = self._peers.ask, b"", not (batch.is_mixed or batch.has_collections)
+        for owner, positions in by_owner.items():
+            request = WriteRequest(batch, owner, positions, batch.id, batch.started_ms)
+            frame = (is_shared and frame) or self._frame(request)
+            if not ask(owner, request, frame):
+                self._missed(request)
                 continue
-            if is_fallback and replicas.has_vote(owner):  # this node takes the place of the first owner
-                is_fallback, batch.place = False, owner
-                self._hints.keep(owner, batch.rkeys, True)
-            elif self._peers.ask(
-                owner, batch, self._frame(batch, owner) if may_offer and self._to_offer(batch, owner) else frame
-            ):
-                batch.pending[owner] = None
-                if batch.sloppy and not self._peers.is_up(owner) and replicas.has_vote(owner):
-                    self._ask_fallback(batch, owner)
-            else:
-                self._missed(batch, owner, None)
+            batch.pending[request] = None
+            if not batch.is_healthy and not self._peers.is_up(owner):
+                for replicas, some in batch.by_set(positions):
+                    self._ask_fallback(batch, owner, replicas, some)
         if not batch.local:
             self.fail_hopeless(batch)
 
-    def _send_to_relays(self, batch: WriteBatch, owners: Sequence[NodeId]) -> list[NodeId]:
-        """R10: sends the batch once to each other data centre. Returns the owners that do not get it in this way."""
-        topology = self._topology
-        groups: dict[str, list[NodeId]] = {}
-        for owner in owners:
-            if owner in topology.distant and self._peers.is_up(owner) and not self._to_offer(batch, owner):
-                groups.setdefault(topology.datacenter_of[owner], []).append(owner)
-        for group in groups.values():
-            if len(group) > 1 and self.relays.send(batch, group):
-                batch.pending.update(dict.fromkeys(group))
-        return [owner for owner in owners if owner not in batch.pending]
+    def _take_place(self, batch: WriteBatch, by_owner: dict[NodeId, Sequence[int]]) -> None:
+        """R2: this node is a fallback node, and takes the place of the first owner."""
+        batch.by_fallback = frozenset(batch.tally.positions)
+        owner = next(filter(batch.replicas.has_vote, by_owner), None)
+        if owner is not None:
+            batch.place = owner
+            del by_owner[owner]
+            self._hints.keep(owner, batch.rkeys, True)
 
-    def send_directly(self, batch: WriteBatch, owner: NodeId) -> None:
-        """The batch has not reached this owner through a relay. If it has no vote, it gets a hint: the link may be full."""
-        if owner in batch.replicas.distant or not self._peers.ask(owner, batch, self._frame(batch, owner)):
-            self.lost(batch, owner)
+    def _send_to_relays(self, batch: WriteBatch, by_owner: dict[NodeId, Sequence[int]]) -> None:
+        """R10: sends each write once to each other data centre. Leaves in `by_owner` what does not go in this way."""
+        topology, everything = self._topology, batch.tally.positions
+        distant = {owner for owner in by_owner if owner in topology.distant and self._peers.is_up(owner)}
+        groups: dict[tuple[NodeId, ...], list[int]] = {}
+        for replicas, positions in batch.by_set(everything):
+            by_datacenter: dict[str, list[NodeId]] = {}
+            for owner in replicas.writers:
+                if owner in distant and not self._to_offer(batch, owner, positions):
+                    by_datacenter.setdefault(topology.datacenter_of[owner], []).append(owner)
+            for owners in by_datacenter.values():
+                if len(owners) > 1:
+                    groups.setdefault(tuple(owners), []).extend(positions)
+        for group, some in groups.items():
+            some.sort()
+            requests = [WriteRequest(batch, owner, some, self._peers.next_id(), batch.started_ms) for owner in group]
+            if self.relays.send(requests, self._chunk(requests[0])):
+                batch.pending.update(dict.fromkeys(requests))
+                for owner in group:
+                    if left := sorted(set(by_owner.pop(owner)).difference(some)):
+                        by_owner[owner] = left
 
-    def _frame(self, batch: WriteBatch, peer: NodeId) -> bytes:
-        owner, offered = batch.fallbacks.get(peer, b""), batch.has_collections and self._to_offer(batch, peer)
-        chunk = messages.encode_rows([row[:4] for row in batch.rows], offered) if offered else batch.chunk
-        return encode(messages.Write(batch.id, batch.epoch, self._clock.last, chunk, owner))
+    def send_directly(self, request: WriteRequest) -> None:
+        """The writes have not reached their owner through a relay. If it has no vote, it gets a hint: the link may be full."""
+        if request.peer in request.batch.sets[request.positions[0]].distant or not self._ask(request):
+            self.lost(request)
 
-    def _to_offer(self, batch: WriteBatch, peer: NodeId) -> set[int]:
-        """V3: the positions of large collections of which the peer may have missed a change that this node has made. HOT"""
+    def _ask(self, request: WriteRequest) -> bool:
+        return self._peers.ask(request.peer, request, self._frame(request))
+
+    def _frame(self, request: WriteRequest) -> bytes:
+        """HOT"""
+        chunk = self._chunk(request)
+        return encode(messages.Write(request.id, request.batch.epoch, self._clock.last, chunk, request.stands_for))
+
+    def _chunk(self, request: WriteRequest) -> bytes:
+        """HOT"""
+        batch, positions = request.batch, request.positions
+        may_offer = batch.has_collections and not request.is_far_behind
+        offered = self._to_offer(batch, request.peer, positions) if may_offer else ()
+        if len(positions) == len(batch.rows) and not offered:
+            return batch.chunk
+        pick = picker(positions)
+        if batch.has_collections:
+            return messages.encode_rows([row[:4] for row in pick(batch.rows)], offered)
+        return messages.encode_chunk(pick(batch.slots), pick(batch.rkeys), pick(batch.bases), pick(batch.records))
+
+    def _to_offer(self, batch: WriteBatch, peer: NodeId, positions: Sequence[int]) -> set[int]:
+        """V3: the places in `positions` of large collections of which the peer may have missed a change of this node. HOT"""
         hints = self._hints
-        knows_all = hints.ready and not hints.waiting
-        if knows_all or not batch.has_collections or batch.in_pages or peer in batch.far_behind:
+        if (hints.ready and not hints.waiting) or not batch.has_collections or batch.in_pages:
             return set()
         return {
-            position
-            for position, (_, rkey, _, record, _, _) in enumerate(batch.rows)
+            at
+            for at, (_, rkey, _, record, _, _) in enumerate(picker(positions)(batch.rows))
             if isinstance(record, IndexedCollection)
             and record.rows
             and (not hints.ready or peer in hints.hints_of(rkey))
         }
 
-    def _missed(self, batch: WriteBatch, peer: NodeId, positions: Iterable[int] | None) -> None:
-        """R2, R4: a node lacks these writes; None: the whole batch. A fallback node gets the batch, or else this node keeps hints
+    def _missed(self, request: WriteRequest, positions: Sequence[int] | None = None) -> None:
+        """R2, R4: a node lacks these writes; None: all of the request. A fallback node gets these, or else this node keeps hints
         beside its own records."""
+        batch = request.batch
+        batch.is_healthy = False
         if not batch.local:
             return
-        owner = batch.fallbacks.get(peer, peer)
         if batch.sent_again:
-            missed = batch.tally.positions if positions is None else positions
-            positions = [i for i in missed if i not in batch.sent_again]
+            positions = [
+                i for i in (request.positions if positions is None else positions) if i not in batch.sent_again
+            ]
         if positions is None:
-            if batch.sloppy and batch.replicas.has_vote(owner) and self._ask_fallback(batch, owner):
-                return
-            positions = batch.tally.positions
-        self._hints.keep(owner, [batch.rkeys[i] for i in positions], False)
+            groups = batch.by_set(request.positions)
+            positions = [i for each in groups if not self._ask_fallback(batch, request.owner, *each) for i in each[1]]
+        if positions:
+            self._hints.keep(request.owner, [batch.rkeys[i] for i in positions], False)
 
-    def _ask_fallback(self, batch: WriteBatch, owner: NodeId) -> bool:
+    def _ask_fallback(self, batch: WriteBatch, owner: NodeId, replicas: Replicas, positions: Sequence[int]) -> bool:
+        if not (batch.sloppy and replicas.has_vote(owner)):
+            return False
         if batch.started_ms + self._config.request_timeout_ms < self._now.now_ms:
             return False  # the client has its answer, and a fallback node would be late at once
-        for node in self._fallbacks.available(batch.replicas):
-            if node != self._me and node not in batch.fallbacks:
-                batch.fallbacks[node] = owner
-                if self._peers.ask(node, batch, self._frame(batch, node)):
-                    batch.pending[node] = None
+        for node in self._fallbacks.available(replicas):
+            if node != self._me and (replicas, node) not in batch.fallbacks:
+                request = WriteRequest(batch, node, positions, self._peers.next_id(), batch.started_ms, None, owner)
+                if self._ask(request):
+                    batch.fallbacks |= {(replicas, node)}
+                    batch.pending[request] = None
                     return True
-                del batch.fallbacks[node]
         return False
 
     # -- acknowledgements
@@ -186,7 +219,7 @@ class WriteQuorum(NodeProtocol):
         for batch in batches:
             batch.unlogged = False
             self._count(batch, batch.place, batch.tally.positions)
-            if batch.tally.open:
+            if batch.tally.open and not batch.is_healthy:
                 self.fail_hopeless(batch)
 
     def give_up_log(self, batches: list[WriteBatch]) -> None:
@@ -195,71 +228,67 @@ class WriteQuorum(NodeProtocol):
             batch.unlogged = False
             self.fail_hopeless(batch)
 
-    def receive(self, batch: WriteBatch, link: Link, message: WriteReply) -> None:
-        """A node has answered, for all writes of a batch or for some. HOT"""
-        if message.higher:
-            self._note_stamps(batch, message)
+    def receive(self, request: WriteRequest, link: Link, message: WriteReply) -> None:
+        """A node has answered, for all writes of a request or for some. HOT"""
         if message.refused:
-            self._refused(batch, link, message)
+            self._refused(request, link, message)
         else:
-            self._count_answer(batch, link.peer, message.positions)
+            self.acknowledged(request, message)
 
-    def acknowledged(self, batch: WriteBatch, owner: NodeId, reply: WriteReply) -> None:
-        """An owner has answered through a relay, and refuses nothing."""
-        self._note_stamps(batch, reply)
-        self._count_answer(batch, owner, reply.positions)
+    def acknowledged(self, request: WriteRequest, reply: WriteReply) -> None:
+        """Counts what a node has stored. R2: an owner and its fallback node count once, because only one copy is left when the
+        hint is handed over. HOT"""
+        batch = request.batch
+        if reply.higher:
+            self._note_stamps(request, reply)
+        fresh = request.count_answer(self._peers, reply.positions and request.in_batch(reply.positions))
+        if request.stands_for:
+            batch.by_fallback = batch.by_fallback.union(fresh)
+        if batch.tally.open:
+            self._count(batch, request.stands_for or request.peer, fresh)
 
-    def _note_stamps(self, batch: WriteBatch, reply: WriteReply) -> None:
-        for position, stamp in reply.higher:
-            batch.greater_stamps[position] = max(stamp, batch.greater_stamps.get(position, 0))
+    def _note_stamps(self, request: WriteRequest, reply: WriteReply) -> None:
+        stamps = request.batch.greater_stamps
+        for at, stamp in reply.higher:
+            stamps[request.positions[at]] = max(stamp, stamps.get(request.positions[at], 0))
 
-    def _count_answer(self, batch: WriteBatch, peer: NodeId, positions: Sequence[int]) -> None:
-        """R2: an owner and its fallback node count once, because only one copy is left when the hint is handed over."""
-        fresh = batch.count_answer(self._peers, peer, positions)
-        owner = batch.fallbacks.get(peer, peer)
-        if owner != peer:
-            batch.by_fallback = True
-        self._count(batch, owner, fresh)
-
-    def _refused(self, batch: WriteBatch, link: Link, message: WriteReply) -> None:
-        peer = link.peer
-        reasons = {reason for _, reason in message.refused}
+    def _refused(self, request: WriteRequest, link: Link, message: WriteReply) -> None:
+        batch, peer = request.batch, link.peer
+        self._note_stamps(request, message)
+        refused = [(request.positions[at], reason) for at, reason in message.refused]
+        reasons = {reason for _, reason in refused}
         sync_topology(self._peers, self._topology, link, reasons)
-        if messages.BEHIND in reasons:  # it gets the topology, and then the batch again
-            if not self._peers.ask(peer, batch, self._frame(batch, peer)):
-                self.lost(batch, peer)
+        if messages.BEHIND in reasons:  # it gets the topology, and then the request again
+            if not self._ask(request):
+                self.lost(request)
             return
         if messages.NO_ROOM in reasons:
             self._fallbacks.refused(peer)
-            self._peers.answered(peer, batch.id)
-            self.lost(batch, peer)
+            self._peers.answered(peer, request.id)
+            self.lost(request)
             return
         if message.positions:
-            self._count_answer(batch, peer, message.positions)
-        if (
-            messages.LACKING in reasons
-            and not batch.in_pages
-            and peer in batch.pending
-            and peer not in batch.far_behind
-        ):
-            batch.far_behind.add(peer)  # it fetches the rest in pages, and takes the new changes alone meanwhile
-            if self._peers.ask(peer, batch, self._frame(batch, peer)):
+            self.acknowledged(request, message)
+        if messages.LACKING in reasons and request in batch.pending and not (batch.in_pages or request.is_far_behind):
+            request.is_far_behind = True  # it fetches the rest in pages, and takes the new changes alone meanwhile
+            if self._ask(request):
                 return
-        linearizable = [position for position, reason in message.refused if reason == messages.LINEARIZABLE]
-        if linearizable and peer in batch.pending:
-            batch.count_answer(self._peers, peer, linearizable)
+        batch.is_healthy = False
+        linearizable = [position for position, reason in refused if reason == messages.LINEARIZABLE]
+        if linearizable and request in batch.pending:
+            request.count_answer(self._peers, linearizable)
             self._give_to_registers(batch, linearizable)
         is_void = self._me in self._topology.former or batch.prefix not in self._live
         is_stale = messages.STALE in reasons and not is_void
-        if is_stale and peer in batch.pending and batch.epoch == self._topology.epoch:
-            self._peers.answered(peer, batch.id)
-            self._stale[peer, batch.id] = batch  # until the newer topology is here
+        if is_stale and request in batch.pending and batch.epoch == self._topology.epoch:
+            self._peers.answered(peer, request.id)
+            self._stale[request] = None  # until the newer topology is here
             return
-        if peer in batch.pending:
-            refused = batch.count_answer(self._peers, peer, [position for position, _ in message.refused])
+        if request in batch.pending:
+            missed = request.count_answer(self._peers, [position for position, _ in refused])
             # Other nodes would refuse a stamp that is too far ahead, too. And `move` has sent stale writes again.
-            whole = len(refused) == len(batch.rows) and messages.FAR_STAMP not in reasons and not is_stale
-            self._missed(batch, peer, None if whole else refused)
+            whole = len(missed) == len(request.positions) and messages.FAR_STAMP not in reasons and not is_stale
+            self._missed(request, None if whole else missed)
         self.fail_hopeless(batch)
 
     def _give_to_registers(self, batch: WriteBatch, positions: Sequence[int]) -> None:
@@ -280,10 +309,9 @@ class WriteQuorum(NodeProtocol):
         if not batch.tally.open:
             self._sent.pop(batch.id, None)
         sinks, indexes, records = batch.sinks, batch.indexes, batch.records
-        if batch.by_fallback:
-            for i in reached:
-                self._fallbacks.counted(batch.rkeys[i], reading=False)
-                sinks[i].fallback_counted(indexes[i])
+        for i in sorted(batch.by_fallback.intersection(reached)) if batch.by_fallback else ():
+            self._fallbacks.counted(batch.rkeys[i], reading=False)
+            sinks[i].fallback_counted(indexes[i])
         if batch.below_majority or batch.greater_stamps:
             reached = self._shadowed_writes.complete(batch, reached)
         if len(reached) == len(records):  # mostly, and faster
@@ -295,22 +323,28 @@ class WriteQuorum(NodeProtocol):
 
     # -- writes that do not reach their level
 
-    def lost(self, batch: WriteBatch, peer: NodeId) -> None:
+    def lost(self, request: WriteRequest) -> None:
         """The peer will not answer."""
-        if peer in batch.pending:
-            self._missed(batch, peer, batch.pending.pop(peer))
-        self.fail_hopeless(batch)
+        if request in request.batch.pending:
+            del request.batch.pending[request]
+            self._missed(request, None if request.missing is None else request.unanswered)
+        self.fail_hopeless(request.batch)
 
     def fail_hopeless(self, batch: WriteBatch) -> None:
         """Fails the writes that too few owners can still acknowledge. They may be stored somewhere, so the outcome is unknown."""
-        tally, replicas = batch.tally, batch.replicas
-        waiting = set(map(batch.fallbacks.get, batch.pending, batch.pending) if batch.fallbacks else batch.pending)
-        if batch.unlogged:
-            waiting.add(batch.place)
-        if tally.open and replicas.votes(tally.whole | waiting) >= tally.need:
-            return  # mostly, so that no single write has to be looked at
-        for i in tally.unreached():
-            if replicas.outcome(tally.answered(i), waiting, tally.need) is LOST:
+        tally = batch.tally
+        own = {batch.place} if batch.unlogged else set()
+        unreached = tally.unreached()
+        if tally.is_uniform and not batch.is_mixed and all(request.missing is None for request in batch.pending):
+            waiting = own.union([request.owner for request in batch.pending])
+            if tally.open and batch.replicas.outcome(tally.answered(0), waiting, tally.need) is not LOST:
+                return  # mostly, so that no single write has to be looked at
+        awaited = {i: set(own) for i in unreached}
+        for request in batch.pending if unreached else ():
+            for i in awaited.keys() & request.unanswered:
+                awaited[i].add(request.owner)
+        for i, waiting in awaited.items():
+            if batch.sets[i].outcome(tally.answered(i), waiting, tally.need) is LOST:
                 self._fail(batch, i)
         if not tally.open:
             self._sent.pop(batch.id, None)
@@ -328,9 +362,7 @@ class WriteQuorum(NodeProtocol):
             del self._sent[batch.id]
             for position in batch.tally.unreached():
                 self._fail(batch, position, detail)
-        self._stale = {
-            key: batch for key, batch in self._stale.items() if ended is not None and batch.prefix not in ended
-        }
+        self._stale = {each: None for each in self._stale if ended is not None and each.batch.prefix not in ended}
 
     def tick(self) -> None:
         """Fails the writes that are past their deadline."""
@@ -341,13 +373,9 @@ class WriteQuorum(NodeProtocol):
             self._sent.pop(batch.id, None)
             for position in batch.tally.unreached():
                 self._fail(batch, position)
-        self._give_up_stale(late_ms)
-
-    def _give_up_stale(self, late_ms: float) -> None:
-        for (peer, number), batch in [item for item in self._stale.items() if item[1].started_ms <= late_ms]:
-            del self._stale[peer, number]
-            if peer in batch.pending:
-                self._missed(batch, peer, batch.pending.pop(peer))
+        for request in [each for each in self._stale if each.started_ms <= late_ms]:
+            del self._stale[request]
+            self.lost(request)
 
     # -- a change of owners
 
@@ -355,13 +383,13 @@ class WriteQuorum(NodeProtocol):
         """T4, T5: slots have other owners, which get the unfinished writes: the same dots, in frames of the new epoch."""
         changed = self._topology.changed
         stale, self._stale = self._stale, {}
-        for batch in dict.fromkeys((*self._sent.values(), *stale.values())):
+        for batch in dict.fromkeys((*self._sent.values(), *(request.batch for request in stale))):
             moved = [i for i, slot in enumerate(batch.slots) if changed[slot] > batch.epoch]
             self._batches.send_again(batch, [i for i in moved if batch.tally.close(i)])
             if not batch.tally.open:
                 self._sent.pop(batch.id, None)
-        for (peer, _), batch in stale.items():
-            if peer in batch.pending:  # it lacks writes whose clients have their answer
-                left = batch.pending.pop(peer)
-                self._missed(batch, peer, batch.tally.positions if left is None else left)
-                self.fail_hopeless(batch)
+        for request in stale:
+            if request in request.batch.pending:  # its peer lacks writes whose clients have their answer
+                del request.batch.pending[request]
+                self._missed(request, request.unanswered)
+                self.fail_hopeless(request.batch)

@@ -14,11 +14,10 @@ from dataclasses import dataclass
 from itertools import takewhile
 from typing import Protocol
 
-from ringwise.core.coordinator.write_batch import WriteBatch
+from ringwise.core.coordinator.write_batch import WriteRequest
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, NodeId, RelayReply, RelayWrite, Write, WriteReply, encode
 from ringwise.core.peers.requests import Peers
-from ringwise.core.peers.tally import new_positions
 from ringwise.core.replica.replica import Replica
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
@@ -28,30 +27,29 @@ PATIENCE = 0.4  # request timeouts. Then there is still time to send the write d
 class Coordinator(Protocol):
     """The sender of a batch (write_quorum.py)."""
 
-    def acknowledged(self, batch: WriteBatch, owner: NodeId, reply: WriteReply) -> None: ...
-    def send_directly(self, batch: WriteBatch, owner: NodeId) -> None: ...
+    def acknowledged(self, request: WriteRequest, reply: WriteReply) -> None: ...
+    def send_directly(self, request: WriteRequest) -> None: ...
 
 
 @dataclass(eq=False, slots=True)
 class _Crossing(Request):
-    """A batch on its way to the owners in one other data centre."""
+    """Writes on their way to their owners in one other data centre."""
 
     sender: RelaySender
-    batch: WriteBatch
-    relay: NodeId
-    waits_for: list[NodeId]
+    writes: WriteRequest  # that of the relay
+    waits_for: dict[NodeId, WriteRequest]
     id: int
     started_ms: float
 
     @property
     def rkeys(self) -> Sequence[bytes]:
-        return self.batch.rkeys
+        return self.writes.rkeys
 
     def answer(self, link: Link, message: Answer) -> None:
         if isinstance(message, RelayReply):
             self.sender.receive(self, message.owner, message.reply)
         elif isinstance(message, WriteReply):
-            self.sender.receive(self, self.relay, message)
+            self.sender.receive(self, self.writes.peer, message)
 
     def lost(self, peer: NodeId) -> None:
         self.sender.end(self)
@@ -69,43 +67,46 @@ class RelaySender(NodeProtocol):
         self.relayed = 0  # writes that went to a relay
         self.repeated = 0  # writes that an owner then had to get directly
 
-    def send(self, batch: WriteBatch, owners: list[NodeId]) -> bool:
-        """Sends a batch to these owners, which are up and in one other data centre. False if it could not be sent."""
+    def send(self, requests: list[WriteRequest], chunk: bytes) -> bool:
+        """Sends the same writes to these owners, which are up and in one other data centre. False if they could not be sent."""
         # A coordinator keeps its relay, so that its writes keep their order. Different coordinators take different ones.
-        relay = owners[self._topology.rank % len(owners)]
-        crossing = _Crossing(self, batch, relay, owners, self._peers.next_id(), self._now.now_ms)
-        others = [owner for owner in owners if owner != relay]
-        message = RelayWrite(crossing.id, batch.epoch, self._clock.last, batch.chunk, b"", len(batch.rows), others)
-        if not self._peers.ask(relay, crossing, encode(message)):
+        relay, count = requests[self._topology.rank % len(requests)], len(requests[0].positions)
+        crossing = _Crossing(
+            self, relay, {each.peer: each for each in requests}, self._peers.next_id(), self._now.now_ms
+        )
+        others = [each.peer for each in requests if each is not relay]
+        message = RelayWrite(crossing.id, relay.batch.epoch, self._clock.last, chunk, b"", count, others)
+        if not self._peers.ask(relay.peer, crossing, encode(message)):
             return False
         self._crossings[crossing.id] = crossing
-        self.relayed += len(batch.rows)
+        self.relayed += count
         return True
 
     def receive(self, crossing: _Crossing, owner: NodeId, reply: WriteReply | None) -> None:
         """An owner has answered. None: the relay cannot reach it."""
-        if owner not in crossing.waits_for:
+        request = crossing.waits_for.get(owner)
+        if request is None:
             return
         if reply is None or reply.refused:
             self._repeat(crossing, owner)
         else:
-            self._coordinator.acknowledged(crossing.batch, owner, reply)
-            if owner not in crossing.batch.pending:
-                crossing.waits_for.remove(owner)
+            self._coordinator.acknowledged(request, reply)
+            if request not in request.batch.pending:
+                del crossing.waits_for[owner]
         if not crossing.waits_for:
             self.end(crossing)
 
     def end(self, crossing: _Crossing) -> None:
-        """Owners that have not answered through the relay get the batch directly."""
+        """Owners that have not answered through the relay get the writes directly."""
         self._crossings.pop(crossing.id, None)
-        self._peers.answered(crossing.relay, crossing.id)
+        self._peers.answered(crossing.writes.peer, crossing.id)
         while crossing.waits_for:
-            self._repeat(crossing, crossing.waits_for[0])
+            self._repeat(crossing, next(iter(crossing.waits_for)))
 
     def _repeat(self, crossing: _Crossing, owner: NodeId) -> None:
-        crossing.waits_for.remove(owner)
-        self.repeated += len(crossing.batch.rows)
-        self._coordinator.send_directly(crossing.batch, owner)
+        request = crossing.waits_for.pop(owner)
+        self.repeated += len(request.positions)
+        self._coordinator.send_directly(request)
 
     def tick(self) -> None:
         """Gives up the relays that are slow."""
@@ -122,7 +123,7 @@ class _PassedOn(Request):
     peers: Peers
     coordinator: Link
     message: RelayWrite
-    pending: dict[NodeId, set[int] | None]
+    pending: dict[NodeId, set[int]]  # the positions that each owner has still to answer for
     id: int
     started_ms: float
 
@@ -131,10 +132,9 @@ class _PassedOn(Request):
             return
         owner = link.peer
         if message.positions and not message.refused:
-            new_positions(self.pending, owner, message.positions, self.message.count)
-        else:
-            del self.pending[owner]
-        if owner not in self.pending:
+            missing = self.pending.setdefault(owner, set(range(self.message.count)))
+            missing.difference_update(message.positions)
+        if message.refused or not (message.positions and self.pending[owner]):
             self.peers.answered(owner, self.id)
         self.peers.post(self.coordinator, encode(RelayReply(self.message.id, owner, message)))
 
@@ -157,7 +157,7 @@ class Relay(NodeProtocol):
         """Stores the records, and passes them on with the epoch and the stamp of their coordinator."""
         self._replica.write(link, message)
         peers = self._peers
-        request = _PassedOn(peers, link, message, dict.fromkeys(message.others), peers.next_id(), self._now.now_ms)
+        request = _PassedOn(peers, link, message, {}, peers.next_id(), self._now.now_ms)
         frame = encode(Write(request.id, message.epoch, message.stamp, message.chunk))
         for owner in message.others:
             if not (self._may_pass_on(link, message, owner) and peers.ask(owner, request, frame)):

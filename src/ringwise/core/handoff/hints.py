@@ -89,7 +89,7 @@ class Handover(Request):
     size: int
     id: int
     started_ms: float
-    pending: dict[NodeId, set[int] | None]
+    missing: set[int]  # the positions that the owner has still to answer for
 
     def answer(self, link: Link, message: Answer) -> None:
         if isinstance(message, WriteReply):
@@ -363,8 +363,8 @@ class HintedHandoff(NodeProtocol):
         rkeys, states = [rkey for _, rkey, _, _ in offers], [state for _, _, _, state in offers]
         sequences = [hints.sequences[rkey] for rkey in rkeys]
         id_ = self._peers.next_id()
-        pending: dict[NodeId, set[int] | None] = {owner: None}
-        handover = Handover(self, hints, owner, rkeys, states, sequences, size, id_, self._now.now_ms, pending)
+        missing = set(range(len(rkeys)))
+        handover = Handover(self, hints, owner, rkeys, states, sequences, size, id_, self._now.now_ms, missing)
         self._clock.follow(max(versions.max_stamp(state) for _, _, _, state in offers), self._now.wall_ms)
         frame = encode(messages.Write(id_, self._topology.epoch, self._clock.last, messages.encode_offers(offers)))
         hints.in_flight += size
@@ -390,14 +390,14 @@ class HintedHandoff(NodeProtocol):
         late = [position for position, reason in message.refused if reason == messages.LINEARIZABLE]
         if message.positions or late or not message.refused:
             answered = [*message.positions, *late]
-            for position in new_positions(handover.pending, link.peer, answered, len(handover.rkeys)):
+            for position in new_positions(handover.missing, answered):
                 if position in late:  # V10
                     self._late.keep(handover.rkeys[position], handover.states[position])
                 self._acknowledged(handover, position)
         if len(message.refused) > len(late):
             self._peers.answered(link.peer, handover.id)
             self.failed(handover)
-        elif link.peer not in handover.pending:
+        elif not handover.missing:
             self._peers.answered(link.peer, handover.id)
             handover.hints.in_flight -= handover.size
 
@@ -425,8 +425,7 @@ class HintedHandoff(NodeProtocol):
     def failed(self, handover: Handover) -> None:
         """The keys that were not acknowledged are sent again after a pause."""
         hints = handover.hints
-        left = handover.pending.pop(handover.owner, set())
-        positions = range(len(handover.rkeys)) if left is None else left
+        positions, handover.missing = sorted(handover.missing), set()
         again = [handover.rkeys[position] for position in positions if handover.rkeys[position] in hints.sequences]
         hints.queue.extend(again)
         self.sent_again += len(again)

@@ -47,6 +47,11 @@ class Request(Receiver):
     nested: ClassVar[bool] = False
 
     @property
+    def origin_id(self) -> int:
+        """The id with which its operations began. Quiescence waits for the request as for that one (V8)."""
+        return self.id
+
+    @property
     def rkeys(self) -> Sequence[bytes]:
         """The keys for which the order of requests matters."""
         return ()

@@ -4,8 +4,8 @@ A request has an `id` that is unique for its sender and run, and its answers rep
 position in the request. An empty list of positions means all, so the usual answer to a frame with a thousand writes has a few
 bytes.
 
-Records travel in *chunks*. A chunk has the writes of one turn with the same owners, and is encoded once: its bytes are the same
-in the commit log of each replica, and in the frame to each of them.
+Records travel in *chunks*. A chunk has the writes of one batch that a node stores. Its bytes are the same in the frame
+and in the commit log of that node.
 
 Nodes of this version and of the one before talk to each other (T6). So a message gets new fields only at its end, and with
 a default. A new type of message is sent only if all members can read the format that came with it.
@@ -438,7 +438,7 @@ def encode(message: Message) -> bytes:
 
 
 class Chunk(msgspec.Struct, array_like=True, frozen=True):
-    """Writes of one turn with the same owners. Parallel lists are encoded and decoded without a Python loop."""
+    """Writes of one batch. Parallel lists are encoded and decoded without a Python loop."""
 
     slots: list[int]
     rkeys: list[bytes]

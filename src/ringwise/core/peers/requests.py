@@ -7,7 +7,7 @@ left (R6). A suspect is up, because most suspects are only slow. A peer with a f
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Mapping
 from math import inf
 
 from ringwise.core.config import NodeConfig
@@ -46,7 +46,8 @@ class Peers:
 
     def has_pending(self, last_id: int) -> bool:
         """Whether a request with an id up to this one is unanswered."""
-        return any(request_id <= last_id for requests in self._outstanding.values() for request_id in requests) or any(
+        sent = (request for requests in self._outstanding.values() for request in requests.values())
+        return any(request.origin_id <= last_id for request in sent) or any(
             window.has_request(last_id) for peer in self._queues for window in self._windows[peer]
         )
 
@@ -185,6 +186,14 @@ class Peers:
             return True
         link = self.links.get(peer)
         return link is not None and peer not in self._unavailable and link.connected()
+
+    def doubtful(self, members: Mapping[NodeId, object]) -> set[NodeId]:
+        """The members that are down, or get no more requests. HOT"""
+        doubtful = members.keys() - self.links
+        doubtful.discard(self.me)
+        if self._unavailable or self._queues:
+            doubtful.update(self._unavailable, filter(self.full, self._queues))
+        return doubtful
 
     def is_free(self, peer: NodeId) -> bool:
         """Whether it is up and no request waits for it, so background work does not delay any."""

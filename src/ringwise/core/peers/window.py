@@ -41,7 +41,7 @@ class Window:
 
     def has_request(self, last_id: int) -> bool:
         """Whether a request with an id up to this one waits."""
-        return any(request_id <= last_id for request_id in self._queue)
+        return any(request.origin_id <= last_id for request, _ in self._queue.values())
 
     def enqueue(self, request: Request, frame: bytes) -> None:
         self._queue[request.id] = request, frame

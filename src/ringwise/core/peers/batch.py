@@ -1,0 +1,120 @@
+"""A batch (B2): operations of one turn that share their frames. Each node gets one request, with the operations on its keys.
+
+    batch       k1 (a b c)   k2 (a c d)   k3 (a b d)         a coordinates
+    requests    b: k1 k3     c: k1 k2     d: k2 k3           each operation ends when enough of its own owners have answered
+
+A *position* is the place of an operation in its batch. A peer names places in its frame.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from operator import itemgetter
+from typing import Any, Generic, TypeVar
+
+from ringwise.core.cluster.quorum import Replicas
+from ringwise.core.cluster.topology import Topology
+from ringwise.core.peers.link import Request
+from ringwise.core.peers.messages import NodeId
+from ringwise.core.peers.requests import Peers
+from ringwise.core.peers.tally import Tally, new_positions
+from ringwise.core.sink import Sink
+
+B = TypeVar("B", bound="QuorumBatch[Any]")
+R = TypeVar("R")
+
+
+@dataclass(eq=False, slots=True)
+class QuorumBatch(Generic[R]):
+    """Operations with the same bucket and level, whose owners count alike (core/coordinator/batch_groups.py)."""
+
+    replicas: Replicas  # of the first operation
+    need: int  # how many answers each operation needs
+    # Whether all owners are up and no slot moves. Only then may the operations have different owners.
+    is_healthy: bool = field(init=False, default=False)
+    by_fallback: frozenset[int] = field(
+        init=False, default=frozenset()
+    )  # positions for which a fallback node has counted
+    pending: dict[R, None] = field(init=False, default_factory=dict)  # the requests that are not answered yet
+    id: int = field(init=False, default=0)  # this and the following are set when the batch is sent
+    epoch: int = field(init=False)
+    started_ms: float = field(init=False)
+    tally: Tally = field(init=False)
+    is_mixed: bool = field(init=False)  # whether the operations have different owners
+    # Columns: one entry for each operation.
+    sets: Sequence[Replicas] = field(init=False)
+    slots: Sequence[int] = field(init=False)
+    rkeys: Sequence[bytes] = field(init=False, default=())
+    records: Sequence[bytes] = field(init=False)
+    sinks: Sequence[Sink] = field(init=False)
+    indexes: Sequence[int] = field(init=False)
+
+    def begin(self, peers: Peers, topology: Topology, now_ms: float, reading: bool = False) -> None:
+        """Prepares the counting of answers. No operation comes after that. HOT"""
+        self.id, self.epoch, self.started_ms = peers.next_id(), topology.epoch, now_ms
+        slots = self.slots
+        self.sets, self.is_mixed = (self.replicas,) * len(slots), False
+        if self.is_healthy and len(topology.sets) > 1:
+            numbers = picker(slots)(topology.owner_set)
+            if topology.spans_datacenters:
+                self.sets = [topology.in_scope(number, self.replicas.scope) for number in numbers]
+            else:
+                self.sets = picker(numbers)(topology.sets)
+            self.replicas, self.is_mixed = self.sets[0], numbers.count(numbers[0]) < len(slots)
+        self.tally = Tally(self.sets, self.need, reading)
+
+    def by_set(self, positions: Sequence[int]) -> Iterable[tuple[Replicas, Sequence[int]]]:
+        """These positions, grouped by their replicas."""
+        if not self.is_mixed:
+            return [(self.replicas, positions)]
+        groups: dict[int, tuple[Replicas, list[int]]] = {}
+        for position in positions:
+            groups.setdefault(id(self.sets[position]), (self.sets[position], []))[1].append(position)
+        return groups.values()
+
+
+@dataclass(eq=False, slots=True)
+class BatchRequest(Request, Generic[B]):
+    """What one node is asked of a batch."""
+
+    batch: B
+    peer: NodeId
+    positions: Sequence[int]  # ascending
+    id: int  # that of the batch, unless the peer may have another request of it
+    started_ms: float
+    missing: set[int] | None = None  # the positions that it still has to answer for; None: all
+
+    @property
+    def origin_id(self) -> int:
+        return self.batch.id
+
+    @property
+    def rkeys(self) -> Sequence[bytes]:
+        return [self.batch.rkeys[position] for position in self.positions]
+
+    @property
+    def unanswered(self) -> Sequence[int]:
+        return self.positions if self.missing is None else sorted(self.missing)
+
+    def in_batch(self, places: Sequence[int]) -> Sequence[int]:
+        """The positions of these places in the frame; -1 for a place that it does not have."""
+        return [self.positions[at] if 0 <= at < len(self.positions) else -1 for at in places]
+
+    def count_answer(self, peers: Peers, positions: Sequence[int]) -> Sequence[int]:
+        """The positions for which the peer answers for the first time. It answers for `positions`, or without any for all. HOT"""
+        if not positions and self.missing is None:
+            fresh = self.positions
+        else:
+            self.missing = self.missing or set(self.positions)
+            fresh = new_positions(self.missing, positions)
+            if self.missing:
+                return fresh
+        del self.batch.pending[self]
+        peers.answered(self.peer, self.id)
+        return fresh
+
+
+def picker(positions: Sequence[int]) -> Callable[[Sequence[Any]], Sequence[Any]]:
+    """A function that takes the entries at these positions from a column."""
+    return itemgetter(*positions) if len(positions) > 1 else itemgetter(slice(positions[0], positions[0] + 1))
