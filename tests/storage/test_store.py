@@ -17,7 +17,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS, slot_of
 from ringwise.core.data.keys import POSITION_BITS, key_of, position_of, storage_key
 from ringwise.sim.engine import ModelEngine, ModelWriter
 from ringwise.storage.errors import ReadFailed, WritingEnded
-from ringwise.storage.reclaim import CALM_MS
+from ringwise.storage.reclaim import LOOK_MS
 from ringwise.storage.store import RETRY_MS, Store, StoreConfig, _record_count
 
 
@@ -226,52 +226,41 @@ def test_overwritten_keys_are_flushed_before_the_replay_gets_long() -> None:
     assert machine.medium.flushes == 1
 
 
-def test_removed_rows_give_their_space_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    """They cause a flush though the memtable has room. The engine gives back space when it has as few rows as were removed."""
-    machine = Machine(StoreConfig(cache_bytes=1_000_000, removed_rows=10))
-    reclaimed: list[int] = []
-    for number in range(40):
-        machine.write(number, b"x" * 100)
-    machine.store._flush_due = True
-    machine.flush()
-    slots: list[int] = []
+@pytest.mark.parametrize("how", ["expired", "deleted", "deleted before a restart"])
+def test_removed_rows_give_their_space_back(how, monkeypatch):
+    """Expired values are few, but large. Deleted ones are removed as small tombstones, and show by their number."""
+    machine, slots = Machine(StoreConfig()), []
+    monkeypatch.setattr(ModelEngine, "reclaim", lambda _, first, end: slots.extend(range(first, end)))
+    staying = 400 if how == "expired" else 40
 
-    def reclaim(first: int, end: int) -> None:
-        slots.extend(range(first, end))
-        if end == ALL_SLOTS:
-            assert slots == list(range(ALL_SLOTS)), "in several parts"
-            slots.clear()
-            reclaimed.append(machine.engine.count())
+    def remove(numbers):
+        for number in numbers:
+            if how != "expired":
+                machine.write(number, b"")
+            machine.remove(number)
+        if "restart" in how:
+            machine.open()
+        machine.flush()
+        machine.time_ms += LOOK_MS
+        machine.flush()
+        machine.flush()
 
-    monkeypatch.setattr(machine.engine, "reclaim", reclaim)
-    assert machine.cached_records == 40
-    for number in range(9):
-        machine.remove(number)
-        assert not machine.store.background(1.0)
-    machine.remove(9)
+    for number in range(40 + staying):
+        machine.write(number, b"x" * (50_000 if number < 40 else 100))
+    remove(range(5))
+    assert not slots and not machine.medium.flushes
+    remove(range(5, 40))
+    assert slots == list(range(ALL_SLOTS)) and machine.engine.count() == machine.cached_records == staying
+    assert not any(machine.store.tables) and not machine.store.log_bytes
+    machine.time_ms += LOOK_MS
     machine.flush()
-    assert (machine.medium.flushes, machine.engine.count(), machine.cached_records) == (2, 30, 30)
-    assert machine.find(9) == b"" and reclaimed == []
-    for number in range(10, 20):
-        machine.remove(number)
-    machine.flush()
-    assert (machine.medium.flushes, reclaimed) == (3, []), "more rows may be removed soon"
-    machine.time_ms += CALM_MS
-    machine.flush()
-    assert (machine.medium.flushes, reclaimed) == (3, [20])
-    for number in range(20, 30):
-        machine.remove(number)
-    machine.flush()
-    machine.time_ms += CALM_MS
-    machine.flush()
-    assert reclaimed == [20, 10]
-    assert machine.engine.position == machine.store.position, "nothing is left in the log"
-    assert all(machine.find(number) == machine.records.get(number, b"") for number in range(40))
+    assert machine.medium.flushes == 1
+    assert all(machine.find(number) == machine.records.get(number, b"") for number in range(40 + staying))
 
 
 def test_an_engine_that_cannot_give_space_back_sets_a_condition(monkeypatch: pytest.MonkeyPatch) -> None:
-    machine = Machine(StoreConfig(removed_rows=1))
-    machine.write(1, b"v")
+    machine = Machine(StoreConfig())
+    machine.write(1, bytes(2_000_000))
     machine.remove(1)
 
     def fails(_first: int, _end: int) -> None:
@@ -279,7 +268,8 @@ def test_an_engine_that_cannot_give_space_back_sets_a_condition(monkeypatch: pyt
 
     monkeypatch.setattr(machine.engine, "reclaim", fails)
     machine.flush()
-    machine.time_ms += CALM_MS
+    machine.time_ms += LOOK_MS
+    machine.flush()
     machine.flush()
     (condition,) = machine.conditions.all()
     assert condition.name == "space_kept" and "the disk is full" in condition.message

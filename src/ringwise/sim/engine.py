@@ -59,6 +59,10 @@ class ModelEngine:
     def stamp(self) -> int:
         return self._medium.stamp
 
+    @property
+    def table_bytes(self) -> int:
+        return sum(map(len, self._medium.records.values()))
+
     def unfinished(self) -> list[tuple[bytes, bytes]]:
         return []
 

@@ -15,11 +15,13 @@ from __future__ import annotations
 
 import os
 import shutil
+import threading
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from struct import Struct
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import lmdb
@@ -39,7 +41,9 @@ FORMAT = 1
 DATA_FILE = "data.mdb"
 TRANSACTION_ROWS = 2048  # each may change a page of 4 KiB, which stays in memory until the commit
 TRANSACTION_BYTES = 4 * 1024 * 1024
+SHRINK_BYTES_MIN = 1024 * 1024  # of free pages
 
+_SMALLER = "smaller-"  # the directory in which the file is copied without its free pages
 _ROWS_END = b"\xff"  # storage keys begin with a slot below 0x8000
 _DICTIONARY_KEY = b"\xffdictionary"  # the prefix of a bucket follows
 _META_KEY = b"\xffringwise"
@@ -58,17 +62,14 @@ class BtreeEngine:
         self._compressors: defaultdict[bytes, Compressor] = defaultdict(Compressor)  # by the prefix of the bucket
         self.position = 0  # of the log, at the last complete flush
         self._state = b""
+        self._write_lock = threading.Lock()  # `shrink` replaces the file only between two transactions
+        for left in () if read_only else path.glob(_SMALLER + "*"):  # by a crash
+            shutil.rmtree(left, ignore_errors=True)
         try:
             # LMDB trusts the structure of its pages, and can crash on damage. A node's start has no time to read them all.
             if read_only and (problems := verify(str(path / DATA_FILE))):  # type: ignore[no-untyped-call]
                 raise EngineDamaged(f"{path / DATA_FILE} is damaged: {problems[0]}")
-            self._db = lmdb.open(
-                str(path),
-                map_size=max(1 << 40, 2 * shutil.disk_usage(path).total),  # addresses, and no memory
-                readonly=read_only,
-                lock=not read_only,
-                readahead=False,  # neighbours in the file are no neighbours in time
-            )
+            self._db = _open(path, read_only)
         except (lmdb.Error, VerifyError, OSError) as error:
             raise EngineDamaged(f"the storage engine in {path} does not open: {error}") from error
         try:
@@ -114,7 +115,7 @@ class BtreeEngine:
 
     @property
     def file_bytes(self) -> int:
-        """Size of the file, with its free pages. It does not shrink: later writes use these pages."""
+        """Size of the file, with its free pages, which later writes use."""
         return (self._db.info()["last_pgno"] + 1) * self._db.stat()["psize"]
 
     def write(self, records: Iterable[tuple[bytes, bytes]], position: int) -> None:
@@ -150,6 +151,30 @@ class BtreeEngine:
             self._delete_some(ranges)
         return count
 
+    def shrink(self) -> None:
+        """If half of the file is free, replaces it with a copy that has no free pages. Raises FlushFailed and OSError.
+
+        Reads and writes go on meanwhile. After a write, the copy is void. The old file closes with its last reader.
+        """
+        db, pages = self._db, self._db.stat()
+        used_bytes = (pages["branch_pages"] + pages["leaf_pages"] + pages["overflow_pages"]) * pages["psize"]
+        has_room = shutil.disk_usage(self._path).free > 2 * used_bytes
+        if not has_room or self.file_bytes - used_bytes < max(used_bytes, SHRINK_BYTES_MIN):
+            return
+        with _writing(), TemporaryDirectory(prefix=_SMALLER, dir=self._path) as name:
+            with self._write_lock:
+                copied = db.info()["last_txnid"]
+            db.copy(name, compact=True)
+            sync_path(Path(name, DATA_FILE))
+            smaller = _open(Path(name), read_only=False)
+            with self._write_lock:
+                if self._db is db and db.info()["last_txnid"] == copied:
+                    Path(name, DATA_FILE).replace(self._path / DATA_FILE)
+                    self._db = smaller
+                    sync_path(self._path)
+                else:
+                    smaller.close()
+
     def snapshot(self, directory: Path, previous: Path | None) -> None:
         """Copies the file without its free pages, or links to the copy in `previous` if nothing was flushed since."""
         directory.mkdir()
@@ -173,7 +198,7 @@ class BtreeEngine:
         prefix = key[2 : 2 + BUCKET_BYTES]
         compressor = self._compressors[prefix]
         if (samples := compressor.take_samples()) and (dictionary := train(samples)):
-            with _writing(), self._db.begin(write=True) as transaction:
+            with self._transaction() as transaction:
                 # If there is a damaged one, its records would come out wrong with this one.
                 is_first = transaction.put(*encode_entry(_DICTIONARY_KEY + prefix, dictionary), overwrite=False)
             if is_first:
@@ -181,7 +206,7 @@ class BtreeEngine:
         return compressor.compress(record)
 
     def _commit(self, changes: Pairs) -> None:
-        with _writing(), self._db.begin(write=True) as transaction:
+        with self._transaction() as transaction:
             transaction.cursor().putmulti([encode_entry(key, content) for key, content in changes if content])
             for key, content in changes:
                 if not content:
@@ -189,7 +214,7 @@ class BtreeEngine:
 
     def _delete_some(self, ranges: Pairs) -> None:
         """One transaction. Ranges that are empty leave the list."""
-        with _writing(), self._db.begin(write=True) as transaction:
+        with self._transaction() as transaction:
             cursor = transaction.cursor()
             for _ in range(TRANSACTION_ROWS):
                 low, high = ranges[-1]
@@ -199,6 +224,11 @@ class BtreeEngine:
                     ranges.pop()
                     if not ranges:
                         return
+
+    @contextmanager
+    def _transaction(self) -> Iterator[Any]:
+        with self._write_lock, _writing(), self._db.begin(write=True) as transaction:
+            yield transaction
 
     @contextmanager
     def _reading(self, end: bytes = _ROWS_END) -> Iterator[_Entries]:
@@ -298,6 +328,16 @@ def decode_entry(short: bytes, value: bytes) -> tuple[bytes, bytes]:
             content_at = _head.size + length
             return short[:_KEY_BYTES] + value[_head.size : content_at], bytes(value[content_at:])
     raise RecordDamaged("an entry of the B-tree does not match its checksum")
+
+
+def _open(path: Path, read_only: bool) -> lmdb.Environment:
+    return lmdb.open(
+        str(path),
+        map_size=max(1 << 40, 2 * shutil.disk_usage(path).total),  # addresses, and no memory
+        readonly=read_only,
+        lock=not read_only,
+        readahead=False,  # neighbours in the file are no neighbours in time
+    )
 
 
 def _short(key: bytes) -> bytes:

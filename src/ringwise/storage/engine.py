@@ -49,6 +49,10 @@ class Engine(Protocol):
     def stamp(self) -> int:
         """The greatest stamp that the store had seen at the last flush. The clock must not fall behind it."""
 
+    @property
+    def table_bytes(self) -> int:
+        """The size of its files."""
+
     def unfinished(self) -> Iterable[tuple[bytes, bytes]]:
         """After a start: rows of the last flush that are durable, but that reads may lack. They have to be flushed again."""
 

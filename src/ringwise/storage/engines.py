@@ -112,7 +112,9 @@ class Engines:
         return sum(engine.drop(void, first, end) for engine in self._all)
 
     def reclaim(self, first: int = 0, end: int = ALL_SLOTS) -> None:
-        self.lsm.reclaim(first, end)  # the B-tree uses its free pages again by itself
+        self.lsm.reclaim(first, end)
+        if self.btree is not None and end >= ALL_SLOTS:
+            self.btree.shrink()
 
     def empty(self) -> bool:
         return all(engine.empty() for engine in self._all)

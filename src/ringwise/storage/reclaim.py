@@ -1,7 +1,9 @@
-"""Gives back the disk space of rows that were removed (V8).
+"""Gives back the disk space of rows that were removed (S5).
 
-The engine starts when it has no more rows left than were removed, and no others were removed for a while. To write the remaining
-rows again then costs no more than it did to write the removed ones.
+    removed rows are a quarter of the disk use ─▶ a flush, which frees the log ─▶ the engine rewrites the remaining rows
+
+The quarter is one of the bytes, or of the rows: a deleted key is removed as a tombstone, which does not show how large its value
+was. A node that is written all the time does this again and again, so its disk use stays level.
 """
 
 from __future__ import annotations
@@ -12,7 +14,10 @@ from functools import partial
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.storage.engine import Engine, Worker
 
-CALM_MS = 15_000.0  # after the last removed row was flushed
+LOOK_MS = 15_000.0  # between two looks at the disk use
+SHARE = 0.25
+DISK_BYTES_MIN = 1024 * 1024  # less is not worth a flush
+REWRITTEN_BYTES_PER_S = 2 * 1024 * 1024  # on average: a percent of a core
 SLOTS_OF_A_JOB = 256  # a clean stop waits for the end of a job
 
 
@@ -20,43 +25,41 @@ class SpaceReclaimer:
     """Has the engine rewrite all slots, a part in each job of the worker."""
 
     def __init__(
-        self,
-        engine: Engine,
-        worker: Worker,
-        clock_ms: Callable[[], float],
-        rows_min: int,
-        on_failed: Callable[[BaseException], None],
+        self, engine: Engine, worker: Worker, clock_ms: Callable[[], float], on_failed: Callable[[BaseException], None]
     ) -> None:
-        """With no more than `rows_min` removed rows, the engine is not even asked how many it has."""
         self._engine = engine
         self._worker = worker
         self._clock_ms = clock_ms
-        self._rows_min = rows_min
         self._on_failed = on_failed
-        self._rows = 0  # that were removed since the last start
-        self._due_ms = 0.0
+        self._rows_before = self._bytes_before = 0  # that were removed before the last start
+        self._look_ms = clock_ms() + LOOK_MS
         self._next_slot = ALL_SLOTS
         self._working = False
 
-    def add(self, rows: int) -> None:
-        """A flush that removes so many rows has begun."""
-        if rows:
-            self._rows += rows
-            self._due_ms = self._clock_ms() + CALM_MS
+    def is_due(self, removed_rows: int, removed_bytes: int, log_bytes: int, memtable: list[dict[bytes, bytes]]) -> bool:
+        """Whether the store should flush, and then call `begin`. The first two numbers count from its start."""
+        rows, size = removed_rows - self._rows_before, removed_bytes - self._bytes_before
+        if not rows or self._working or self._next_slot < ALL_SLOTS or self._clock_ms() < self._look_ms:
+            return False
+        self._look_ms = self._clock_ms() + LOOK_MS
+        disk_bytes, all_rows = self._engine.table_bytes + log_bytes, self._engine.count() + sum(map(len, memtable))
+        return disk_bytes >= DISK_BYTES_MIN and (size >= SHARE * disk_bytes or rows >= SHARE * all_rows)
+
+    def begin(self, removed_rows: int, removed_bytes: int, error: BaseException | None) -> None:
+        """The flush of so many removals has ended. One that has failed has a condition of its own."""
+        if error is None:
+            self._rows_before, self._bytes_before, self._next_slot = removed_rows, removed_bytes, 0
 
     def submit(self) -> None:
         """Give the next job to the worker, if there is one."""
-        if self._working:
-            return
-        if self._next_slot >= ALL_SLOTS:
-            if self._rows <= self._rows_min or self._clock_ms() < self._due_ms or self._rows < self._engine.count():
-                return
-            self._rows = self._next_slot = 0
-        first, self._next_slot = self._next_slot, self._next_slot + SLOTS_OF_A_JOB
-        self._working = True
-        self._worker.submit(partial(self._engine.reclaim, first, self._next_slot), self._done)
+        if not self._working and self._next_slot < ALL_SLOTS:
+            first, self._next_slot = self._next_slot, self._next_slot + SLOTS_OF_A_JOB
+            self._working = True
+            self._worker.submit(partial(self._engine.reclaim, first, self._next_slot), self._done)
 
     def _done(self, error: BaseException | None) -> None:
         self._working = False
+        if self._next_slot >= ALL_SLOTS:
+            self._look_ms = self._clock_ms() + max(LOOK_MS, 1000 * self._engine.table_bytes / REWRITTEN_BYTES_PER_S)
         if error is not None:
             self._on_failed(error)

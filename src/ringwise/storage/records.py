@@ -21,7 +21,7 @@ from itertools import compress
 from ringwise.core.cluster.document import BucketRules
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, key_of
-from ringwise.core.data.record import CHECKSUM_BYTES, Indexed
+from ringwise.core.data.record import CHECKSUM_BYTES, Indexed, size_of
 from ringwise.core.data.register import is_register
 from ringwise.core.handoff.hints import BUCKET as HINTS
 from ringwise.core.replica.merkle_tree import MerkleTree
@@ -56,7 +56,8 @@ class Records:
         self._live: frozenset[bytes] | None = None  # incarnations, and the hints; None until `set_live_buckets`
 
         self._collection_bytes = 0  # memory of changed collections, beside what was appended of them
-        self._removed = 0  # rows since the last freeze; not hints, which are small, and mostly in no SSTable yet
+        # Since the start. Hints do not count, which are small, and mostly in no SSTable yet.
+        self._removed = self._removed_bytes = 0
         self._reads = ColdReads(engine, worker, self._cache, self._peek, cold_queue_max)
         self._walks = Walks(engine, worker, self.layers, self._has_older)
         self.memory = MemoryEngine(worker, self._walks, self._reads, self._cache, self._peek)
@@ -88,6 +89,7 @@ class Records:
             self._collection_bytes += record.memory_size
         elif not record and not rkey.startswith(HINTS.prefix):
             self._removed += 1
+            self._removed_bytes += len(rkey) + size_of(table.get(rkey) or self._cache.get(slot, rkey) or b"")
         table[rkey] = record
         if self._memory_buckets and (bucket := self._memory_buckets.get(rkey[:BUCKET_BYTES])):
             bucket.put(slot, rkey, record)

@@ -14,6 +14,8 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
+from operator import countOf
 from typing import TypeVar
 
 from ringwise.core.data.keys import is_btree_row, is_memory_row
@@ -90,7 +92,7 @@ class Store(Records, StoreLog):
         self._has_timed_flushes = False
         self._frozen_ms = clock_ms()
         self._purge: Purge | None = None
-        self._reclaimer = SpaceReclaimer(engine, worker, clock_ms, config.removed_rows // 2, self._space_kept)
+        self._reclaimer = SpaceReclaimer(engine, worker, clock_ms, self._space_kept)
 
         replay = Replay(engine, self.tables)
         self._log = CommitLog(disk, worker, engine.position, replay.apply, self._log_failed, config.segment_bytes)
@@ -100,6 +102,8 @@ class Store(Records, StoreLog):
         self._logged_records = self._memtable_records = replay.records  # since the last freeze
         self._memtable_bytes = replay.size_bytes + ENTRY_BYTES * replay.records
         self._collection_bytes = replay.collection_bytes
+        self._removed = sum(countOf(table.values(), b"") for table in self.tables if table)
+        self._frozen_records = self._frozen_removed = 0  # that were logged, and removed, before the last freeze
         self._count_memtable()
 
     def compute(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
@@ -147,6 +151,11 @@ class Store(Records, StoreLog):
         return self._log.append(chunks)
 
     @property
+    def written(self) -> int:
+        """The number of records that were logged since the start, without removals."""
+        return self._frozen_records + self._logged_records - self._removed
+
+    @property
     def memtable_bytes(self) -> int:
         """About the memory of the records that the next flush will write."""
         return self._memtable_bytes + self._collection_bytes
@@ -186,7 +195,7 @@ class Store(Records, StoreLog):
         flush = self._flush
         if flush is None:
             if self._purge is None:
-                self._reclaimer.submit()
+                self._reclaim()
             elif self._purge_some(self._purge, deadline_ms):
                 return True
             if not self._is_flush_due():
@@ -232,7 +241,7 @@ class Store(Records, StoreLog):
             or (is_timed and self._clock_ms() >= self._frozen_ms + CHECKPOINT_MS * share)
             or self._logged_records >= REPLAY_RECORDS_MAX * share
             or self._collection_bytes >= COLLECTIONS_FACTOR * self._memtable_bytes_max * share
-            or self._removed >= self._removed_max * share
+            or self._removed - self._frozen_removed >= self._removed_max * share
         )
         if not due and self._memtable_bytes < self._memtable_bytes_max * share:
             return False  # nearly always, and `busy` takes some microseconds
@@ -264,13 +273,13 @@ class Store(Records, StoreLog):
         """Begin a flush. It includes records that are put and not yet appended in this turn; they will also be replayed."""
         self._flush_due = False
         self._checkpoints.begin_flush()
+        self._frozen_records, self._frozen_removed = self._frozen_records + self._logged_records, self._removed
         self._frozen_ms, self._logged_records = self._clock_ms(), 0
         self._early = self._draw_early()
         self._trees.fold(self._trees.unfolded)  # a dirty row must be in the memtable
         self._frozen, self.tables = self.tables, empty_tables()
         self._has_older = self._walks.on_disk = True
-        self._reclaimer.add(self._removed)
-        self._memtable_bytes = self._memtable_records = self._collection_bytes = self._removed = 0
+        self._memtable_bytes = self._memtable_records = self._collection_bytes = 0
         self._flush = Flush(self._frozen, self.position, self._engine, self._worker, self._cache, self._flushed)
         return self._flush
 
@@ -291,6 +300,13 @@ class Store(Records, StoreLog):
         self._reads.flushes += 1
         self._log.cut(self._engine.position)
         self._checkpoints.end_flush()
+
+    def _reclaim(self) -> None:
+        removed = self._removed, self._removed_bytes
+        if not self.failed and self._reclaimer.is_due(*removed, self._log.size_bytes, self.tables):
+            self._log.end_segment()
+            self.checkpoint(lambda: None, partial(self._reclaimer.begin, *removed))
+        self._reclaimer.submit()
 
     def _purge_some(self, purge: Purge, deadline_ms: float) -> bool:
         """Returns whether memory has more void rows. The memtable is flushed before and after this, but not meanwhile."""
