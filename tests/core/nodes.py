@@ -46,6 +46,7 @@ class DictStore:
         self.log: list[bytes] = []
         self.sync_mode = "periodic"
         self.position = 0
+        self.written = 0
         self.synced = 0
         self.failed = False
         self.failure = ""
@@ -77,6 +78,7 @@ class DictStore:
             self.tree.apply(slot, rkey, self.records.get(rkey, b"")[:8], record[:8])
         self.damaged.discard(rkey)
         self.records[rkey] = record
+        self.written += bool(record)
 
     def replace_many(
         self, slots: Sequence[int], rkeys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]

@@ -15,7 +15,7 @@ from ringwise.core.data import versions
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import key_of
 from ringwise.core.peers.messages import NodeId
-from ringwise.core.tombstones.collector import TombstoneCollector
+from ringwise.core.tombstones.collector import Candidates, TombstoneCollector
 from ringwise.core.tombstones.local_tombstones import DeadRecord, LocalTombstones, Lookup
 from ringwise.sim.network import Quality
 from ringwise.sim.scenario import Scenario
@@ -57,8 +57,8 @@ def dropped_after_a_grace_period(patch: Patch) -> None:
     """As the grace period of Cassandra (scylladb/scylladb#9219): every owner drops old tombstones without asking."""
 
     def begin(self: TombstoneCollector) -> None:
-        records = list(self._next)
-        self._next = {}
+        records = sorted(self._next.records, key=repr)
+        self._next = Candidates(self._next.epoch)
         self._local.drop(records, 0, lambda: None)
         self._end(succeeded=True)
 
@@ -67,14 +67,14 @@ def dropped_after_a_grace_period(patch: Patch) -> None:
 
 
 def dropped_when_a_majority_agrees(patch: Patch) -> None:
-    """The owner that does not answer may have missed the delete."""
+    """The owner that does not agree may have missed the delete."""
     checked = TombstoneCollector._checked
 
     def check(self: TombstoneCollector, owner: NodeId, request_id: int, positions: Sequence[int]) -> None:
-        for candidate in self._candidates.values():
-            if len(candidate.unconfirmed) == 1:
-                candidate.unconfirmed.clear()
-        checked(self, owner, request_id, positions)
+        count = len(self._asked.get((owner, request_id), ()))
+        checked(
+            self, owner, request_id, range(count) if owner == max(self._candidates.by_owner, default=b"") else positions
+        )
 
     patch.setattr(TombstoneCollector, "_checked", check)
 

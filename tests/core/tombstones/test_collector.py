@@ -476,6 +476,63 @@ def test_many_tombstones_are_collected_in_few_rounds() -> None:
     assert all(node.tombstones.rounds <= 20 for node in cluster.nodes)
 
 
+def expired(cluster, count):
+    """Puts so many dead records on all nodes, in slots of the first one. Returns its collector."""
+    node, heard = cluster.nodes[0], Heard()
+    tag = next(tag for tag in (b"%d" % i for i in range(99)) if first_of(cluster, tag) is node)
+    node.write(tag, Write(b"v", expiry_ms=cluster.wall_ms + 1), ALL, heard, 0)
+    cluster.run()
+    rkeys = [LIVE.row_key(b"{%b}%d" % (tag, i)) for i in range(count)]
+    for store, record in zip(cluster.stores, held(cluster, tag), strict=True):
+        store.records = dict.fromkeys(rkeys, record)
+
+    def search(start, end, limit, _wanted, accepts, then):
+        rows = [(rkey, node.store.records[rkey]) for rkey in rkeys[start : start + limit]]
+        page = [(rkey, record[:8]) for rkey, record in rows if accepts(record)]
+        then(page, start + limit if start + limit < count else end)
+        return True
+
+    node.store.search = search
+    for store in cluster.stores[1:]:
+        store.search = lambda *_: False
+    return node.tombstones
+
+
+@pytest.mark.parametrize(("writes_per_s", "least", "most"), [(0, 100, 1_000), (2_000, 3_000, 3_000)])
+def test_writes_pay_for_the_collection(writes_per_s, least, most, monkeypatch):
+    monkeypatch.setattr(tombstones, "KEYS_PER_S", 100)
+    cluster = cluster_of()
+    collector = expired(cluster, 3_000)
+    for _ in range(120):
+        cluster.stores[0].written += writes_per_s // 20
+        for store in cluster.stores:
+            store.sync()
+        cluster.pass_time(50)
+    assert least <= collector.collected <= most
+
+
+def test_records_that_were_found_under_another_epoch_are_not_collected():
+    """Their slot may have other owners by now."""
+    cluster = cluster_of()
+    collector = expired(cluster, 1)
+    until(cluster, lambda: collector._next.records)
+    cluster.stores[0].search = lambda *_: False
+    told = []
+    cluster.nodes[0].select("1").flush(told.append)
+    idle(cluster)
+    assert told == [None] and not collector.collected
+
+
+def test_retired_key_epochs_do_not_pile_up(monkeypatch):
+    monkeypatch.setattr("ringwise.core.replica.eviction.RETIRED_BYTES_MAX", 0)
+    cluster = cluster_of()
+    dots = cluster.nodes[0].dots
+    prefix = dots.prefix
+    set_and_delete(cluster)
+    until(cluster, lambda: dots.prefix != prefix)
+    assert not dots.retired
+
+
 def change_scores(cluster: Cluster, node: Node, operation: str, *arguments: bytes | int) -> None:
     heard = Heard()
     node.update(b"k", operation, arguments, QUORUM, heard, 0)

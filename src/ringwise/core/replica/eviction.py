@@ -74,6 +74,8 @@ class Eviction(NodeProtocol):
         self._stale.append(_StaleSlot(prefix, slot, slot << POSITION_BITS, then))
 
     def tick(self) -> None:
+        if len(self._dots.retired) > RETIRED_BYTES_MAX:  # by evictions, and by all other removals (V2)
+            self._dots.renew(self._rng.randbytes(4))
         for _ in range(min(len(self._stale), STALE_SLOTS_MAX)):
             stale = self._stale.popleft()
             end, listed = stale.slot + 1 << POSITION_BITS, partial(self._evict_page, stale)
@@ -120,5 +122,3 @@ class Eviction(NodeProtocol):
         self._keys = keys
         if self.evicted > before:
             self._journal.commit()
-        if len(self._dots.retired) > RETIRED_BYTES_MAX:
-            self._dots.renew(self._rng.randbytes(4))

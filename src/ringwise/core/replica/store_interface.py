@@ -39,6 +39,10 @@ class Store(Protocol):
         """The log position up to which everything is on the disk."""
 
     @property
+    def written(self) -> int:
+        """The number of records that were logged since the start, without removals."""
+
+    @property
     def failed(self) -> bool:
         """The log takes no entries, until there is room again or the node is restarted (S3)."""
 

@@ -1,6 +1,6 @@
 """Tombstone collection: deleted and expired records are removed by proof, and not after some time (V8).
 
-The first owner of a slot searches it for dead records, and removes a few thousand at a time:
+The first owner of a slot searches it for dead records, and removes thousands at a time:
 
     CHECK     all N owners have exactly this record on their disks, or none    no owner can bring back an old value
     QUIESCE   this node notes a stamp, and every member answers when all       nor can a node that has read the old value,
@@ -15,6 +15,9 @@ space, and `status` names the member.
 A key that is written meanwhile is no longer the same, and stays. If a lost frame leaves the record on one owner, repair brings it
 back to the others, and it is collected again.
 
+Writes pay for the collection: each one allows one more record, and an idle node collects KEYS_PER_S. So the collection keeps up
+with keys that expire as fast as they are written, and a million that expire at one moment do not crowd out the clients.
+
 Each record is checked by itself, because the Merkle trees of a slot that is written all the time are never equal. The stamp needs
 no disk: a frame from before it can only come on a connection from before a restart.
 """
@@ -23,7 +26,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
 from enum import Enum
 from functools import partial
 from operator import and_
@@ -54,12 +56,15 @@ HASTE_PAUSES = 8
 HASTE_PAGE_MS = 25.0  # the longest such pause: keys that expire for hours must not pile up
 MANY = 8  # dead records in a page: then the next one comes in haste
 MANY_IN_ALL = 1_000  # in the last pass: then the next one begins at once, and all of its pages come in haste
-ROUND_KEYS = 2_500  # the more, the fewer questions to all members; but listing them takes a millisecond at once
+BEHIND = PAGE_NAMES // 4  # dead records in a page: then the next one comes at once
+PAGES_AT_ONCE = 3  # in a tick
+KEYS_PER_S = 2_500  # some percent of a core on each owner
+SAVED_S = 4  # an idle node saves up for so long
+ROUND_KEYS = 40_000  # a round takes some seconds however small it is, because it waits for the disks twice
 ROUND_WAIT_MS = 1_000.0  # for more records, after the first
-# An owner gets one frame at a time, and perhaps as many from each other node. Each takes it a millisecond, mostly for the frame
-# itself.
-FRAME_KEYS = 100
-FRAME_PAUSE_MS = 30.0  # three ticks
+FRAME_KEYS = 200  # a millisecond at an owner
+FRAMES_AT_ONCE = 5  # for an owner, in a tick
+STEP_MS = 500.0  # the frames of a step are spread over so long, and a few over less
 DEADLINES = 10  # request timeouts that each step of a round may take
 PAUSE_MS = 2_000.0  # after a round that failed
 
@@ -73,13 +78,18 @@ class Step(Enum):
     DROP = "has the records dropped"
 
 
-@dataclass(eq=False, slots=True)
-class Candidate:
-    """A dead record that is to be collected."""
+class Candidates:
+    """The dead records of a round, which were found under one epoch."""
 
-    record: DeadRecord
-    owners: tuple[NodeId, ...]
-    unconfirmed: set[NodeId] = field(default_factory=set)  # owners that have not agreed yet
+    def __init__(self, epoch: int) -> None:
+        self.epoch = epoch
+        self.records: set[DeadRecord] = set()  # to which no owner has objected
+        self.by_owner: dict[NodeId, list[DeadRecord]] = {}  # also the others
+
+    def add(self, record: DeadRecord, owners: Iterable[NodeId]) -> None:
+        self.records.add(record)
+        for owner in owners:
+            self.by_owner.setdefault(owner, []).append(record)
 
 
 class TombstoneCollector(NodeProtocol):
@@ -104,20 +114,21 @@ class TombstoneCollector(NodeProtocol):
         self._searching = False
         self._asked_page_ms = 0.0
         self._next_page_ms = 0.0
-        self._next: dict[DeadRecord, Candidate] = {}  # for the next round
+        self._pages_left = 0  # in this tick
+        self._allowed = 0.0  # records that it may still find
+        self._allowed_at = 0.0, 0  # the time, and the writes of the store
+        self._next = Candidates(0)  # for the next round
         self._first_ms = 0.0  # when the first of them was found
         self._not_before_ms = 0.0  # for the next round
         # The round.
         self._step = Step.IDLE
         self._number = 0  # of the round: late answers to an earlier one are ignored
-        self._candidates: dict[DeadRecord, Candidate] = {}
+        self._candidates = Candidates(0)
         self._after_check: Callable[[], None] = self._wait_for_quiescence
-        self._epoch = 0
         self._stamp = 0
-        self._deadline_ms = 0.0
-        self._next_frames_ms = 0.0
-        self._to_send: dict[NodeId, list[list[Candidate]]] = {}  # frames by owner
-        self._asked: dict[tuple[NodeId, int], list[Candidate]] = {}  # by owner and request
+        self._step_ms = 0.0  # when the step began
+        self._to_send: dict[NodeId, int] = {}  # by owner: how many of its records were sent; only if some are left
+        self._asked: dict[tuple[NodeId, int], list[DeadRecord]] = {}  # by owner and request
         self._not_quiescent: set[NodeId] = set()
         self._own_turn = False  # the other owners have dropped the records
         self._slots: tuple[int, bytes] = -1, b""  # an epoch, and the result of `_own_slots` for it
@@ -137,30 +148,45 @@ class TombstoneCollector(NodeProtocol):
         if not topology.formed or self._peers.me in topology.former or not self._config.collect_after_ms:
             return
         now_ms = self._now.now_ms
-        if not (self.suspended or self._searching) and now_ms >= self._next_page_ms and len(self._next) < ROUND_KEYS:
-            self._search()
+        if self._next.epoch != topology.epoch:  # they may have other owners now; the search finds them again
+            self._next = Candidates(topology.epoch)
+        self._allow()
+        self._search()
         if self._step is Step.IDLE:
-            enough = len(self._next) >= ROUND_KEYS or now_ms >= self._first_ms + ROUND_WAIT_MS
-            if self._next and enough and now_ms >= self._not_before_ms and not self.suspended:
+            found = len(self._next.records)
+            enough = found >= ROUND_KEYS or now_ms >= self._first_ms + ROUND_WAIT_MS
+            if found and enough and now_ms >= self._not_before_ms and not self.suspended:
                 self._begin()
-        elif self._epoch != topology.epoch or now_ms > self._deadline_ms or self._store.failed:
+        elif self._candidates.epoch != topology.epoch or self._is_late() or self._store.failed:
             self._give_up({*self._not_quiescent, *(peer for peer, _ in self._asked), *self._to_send})
-        elif now_ms >= self._next_frames_ms:
-            self._next_frames_ms = now_ms + FRAME_PAUSE_MS
-            for owner in list(self._to_send):
+        else:
+            for owner in list(self._to_send) * FRAMES_AT_ONCE:
                 self._send(owner)
 
     # -- the search
 
+    def _allow(self) -> None:
+        then_ms, written = self._allowed_at
+        self._allowed_at = self._now.now_ms, self._store.written
+        more = (self._now.now_ms - then_ms) * KEYS_PER_S / 1000 + self._store.written - written
+        self._allowed = min(SAVED_S * KEYS_PER_S, self._allowed + more)
+        self._pages_left = PAGES_AT_ONCE
+
     def _search(self) -> None:
+        """Asks for the next page, if it is time."""
+        now_ms = self._now.now_ms
+        is_full = len(self._next.records) >= ROUND_KEYS or self._allowed <= 0
+        if self.suspended or self._searching or is_full or now_ms < self._next_page_ms or not self._pages_left:
+            return
         self._searching = True
-        self._asked_page_ms = self._now.now_ms
+        self._pages_left -= 1
+        self._asked_page_ms = now_ms
         then = partial(self._add_page, self._topology.epoch)
         if not self._store.search(
             self._position, POSITIONS_END, PAGE_NAMES, self._own_slots(), self._local.has_dead, then
         ):
             self._searching = False
-            self._next_page_ms = self._now.now_ms + CALM_PAGE_MS
+            self._next_page_ms = now_ms + CALM_PAGE_MS
 
     def _own_slots(self) -> bytes:
         """A byte for each slot: 1 if this node collects its dead records, because it is the first owner. Of a slot that moves,
@@ -183,16 +209,24 @@ class TombstoneCollector(NodeProtocol):
             return
         if page is None:  # a damaged place, which the next read repairs: the search goes on behind it
             end = (self._position >> POSITION_BITS) + 1 << POSITION_BITS
+        found, before = self._next, len(self._next.records)
         for rkey, digest in page or ():
-            for record in self._local.dead_in(rkey) or [DeadRecord(rkey, digest)]:
+            slot = slot_of_row(rkey)
+            for record in self._local.dead_in(slot, rkey) or [DeadRecord(rkey, digest)]:
                 self._dead += 1
-                if record not in self._candidates and len(self._next) < ROUND_KEYS:
-                    if not self._next:
-                        self._first_ms = now_ms
-                    self._next[record] = Candidate(record, self._topology.owners[slot_of_row(rkey)])
+                is_new = record not in self._candidates.records and record not in found.records
+                if is_new and len(found.records) < ROUND_KEYS:
+                    found.add(record, self._topology.owners[slot])
+        if not before:
+            self._first_ms = now_ms
+        added = len(found.records) - before
+        self._allowed -= added
         self._position = end
         if end >= POSITIONS_END:
             self._end_pass()
+        elif added >= BEHIND and not self.waits_for:
+            self._next_page_ms = now_ms
+            self._search()
 
     def _end_pass(self) -> None:
         self._position = 0
@@ -212,47 +246,48 @@ class TombstoneCollector(NodeProtocol):
         waits_for = sorted(away or topology.bootstrapping)
         if waits_for or self._store.failed or self._store.overloaded or self._shared.keeps_records:
             self.waits_for = waits_for
-            self._next = {}  # the search finds them again
+            self._next = Candidates(topology.epoch)  # the search finds them again
             self._not_before_ms = self._now.now_ms + PAUSE_MS
             return
         self._number += 1
-        self._epoch = topology.epoch
-        self._candidates, self._next = self._next, {}
+        self._candidates, self._next = self._next, Candidates(topology.epoch)
         self._check(self._wait_for_quiescence)
 
     def _check(self, then: Callable[[], None]) -> None:
         self._after_check = then
-        for candidate in self._candidates.values():
-            candidate.unconfirmed = set(candidate.owners)
         self._enter(Step.CHECK)
-        for owner in self._owners():
-            self._queue(owner)
-
-    def _owners(self) -> list[NodeId]:
-        return sorted({owner for candidate in self._candidates.values() for owner in candidate.owners})
+        self._to_send = dict.fromkeys(sorted(self._candidates.by_owner), 0)
 
     def _enter(self, step: Step) -> None:
-        self._step = step
-        self._deadline_ms = self._now.now_ms + DEADLINES * self._config.request_timeout_ms
+        self._step, self._step_ms = step, self._now.now_ms
         for owner, request_id in self._asked:
             self._peers.end_in_background(owner, request_id)
         self._asked, self._to_send = {}, {}
 
-    def _queue(self, owner: NodeId) -> None:
-        candidates = [candidate for candidate in self._candidates.values() if owner in candidate.owners]
-        self._to_send[owner] = [candidates[at : at + FRAME_KEYS] for at in range(0, len(candidates), FRAME_KEYS)]
+    def _is_late(self) -> bool:
+        return self._now.now_ms > self._step_ms + DEADLINES * self._config.request_timeout_ms
+
+    def _take_frame(self, owner: NodeId) -> list[DeadRecord]:
+        """The next records for an owner, if they are due."""
+        sent, records = self._to_send[owner], self._candidates.by_owner[owner]
+        if sent > max(KEYS_PER_S, len(records)) * (self._now.now_ms - self._step_ms) / STEP_MS:
+            return []
+        self._to_send[owner] = end = sent + FRAME_KEYS
+        if end >= len(records):
+            del self._to_send[owner]
+        return [record for record in records[sent:end] if record in self._candidates.records]
 
     def _send(self, owner: NodeId) -> None:
         """Asks an owner about the next records: a frame for a peer, a call for this node."""
         link = self._peers.links.get(owner)
-        if owner != self._peers.me and (link is None or not link.ready()):
+        if owner not in self._to_send or (owner != self._peers.me and (link is None or not link.ready())):
             return
-        candidates = self._to_send[owner].pop()
-        if not self._to_send[owner]:
-            del self._to_send[owner]
-        request_id = self._peers.next_id()
-        self._asked[owner, request_id] = candidates
-        records = [candidate.record for candidate in candidates]
+        records = self._take_frame(owner)
+        if not records:
+            self._end_step()
+            return
+        request_id, epoch = self._peers.next_id(), self._candidates.epoch
+        self._asked[owner, request_id] = records
         floor = self._stamp if self._after_check == self._drop else 0
         if link is None:
             if self._step is Step.CHECK:
@@ -265,9 +300,9 @@ class TombstoneCollector(NodeProtocol):
         if not any(member is not None for member in members):
             members = []
         if self._step is Step.CHECK:
-            frame = encode(CheckTombstones(request_id, self._epoch, rkeys, digests, members, floor))
+            frame = encode(CheckTombstones(request_id, epoch, rkeys, digests, members, floor))
         else:
-            frame = encode(DropTombstones(request_id, self._epoch, self._stamp, rkeys, digests, members))
+            frame = encode(DropTombstones(request_id, epoch, self._stamp, rkeys, digests, members))
         self._peers.ask_in_background(link, request_id, self, frame)
 
     def answer(self, link: Link, message: Answer) -> None:
@@ -282,32 +317,40 @@ class TombstoneCollector(NodeProtocol):
         elif self._take_answer(link.peer, message.id, Step.QUIESCE) is not None:
             self._member_quiescent(self._number, link.peer)
 
-    def _take_answer(self, owner: NodeId, request_id: int, step: Step) -> list[Candidate] | None:
-        """The candidates of a request, or None if nothing waits for its answer."""
+    def _take_answer(self, owner: NodeId, request_id: int, step: Step) -> list[DeadRecord] | None:
+        """The records of a request, or None if nothing waits for its answer."""
         self._peers.end_in_background(owner, request_id)
         return self._asked.pop((owner, request_id), None) if self._step is step else None
 
     def _checked(self, owner: NodeId, request_id: int, positions: Iterable[int]) -> None:
         """The owner agrees to drop the records at these positions."""
-        candidates = self._take_answer(owner, request_id, Step.CHECK)
-        if candidates is None:
+        records = self._take_answer(owner, request_id, Step.CHECK)
+        if records is not None:
+            for position in set(range(len(records))).difference(positions):
+                self._candidates.records.discard(records[position])
+            self._end_step()
+
+    def _end_step(self) -> None:
+        """Goes on if the owners have answered all questions."""
+        if self._asked or self._to_send:
             return
-        for position in positions:
-            if 0 <= position < len(candidates):
-                candidates[position].unconfirmed.discard(owner)
-        if not (self._asked or self._to_send):
-            self._candidates = {record: each for record, each in self._candidates.items() if not each.unconfirmed}
-            if self._candidates:
-                self._after_check()
-            else:
-                self._end(succeeded=True)
+        if self._step is Step.CHECK and self._candidates.records:
+            self._after_check()
+        elif self._step is Step.DROP and not self._own_turn:
+            self._own_turn = True
+            self._enter(Step.DROP)
+            self._to_send = {self._peers.me: 0}
+        else:
+            self.collected += len(self._candidates.records)
+            self._dead = max(0, self._dead - len(self._candidates.records))
+            self._end(succeeded=True)
 
     def _wait_for_quiescence(self) -> None:
         self._enter(Step.QUIESCE)
         self._stamp = self._clock.issue()
         self._not_quiescent = set(self._topology.members)
         request_id = self._peers.next_id()
-        frame = encode(Quiesce(request_id, self._epoch, self._stamp))
+        frame = encode(Quiesce(request_id, self._candidates.epoch, self._stamp))
         for peer in sorted(self._not_quiescent):
             link = self._peers.links.get(peer)
             if link is not None:
@@ -325,25 +368,12 @@ class TombstoneCollector(NodeProtocol):
         """Has the records dropped, by this node last: so it finds a record again if another owner does not get the frame."""
         self._enter(Step.DROP)
         self._clock.floor = max(self._clock.floor, min(self._stamp, self._clock.last))  # V7: it may have been set back
-        for owner in self._owners():
-            if owner != self._peers.me:
-                self._queue(owner)
-        if not self._to_send:
-            self._drop_own()
-
-    def _drop_own(self) -> None:
-        self._own_turn = True
-        self._queue(self._peers.me)
+        self._to_send = dict.fromkeys(sorted(self._candidates.by_owner.keys() - {self._peers.me}), 0)
+        self._end_step()
 
     def _dropped(self, owner: NodeId, request_id: int) -> None:
-        if self._take_answer(owner, request_id, Step.DROP) is None or self._asked or self._to_send:
-            return
-        if not self._own_turn:
-            self._drop_own()
-            return
-        self.collected += len(self._candidates)
-        self._dead = max(0, self._dead - len(self._candidates))
-        self._end(succeeded=True)
+        if self._take_answer(owner, request_id, Step.DROP) is not None:
+            self._end_step()
 
     def _give_up(self, waits_for: set[NodeId]) -> None:
         self.waits_for = sorted(waits_for & set(self._topology.members) - {self._peers.me})
@@ -358,4 +388,4 @@ class TombstoneCollector(NodeProtocol):
             self._not_before_ms = self._now.now_ms + PAUSE_MS * self._rng.uniform(0.5, 1.5)
         self._enter(Step.IDLE)
         self._number += 1
-        self._candidates, self._not_quiescent, self._own_turn = {}, set(), False
+        self._candidates, self._not_quiescent, self._own_turn = Candidates(0), set(), False

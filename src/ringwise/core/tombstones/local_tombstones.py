@@ -11,6 +11,7 @@ connections.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -40,7 +41,7 @@ from ringwise.core.sink import NULL_SINK
 from ringwise.core.tombstones.quiescence import QuiescenceBarrier
 
 MEMBERS_AT_ONCE = 1_000  # of one collection, in one round
-QUESTIONS_MAX = 100  # of peers, that wait for the disk
+QUESTIONS_MAX = 1_000  # that wait for the disk, with a few hundred records each
 
 
 class DeadRecord(NamedTuple):
@@ -77,7 +78,7 @@ class LocalTombstones(NodeProtocol):
         super().__init__(shared)
         self._registers = registers
         self._barrier = barrier
-        self._unsynced: list[tuple[Lookup, Callable[[list[int]], None]]] = []
+        self._unsynced: deque[tuple[Lookup, Callable[[list[int]], None]]] = deque()  # in the order of the log
 
     @property
     def _dead_since_ms(self) -> int:
@@ -92,9 +93,9 @@ class LocalTombstones(NodeProtocol):
         """Whether a record is dead, or has the rest of a removed member. HOT: called for every record of the node"""
         return self.is_dead(record) or bool(versions.removed_members(record, self._dead_since_ms))
 
-    def dead_in(self, rkey: bytes) -> list[DeadRecord]:
+    def dead_in(self, slot: int, rkey: bytes) -> list[DeadRecord]:
         """What can be collected of a record in memory: the record, or the rests of its removed members."""
-        record = self._store.find(slot_of_row(rkey), rkey)
+        record = self._store.find(slot, rkey)
         if not record:
             return []
         if self.is_dead(record):
@@ -137,19 +138,16 @@ class LocalTombstones(NodeProtocol):
 
     def end_turn(self) -> None:
         """The turn is in the log: answers the checks whose records are on the disk."""
-        if not self._unsynced:
-            return
         store, waiting = self._store, self._unsynced
-        self._unsynced = []
-        for lookup, then in waiting:
-            if lookup.log_position < 0:
-                lookup.log_position = store.position
-            if store.failed:
-                then([])
-            elif store.sync_mode == "off" or store.synced >= lookup.log_position:
-                then(sorted([*lookup.same, *lookup.absent]))
-            else:
-                self._unsynced.append((lookup, then))
+        if not waiting:
+            return
+        for lookup, _ in reversed(waiting):
+            if lookup.log_position >= 0:
+                break
+            lookup.log_position = store.position
+        while waiting and (store.failed or store.sync_mode == "off" or store.synced >= waiting[0][0].log_position >= 0):
+            lookup, then = waiting.popleft()
+            then([] if store.failed else sorted([*lookup.same, *lookup.absent]))
 
     # -- dropping
 
@@ -182,7 +180,7 @@ class LocalTombstones(NodeProtocol):
                 continue  # V10: a proposer goes on from this record, and the promise must not be forgotten
             elif record[:DIGEST_BYTES] == digest and not self._store.failed:
                 self._dots.retire(record)
-                left = without_state(record)
+                left = without_state(record) if is_register(record) else b""
                 self._journal.store(slot, rkey, digest, left)
         for rkey, names in members.items() if not self._store.failed else ():
             slot = slot_of_row(rkey)
