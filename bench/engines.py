@@ -1,9 +1,11 @@
-"""The figures of docs/storage.md: `python -m bench.engines [bloom] [stalls] [start] [sizes] [--scale 0.1]`.
+"""The figures of docs/storage.md: `python -m bench.engines [bloom] [stalls] [start] [sizes] [reads] [space] [--scale 0.1]`.
 
 bloom    false positives of the Bloom filters, and the block reads that they save
 stalls   p99.9 of writes at a fixed rate, through flushes and compactions and without them
 start    seconds until the first answer of a node with 5,000,000 keys, and its memory
 sizes    bytes a key in memory and on disk: long and short keys, and values that compress
+reads    reads a second of `lsm` and `btree`, with data beyond the LRU cache and within the page cache
+space    the disk use of an idle node before, with and after 10,000 values of 8 kB that expire
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterable
-from contextlib import closing
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 from statistics import median
@@ -39,6 +41,8 @@ from ringwise.storage import lsm
 STALL_RATE = 5_000  # writes a second
 STALL_SECONDS = 20
 STALL_PAIRS = 3
+READ_PAIRS = 5
+SPACE_LEFT_BYTES = 2_000_000  # more than before
 
 
 def bloom(directory: Path, scale: float) -> None:
@@ -181,7 +185,66 @@ def sizes(directory: Path, scale: float) -> None:
         print(f"| {name} | {' | '.join(f'{each / keys:,.0f}' for each in figures)} |", flush=True)
 
 
-PARTS = {part.__name__: part for part in (bloom, stalls, start, sizes)}
+def reads(directory: Path, scale: float) -> None:
+    """Values of 1,000 random bytes, twelve times the LRU cache, are read in random order, by pipelines on one connection."""
+    rng, keys = random.Random(1), int(200_000 * scale)
+    nodes: dict[str, OneNode] = {}
+    with ExitStack() as stack:
+        for engine in ("lsm", "btree"):
+            options = f"--cache-mb={max(1, round(16 * scale))}", "--memtable-mb=64"
+            node = nodes[engine] = stack.enter_context(closing(OneNode(directory / engine, *options)))
+            node.start()
+            node.create(engine)
+            send_all(node.port, BUCKET, (command(b"SET", key_of(n), rng.randbytes(1000)) for n in range(keys)))
+            node.flush()
+            node.compact()
+            node.settle()
+        rates: dict[str, list[tuple[float, float]]] = {engine: [] for engine in nodes}
+        for _ in range(READ_PAIRS):
+            requests = [command(b"GET", key_of(number)) for number in rng.choices(range(keys), k=50_000)]
+            for engine, node in nodes.items():
+                began_s, began_cpu_s = time.perf_counter(), servers.cpu_seconds([node.pid])
+                if not send_all(node.port, BUCKET, requests):
+                    raise servers.BenchmarkError(f"{engine} has lost a key")
+                took_s, cpu_s = time.perf_counter() - began_s, servers.cpu_seconds([node.pid]) - began_cpu_s
+                rates[engine].append((len(requests) / took_s, len(requests) / cpu_s))
+    print("| reads | lsm | btree | times |\n| --- | --- | --- | --- |")
+    for at, name in enumerate(("a second", "a second of the node's processor time")):
+        of_lsm, of_btree = (median(pair[at] for pair in each) for each in rates.values())
+        print(f"| {name} | {of_lsm:,.0f} | {of_btree:,.0f} | {of_btree / of_lsm:.2f} |")
+
+
+def space(directory: Path, scale: float) -> None:
+    """The size of all files of the node, with its log."""
+    rng = random.Random(1)
+
+    def used(node: OneNode) -> int:
+        size = 0
+        for file in node.data.rglob("*"):
+            with suppress(FileNotFoundError):  # the node has just removed it
+                size += file.stat().st_size
+        return size
+
+    def is_below(node: OneNode, size: int) -> bool:
+        time.sleep(1.0)
+        return used(node) < size
+
+    for engine in ("lsm", "btree"):
+        with closing(OneNode(directory / engine, "--memtable-mb=16")) as node:
+            node.start()
+            node.create(engine)
+            before, keys = used(node), map(key_of, range(int(10_000 * scale)))
+            send_all(node.port, BUCKET, (command(b"SET", key, rng.randbytes(8000), b"EX", b"45") for key in keys))
+            full = used(node)
+            took_s = servers.until(partial(is_below, node, before + SPACE_LEFT_BYTES), "the space comes back", 300)
+            print(
+                f"{engine}: {before / 1e6:.1f} MB before, {full / 1e6:.1f} MB with the values, "
+                f"{used(node) / 1e6:.1f} MB {took_s:.0f} s after the last write",
+                flush=True,
+            )
+
+
+PARTS = {part.__name__: part for part in (bloom, stalls, start, sizes, reads, space)}
 
 
 def run(names: list[str], scale: float) -> None:

@@ -17,7 +17,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END, slot_of
 from ringwise.core.data.keys import BucketIncarnation, first_incarnation, storage_key
 from ringwise.runtime.settings import cgroup_limits
 from ringwise.sim.engine import Medium, ModelEngine
-from ringwise.storage import compression
+from ringwise.storage import compression, page_cache
 from ringwise.storage.btree import BtreeEngine
 from ringwise.storage.engine import Engine, read_each
 from ringwise.storage.engines import Engines
@@ -212,6 +212,62 @@ def test_the_b_tree_uses_the_pages_of_dropped_rows_again(tmp_path: Path) -> None
             assert engines.btree is not None and engines.btree.count() == 5002, "with position and one dictionary"
             sizes.append(engines.btree.file_bytes)
     assert sizes[-1] < 2.5 * sizes[0]
+
+
+@pytest.mark.parametrize("is_written", [False, True])
+def test_the_b_tree_gives_free_pages_back_unless_it_is_written_meanwhile(tmp_path, is_written, monkeypatch):
+    file = tmp_path / "btree" / "data.mdb"
+    model = {stored(BTREE, b"%d" % number): random.Random(number).randbytes(8000) for number in range(300)}
+    with closing(Engines(tmp_path)) as engines:
+
+        def write(records):
+            model.update(records)
+            flush(engines, records, engines.position + 1)
+
+        def written(_path):
+            monkeypatch.undo()
+            write({stored(BTREE, b"meanwhile"): b"v"})
+
+        for _ in range(2):
+            write({key: random.Random(key).randbytes(8000) for key in model})
+            write(dict.fromkeys(list(model)[10:], b""))
+            if is_written:
+                monkeypatch.setattr("ringwise.storage.btree.sync_path", written)
+            engines.reclaim()
+            assert (file.stat().st_size > 2_000_000) == is_written
+            assert list(read_each(engines, list(model))) == list(model.values())
+        write({stored(BTREE, b"later"): b"v"})
+        assert f"{file} (deleted)" not in Path("/proc/self/maps").read_text()
+    with closing(Engines(tmp_path, read_only=True)) as engines:
+        assert list(read_each(engines, list(model))) == list(model.values())
+
+
+def test_b4_the_event_loop_reads_a_b_tree_only_while_it_is_in_the_page_cache(tmp_path, monkeypatch):
+    faults = [0]
+    monkeypatch.setattr(page_cache, "_faults", lambda: faults[0])
+    monkeypatch.setattr(page_cache, "WARM_READS", 2)
+    monkeypatch.setattr(page_cache, "SLOW_S", 0.0)
+    monkeypatch.setattr(page_cache, "SLOW_READS_MAX", 1000)
+    with closing(Machine(tmp_path, "btree")) as machine:
+        model = {b"%d" % number: machine.put(b"%d" % number, b"v" * 1000) for number in range(60)}
+        machine.put(b"large", random.Random(1).randbytes(20_000))
+        machine.flush()
+        machine.crash()
+
+        def find(key):
+            return machine.store.find(slot_of(key), machine.bucket.row_key(key))
+
+        assert find(b"0") is None and machine.get(b"0") and find(b"1") is None and machine.get(b"1")
+        machine.store.load(slot_of(b"2"), machine.bucket.row_key(b"2"), lambda: None)
+        assert find(b"2") is None, "B1: behind the operation that waits"
+        assert find(b"absent") == b"" and find(b"large") is None
+        keys = list(model)[3:50]
+        assert all(find(key) == model[key] for key in keys)
+        faults[0] += 1
+        assert find(b"50") and find(b"51") is None
+        assert all(find(key) for key in keys), "until the end of the turn"
+        machine.store.end_turn()
+        assert machine.store.cache_bytes <= 20_000
 
 
 # -- memory

@@ -47,6 +47,7 @@ class ModelEngine:
 
     def __init__(self, medium: Medium) -> None:
         self._medium = medium
+        self._asked_now = 0
         self.fail_reads = False
         self.fail_flushes = False
         self.behind = False  # with its own work: `busy` says so
@@ -70,6 +71,11 @@ class ModelEngine:
         self._check_reads()
         records = self._medium.records
         return [records.get(key, b"") for key in keys]
+
+    def get_now(self, key: bytes) -> bytes | None:
+        """Four times the page cache has the record, and then four times it has not."""
+        self._asked_now += 1
+        return None if self.fail_reads or self._asked_now & 4 else self._medium.records.get(key, b"")
 
     def flush(self) -> "ModelWriter":
         return ModelWriter(self, self._medium)

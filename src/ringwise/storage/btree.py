@@ -22,6 +22,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from struct import Struct
 from tempfile import TemporaryDirectory
+from time import perf_counter
 from typing import Any
 
 import lmdb
@@ -35,12 +36,14 @@ from ringwise.storage.compression import Compressor, train
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engine import READ_BYTES, Pairs
 from ringwise.storage.errors import BlockDamaged, EngineDamaged, FlushFailed, ReadFailed, UnknownFormat
+from ringwise.storage.page_cache import PageCacheWatch
 from ringwise.storage.walk import Rows, end_key, occupied_ranges, walk_engine
 
 FORMAT = 1
 DATA_FILE = "data.mdb"
 TRANSACTION_ROWS = 2048  # each may change a page of 4 KiB, which stays in memory until the commit
 TRANSACTION_BYTES = 4 * 1024 * 1024
+NOW_BYTES_MAX = 16 * 1024  # of an entry that the event loop reads
 SHRINK_BYTES_MIN = 1024 * 1024  # of free pages
 
 _SMALLER = "smaller-"  # the directory in which the file is copied without its free pages
@@ -62,6 +65,7 @@ class BtreeEngine:
         self._compressors: defaultdict[bytes, Compressor] = defaultdict(Compressor)  # by the prefix of the bucket
         self.position = 0  # of the log, at the last complete flush
         self._state = b""
+        self._page_cache = PageCacheWatch()
         self._write_lock = threading.Lock()  # `shrink` replaces the file only between two transactions
         for left in () if read_only else path.glob(_SMALLER + "*"):  # by a crash
             shutil.rmtree(left, ignore_errors=True)
@@ -82,8 +86,23 @@ class BtreeEngine:
             raise
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes]:
-        with self._reading() as entries:
+        with self._page_cache.in_worker(len(keys)), self._reading() as entries:
             return [self._record(key, entries.get(key)) for key in keys]
+
+    def get_now(self, key: bytes) -> bytes | None:
+        if not self._page_cache.is_warm:
+            return None
+        began_s, short = perf_counter(), _short(key)
+        try:
+            with self._db.begin(buffers=True) as transaction:
+                value: Any = transaction.get(short)
+                if value is None:
+                    return self._record(key, _Entries(transaction.cursor(), _ROWS_END).get(key))
+                return self._record(key, decode_entry(short, value)[1]) if len(value) <= NOW_BYTES_MAX else None
+        except (lmdb.Error, RecordDamaged, ReadFailed):  # `get_many` reports it
+            return None
+        finally:
+            self._page_cache.read_on_loop(perf_counter() - began_s)
 
     def scan(self, start: bytes, end: bytes, limit: int) -> Pairs:
         pairs: Pairs = []

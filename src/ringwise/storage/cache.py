@@ -16,6 +16,7 @@ from ringwise.core.data.register import is_register
 
 SHARDS = 256
 ENTRY_BYTES = 260  # what CPython spends on an entry: two objects' headers, the dictionary's cell and the list's node
+EXCESS_BYTES_MAX = 8 * 1024 * 1024  # within a turn
 
 
 class RecordCache:
@@ -28,6 +29,7 @@ class RecordCache:
         self._on_evicted = on_evicted
         self._next_shard = 0
         self.bytes = 0
+        self.needs_trim = False
 
     def get(self, slot: int, rkey: bytes) -> bytes | None:
         shard = self._shards[slot % SHARDS]
@@ -44,6 +46,19 @@ class RecordCache:
         self.bytes += len(rkey) + memory_size_of(record) + ENTRY_BYTES
         if self.bytes > self._bytes_max:
             self._evict(shard)
+
+    def add_until_trim(self, slot: int, rkey: bytes, record: bytes) -> bool:
+        """Adds a new entry, and evicts none: callers rely on records that they have just found. False if there is no room."""
+        if self.bytes > self._bytes_max + EXCESS_BYTES_MAX:
+            return False
+        self._shards[slot % SHARDS][rkey] = record
+        self.bytes += len(rkey) + memory_size_of(record) + ENTRY_BYTES
+        self.needs_trim = True
+        return True
+
+    def trim(self) -> None:
+        self.needs_trim = False
+        self._evict(None)
 
     def insert_flushed(self, slot: int, records: Iterable[tuple[bytes, bytes]]) -> None:
         """Records of one slot, which the engine has now. Removed ones (b"") leave the cache, because the engine knows of them.
@@ -66,7 +81,7 @@ class RecordCache:
         if record is not None:
             self.bytes -= len(rkey) + memory_size_of(record) + ENTRY_BYTES
 
-    def _evict(self, newest: OrderedDict[bytes, bytes]) -> None:
+    def _evict(self, newest: OrderedDict[bytes, bytes] | None) -> None:
         """Until the size fits, or only the last record of shard `newest` is left."""
         empty_shards = 0
         while self.bytes > self._bytes_max and empty_shards < SHARDS:

@@ -2,6 +2,8 @@
 
     load() ─▶ queue ─▶ submit(), once a turn ─▶ worker: read, check ─▶ cache ─▶ the callbacks of the key, in order
 
+A small record of a B-tree that is in the page cache needs none of this (`read_now`).
+
 Invariants
 * A key is read once, however many operations wait for it. They continue in the order in which they came.
 * The callbacks of a key run right after its record is in the cache, one key at a time. So they surely find the record there.
@@ -16,10 +18,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from ringwise.core.data.indexed_collection import indexed_if_large
+from ringwise.core.data.indexed_collection import INDEX_FROM_BYTES, indexed_if_large
 from ringwise.core.data.keys import storage_key
 from ringwise.core.data.outline import add_outline
-from ringwise.core.data.record import UNDECODABLE, is_intact, memory_size_of
+from ringwise.core.data.record import FORM_AT, REGISTER, ROWS, UNDECODABLE, is_intact, memory_size_of
 from ringwise.storage.cache import RecordCache
 from ringwise.storage.engine import Engine, Worker, read_each
 
@@ -61,6 +63,16 @@ class ColdReads:
         self._callback_count += 1
         return True
 
+    def read_now(self, slot: int, rkey: bytes) -> bytes | None:
+        """Brings a record that is not in memory into the cache, and returns it. None if it has to be loaded."""
+        if rkey in self._callbacks:  # B1: earlier operations come first
+            return None
+        record = self._engine.get_now(storage_key(slot, rkey))
+        if record is None or may_be_large_collection(record):
+            return None
+        record = checked(record)
+        return record if record is not None and self._cache.add_until_trim(slot, rkey, record) else None
+
     def submit(self) -> None:
         """Give the queue to the worker."""
         while self._queue and self._in_flight < GROUPS_IN_FLIGHT:
@@ -98,6 +110,11 @@ def _read(engine: Engine, keys: Sequence[bytes]) -> list[bytes | None]:
         if size >= GROUP_BYTES:
             break
     return records
+
+
+def may_be_large_collection(record: bytes) -> bool:
+    """For a record from the engine. A worker has to decode such a one (V4)."""
+    return len(record) >= INDEX_FROM_BYTES and record[FORM_AT] in (ROWS, REGISTER)
 
 
 def checked(record: bytes | None) -> bytes | None:

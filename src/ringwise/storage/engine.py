@@ -62,6 +62,9 @@ class Engine(Protocol):
         Called in a worker. Raises ReadFailed.
         """
 
+    def get_now(self, key: bytes) -> bytes | None:
+        """The record of a `btree` bucket, or b"", if that takes only microseconds. Else None. Called on the event loop."""
+
     def flush(self) -> FlushWriter:
         """Begin a flush. There is one at a time. Raises FlushFailed."""
 

@@ -82,6 +82,10 @@ class Engines:
         self.lsm.sizes.note(zip(keys, records, strict=True))
         return records
 
+    def get_now(self, key: bytes) -> bytes | None:
+        # LMDB touches all pages of a record before it tells the size.
+        return None if self.btree is None or self.lsm.sizes.may_be_large(key) else self.btree.get_now(key)
+
     def flush(self) -> _Writer:
         return _Writer(self, self.lsm.flush())
 

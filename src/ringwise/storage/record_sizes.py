@@ -31,6 +31,9 @@ class RecordSizes:
                 slot = _slot_of(key)
                 self._units[slot] = max(self._units[slot], min(255, len(record) // UNIT_BYTES))
 
+    def may_be_large(self, key: bytes) -> bool:
+        return self._units[_slot_of(key)] > 0
+
     def first_of(self, keys: Sequence[bytes]) -> Sequence[bytes]:
         """The keys up to the one with which the records may reach READ_BYTES."""
         left = READ_BYTES // UNIT_BYTES

@@ -1,7 +1,7 @@
 """The records of a store, in memory or on disk.
 
     put ─▶ memtable            find ─▶ memtable ▶ frozen memtable ▶ cache ▶ is the slot complete? ─▶ absent
-                                                                            else on disk: load()
+                                                                            else on disk: at once, or load()
 
 Every operation calls `find` and `put`, so these are dictionary accesses and nothing else. A bucket of the engine `memory` has its
 own entries in place of the cache (memory.py).
@@ -20,7 +20,7 @@ from itertools import compress
 
 from ringwise.core.cluster.document import BucketRules
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
-from ringwise.core.data.keys import BUCKET_BYTES, key_of
+from ringwise.core.data.keys import BUCKET_BYTES, is_btree_row, key_of
 from ringwise.core.data.record import CHECKSUM_BYTES, Indexed, size_of
 from ringwise.core.data.register import is_register
 from ringwise.core.handoff.hints import BUCKET as HINTS
@@ -72,7 +72,11 @@ class Records:
             bucket.use(slot, rkey)
         record = self.tables[slot].get(rkey)
         if record is None:
-            return self._find_older(slot, rkey) if self._has_older else b""
+            if not self._has_older:
+                return b""
+            record = self._find_older(slot, rkey)
+            if record is None and is_btree_row(rkey):
+                return self._reads.read_now(slot, rkey)
         return record
 
     def put(self, slot: int, rkey: bytes, base: bytes | None, record: bytes) -> None:

@@ -182,6 +182,8 @@ class Store(Records, StoreLog):
         """Start the sync that is due, and the cold reads. Called after each turn, and in each tick."""
         self._sync_if_due()
         self._reads.submit()
+        if self._cache.needs_trim:
+            self._cache.trim()
 
     def background(self, budget_ms: float) -> bool:
         """Run a slice of the background work. Returns whether there is more to do at once."""
