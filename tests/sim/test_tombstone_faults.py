@@ -69,12 +69,12 @@ def dropped_after_a_grace_period(patch: Patch) -> None:
 def dropped_when_a_majority_agrees(patch: Patch) -> None:
     """The owner that does not agree may have missed the delete."""
     checked = TombstoneCollector._checked
+    objectors: dict[DeadRecord, NodeId] = {}  # the first one of each record is outvoted
 
     def check(self: TombstoneCollector, owner: NodeId, request_id: int, positions: Sequence[int]) -> None:
-        count = len(self._asked.get((owner, request_id), ()))
-        checked(
-            self, owner, request_id, range(count) if owner == max(self._candidates.by_owner, default=b"") else positions
-        )
+        records = enumerate(self._asked.get((owner, request_id), ()))
+        agreed = [at for at, record in records if at in positions or objectors.setdefault(record, owner) == owner]
+        checked(self, owner, request_id, agreed)
 
     patch.setattr(TombstoneCollector, "_checked", check)
 
