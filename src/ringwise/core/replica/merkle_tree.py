@@ -24,7 +24,7 @@ can write such records can change any record.
 
 Leaves are numbered over all slots, so the number of a leaf is the front of the positions in it (core/data/keys.py). With a
 million keys on a node, a leaf has one; with a hundred million, it has a hundred, which take some kilobytes to list. The leaves
-take 10 MiB.
+take up to 10 MiB.
 
 Invariants
 * In a slot that is `ready`, leaves and root are those of its records, without the writes that the store has still to fold in
@@ -37,6 +37,7 @@ from __future__ import annotations
 from array import array
 from functools import reduce
 from itertools import compress
+from mmap import MAP_PRIVATE, mmap
 from operator import xor
 
 from xxhash import xxh3_64_intdigest
@@ -63,11 +64,16 @@ def leaf_of(slot: int, key: bytes) -> int:
     return slot << LEAF_BITS | xxh3_64_intdigest(key) >> HASH_SHIFT
 
 
+def _empty_leaves() -> memoryview:
+    """The system provides each page at its first use. Writing all the zeros would take ten milliseconds."""
+    return memoryview(mmap(-1, 8 * ALL_SLOTS * LEAVES, flags=MAP_PRIVATE)).cast("Q")
+
+
 class MerkleTree:
     """The trees of all slots of one node."""
 
     def __init__(self) -> None:
-        self.leaves = array("Q", [0]) * (ALL_SLOTS * LEAVES)
+        self.leaves = _empty_leaves()
         self.roots = array("Q", bytes(8 * ALL_SLOTS))
         self.ready = bytearray(ALL_SLOTS)  # by slot
 
@@ -94,7 +100,7 @@ class MerkleTree:
 
     def forget_all(self) -> None:
         """Drops the trees of all slots."""
-        self.leaves = array("Q", [0]) * (ALL_SLOTS * LEAVES)
+        self.leaves = _empty_leaves()
         self.roots = array("Q", bytes(8 * ALL_SLOTS))
         self.ready[:] = bytes(ALL_SLOTS)
 
