@@ -29,6 +29,7 @@ from ringwise.core.replica.merkle_tree import MerkleTree
 from ringwise.core.replica.store_interface import DigestsCallback, LogFailed, NamesCallback
 from ringwise.core.sink import Sink
 from ringwise.server.commands.table import forwarded_commands
+from ringwise.storage.record_search import whole_if_small
 from ringwise.storage.walk import cut
 from ringwise.wire.frame import FrameReader
 
@@ -131,6 +132,13 @@ class DictStore:
             then(None if names is None else [(rkey, self.records[rkey][:8]) for rkey in listed], upto)
 
         return self.names(b"", start, end, limit, named)
+
+    def small_records(self, start, end, limit, wanted, then):
+        def listed(page, upto):
+            rows = [(rkey, whole_if_small(self.find(0, rkey))) for rkey, digest in page or () if digest]
+            then(page and rows, upto)
+
+        return self.digests(start, end, limit, wanted, listed)
 
     def cached(self, start, end, limit, wanted, then):
         def listed(page, upto):

@@ -1,26 +1,44 @@
-"""Searches a page of this node's records for those that a function accepts, such as dead ones (V8).
+"""Reads a page of this node's records: to find dead ones (V8), or to send them to a new owner (T4).
 
     row keys ─▶ in memory: judged at once       only on disk: a worker reads and judges them, past the cache ─▶ then()
 
-Nearly all records are alive, and a plain record shows that by a single byte. A record that cannot be read is left out: the next
-operation on its key repairs it (S4).
+A function tells what the result has of each record: a part of it, or b"" to leave it out. It gets None for a record that cannot
+be read, which the next operation on its key repairs (S4).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import TypeAlias
 
 from ringwise.core.data.keys import POSITION_BITS, storage_key
-from ringwise.core.data.record import CHECKSUM_BYTES, is_intact
+from ringwise.core.data.record import CHECKSUM_BYTES, UNKNOWN, Indexed, is_intact
 from ringwise.core.replica.store_interface import DigestsCallback
+from ringwise.storage.cold_reads import may_be_large_collection
 from ringwise.storage.engine import Engine, Worker, read_each
+
+WHOLE_BYTES_MAX = 16 * 1024  # a page of such records takes some MiB
+
+Select: TypeAlias = Callable[[bytes | None], bytes]
+
+
+def checksum_if(accepts: Callable[[bytes], bool]) -> Select:
+    return lambda record: record[:CHECKSUM_BYTES] if record and accepts(record) else b""
+
+
+def whole_if_small(record: bytes | None) -> bytes:
+    """Of a large record the checksum, and of a damaged one a checksum that no record has."""
+    if record is None:
+        return UNKNOWN
+    is_large = len(record) > WHOLE_BYTES_MAX or isinstance(record, Indexed) or may_be_large_collection(record)
+    return record[:CHECKSUM_BYTES] if is_large else record
 
 
 def search(
     find: Callable[[int, bytes], bytes | None],
     engine: Engine,
     worker: Worker,
-    accepts: Callable[[bytes], bool],
+    select: Select,
     then: DigestsCallback,
     names: list[tuple[int, bytes]] | None,
     upto: int,
@@ -29,33 +47,31 @@ def search(
     if names is None:
         then(None, upto)
         return
-    accepted: list[tuple[bytes, bytes]] = []
+    selected: list[tuple[bytes, bytes]] = []
     cold: list[tuple[int, bytes]] = []
     for position, rkey in names:
         slot = position >> POSITION_BITS
         record = find(slot, rkey)
         if record is None:
             cold.append((slot, rkey))
-        elif accepts(record):
-            accepted.append((rkey, record[:CHECKSUM_BYTES]))
+        elif part := select(record):
+            selected.append((rkey, part))
 
     def done(on_disk: list[tuple[bytes, bytes]] | BaseException) -> None:
         if isinstance(on_disk, BaseException):
-            raise on_disk  # a bug: `_read_accepted` raises nothing
-        then(accepted + on_disk, upto)
+            raise on_disk  # a bug: `_read_selected` raises nothing
+        then(selected + on_disk, upto)
 
     if cold:
-        worker.submit(lambda: _read_accepted(engine, cold, accepts), done)
+        worker.submit(lambda: _read_selected(engine, cold, select), done)
     else:
         done([])
 
 
-def _read_accepted(
-    engine: Engine, rows: Sequence[tuple[int, bytes]], accepts: Callable[[bytes], bool]
-) -> list[tuple[bytes, bytes]]:
+def _read_selected(engine: Engine, rows: Sequence[tuple[int, bytes]], select: Select) -> list[tuple[bytes, bytes]]:
     records = read_each(engine, [storage_key(slot, rkey) for slot, rkey in rows])
     return [
-        (rkey, record[:CHECKSUM_BYTES])
+        (rkey, part)
         for (_, rkey), record in zip(rows, records, strict=True)
-        if record is not None and is_intact(record) and accepts(record)
+        if (part := select(record if record is not None and is_intact(record) else None))
     ]

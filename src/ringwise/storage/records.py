@@ -31,7 +31,7 @@ from ringwise.storage.cold_reads import ColdReads
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.memory import MemoryEngine
 from ringwise.storage.merkle_trees import MerkleTrees
-from ringwise.storage.record_search import search
+from ringwise.storage.record_search import Select, checksum_if, search, whole_if_small
 from ringwise.storage.walk import Walks
 
 NEW_BUCKETS_MAX = 64  # whose complete slots are known: 20 KB each
@@ -174,7 +174,7 @@ class Records:
 
     def cached(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
         """The same for the `memory` buckets alone."""
-        search_page = partial(search, self._peek, self._engine, self._worker, bool, then)
+        search_page = partial(search, self._peek, self._engine, self._worker, checksum_if(bool), then)
         return self._walks.rows(set(self._memory_buckets), start, end, limit, wanted, search_page, removed=False)
 
     def search(
@@ -187,8 +187,15 @@ class Records:
         then: DigestsCallback,
     ) -> bool:
         """List (row key, checksum) of the accepted records among about `limit` rows; False if too many walks wait."""
+        return self._search(start, end, limit, wanted, checksum_if(accepts), then)
+
+    def small_records(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
+        """List (row key, record), with the checksum in the place of a large record; False if too many walks wait."""
+        return self._search(start, end, limit, wanted, whole_if_small, then)
+
+    def _search(self, start: int, end: int, limit: int, wanted: bytes, select: Select, then: DigestsCallback) -> bool:
         live = (self._live or frozenset()) - {HINTS.prefix}
-        search_page = partial(search, self._peek, self._engine, self._worker, accepts, then)
+        search_page = partial(search, self._peek, self._engine, self._worker, select, then)
         return self._walks.rows(live, start, end, limit, wanted, search_page, removed=False)
 
     def set_memory_buckets(self, rules: Mapping[bytes, BucketRules], fresh: Collection[bytes]) -> None:

@@ -50,6 +50,7 @@ class SharedState:
         self.journal = Journal(self.store)
         self.loader = RecordLoader(self.store, self.dots, self.config, self.conditions, self.rng, self.journal)
         self.late_writes = LateWrites(self.store, self.journal, self.dots)
+        self.requests = 0  # grows while this node serves clients, or their coordinators
         self.keeps_records = False  # S8: a backup waits for this node's snapshot, so no record is deleted
 
 

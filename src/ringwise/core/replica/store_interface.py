@@ -105,6 +105,9 @@ class Store(Protocol):
     def cached(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
         """As `digests`, for the `memory` buckets alone, which are in no tree (S7)."""
 
+    def small_records(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
+        """As `digests`, with each small, intact record in the place of its checksum."""
+
     def search(
         self,
         start: int,
