@@ -24,6 +24,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import lru_cache
+from itertools import chain, islice
 from math import ceil, floor
 
 from msgspec import structs
@@ -209,11 +210,16 @@ class _Planner:
     def keep(self, previous: Sequence[tuple[NodeId, ...]]) -> None:
         """Leaves owners at their positions."""
         number = {member.id: node for node, member in enumerate(self.members)}
-        for slot, (nodes, owners) in enumerate(zip(self.lists, previous, strict=True)):
+        kept: dict[tuple[NodeId, ...], list[int]] = {}
+        for owners, count in Counter(previous).items():
+            nodes = kept[owners] = [_GAP] * self.copies
             for position, owner in enumerate(owners[: self.copies]):
                 node = number.get(owner)
                 if node is not None and self.fits(nodes, position, node):
-                    self.place(nodes, position, node)
+                    nodes[position] = node
+                    self.loads[node] += count
+        for slot, (nodes, owners) in enumerate(zip(self.lists, previous, strict=True)):
+            nodes[:] = kept[owners]
             if _GAP in nodes:
                 self.gaps[slot] = [position for position, node in enumerate(nodes) if node == _GAP]
 
@@ -221,13 +227,24 @@ class _Planner:
         """Fills gaps with the first nodes clockwise that hold fewer slots than `most` allows."""
         ring = Ring([(member.name, member.weight) for member in self.members], self.slots)
         loads = self.loads
+        # Slots before one virtual node take the same walk. The last one, by its start and the list before it, and what it placed.
+        walked: tuple[int, list[int]] | None = None
+        placed: list[tuple[int, int]] = []
         for slot, nodes in enumerate(self.lists):
-            for node in ring.walk(slot):
-                if _GAP not in nodes:
-                    break
-                position = nodes.index(_GAP)
-                if loads[node] < most[node] and self.fits(nodes, position, node):
+            if _GAP not in nodes:
+                continue
+            if walked == (ring.first[slot], nodes) and all(loads[node] < most[node] for _, node in placed):
+                for position, node in placed:
                     self.place(nodes, position, node)
+            else:
+                walked, placed = (ring.first[slot], nodes.copy()), []
+                for node in ring.walk(slot):
+                    position = nodes.index(_GAP)
+                    if loads[node] < most[node] and self.fits(nodes, position, node):
+                        self.place(nodes, position, node)
+                        placed.append((position, node))
+                        if _GAP not in nodes:
+                            break
             while _GAP in nodes:
                 # All nodes that fit are full. One always fits, because the limits are nested (a laminar matroid). Evening out
                 # corrects the load.
@@ -241,11 +258,10 @@ class _Planner:
             """All slots, in the order in which their walks clockwise reach the node."""
             member = self.members[node]
             slots = self.slots
-            distances = [slots] * slots
-            for point in points_of(member.name, member.weight):
-                distances[point * slots >> CIRCLE_BITS] = 0
-            for slot in [*range(slots - 1, -1, -1)] * 2:  # twice, because the circle has no end
-                distances[slot - 1] = min(distances[slot - 1], distances[slot] + 1)
+            reached = sorted({point * slots >> CIRCLE_BITS for point in points_of(member.name, member.weight)})
+            distances: list[int] = []
+            for slot in [*reached, reached[0] + slots]:  # the first once more, because the circle has no end
+                distances += range(slot - len(distances), -1, -1)
             return sorted(range(slots), key=distances.__getitem__)
 
         def near_gaps(node: int) -> list[int]:
@@ -278,10 +294,8 @@ class _Planner:
                 slots_of[node].append(slot)
         for length in range(self.copies - 1, 0, -1):
             shares = [share * length / self.copies for share in self.shares]
-            loads = [0] * len(self.members)
-            for nodes in self.lists:
-                for node in nodes[:length]:
-                    loads[node] += 1
+            counts = Counter(chain.from_iterable(islice(zip(*self.lists, strict=True), length)))
+            loads = [counts[node] for node in range(len(self.members))]
 
             def givers(node: int, slot: int, length: int = length) -> list[int]:
                 nodes = self.lists[slot]

@@ -108,11 +108,15 @@ class Ring:
         points = sorted((point, node) for node, (name, weight) in enumerate(nodes) for point in points_of(name, weight))
         self._nodes = [node for _, node in points]
         # By slot: the index of the first virtual node at or after its point.
-        self._first = [bisect_left(points, (slot_point(slot, slots), 0)) for slot in range(slots)]
+        spacing = slot_point(1, slots)
+        self.first: list[int] = []
+        for index, (point, _) in enumerate(points):
+            self.first += [index] * (min(point // spacing + 1, slots) - len(self.first))
+        self.first += [len(points)] * (slots - len(self.first))
 
     def walk(self, slot: int) -> Iterator[int]:
         """The nodes in their order clockwise from a slot. The first N are Dynamo's preference list."""
-        first, seen = self._first[slot], set[int]()
+        first, seen = self.first[slot], set[int]()
         for index in chain(range(first, len(self._nodes)), range(first)):
             node = self._nodes[index]
             if node not in seen:
