@@ -56,6 +56,7 @@ class DictStore:
         self.live: frozenset[bytes] = frozenset()  # incarnations in force
         self.tree = MerkleTree()
         self.tree.clear()
+        self.position_of = cache(lambda rkey: position_of(slot_of_row(rkey), key_of(rkey)))
         self.victims: list[bytes] = []
         self.walks = 0
         self.walking: list[Callable[[], None]] = []
@@ -109,8 +110,7 @@ class DictStore:
         return True
 
     def names(self, bucket: bytes, start: int, end: int, limit: int, then: NamesCallback) -> bool:
-        held = [(position_of(slot_of_row(rkey), key_of(rkey)), rkey) for rkey in self.records]
-        within = [(at, rkey) for at, rkey in held if start <= at < end]
+        within = [(at, rkey) for rkey in self.records if start <= (at := self.position_of(rkey)) < end]
         if bucket:
             names = sorted((at, key_of(rkey)) for at, rkey in within if rkey.startswith(bucket))
         else:
