@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.data.counter import decimal_of
 from ringwise.core.errors import CollectionTooLarge, KeyTooLong, NotANumber, ValueTooLong
 from ringwise.server.call import Call
-from ringwise.server.errors import CommandError
+from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.view import View
 
 NOT_AN_INTEGER = "ERR value is not an integer or out of range"
@@ -76,6 +76,13 @@ def limit_for(view: View, parts: Iterable[bytes], noun: str) -> int:
 
 def distinct(names: Iterable[bytes]) -> list[bytes]:
     return list(dict.fromkeys(names))
+
+
+def option_pairs(words: Sequence[bytes]) -> Iterable[tuple[bytes, bytes]]:
+    """Options that each have a value, with their names in capitals."""
+    if len(words) % 2:
+        raise CommandError(SYNTAX)
+    return zip(map(bytes.upper, words[::2]), words[1::2], strict=True)
 
 
 def expiry_of(view: View, option: bytes, text: bytes, *, past: bool = False) -> int:

@@ -17,7 +17,7 @@ from itertools import groupby, islice
 
 from ringwise.core.cluster.document import FORMAT_LATE_WRITES, Member, NodeId, PreferenceList
 from ringwise.core.cluster.ring import SLOTS
-from ringwise.server.node_interface import Node, check_in_cluster, is_up, members_up
+from ringwise.server.node_interface import Node, document_of, is_up, members_up
 
 Range = tuple[int, int, PreferenceList]
 
@@ -36,13 +36,11 @@ class ClusterMap:
     """Valid while `view_of(node)` equals `view`. Raises NotReady if the node is in no cluster."""
 
     def __init__(self, node: Node) -> None:
-        topology = node.topology
-        check_in_cluster(topology)
-        assert topology.document is not None
+        topology, document = node.topology, document_of(node)
         self.view = view_of(node)
         self.members = members = topology.members  # the oldest first
         # T6: a member of an earlier version lists the slots whose first live owner it is, so all have to.
-        self.lists_by_slot = topology.document.format < FORMAT_LATE_WRITES
+        self.lists_by_slot = document.format < FORMAT_LATE_WRITES
         self._local = topology.local
         up = members_up(node)
         rank = {each.id: (each.id not in up, not (each.weight or self.lists_by_slot)) for each in members.values()}

@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import TypeAlias
 
 from ringwise.core import node as core
-from ringwise.core.cluster.document import NodeId
-from ringwise.core.cluster.topology import Topology
+from ringwise.core.cluster.document import Document, NodeId
 from ringwise.core.consistency import Level
 from ringwise.core.errors import NotReady
 
@@ -27,6 +26,8 @@ def members_up(node: Node) -> set[NodeId]:
     return {member for member in node.topology.members if is_up(node, member)}
 
 
-def check_in_cluster(topology: Topology) -> None:
-    if not topology.epoch:
-        raise NotReady("this node is in no cluster yet")
+def document_of(node: Node) -> Document:
+    """Raises NotReady if the node is in no cluster."""
+    if node.topology.document is None:
+        raise NotReady
+    return node.topology.document

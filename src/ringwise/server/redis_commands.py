@@ -47,3 +47,4 @@ REDIS_COMMANDS: dict[str, str] = {
     ),
     "transactions": "discard exec multi unwatch watch",
 }
+GROUPS = {command: group for group, names in REDIS_COMMANDS.items() for command in names.split()}

@@ -9,11 +9,21 @@ from collections.abc import Iterator
 
 from ringwise.server.call import Command
 from ringwise.server.commands.table import TABLE
-from ringwise.server.redis_commands import REDIS_COMMANDS
+from ringwise.server.redis_commands import GROUPS
 from ringwise.server.unsupported import LATER, NEVER, SUBCOMMANDS
 
 REFUSED = "Refused: it "  # so begin the summaries of commands that the command table has, but refuses
-GROUPS = {command: group for group, names in REDIS_COMMANDS.items() for command in names.split()}
+_HEAD = """# Commands
+
+Every command of Redis 7.0 is on this page: [served](#served), [coming later](#coming-later) or [refused](#refused).
+A refused command gets an error with the reason that stands here.
+
+[Differences](differences.md#two-clients-at-the-same-time) says what happens if two clients write one key.
+
+`python -m ringwise.server.reference` makes this page from the tables that the node uses.
+
+## Served
+"""
 
 
 def reference() -> str:
@@ -22,46 +32,23 @@ def reference() -> str:
 
 
 def _lines() -> Iterator[str]:
-    yield "# Commands"
-    yield ""
-    yield "Every command of Redis 7.0 is on this page: [served](#served), [coming later](#coming-later) or [refused](#refused)."
-    yield "A refused command gets an error with the reason that stands here."
-    yield ""
-    yield "[Differences](differences.md#two-clients-at-the-same-time) says what happens if two clients write one key."
-    yield ""
-    yield "`python -m ringwise.server.reference` makes this page from the tables that the node uses."
-    yield ""
-    yield "## Served"
-    yield ""
-    for group in sorted({command.group for command in TABLE.commands.values()}):
-        yield f"### {group}"
-        yield ""
-        yield "| command | what it does |"
-        yield "| --- | --- |"
-        for command in sorted(TABLE.commands.values(), key=lambda each: each.name):
-            if command.group == group and not command.summary.startswith(REFUSED):
-                yield from _rows(command)
+    yield _HEAD
+    served = [(name, each) for name, each in _by_name() if not each.summary.startswith(REFUSED)]
+    for group in sorted({each.group for _, each in served}):
+        yield f"### {group}\n\n| command | what it does |\n| --- | --- |"
+        yield from (f"| `{name.upper()}` | {_cell(each.summary)}. |" for name, each in served if each.group == group)
         yield ""
     yield from _table("Coming later", LATER)
     yield ""
     refused = {f"{name} {each}": why for name, inner in SUBCOMMANDS.items() for each, why in inner.items()}
-    yield from _table("Refused", NEVER | refused | dict(_refused_in_table()))
+    refused |= {name: each.summary[len(REFUSED) :] for name, each in _by_name() if each.summary.startswith(REFUSED)}
+    yield from _table("Refused", NEVER | refused)
 
 
-def _refused_in_table() -> Iterator[tuple[str, str]]:
-    """Commands that are in the command table only to be refused, with the reasons."""
-    for command in TABLE.commands.values():
-        pairs = [(command.name, command), *((f"{command.name} {each.name}", each) for each in command.subcommands)]
-        for name, each in pairs:
-            if each.summary.startswith(REFUSED):
-                yield name, each.summary.removeprefix(REFUSED)
-
-
-def _rows(command: Command) -> Iterator[str]:
-    yield f"| `{command.name.upper()}` | {_cell(command.summary)}. |"
-    for subcommand in sorted(command.subcommands, key=lambda each: each.name):
-        if not subcommand.summary.startswith(REFUSED):
-            yield f"| `{command.name.upper()} {subcommand.name.upper()}` | {_cell(subcommand.summary)}. |"
+def _by_name() -> list[tuple[str, Command]]:
+    """All commands and subcommands, sorted."""
+    inner = {f"{name} {sub.name}": sub for name, each in TABLE.commands.items() for sub in each.subcommands}
+    return sorted((TABLE.commands | inner).items())
 
 
 def _table(title: str, commands: dict[str, str]) -> Iterator[str]:

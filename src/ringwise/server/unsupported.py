@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from ringwise.server.errors import printable
+from ringwise.server.redis_commands import GROUPS
 from ringwise.wire.resp import Request
 
 LATER: dict[str, str] = {
@@ -23,33 +24,23 @@ _SLOW = "needs a list of slow commands, which the node does not keep; `/metrics`
 _BLOCKING = "waits for a change that may happen on another node; poll instead"
 _GEO = "searches by place, which Ringwise does not do"
 
+
+def _groups(reason: str, *groups: str) -> dict[str, str]:
+    return {name: reason for name, group in GROUPS.items() if group in groups}
+
+
 NEVER: dict[str, str] = {
-    **dict.fromkeys(
-        (
-            "lindex", "linsert", "llen", "lmove", "lmpop", "lpop", "lpos", "lpush", "lpushx", "lrange", "lrem", "lset",
-            "ltrim", "rpop", "rpoplpush", "rpush", "rpushx", "xack", "xadd", "xautoclaim", "xclaim",
-            "xdel", "xgroup", "xinfo", "xlen", "xpending", "xrange", "xread", "xreadgroup", "xrevrange", "xsetid", "xtrim",
-        ),
-        _ORDER,
-    ),
+    **_groups(_ORDER, "list", "stream"),
     **dict.fromkeys(("blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin"), _BLOCKING),
-    **dict.fromkeys(
-        ("psubscribe", "publish", "pubsub", "punsubscribe", "spublish", "ssubscribe", "subscribe", "sunsubscribe",
-         "unsubscribe"),
-        _SUBSCRIBERS,
-    ),
+    **_groups(_SUBSCRIBERS, "pubsub"),
     "monitor": "shows the commands of all clients, which no single node sees",
     **dict.fromkeys(("eval_ro", "evalsha_ro", "fcall", "fcall_ro", "function"), _SCRIPTS),
-    **dict.fromkeys(("bitcount", "bitfield", "bitfield_ro", "bitop", "bitpos", "getbit", "setbit"), _BITS),
+    **_groups(_BITS, "bitmap"),
     **dict.fromkeys(("sort", "sort_ro"), _SORT),
     **dict.fromkeys(("pfdebug", "pfselftest"), "tests the HyperLogLogs of Redis itself"),
     "lcs": "compares two values; read both, and compare them in the client",
     "zmpop": "takes members from the first key that has some; use ZPOPMIN or ZPOPMAX on one key",
-    **dict.fromkeys(
-        ("geoadd", "geodist", "geohash", "geopos", "georadius", "georadius_ro", "georadiusbymember",
-         "georadiusbymember_ro", "geosearch", "geosearchstore"),
-        _GEO,
-    ),
+    **_groups(_GEO, "geo"),
     **dict.fromkeys(("failover", "psync", "replconf", "replicaof", "slaveof", "sync"), _REPLICATION),
     **dict.fromkeys(("dump", "migrate", "restore", "restore-asking"), _FORMAT),
     "move": "needs one order of all changes to two keys; use COPY with DB, then DEL",

@@ -9,16 +9,18 @@ import msgspec
 
 from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore
-from ringwise.core.errors import Busy, Failure, NotReady, Refused
+from ringwise.core.errors import Busy, Failure, Refused
 from ringwise.server.arguments import integer_of
 from ringwise.server.call import Call
 from ringwise.server.clients import Jobs
 from ringwise.server.errors import SYNTAX, CommandError
+from ringwise.server.gather import when_done
+from ringwise.server.node_interface import document_of
 from ringwise.wire.replies import OK
 
 
 def rw_backup(call: Call) -> None:
-    document = _document(call)
+    document = document_of(call.node)
     match call.arguments[1].upper(), call.arguments[2:]:
         case b"TOPOLOGY", []:
             call.answer(document.encode())
@@ -39,16 +41,8 @@ def rw_backup(call: Call) -> None:
 
 
 def rw_restore(call: Call) -> None:
-    @call.client.guarded
-    def done(result: Document | Failure | None) -> None:
-        if isinstance(result, Failure):
-            call.fail(result)
-        elif result is None:
-            call.reply(OK)
-        else:
-            call.answer(result.encode())
-
-    node, document, name = call.node, _document(call), _name(call.arguments[2])
+    done = when_done(call, Document.encode)
+    node, document, name = call.node, document_of(call.node), _name(call.arguments[2])
     match call.arguments[1].upper(), call.arguments[3:]:
         case b"BEGIN", [buckets]:
             try:
@@ -60,7 +54,7 @@ def rw_restore(call: Call) -> None:
         case b"LOAD" | b"VERIFY", _ if not (document.formed or document.restoring):
             raise Busy("this node has not heard of a restore yet")
         case b"LOAD", [offset, size, piece]:
-            node.restore.load(name, integer_of(offset), integer_of(size), piece, done)
+            node.restore.load(name, integer_of(offset), integer_of(size), piece, when_done(call))
         case b"VERIFY", []:
             call.answer(_jobs(call).verify(document).id)
         case b"END", []:
@@ -80,13 +74,6 @@ def rw_job(call: Call) -> None:
     if job.error:
         raise Failure(" ".join(job.error.split()))
     call.answer({"running": int(job.running), "slot": job.slot, "result": {**job.result}})
-
-
-def _document(call: Call) -> Document:
-    document = call.node.topology.document
-    if document is None:
-        raise NotReady
-    return document
 
 
 def _jobs(call: Call) -> Jobs:

@@ -14,13 +14,14 @@ from ringwise.core.cluster.copies import Copies, copies_in, copies_text, datacen
 from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules, Document
 from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.consistency import ALL
-from ringwise.core.errors import Failure, NoSuchBucket, NotReady, Refused
-from ringwise.server.arguments import integer_of
+from ringwise.core.errors import Failure, NoSuchBucket, Refused
+from ringwise.server.arguments import integer_of, option_pairs
 from ringwise.server.call import Call
 from ringwise.server.commands.keyspace import if_empty
 from ringwise.server.errors import SYNTAX, CommandError, printable
-from ringwise.server.node_interface import Node
-from ringwise.server.view import View
+from ringwise.server.gather import when_done
+from ringwise.server.node_interface import Node, document_of
+from ringwise.server.view import DONE, View
 from ringwise.wire.replies import OK, Value
 
 INT_MAX = 2**31 - 1  # Redis's own limit, which its error names
@@ -52,9 +53,7 @@ def _bucket(call: Call | View, label: str) -> Node:
 
 def rw_bucket(call: Call) -> None:
     action, *words = call.arguments[1:]
-    document = call.node.topology.document
-    if document is None:
-        raise NotReady("this node is in no cluster yet")
+    document = document_of(call.node)
     match action.upper(), words:
         case b"LIST", []:
             call.answer([described(rules) for rules in document.all_buckets()])
@@ -83,12 +82,10 @@ def _named(document: Document, name: bytes) -> BucketRules:
 
 
 def _settings(options: list[bytes], document: Document) -> Settings:
-    if len(options) % 2:
-        raise CommandError(SYNTAX)
     values: dict[str, str | Copies] = {}
     home: str | None = None
-    for option, text in zip(options[::2], options[1::2], strict=True):
-        match option.upper():
+    for option, text in option_pairs(options):
+        match option:
             case b"N":
                 values["n"] = _copies(text)
             case b"HOME":
@@ -144,22 +141,12 @@ def _check_function(call: Call, settings: Settings) -> None:
 def _change(call: Call, change: Callable[..., Document | None], label: str | None) -> None:
     """Answers with the bucket's new rules, or OK if the bucket is dropped (label None)."""
 
-    def done(result: Document | Failure) -> None:
-        if isinstance(result, Failure):
-            call.fail(result)
-        elif label is None:
-            call.reply(OK)
-        else:
-            rules = buckets.find(result, label)
-            if rules is None:
-                call.fail(NoSuchBucket(label))  # another client has dropped it in the meantime
-            else:
-                call.answer(described(rules))
+    def reply_of(decided: Document) -> Value:
+        """Another client may have dropped the bucket in the meantime."""
+        return DONE if label is None else described(_named(decided, label.encode()))
 
-    document = call.node.topology.document
-    assert document is not None
     try:
-        change(document)  # a refusal needs no majority
+        change(document_of(call.node))  # a refusal needs no majority
     except buckets.NeedsEmpty as refusal:
         call.node, call.level = _bucket(call, label or ""), ALL
         if_empty(call, partial(_change, call, partial(change, is_empty=True), label), Refused(refusal.reason))
@@ -167,7 +154,7 @@ def _change(call: Call, change: Callable[..., Document | None], label: str | Non
         call.fail(Refused(refusal.reason))
     else:
         call.hold_back_others()
-        call.node.change_buckets(change, call.client.guarded(done))
+        call.node.change_buckets(change, when_done(call, reply_of))
 
 
 def described(rules: BucketRules) -> dict[bytes | str, Value]:
@@ -200,14 +187,8 @@ def flushall(call: Call) -> None:
 
 
 def _flush(call: Call, flush: Callable[[Callable[[Failure | None], None]], None]) -> None:
-    def done(failure: Failure | None) -> None:
-        if failure is not None:
-            call.fail(failure)
-        else:
-            call.reply(OK)
-
     options = call.arguments[1:]
     if len(options) > 1 or (options and options[0].upper() not in (b"ASYNC", b"SYNC")):
         raise CommandError(SYNTAX)
     call.hold_back_others()
-    flush(call.client.guarded(done))
+    flush(when_done(call))

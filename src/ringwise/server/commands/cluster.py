@@ -150,17 +150,12 @@ def _node_line(node: Node, member: Member, port: int, bounds: list[str]) -> str:
 
 def info(call: Call) -> None:
     if call.node.topology.epoch:
-        _cached_info(call)
+        cached(_info)(call)
     else:
         call.answer(_info(call))
 
 
-@cached
-def _cached_info(call: Call, _cluster: ClusterMap) -> Value:
-    return _info(call)
-
-
-def _info(call: Call) -> Value:
+def _info(call: Call, _cluster: ClusterMap | None = None) -> Value:
     """A slot is ok while a majority of its owners is up: the default level then works for its keys."""
     node = call.node
     topology = node.topology
@@ -188,11 +183,6 @@ def keyslot(call: Call) -> None:
 
 def my_id(call: Call) -> None:
     call.answer(member_name(call.node.id))
-
-
-def my_shard_id(call: Call) -> None:
-    """Slots share no fixed groups of owners, so the shard of a node has the node's own name."""
-    my_id(call)
 
 
 def links(call: Call) -> None:

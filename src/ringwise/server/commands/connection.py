@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ringwise import __version__
-from ringwise.server.arguments import integer_of
+from ringwise.server.arguments import integer_of, option_pairs
 from ringwise.server.call import Call
 from ringwise.server.clients import DEFAULT_USER, Client
 from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity
@@ -154,20 +154,24 @@ def client_info(call: Call) -> None:
 
 
 def client_list(call: Call) -> None:
-    sessions = call.client.clients.sessions
-    options = call.arguments[2:]
-    if not options:
-        matching = list(sessions)
-    elif options[0].upper() == b"ID" and len(options) > 1:
-        matching = [integer_of(text, "ERR Invalid client ID") for text in options[1:]]
-    elif len(options) == 2 and options[0].upper() == b"TYPE" and options[1].lower() in _CLIENT_TYPES:
-        matching = list(sessions) if options[1].lower() == b"normal" else []
-    elif len(options) == 2 and options[0].upper() == b"TYPE":
-        raise CommandError(f"ERR Unknown client type '{printable(options[1])}'")
-    else:
-        raise CommandError(SYNTAX)
-    lines = [sessions[number].describe() for number in matching if number in sessions]
-    call.answer(Verbatim("".join(lines)))
+    sessions, options = call.client.clients.sessions, call.arguments[2:]
+    match [option.upper() for option in options]:
+        case []:
+            matching = list(sessions)
+        case [b"ID", _, *_]:
+            matching = [integer_of(text, "ERR Invalid client ID") for text in options[1:]]
+        case [b"TYPE", _]:
+            matching = list(sessions) if _is_normal(options[1]) else []
+        case _:
+            raise CommandError(SYNTAX)
+    call.answer(Verbatim("".join(sessions[number].describe() for number in matching if number in sessions)))
+
+
+def _is_normal(kind: bytes) -> bool:
+    """Whether it is the type of client that all have here."""
+    if kind.lower() not in (b"normal", b"master", b"replica", b"slave", b"pubsub"):
+        raise CommandError(f"ERR Unknown client type '{printable(kind)}'")
+    return kind.lower() == b"normal"
 
 
 def client_kill(call: Call) -> None:
@@ -192,24 +196,17 @@ def _filtered(call: Call) -> list[Client]:
     own, now_ms = call.client, call.node.now.wall_ms
     matching = list(own.clients.sessions.values())
     skip_own = True
-    options = call.arguments[2:]
-    if len(options) % 2:
-        raise CommandError(SYNTAX)
-    for option, text in zip(options[::2], options[1::2], strict=True):
-        match option.upper():
+    for option, text in option_pairs(call.arguments[2:]):
+        match option:
             case b"ID":
-                number = integer_of(text, "ERR client-id should be greater than 0")
-                if number < 1:
-                    raise CommandError("ERR client-id should be greater than 0")
+                number = integer_of(text, "ERR client-id should be greater than 0", least=1)
                 matching = [each for each in matching if each.id == number]
             case b"ADDR":
                 matching = [each for each in matching if each.address == text.decode("latin-1")]
             case b"LADDR":
                 matching = [each for each in matching if each.local_address == text.decode("latin-1")]
             case b"TYPE":
-                if text.lower() not in _CLIENT_TYPES:
-                    raise CommandError(f"ERR Unknown client type '{printable(text)}'")
-                matching = matching if text.lower() == b"normal" else []
+                matching = matching if _is_normal(text) else []
             case b"USER":
                 if text != b"default":
                     raise CommandError(f"ERR No such user '{printable(text)}'")
@@ -221,9 +218,6 @@ def _filtered(call: Call) -> list[Client]:
             case _:
                 raise CommandError(SYNTAX)
     return [each for each in matching if each is not own or not skip_own]
-
-
-_CLIENT_TYPES = (b"normal", b"master", b"replica", b"slave", b"pubsub")
 
 
 def client_switch(call: Call) -> None:
@@ -243,20 +237,6 @@ def client_reply(call: Call) -> None:
         )
     else:
         raise CommandError(SYNTAX)
-
-
-def client_unpause(call: Call) -> None:
-    """No client is ever paused."""
-    call.reply(OK)
-
-
-def client_getredir(call: Call) -> None:
-    """-1: keys are not tracked for this connection."""
-    call.answer(-1)
-
-
-def client_trackinginfo(call: Call) -> None:
-    call.answer({"flags": {"off"}, "redirect": -1, "prefixes": []})
 
 
 def client_tracking(call: Call) -> None:

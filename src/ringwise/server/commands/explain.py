@@ -23,10 +23,10 @@ from ringwise.core.data.counter import CONTRIBUTION, EXPIRY, amount_in, is_value
 from ringwise.core.data.or_map import KINDS, as_text
 from ringwise.core.data.or_set import MARK, MEMBER
 from ringwise.core.data.record import Sibling
-from ringwise.core.errors import Failure
 from ringwise.server.arguments import check_key
 from ringwise.server.call import Call
 from ringwise.server.clock_text import Names
+from ringwise.server.gather import when_done
 from ringwise.wire.replies import Value
 
 LEVELS = (ONE, QUORUM, STRONG, ALL)
@@ -34,37 +34,46 @@ LOCAL_LEVELS = (LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG)
 
 
 def rw_explain(call: Call) -> None:
-    key = call.arguments[1]
-    check_key(call, key)
-
-    def done(outcome: Explanation | Failure) -> None:
-        if isinstance(outcome, Failure):
-            call.fail(outcome)
-        else:
-            call.answer(_as_reply(outcome, call.node.topology, call.node.now.wall_ms, call.node.bucket.number))
-
-    call.node.explain(key, call.client.guarded(done))
+    node, key = call.node, check_key(call, call.arguments[1])
+    node.explain(key, when_done(call, lambda it: _as_reply(it, node.topology, node.now.wall_ms, node.bucket.number)))
 
 
 def _as_reply(explanation: Explanation, topology: Topology, wall_ms: int, bucket: int = 0) -> Value:
     owned = [copy.record for copy in explanation.copies if copy.state == ANSWERED]
     all_records = owned + [copy.record for copy in explanation.fallbacks if copy.record]
     merged = _merged(all_records)
+    siblings = versions.siblings(merged, wall_ms) if merged else []
     state = records.unpack(merged) if merged else records.NOTHING
     # The merge of a linearizable key is one of its copies, and may lack the actors of the others (V10).
     seen = [actor for each in map(records.unpack, all_records) for actor, _ in (*each.vector, *each.cloud)]
     names = Names(topology, seen)
+
+    def described(copy: Copy) -> Value:
+        state = records.unpack(copy.record) if copy.record else records.NOTHING
+        return {
+            "node": topology.name_of(copy.owner),
+            "id": copy.owner.hex(),
+            "state": copy.state,
+            "compared": _compared(copy.record, all_records) if copy.state == ANSWERED else "",
+            "clock": names.clock(state.vector, state.cloud),
+            "versions": [
+                _sibling(sibling, names, wall_ms)
+                for sibling in sorted(state.siblings, key=lambda sibling: (sibling.stamp, sibling.actor), reverse=True)
+            ],
+            "hints": [
+                topology.name_of(other.owner)
+                for other in (*explanation.copies, *explanation.fallbacks)
+                if copy.owner in other.hinted
+            ],
+        }
+
     return {
         "key": explanation.key,
         "slot": explanation.slot,
-        "owners": [_copy(copy, explanation, all_records, names, topology, wall_ms) for copy in explanation.copies],
-        "stand_ins": [
-            _copy(copy, explanation, all_records, names, topology, wall_ms) for copy in explanation.fallbacks
-        ],
+        "owners": list(map(described, explanation.copies)),
+        "stand_ins": list(map(described, explanation.fallbacks)),
         "clock": names.clock(state.vector, state.cloud),
-        "siblings": [_sibling(sibling, names, wall_ms) for sibling in versions.siblings(merged, wall_ms)]
-        if merged
-        else [],
+        "siblings": [_sibling(sibling, names, wall_ms) for sibling in siblings],
         "reads": _reads_by_level(explanation, topology, wall_ms),
         "context": (versions.context_of(merged) if merged else Context()).token(context_key(bucket, explanation.key)),
     }
@@ -72,28 +81,6 @@ def _as_reply(explanation: Explanation, topology: Topology, wall_ms: int, bucket
 
 def _merged(copies: Iterable[bytes]) -> bytes:
     return reduce(versions.merge, copies, b"")
-
-
-def _copy(
-    copy: Copy, explanation: Explanation, others: list[bytes], names: Names, topology: Topology, wall_ms: int
-) -> Value:
-    state = records.unpack(copy.record) if copy.record else records.NOTHING
-    return {
-        "node": topology.name_of(copy.owner),
-        "id": copy.owner.hex(),
-        "state": copy.state,
-        "compared": _compared(copy.record, others) if copy.state == ANSWERED else "",
-        "clock": names.clock(state.vector, state.cloud),
-        "versions": [
-            _sibling(sibling, names, wall_ms)
-            for sibling in sorted(state.siblings, key=lambda sibling: (sibling.stamp, sibling.actor), reverse=True)
-        ],
-        "hints": [
-            topology.name_of(other.owner)
-            for other in (*explanation.copies, *explanation.fallbacks)
-            if copy.owner in other.hinted
-        ],
-    }
 
 
 def _compared(record: bytes, others: list[bytes]) -> str:
@@ -158,10 +145,7 @@ def _reads(owned: list[bytes], need: int, wall_ms: int) -> Value:
     for chosen in combinations(owned, need):
         merged = _merged(chosen)
         live = versions.visible_version(merged, wall_ms)
-        if live is None or versions.is_plain(live):
-            answers[None if live is None else live.value] = None
-        else:
-            answers[versions.siblings(merged, wall_ms)[0].value] = (
-                None  # GET refuses this type; this is the value in RW.GET
-            )
+        if live is not None and not versions.is_plain(live):
+            live = versions.siblings(merged, wall_ms)[0]  # GET refuses this type; this is the value in RW.GET
+        answers[None if live is None else live.value] = None
     return list(answers)

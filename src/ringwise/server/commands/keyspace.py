@@ -12,8 +12,11 @@ owners are of dead keys, and with a page for each ten of them the client would n
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
+from dataclasses import dataclass
+from functools import partial
 from math import inf
+from typing import TypeAlias
 
 from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.coordinator.scan import Page
@@ -21,12 +24,11 @@ from ringwise.core.data import versions
 from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.errors import Failure
 from ringwise.server.arguments import integer_of
-from ringwise.server.call import Call
+from ringwise.server.call import Call, Handler
 from ringwise.server.commands.string_parts import type_of
 from ringwise.server.errors import CommandError
-from ringwise.server.glob import Matches
 from ringwise.server.pages import cursor_of, matcher_of, scan_options
-from ringwise.wire.replies import bulk
+from ringwise.wire.replies import Encoded, Value, bulk
 
 PAGE_NAMES = 256  # of the other commands: about two milliseconds of a turn
 PAGE_NAMES_MAX = 1000  # of SCAN; the node gives about as many (core/coordinator/scan.py)
@@ -37,187 +39,141 @@ SCAN_NAMES = 10_000
 KEYS_MAX = 100_000
 
 
-def scan(call: Call) -> None:
-    """SCAN cursor [MATCH pattern] [COUNT n] [TYPE t]."""
-    cursor = cursor_of(call.arguments[1])
-    _Scan(call, cursor, *scan_options(call.arguments[2:], typed=True)).run()
+@dataclass
+class _Walk:
+    """The pages from `cursor` to `end`."""
+
+    cursor: int = 0
+    end: float = inf
+    whole: bool = False  # also on the cluster port
+    names: int = 0  # of the next page, if not `PAGE_NAMES`
+    is_over: bool = False
 
 
-class _Scan:
-    """One SCAN."""
-
-    def __init__(self, call: Call, cursor: int, count: int, matches: Matches | None, kind: str) -> None:
-        self._call = call
-        self._count = count = min(count, PAGE_NAMES_MAX)
-        self._matches = matches
-        self._kind = kind
-        self._keys: list[bytes] = []
-        self._alive = 0  # includes keys that do not match: as in Redis, the client asks again for more
-        self._names = 0  # that it has read
-        self._end_ms = call.node.now.now_ms + SCAN_MS
-        self._pages = _Pages(call, self._add, self._answer, cursor, names=count)
-
-    def run(self) -> None:
-        self._pages.run()
-
-    def _add(self, page: Page) -> bool:
-        wall_ms = self._call.node.now.wall_ms
-        self._alive += len(page.found)
-        self._keys += [
-            key
-            for key, record in page.found
-            if (self._matches is None or self._matches(key))
-            and (not self._kind or type_of(versions.visible_version(record, wall_ms)) == self._kind)
-        ]
-        self._names += self._pages.names
-        # As many as contain the missing keys, if the same share of them is alive as so far.
-        more = self._names * (self._count - self._alive) // max(1, self._alive)
-        self._pages.names = min(PAGE_NAMES, max(1, more))
-        late = self._call.node.now.now_ms >= self._end_ms
-        if page.cursor and (2 * self._alive >= self._count or self._names >= SCAN_NAMES or late):
-            self._answer(page.cursor)
-            return False
-        return True
-
-    def _answer(self, cursor: int = 0) -> None:
-        self._call.answer([b"%d" % cursor, list(self._keys)])
+# A command yields a walk, gets its next page, or None after the last one, and returns its reply.
+Pages: TypeAlias = Generator[_Walk, Page | None, Value]
 
 
-class _Pages:
-    """All pages from `start` to `end`, one after another, each in a turn of its own; later commands of the connection wait."""
+def _run(call: Call, command: Pages, then: Callable[[Value], None]) -> None:
+    """Reads the pages that a command asks for, each in a turn of its own; later commands of the connection wait."""
+    client = call.client
 
-    def __init__(
-        self,
-        call: Call,
-        each: Callable[[Page], bool],
-        done: Callable[[], None],
-        start: int = 0,
-        end: float = inf,
-        *,
-        whole: bool = False,
-        names: int = PAGE_NAMES,
-    ) -> None:
-        self._call = call
-        self._first_only = call.client.first_only and not whole
-        self._each = each  # handles a page; False ends the command
-        self._done = done
-        self._cursor = start
-        self._end = end
-        self.names = names  # of the next page
+    def read(walk: _Walk) -> None:
+        done = client.guarded(partial(go_on, walk))
+        call.node.scan(walk.cursor, walk.names or PAGE_NAMES, call.level, done, client.first_only and not walk.whole)
 
-    def run(self) -> None:
-        self._call.hold_back_others()
-        self._read_page()
-
-    def _read_page(self) -> None:
-        call = self._call
-        call.node.scan(self._cursor, self.names, call.level, call.client.guarded(self._add), self._first_only)
-
-    def _add(self, page: Page | Failure) -> None:
+    def go_on(walk: _Walk, page: Page | Failure) -> None:
         try:
             if isinstance(page, Failure):
                 raise page
-            more = self._each(page)
+            walk.cursor, walk.is_over = page.cursor, not 0 < page.cursor < walk.end
+            walk = command.send(page)
+            walk = command.send(None) if walk.is_over else walk
+        except StopIteration as end:
+            then(end.value)
         except Failure as failure:
-            self._call.fail(failure)
-            return
-        self._cursor = page.cursor
-        if more and page.cursor and page.cursor < self._end:
-            self._call.client.in_next_turn(self._read_page)
-        elif more:
-            self._done()
+            call.fail(failure)
+        else:
+            client.in_next_turn(partial(read, walk))
+
+    first = next(command)
+    call.hold_back_others()
+    read(first)
 
 
-def keys(call: Call) -> None:
-    matches = matcher_of(call.arguments[1])
-    matching: list[bytes] = []
+def _paged(command: Callable[[Call], Pages]) -> Handler:
+    return lambda call: _run(call, command(call), call.answer)
 
-    def each(page: Page) -> bool:
+
+@_paged
+def scan(call: Call) -> Pages:
+    """SCAN cursor [MATCH pattern] [COUNT n] [TYPE t]."""
+    now, walk = call.node.now, _Walk(cursor_of(call.arguments[1]))
+    count, matches, kind = scan_options(call.arguments[2:], typed=True)
+    count = walk.names = min(count, PAGE_NAMES_MAX)
+    found: list[Value] = []
+    alive = names = 0  # `alive` includes keys that do not match: as in Redis, the client asks again for more
+    end_ms = now.now_ms + SCAN_MS
+    while page := (yield walk):
+        alive, names = alive + len(page.found), names + walk.names
+        found += [
+            key
+            for key, record in page.found
+            if (matches is None or matches(key))
+            and (not kind or type_of(versions.visible_version(record, now.wall_ms)) == kind)
+        ]
+        if 2 * alive >= count or names >= SCAN_NAMES or now.now_ms >= end_ms:
+            break
+        # As many as contain the missing keys, if the same share of them is alive as so far.
+        walk.names = min(PAGE_NAMES, max(1, names * (count - alive) // max(1, alive)))
+    return [b"%d" % walk.cursor, found]
+
+
+@_paged
+def keys(call: Call) -> Pages:
+    matches, matching, walk = matcher_of(call.arguments[1]), list[bytes](), _Walk()
+    while page := (yield walk):
         matching.extend(key for key, _ in page.found if matches is None or matches(key))
-        if len(matching) <= KEYS_MAX:
-            return True
-        raise CommandError(f"ERR more than {KEYS_MAX} keys match; use SCAN, which returns them in pages")
-
-    _Pages(call, each, lambda: call.reply(b"*%d\r\n%b" % (len(matching), b"".join(map(bulk, matching))))).run()
+        if len(matching) > KEYS_MAX:
+            raise CommandError(f"ERR more than {KEYS_MAX} keys match; use SCAN, which returns them in pages")
+    return Encoded(b"*%d\r\n%b" % (len(matching), b"".join(map(bulk, matching))))
 
 
-def dbsize(call: Call) -> None:
+@_paged
+def dbsize(_call: Call) -> Pages:
     """How many keys are alive. It reads every name, since owners also have deleted keys, and each key has several owners."""
-    count = 0
-
-    def each(page: Page) -> bool:
-        nonlocal count
+    count, walk = 0, _Walk()
+    while page := (yield walk):
         count += len(page.found)
-        return True
-
-    _Pages(call, each, lambda: call.answer(count)).run()
+    return count
 
 
 def if_empty(call: Call, then: Callable[[], None], refusal: Failure) -> None:
     """Goes on if the bucket has no key."""
-
-    def each(page: Page) -> bool:
-        if page.found:
-            raise refusal
-        return True
-
-    _Pages(call, each, then, whole=True).run()
+    _run(call, _any_key(call, _Walk(whole=True)), lambda key: call.fail(refusal) if key else then())
 
 
-def randomkey(call: Call) -> None:
+@_paged
+def randomkey(call: Call) -> Pages:
     """One of the first keys behind a random position; each position has about as many."""
-    rng = call.node.rng
-    start = rng.randrange(len(call.node.bucket.slots) << POSITION_BITS)
-
-    def each(page: Page) -> bool:
-        if not page.found:
-            return True
-        call.answer(rng.choice(page.found)[0])
-        return False
-
-    def around() -> None:
-        _Pages(call, each, lambda: call.answer(None), end=start).run()
-
-    _Pages(call, each, around, start=start).run()
+    start = call.node.rng.randrange(len(call.node.bucket.slots) << POSITION_BITS)
+    return _any_key(call, _Walk(start), _Walk(end=start))
 
 
-def keys_in_slot(call: Call) -> None:
+def _any_key(call: Call, *walks: _Walk) -> Pages:
+    for walk in walks:
+        while page := (yield walk):
+            if page.found:
+                return call.node.rng.choice(page.found)[0]
+    return None
+
+
+@_paged
+def keys_in_slot(call: Call) -> Pages:
     """CLUSTER GETKEYSINSLOT: names of keys of a slot in the whole cluster, from any node."""
-    most = integer_of(call.arguments[3])
-    if most < 0:
+    if (most := integer_of(call.arguments[3])) < 0:
         raise CommandError("ERR Invalid number of keys")
-    matching: list[bytes] = []
-
-    def each(keys: list[bytes]) -> bool:
-        matching.extend(keys)
-        return len(matching) < most
-
-    _slot(call, each, lambda: call.answer(list(matching[:most])))
-
-
-def count_keys_in_slot(call: Call) -> None:
-    count = 0
-
-    def each(keys: list[bytes]) -> bool:
-        nonlocal count
-        count += len(keys)
-        return True
-
-    _slot(call, each, lambda: call.answer(count))
+    matching, (slot, walk) = list[Value](), _slot(call)
+    while page := (yield walk):
+        matching.extend(key for key, _ in page.found if slot_of(key) == slot)
+        if len(matching) >= most:
+            break
+    return matching[:most]
 
 
-def _slot(call: Call, each: Callable[[list[bytes]], bool], done: Callable[[], None]) -> None:
-    """Pages of one slot: `each` gets its live keys and returns whether to read on."""
+@_paged
+def count_keys_in_slot(call: Call) -> Pages:
+    count, (slot, walk) = 0, _slot(call)
+    while page := (yield walk):
+        count += sum(slot_of(key) == slot for key, _ in page.found)
+    return count
+
+
+def _slot(call: Call) -> tuple[int, _Walk]:
+    """The slot that a command names, and the pages that have its keys."""
     slot = integer_of(call.arguments[2])
     if not 0 <= slot < SLOTS:
         raise CommandError("ERR Invalid slot")
-
-    def of_slot(page: Page) -> bool:
-        more = each([key for key, _ in page.found if slot_of(key) == slot])
-        if not more:
-            done()
-        return more
-
     shared = len(call.node.bucket.slots) == SLOTS  # else any page may have such keys
     start, end = (slot << POSITION_BITS, (slot + 1) << POSITION_BITS) if shared else (0, inf)
-    _Pages(call, of_slot, done, start, end, whole=True).run()
+    return slot, _Walk(start, end, whole=True)

@@ -23,13 +23,14 @@ from ringwise.server.arguments import integer_of
 from ringwise.server.call import Call
 from ringwise.server.commands.replace import copying
 from ringwise.server.errors import SYNTAX, CommandError, printable
-from ringwise.server.node_interface import Node, check_in_cluster
+from ringwise.server.gather import when_done
+from ringwise.server.node_interface import Node, document_of
 from ringwise.wire.replies import Value
 
 
 def rw_members(call: Call) -> None:
     node, words = call.node, call.arguments[1:]
-    check_in_cluster(node.topology)
+    document_of(node)
     match [word.upper() for word in words[:1]], words[1:]:
         case [], []:
             call.answer([address for addresses in _addresses(node) for address in addresses])
@@ -74,15 +75,8 @@ def _remove_datacenters(call: Call, labels: bytes, options: list[bytes]) -> None
 
 def _change(call: Call, change: Callable[[Callable[[Document | Failure], None]], None]) -> None:
     """Answers with the epoch of the topology that has the change."""
-
-    def decided(result: Document | Failure) -> None:
-        if isinstance(result, Failure):
-            call.fail(result)
-        else:
-            call.answer({"epoch": result.epoch})
-
     call.hold_back_others()
-    change(call.client.guarded(decided))
+    change(when_done(call, lambda decided: {"epoch": decided.epoch}))
 
 
 def _weight_of(text: bytes) -> float:
@@ -96,8 +90,7 @@ def _weight_of(text: bytes) -> float:
 
 
 def _status(node: Node) -> Value:
-    document = node.topology.document
-    assert document is not None
+    document = document_of(node)
     change, (slots, planned) = requested_change(document), count_slots(document)
     weights: list[Value] = [
         {"node": name, "before": before, "after": after} for name, (before, after) in change.weights.items()
@@ -149,8 +142,7 @@ def _plan(call: Call, options: list[bytes]) -> None:
             case _:
                 raise CommandError(SYNTAX)
     node = call.node
-    document = node.topology.document
-    assert document is not None
+    document = document_of(node)
 
     def answer(result: Preview | BaseException) -> None:
         if isinstance(result, ChangeRefused):

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.topology import Topology
-from ringwise.core.errors import Failure
 from ringwise.core.topology_requests import LostMember
 from ringwise.server.call import Call
 from ringwise.server.errors import SYNTAX, CommandError, printable
+from ringwise.server.gather import when_done
 from ringwise.server.node_interface import Node, members_up
 from ringwise.wire.replies import Value
 
@@ -20,16 +20,13 @@ def rw_replace(call: Call) -> None:
         call.answer(_status(call.node))
         return
 
-    def decided(result: LostMember | Failure) -> None:
-        if isinstance(result, Failure):
-            call.fail(result)
-            return
+    def reply_of(result: LostMember) -> Value:
         member = result.member
         address = f"{member.host}:{member.peer_port}"
-        call.answer({"node": member.name, "id": member.id.hex(), "address": address, "epoch": result.epoch})
+        return {"node": member.name, "id": member.id.hex(), "address": address, "epoch": result.epoch}
 
     call.hold_back_others()
-    call.node.replace(printable(words[0]), call.client.guarded(decided))
+    call.node.replace(printable(words[0]), when_done(call, reply_of))
 
 
 def _status(node: Node) -> Value:

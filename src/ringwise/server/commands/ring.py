@@ -11,13 +11,13 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.server.arguments import slot_in
 from ringwise.server.call import Call
 from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.node_interface import check_in_cluster
+from ringwise.server.node_interface import document_of
 from ringwise.wire.replies import Value
 
 
 def rw_ring(call: Call) -> None:
     topology = call.node.topology
-    check_in_cluster(topology)
+    document_of(call.node)
     if len(call.arguments) == 1:
         call.answer(_ring(topology))
     elif len(call.arguments) == 3 and call.arguments[1].upper() == b"SLOT":

@@ -173,11 +173,6 @@ def config_rewrite(_call: Call) -> None:
     )
 
 
-def role(call: Call) -> None:
-    """Every node accepts writes, and none is a replica of a primary."""
-    call.answer(["master", 0, []])
-
-
 def time_(call: Call) -> None:
     wall_ms = call.node.now.wall_ms
     call.answer([str(wall_ms // 1000), str(wall_ms % 1000 * 1000)])

@@ -17,6 +17,7 @@ from ringwise.server.arguments import (
     FLAGS_MAX,
     expiry_of,
     integer_of,
+    option_pairs,
 )
 from ringwise.server.clock_text import clock_of
 from ringwise.server.errors import SYNTAX, CommandError
@@ -64,10 +65,8 @@ def rw_put(view: View, key: Key, value: Data, *words: bytes) -> Value:
     content_type, flags, expiry_ms = "", 0, 0
     options = list(words)
     if_current = _remove_flag(options, b"IFCURRENT")
-    if len(options) % 2:
-        raise CommandError(SYNTAX)
-    for option, text in zip(options[::2], options[1::2], strict=True):
-        match option.upper():
+    for option, text in option_pairs(options):
+        match option:
             case b"CONTEXT":
                 context = Context.parse(text, view.bucket.context_key(key))
             case b"TYPE":

@@ -52,49 +52,35 @@ def wait(call: Call) -> None:
         written.extend([b""] * len(written))  # placeholders, no keys: later writes push them out
         call.answer(w - 1)
         return
-    answer = _Answer(call)
+    is_answered = False
+
+    def answer(count: int) -> None:
+        """After the owners' answers or after the timeout, whichever comes first."""
+        nonlocal is_answered
+        if not is_answered:
+            is_answered = True
+            call.answer(count)
+
+    def confirm(r: int) -> None:
+        level, done = Level(r=r, w=MAJORITY, repair=True, name="wait"), partial(confirmed, r)
+        gather = Gather(call, len(keys), done, done)
+        for index, key in enumerate(keys):
+            call.node.get(key, level, gather, index)
+
+    def confirmed(r: int, gather: Gather) -> None:
+        if is_answered:
+            return
+        reached = [each.acknowledged for each in gather.failures.values() if isinstance(each, QuorumNotReached)]
+        if not gather.failures:
+            written.clear()
+            written.append(keys[-1])
+            client.write_levels[:] = [client.level]
+            answer(r - 1)
+        elif len(reached) == len(gather.failures) and max(w, copies - w) < min(reached) < r:
+            confirm(min(reached))  # fewer owners are up than WAIT asks for: check those
+        else:
+            answer(w - 1)
+
     if timeout_ms:
-        call.node.after(timeout_ms, partial(answer.send, w - 1))
-    _confirm(answer, keys, max(min(asked + 1, copies), copies - w + 1), w, copies)
-
-
-class _Answer:
-    """The reply: after the owners' answers or after the timeout, whichever comes first."""
-
-    __slots__ = ("call", "is_sent")
-
-    def __init__(self, call: Call) -> None:
-        self.call = call
-        self.is_sent = False
-
-    def send(self, count: int) -> None:
-        if not self.is_sent:
-            self.is_sent = True
-            self.call.answer(count)
-
-
-def _confirm(answer: _Answer, keys: list[bytes], r: int, w: int, copies: int) -> None:
-    call = answer.call
-    level = Level(r=r, w=MAJORITY, repair=True, name="wait")
-    done = partial(_confirmed, answer, keys, r, w, copies)
-    gather = Gather(call, len(keys), done, done)
-    for index, key in enumerate(keys):
-        call.node.get(key, level, gather, index)
-
-
-def _confirmed(answer: _Answer, keys: list[bytes], r: int, w: int, copies: int, gather: Gather) -> None:
-    if answer.is_sent:
-        return
-    client = gather.call.client
-    if not gather.failures:
-        client.written.clear()
-        client.written.append(keys[-1])
-        client.write_levels[:] = [client.level]
-        answer.send(r - 1)
-        return
-    reached = [failure.acknowledged for failure in gather.failures.values() if isinstance(failure, QuorumNotReached)]
-    fewer = min(reached) if len(reached) == len(gather.failures) else 0
-    if max(w, copies - w) < fewer < r:
-        _confirm(answer, keys, fewer, w, copies)  # fewer owners are up than WAIT asks for: check those
-    else:
-        answer.send(w - 1)
+        call.node.after(timeout_ms, partial(answer, w - 1))
+    confirm(max(min(asked + 1, copies), copies - w + 1))

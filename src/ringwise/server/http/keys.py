@@ -6,6 +6,8 @@ that context replaces exactly those siblings.
 
 from __future__ import annotations
 
+from operator import attrgetter
+
 from msgspec import structs
 from xxhash import xxh3_64_hexdigest
 
@@ -49,6 +51,7 @@ from ringwise.server.http.values import key_json, ttl_s, version_json, write_of
 TTL_HEADER = "X-Ringwise-TTL"
 VERSION_HEADER = "X-Ringwise-Version"
 OCTETS = "application/octet-stream"
+_CONTENT = attrgetter("value", "content_type", "flags", "expiry_ms")  # of a version, and of a write
 # Most clients refuse longer header lines; a longer context (some 180 dots) is only in the JSON answer.
 CONTEXT_HEADER_BYTES_MAX = 4096
 # A listing reads at most so many pages of so many keys in search of live ones with the prefix, then it answers with its cursor:
@@ -87,25 +90,15 @@ async def _with_conditions(operations: Operations, request: Request, key: bytes,
 def written(operations: Operations, record: bytes, key: bytes, write: Write) -> Written:
     """The state after a write. It has a context only if there are no siblings: the client has not seen these."""
     siblings = operations.node.bucket.visible_siblings(record, operations.node.now.wall_ms)
-    own = next((each for each in siblings if _same(each, write)), versions.newest(record))
+    own = next((each for each in siblings if _CONTENT(each) == _CONTENT(write)), versions.newest(record))
     assert own is not None, "a write leaves a version"
+    token = versions.context_of(record).token(operations.node.bucket.context_key(key)).decode("ascii")
     return {
         "version": version_name(own),
         "siblings": len(siblings),
-        "context": versions.context_of(record).token(operations.node.bucket.context_key(key)).decode("ascii")
-        if len(siblings) <= 1
-        else None,
+        "context": token if len(siblings) <= 1 else None,
         "overtaken": was_overtaken(write.context, record),
     }
-
-
-def _same(sibling: Sibling, write: Write) -> bool:
-    return (sibling.value, sibling.content_type, sibling.flags, sibling.expiry_ms) == (
-        write.value,
-        write.content_type,
-        write.flags,
-        write.expiry_ms,
-    )
 
 
 async def get(operations: Operations, request: Request) -> Answer:

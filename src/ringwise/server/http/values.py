@@ -13,12 +13,13 @@ from __future__ import annotations
 
 import re
 from base64 import b64decode, b64encode
-from typing import Any
+from typing import TypeVar
 
 import msgspec
 from msgspec import UNSET, Raw, UnsetType
 
 from ringwise.core.config import NodeConfig
+from ringwise.core.data.causal_context import Context
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.versions import Write, version_name
 from ringwise.server.arguments import FLAGS_MAX
@@ -50,25 +51,21 @@ FORM = "application/x-www-form-urlencoded"  # the default of `curl -d`
 _TEXT = re.compile(r"text/[^;]+(; *charset=\"?utf-8\"?)?", re.IGNORECASE)
 
 
-_put_decoder = msgspec.json.Decoder(Put)
-_put_batch_decoder = msgspec.json.Decoder(PutBatch)
-_get_batch_decoder = msgspec.json.Decoder(GetBatch)
+T = TypeVar("T")
 
 
 def put_batch(body: bytes) -> list[Item]:
-    batch: PutBatch = _decoded(_put_batch_decoder, body)
-    return batch.items
+    return _decoded(body, PutBatch).items
 
 
 def get_batch(body: bytes) -> list[str | KeyBase64]:
-    batch: GetBatch = _decoded(_get_batch_decoder, body)
-    return batch.keys
+    return _decoded(body, GetBatch).keys
 
 
-def _decoded(decoder: msgspec.json.Decoder[Any], body: bytes) -> Any:
+def _decoded(body: bytes, kind: type[T]) -> T:
     try:
         body.decode("utf-8")  # the decoder does not check the parts that it skips
-        return decoder.decode(body)
+        return msgspec.json.decode(body, type=kind)
     except msgspec.ValidationError as error:
         raise Refusal(400, "bad_body", f"{error}") from error
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -87,8 +84,10 @@ def write_of(request: Request, key: bytes, config: NodeConfig, wall_ms: int) -> 
     name = kind.partition(";")[0].strip().lower()
     raw = flag_of(request, "raw")
     if raw or name not in (JSON, FORM):
-        return _raw_write(request, kind, key, config, wall_ms)
-    put: Put = _decoded(_put_decoder, request.body)
+        flags, ttl = _parameters(request)
+        write = _checked(request.body, kind, flags, ttl, config, wall_ms)
+        return _with_context(write, context_of(context_header(request), key), flag_of(request, "if_current"))
+    put = _decoded(request.body, Put)
     header = context_header(request)
     if header and put.context is not UNSET and put.context != header:
         raise Refusal(409, "bad_context", f"{CONTEXT_HEADER} and the body have different contexts; send one of them")
@@ -101,24 +100,17 @@ def write_of(request: Request, key: bytes, config: NodeConfig, wall_ms: int) -> 
     return json_write(put, key, config, wall_ms, header)
 
 
-def _raw_write(request: Request, kind: str, key: bytes, config: NodeConfig, wall_ms: int) -> Write:
-    flags, ttl = _parameters(request)
-    return _with_checked_context(
-        Write(
-            value=_check_size(request.body, config),
-            content_type=content_type_of(kind),
-            flags=flags,
-            expiry_ms=expiry_ms(ttl, wall_ms),
-            context=context_of(context_header(request), key),
-            if_current=flag_of(request, "if_current"),
-        )
-    )
+def _checked(value: bytes, kind: str, flags: int, ttl: float | None, config: NodeConfig, wall_ms: int) -> Write:
+    if len(value) > (limit := config.value_bytes_max):
+        message = f"the value has {len(value)} bytes, the limit is {limit}; split it over several keys"
+        raise Refusal(413, "value_too_large", message, limit=limit)
+    return Write(value, content_type_of(kind), flags, expiry_ms(ttl, wall_ms))
 
 
-def _with_checked_context(write: Write) -> Write:
-    if write.if_current and write.context is None:
+def _with_context(write: Write, context: Context | None, if_current: bool) -> Write:
+    if if_current and context is None:
         raise Refusal(409, "bad_context", "if_current needs the context of a read of the same key")
-    return write
+    return msgspec.structs.replace(write, context=context, if_current=if_current)
 
 
 def _parameters(request: Request) -> tuple[int, float | None]:
@@ -132,16 +124,9 @@ def json_write(put: Put, key: bytes, config: NodeConfig, wall_ms: int, token: st
     value, content_type = _value(put)
     if put.context == "":
         raise Refusal(400, "bad_context", "the context is empty; leave it out, or pass the context of a read")
-    return _with_checked_context(
-        Write(
-            value=_check_size(value, config),
-            content_type=content_type_of(content_type),
-            flags=0 if put.flags is UNSET else int(put.flags),
-            expiry_ms=expiry_ms(None if put.ttl is UNSET else put.ttl, wall_ms),
-            context=context_of(token if put.context is UNSET else put.context, key),
-            if_current=put.if_current,
-        )
-    )
+    flags, ttl = 0 if put.flags is UNSET else int(put.flags), None if put.ttl is UNSET else put.ttl
+    write = _checked(value, content_type, flags, ttl, config, wall_ms)
+    return _with_context(write, context_of(token if put.context is UNSET else put.context, key), put.if_current)
 
 
 def _value(put: Put) -> tuple[bytes, str]:
@@ -163,14 +148,6 @@ def from_base64(text: str, name: str) -> bytes:
         return b64decode(text.encode("ascii"), validate=True)
     except ValueError as error:
         raise Refusal(400, "bad_base64", f"{name} is not base64 (standard alphabet, padded)") from error
-
-
-def _check_size(value: bytes, config: NodeConfig) -> bytes:
-    limit = config.value_bytes_max
-    if len(value) > limit:
-        message = f"the value has {len(value)} bytes, the limit is {limit}; split it over several keys"
-        raise Refusal(413, "value_too_large", message, limit=limit)
-    return value
 
 
 def batch_key(key: str | UnsetType, key_base64: str | UnsetType, config: NodeConfig) -> bytes:
