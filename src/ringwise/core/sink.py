@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Protocol
 
 from ringwise.core.errors import Failure
@@ -119,6 +121,23 @@ class FanOut(Sink):
     def failed(self, _index: int, error: Failure) -> None:
         for sink, index in self._sinks:
             sink.failed(index, error)
+
+
+@dataclass(eq=False, slots=True)
+class Then(Sink):
+    """Calls `done` with the record that an operation has found or left, or else `fail`."""
+
+    done: Callable[[bytes], object]
+    fail: Callable[[Failure], object] = lambda _error: None
+
+    def found(self, index: int, record: bytes) -> None:
+        self.done(record)
+
+    def updated(self, index: int, before: bytes, after: bytes) -> None:
+        self.done(after)
+
+    def failed(self, index: int, error: Failure) -> None:
+        self.fail(error)
 
 
 class NullSink(Sink):

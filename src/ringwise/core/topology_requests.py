@@ -22,7 +22,6 @@ from ringwise.core.cluster.copies import label_of
 from ringwise.core.cluster.document import Document, Member
 from ringwise.core.cluster.document_changes import ChangeRefused, flush
 from ringwise.core.cluster.paxos import Change, Paxos, ProposalFailed
-from ringwise.core.cluster.paxos_messages import EpochReport
 from ringwise.core.cluster.slot_moves import abort, declare_lost, remove, remove_datacenters, set_pace, set_weight
 from ringwise.core.consistency import EACH, MAJORITY
 from ringwise.core.errors import (
@@ -34,13 +33,12 @@ from ringwise.core.errors import (
     Refused,
     UnknownOutcome,
 )
-from ringwise.core.peers.messages import encode
+from ringwise.core.peers.topology_sync import ask_for_epochs
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 FLUSHES_MAX = 32  # half of the changes that may wait for Paxos; each is a round trip and a write to the disk
-BUCKET_WAIT_MS = (
-    500.0  # for all members to have a changed bucket; a member that is away does not delay the answer for long
-)
+# For all members to have a changed bucket; a member that is away does not delay the answer for long.
+BUCKET_WAIT_MS = 500.0
 
 
 class LostMember(NamedTuple):
@@ -92,11 +90,8 @@ class TopologyRequests(NodeProtocol):
             done(failure)
 
         def answer_late(epoch: int) -> None:
-            answer(
-                UnknownOutcome(
-                    *self._lacking(slots, epoch), "the flush was decided, but some owners have not heard of it yet"
-                )
-            )
+            detail = "the flush was decided, but some owners have not heard of it yet"
+            answer(UnknownOutcome(*self._lacking(slots, epoch), detail))
 
         def decided(document: Document) -> None:
             late = partial(answer_late, document.epoch)
@@ -117,12 +112,10 @@ class TopologyRequests(NodeProtocol):
 
     def replace(self, name: str, done: Callable[[LostMember | Failure], None]) -> None:
         """Declares the data of a member lost, so that an empty node can take its place. A second request does no harm."""
-        members = {member.name: member for member in self._topology.members.values()}
-        member = members.get(name)
-        if not members:
+        if not self._topology.members:
             done(NotReady())
-        elif member is None:
-            done(Refused(f"there is no member {name}; the members are {', '.join(sorted(members))}"))
+        elif isinstance(member := self._member(name), Failure):
+            done(member)
         elif member.id == self._peers.me:
             done(Refused(f"{name} is the node that was asked, and it is up; ask another one"))
         elif self._peers.is_up(member.id):
@@ -144,14 +137,16 @@ class TopologyRequests(NodeProtocol):
 
     def remove(self, name: str, done: Callable[[Document | Failure], None]) -> None:
         """Removes a member that is down for good."""
-        member = next((each for each in self._topology.members.values() if each.name == name), None)
-        if member is not None and self._peers.is_up(member.id):
+        if isinstance(member := self._member(name), Failure):
+            done(member)
+        elif self._peers.is_up(member.id):
             done(Refused(f"{name} is up: it hands its data over if it leaves, so use 'leave'"))
-        elif member is None:
-            names = ", ".join(sorted(each.name for each in self._topology.members.values()))
-            done(Refused(f"there is no member {name}; the members are {names}"))
         else:
             self._propose(lambda newest: remove(newest, name, member.id), done, done)
+
+    def _member(self, name: str) -> Member | Failure:
+        members = {member.name: member for member in self._topology.members.values()}
+        return members.get(name) or Refused(f"there is no member {name}; the members are {', '.join(sorted(members))}")
 
     def remove_datacenters(
         self,
@@ -175,11 +170,8 @@ class TopologyRequests(NodeProtocol):
         elif sum(map(self._peers.is_up, document.voters)) >= document.majority():
             self._propose(change, done, done)
         elif 2 * sum(map(self._peers.is_up, self._topology.members)) <= len(members) - len(removed):
-            done(
-                Refused(
-                    "this node reaches no majority of the members that would be left: start them, or ask another one"
-                )
-            )
+            text = "this node reaches no majority of the members that would be left: start them, or ask another one"
+            done(Refused(text))
         elif not force:
             done(Refused("too few voters are up to agree; if the data centre is stopped for good, use --force"))
         else:
@@ -240,11 +232,8 @@ class TopologyRequests(NodeProtocol):
         """Asks the members whose document is not known to be new enough."""
         if self._pending:
             newest = max(request.epoch for request in self._pending)
-            question = encode(EpochReport(self._topology.saved_epoch, True))
-            for node in self._topology.members:
-                link = self._peers.links.get(node)
-                if link is not None and link.ready() and not self._paxos.has_document(node, newest):
-                    self._peers.post(link, question)
+            behind = [node for node in self._topology.members if not self._paxos.has_document(node, newest)]
+            ask_for_epochs(self._peers, self._topology, behind)
 
     def _known_to_all(self, epoch: int) -> bool:
         """All members that are up have a document of this epoch."""

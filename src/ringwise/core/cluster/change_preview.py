@@ -37,10 +37,9 @@ class Preview(NamedTuple):
 def requested_change(document: Document) -> RequestedChange:
     """What the members are changing to. Nothing, if no change is under way or it was aborted."""
     change = RequestedChange([], [], [], {})
-    former = {each.id for each in document.former}
     before = dict(document.settled)
     for member in document.members if before else ():
-        if member.id in former:
+        if member.id in document.former_ids:
             change.removed.append(member.name)
         elif not member.weight:
             change.leaving.append(member.name)

@@ -227,9 +227,7 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
             raise TopologyDamaged("the topology's table does not name an epoch for each slot")
         if any(len(route.lists) < 2 or max(route.lists) >= len(table.lists) for route in table.routes):
             raise TopologyDamaged("the topology's table does not name the lists of each route")
-        if not {*document.lost, *document.bootstrapping, *document.voters} <= {
-            member.id for member in document.members
-        }:
+        if {*document.lost, *document.bootstrapping, *document.voters}.difference(each.id for each in document.members):
             raise TopologyDamaged("the topology calls a node lost, bootstrapping or a voter that is no member")
         return document
 
@@ -247,10 +245,14 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
     def datacenters(self) -> set[str]:
         return {member.dc for member in self.members}
 
+    @cached_property
+    def former_ids(self) -> set[NodeId]:
+        return {each.id for each in self.former}
+
     @property
     def waits_for_survivors(self) -> list[Member]:
         """Those of `survivors` that are still members."""
-        waiting = set(self.survivors).difference(each.id for each in self.former)
+        waiting = set(self.survivors) - self.former_ids
         return [member for member in self.members if member.id in waiting]
 
     def copies(self, n: Copies) -> int:

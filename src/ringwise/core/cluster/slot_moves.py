@@ -34,6 +34,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Container, Hashable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from msgspec import structs
@@ -94,7 +95,7 @@ def remove(document: Document, name: str, node: NodeId) -> Document | None:
 
     `node` is the id that the member had when the operator asked.
     """
-    if any(former.id == node for former in document.former):
+    if node in document.former_ids:
         return None
     member = _member(document, name)
     if member.id != node:
@@ -117,8 +118,7 @@ def remove_datacenters(document: Document, names: Collection[str], drop: Collect
 
     `drop` must name exactly the buckets that have keys without a copy elsewhere. Otherwise it raises ChangeRefused.
     """
-    former = {each.id for each in document.former}
-    removed = [member for member in document.members if member.dc in names and member.id not in former]
+    removed = [member for member in document.members if member.dc in names and member.id not in document.former_ids]
     if not removed:
         return None
     if not document.formed:
@@ -187,12 +187,11 @@ def end_sharing(document: Document, node: NodeId) -> Document:
 
 def _buckets_without_copy(document: Document) -> list[BucketRules]:
     """Bucket 0 and those with slots of their own, if all owners of one of their slots are removed, or have lost their data."""
-    former = {each.id for each in document.former}
-    empty = former.union(document.lost, document.bootstrapping)
+    empty = document.former_ids.union(document.lost, document.bootstrapping)
     orphans = {
         number
         for number, route in enumerate(document.routes)
-        if empty.issuperset(route.lists[0]) and former.intersection(route.lists[0])
+        if empty.issuperset(route.lists[0]) and document.former_ids.intersection(route.lists[0])
     }
     return [
         rules
@@ -234,9 +233,7 @@ def abort(document: Document) -> Document:
     """Takes back the change of members, or of N, that is under way. Slots that have moved already move back."""
     if not document.settled:
         raise ChangeRefused("no change of the members is under way")
-    weights = dict(document.settled)
-    for former in document.former:
-        weights.pop(former.id, None)
+    weights = {node: weight for node, weight in document.settled if node not in document.former_ids}
     members = [structs.replace(member, weight=weights.get(member.id, 0.0)) for member in document.members]
     copies = dict(document.settled_copies)
     buckets = [
@@ -279,27 +276,21 @@ def start_copying(document: Document, node: NodeId) -> Document | None:
 
 def end_copying(document: Document, node: NodeId) -> Document | None:
     """The node has all data of its new slots, and answers reads. The earlier owners still get the writes."""
-    former = {each.id for each in document.former}
 
     def copied(route: Route) -> Route:
         lists, phase = route
         if phase != COPYING or not _arrives(node, lists):
             return route
-        if set(lists[0]) - former - set(lists[1]):
+        if set(lists[0]) - document.former_ids - set(lists[1]):
             return Route(lists, SWITCHED)
         return Route(lists[1:])  # nobody leaves, or nobody that could answer a read
 
-    return _next_step(document, node, copied)
+    return _next_step(document, copied, node)
 
 
 def end_moves(document: Document, node: NodeId) -> Document | None:
     """The earlier owners of the slots that the node has taken over are out. The node starts with the next slots."""
-
-    def ended(route: Route) -> Route:
-        lists, phase = route
-        return Route(lists[1:]) if phase == SWITCHED and _arrives(node, lists) else route
-
-    return _next_step(document, node, ended)
+    return _next_step(document, partial(_ended, partial(_arrives, node)), node)
 
 
 def gives_up(document: Document, node: NodeId) -> bool:
@@ -313,26 +304,23 @@ def give_up(document: Document, node: NodeId) -> Document | None:
     def given_up(route: Route) -> Route:
         return Route(route.lists, SWITCHED) if _leaves_alone(node, route.lists) else route
 
-    draft = _Draft(document)
-    return draft.document() if draft.change(given_up) else None
+    return _next_step(document, given_up)
 
 
 def end_giving_up(document: Document, node: NodeId) -> Document | None:
     """The other owners of the slots that the node has given up have all that it has."""
-
-    def ended(route: Route) -> Route:
-        lists, phase = route
-        return Route(lists[1:]) if phase == SWITCHED and _leaves_alone(node, lists) else route
-
-    draft = _Draft(document)
-    return draft.document() if draft.change(ended) else None
+    return _next_step(document, partial(_ended, partial(_leaves_alone, node)))
 
 
-def _next_step(document: Document, node: NodeId, change: Callable[[Route], Route]) -> Document | None:
+def _ended(is_meant: Callable[[Sequence[PreferenceList]], bool], route: Route) -> Route:
+    return Route(route.lists[1:]) if route.phase == SWITCHED and is_meant(route.lists) else route
+
+
+def _next_step(document: Document, change: Callable[[Route], Route], starts: NodeId = b"") -> Document | None:
     draft = _Draft(document)
     if not draft.change(change):
         return None
-    draft.start(node)
+    draft.start(starts)
     return draft.document()
 
 
@@ -423,11 +411,9 @@ class _Draft:
                 owners[first : first + OWN_SLOTS] = planned[first : first + OWN_SLOTS]
         pairs = list(zip(owners, planned, strict=True))
         number = {pair: index for index, pair in enumerate(dict.fromkeys(pairs))}
-        former = {each.id for each in document.former}
-        self._touch([False] * len(self._routes))
         self._numbers = [number[pair] for pair in pairs]
         self._routes = [Route((present,)) for present, _ in number]
-        following = iter([_route(present, last, members, former) for present, last in number])
+        following = iter([_route(present, last, members, document.former_ids) for present, last in number])
         self.change(lambda _: next(following))
 
     def start(self, node: NodeId) -> bool:
@@ -482,14 +468,8 @@ class _Draft:
             changes["lost"] = [node for node in before.lost if node not in gone]
             if all(member.weight for member in members):
                 changes["settled"], changes["settled_copies"] = [], []
-        table = self.table(members)
-        changes |= {
-            "members": members,
-            "former": former[-max(FORMER_MAX, len(members)) :],
-            "voters": voters,
-            "table": table,
-        }
-        return before.successor(**changes)
+        former = former[-max(FORMER_MAX, len(members)) :]
+        return before.successor(members=members, former=former, voters=voters, table=self.table(members), **changes)
 
 
 def _route(
@@ -529,9 +509,8 @@ def _leaves_alone(node: NodeId, lists: Sequence[PreferenceList]) -> bool:
 
 
 def _member(document: Document, name: str) -> Member:
-    former = {each.id for each in document.former}
     for member in document.members:
-        if member.name == name and member.id not in former:
+        if member.name == name and member.id not in document.former_ids:
             return member
     raise ChangeRefused(f"there is no member {name}")
 

@@ -178,8 +178,7 @@ class Topology:
         All members can read the present document. No more is known of a member that was down since this node started.
         """
         known = max(self.format, FORMAT_BEFORE)
-        former = {each.id for each in document.former}
-        members = [member for member in document.members if member.id not in former]
+        members = [member for member in document.members if member.id not in document.former_ids]
         return [member.name for member in members if self.formats.get(member.id, known) < needed]
 
     def install(self, document: Document) -> bool:

@@ -9,7 +9,6 @@ begins again: to merge a state twice changes nothing.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from functools import partial
 
 from ringwise.core.cluster.bucket_catalog import Bucket
@@ -19,11 +18,10 @@ from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.data import record as records
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, HINTS, key_of
 from ringwise.core.data.versions import has_seen_all
-from ringwise.core.errors import Failure
 from ringwise.core.operations.table import MERGE_LATE, Step
 from ringwise.core.replica.late_writes import written_row
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
-from ringwise.core.sink import Sink
+from ringwise.core.sink import Then
 
 UNDER_WAY_MAX = 64  # keys: a millisecond or two of the event loop
 
@@ -69,47 +67,28 @@ class LateHandover(NodeProtocol):
             self._late.delete(key)
         else:
             self._bytes += records.size_of(state)
-            self._registers.read(key_of(rkey), _Handover(self, key, state), 0, bucket, ordered=False)
+            sink = Then(partial(self._merge, key, state), lambda _: self._end(key, state, is_done=False))
+            self._registers.read(key_of(rkey), sink, 0, bucket, ordered=False)
 
     def _bucket_of(self, rkey: bytes) -> Bucket | None:
         """None if it was flushed (T5)."""
         is_live = rkey[:BUCKET_BYTES] in self._live
         return self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big")) if is_live else None
 
-    def merge(self, handover: _Handover) -> None:
-        """The register has not seen the state."""
-        rkey = written_row(handover.key)
-        bucket = self._bucket_of(rkey)
-        if bucket is None or self._topology.format < FORMAT_LATE_WRITES:
-            self.end(handover, is_done=False)
-            return
-        arguments = bucket.prefix, records.encoded(handover.state)
-        self._registers.update(key_of(rkey), Step(MERGE_LATE, arguments), handover, 0, bucket, ordered=False)
+    def _merge(self, key: bytes, state: bytes, agreed: bytes) -> None:
+        rkey, end = written_row(key), partial(self._end, key, state)
+        if has_seen_all(agreed, state):
+            end(is_done=True)
+        elif (bucket := self._bucket_of(rkey)) is None or self._topology.format < FORMAT_LATE_WRITES:
+            end(is_done=False)
+        else:
+            step = Step(MERGE_LATE, (bucket.prefix, records.encoded(state)))
+            sink = Then(lambda _: end(is_done=True), lambda _: end(is_done=False))
+            self._registers.update(key_of(rkey), step, sink, 0, bucket, ordered=False)
 
-    def end(self, handover: _Handover, *, is_done: bool) -> None:
-        self._bytes -= records.size_of(handover.state)
+    def _end(self, key: bytes, state: bytes, *, is_done: bool) -> None:
+        self._bytes -= records.size_of(state)
         if is_done and not (self._store.failed or self._shared.keeps_records):
-            self._late.delete(handover.key)
+            self._late.delete(key)
         else:
-            self._failed.append(handover.key)
-
-
-@dataclass(eq=False, slots=True)
-class _Handover(Sink):
-    """The sink of both steps."""
-
-    _protocol: LateHandover
-    key: bytes
-    state: bytes
-
-    def found(self, index: int, record: bytes) -> None:
-        if has_seen_all(record, self.state):
-            self._protocol.end(self, is_done=True)
-        else:
-            self._protocol.merge(self)
-
-    def updated(self, index: int, before: bytes, after: bytes) -> None:
-        self._protocol.end(self, is_done=True)
-
-    def failed(self, index: int, error: Failure) -> None:
-        self._protocol.end(self, is_done=False)
+            self._failed.append(key)

@@ -24,9 +24,8 @@ from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import Sink
 
-Reader = tuple[
-    Sink, int, Callable[[], None]
-]  # the sink gets the state with `updated`; the call lets the proposer read instead
+# The sink gets the state with `updated`; the call lets the proposer read instead.
+Reader = tuple[Sink, int, Callable[[], None]]
 
 
 @dataclass(eq=False, slots=True)
@@ -52,7 +51,8 @@ class _Batch(Request):
             self.reads.receive(self, link, message)
 
     def lost(self, peer: NodeId) -> None:
-        self.reads.lost(self, peer)
+        self.waits_for.discard(peer)
+        self.reads.end_if_decided(self)
 
     forgotten = lost
 
@@ -104,7 +104,7 @@ class AgreedReads(NodeProtocol):
             for owner in sorted(batch.waits_for):
                 if not self._peers.ask(owner, batch, frame):
                     batch.waits_for.discard(owner)
-            self._end_if_decided(batch)
+            self.end_if_decided(batch)
 
     def receive(self, batch: _Batch, link: Link, message: WriteReply) -> None:
         """An owner has the same records, but for those that it refuses."""
@@ -115,13 +115,9 @@ class AgreedReads(NodeProtocol):
                 self._end(batch, position, agreed=False)
         batch.waits_for.discard(link.peer)
         batch.same.add(link.peer)
-        self._end_if_decided(batch)
+        self.end_if_decided(batch)
 
-    def lost(self, batch: _Batch, owner: NodeId) -> None:
-        batch.waits_for.discard(owner)
-        self._end_if_decided(batch)
-
-    def _end_if_decided(self, batch: _Batch) -> None:
+    def end_if_decided(self, batch: _Batch) -> None:
         outcome = batch.replicas.outcome(batch.same, batch.waits_for, batch.need)
         if batch.id in self._sent and outcome is not PENDING:
             self._end_all(batch, agreed=outcome is WON)

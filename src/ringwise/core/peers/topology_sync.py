@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Iterable
 
 from ringwise.core.cluster.paxos_messages import EpochReport, Learn
 from ringwise.core.cluster.topology import Topology
@@ -18,3 +18,9 @@ def sync_topology(peers: Peers, topology: Topology, link: Link, reasons: Contain
     if STALE in reasons:
         # The peer answers an older epoch with its document.
         peers.post(link, encode(EpochReport(topology.saved_epoch, False)))
+
+
+def ask_for_epochs(peers: Peers, topology: Topology, nodes: Iterable[bytes]) -> None:
+    for node in nodes:
+        if (link := peers.links.get(node)) is not None and link.ready():
+            peers.post(link, encode(EpochReport(topology.saved_epoch, True)))

@@ -13,6 +13,7 @@ Removed owners cannot do this for their slots. So each surviving owner does it i
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from itertools import compress
 
 from ringwise.core.cluster.quorum import Replicas
@@ -23,7 +24,7 @@ from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.rebalancing.copy_search import CopySearch
 from ringwise.core.replica.shared_state import SharedState
-from ringwise.core.sink import NullSink, Sink
+from ringwise.core.sink import Sink, Then
 
 
 class GivenUpSlots(CopySearch):
@@ -103,12 +104,14 @@ class GivenUpSlots(CopySearch):
         if own is None:  # the search asks again
             self._loader.load(slot, rkey, lambda: None, lambda _: None)
         elif is_register(own) or is_register(theirs):  # repair brings no state below a promise, or with a fast ballot
-            self._settle(rkey, _Settled(self._has_settled, self._epoch, rkey))
+            self._settle(
+                rkey, Then(partial(self._has_settled, self._epoch, rkey))
+            )  # if it fails, the search asks again
         else:
             self._hints.offer(rkey)
             self._brought.add(rkey)
 
-    def _has_settled(self, epoch: int, rkey: bytes) -> None:
+    def _has_settled(self, epoch: int, rkey: bytes, _state: bytes) -> None:
         if epoch == self._epoch:
             self._brought.add(rkey)
 
@@ -119,15 +122,3 @@ class GivenUpSlots(CopySearch):
             "run 'ringwise abort', then check the disk; if it is bad, run 'ringwise replace' for this node",
         )
         return False
-
-
-class _Settled(NullSink):
-    """Hears that a majority has accepted the state of a linearizable key. After a failure, the search asks again."""
-
-    __slots__ = ("_epoch", "_rkey", "_then")
-
-    def __init__(self, then: Callable[[int, bytes], None], epoch: int, rkey: bytes) -> None:
-        self._then, self._epoch, self._rkey = then, epoch, rkey
-
-    def updated(self, index: int, before: bytes, after: bytes) -> None:
-        self._then(self._epoch, self._rkey)

@@ -18,7 +18,6 @@ from functools import partial
 from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import bootstrapped, plan_owners
 from ringwise.core.cluster.paxos import Paxos, ProposalFailed
-from ringwise.core.cluster.paxos_messages import EpochReport
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.cluster.slot_moves import (
@@ -37,16 +36,15 @@ from ringwise.core.cluster.slot_moves import (
 )
 from ringwise.core.consistency import QUORUM
 from ringwise.core.data import register
-from ringwise.core.peers.messages import encode
+from ringwise.core.peers.topology_sync import ask_for_epochs
 from ringwise.core.rebalancing.given_up_slots import GivenUpSlots
 from ringwise.core.repair.bootstrap import Bootstrap
 from ringwise.core.replica.late_writes import written_row
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 PAUSE_MS = 100.0  # between two looks at the topology
-BACK_MS = (
-    60_000.0  # a member that was declared lost may have been started by mistake; after this time, it is taken to stay
-)
+# A member that was declared lost may have been started by mistake; after this time, it is taken to stay.
+BACK_MS = 60_000.0
 
 
 class Rebalancing(NodeProtocol):
@@ -75,12 +73,9 @@ class Rebalancing(NodeProtocol):
 
     def tick(self) -> None:
         document = self._topology.document
-        if (
-            document is None
-            or self._peers.me not in self._topology.members
-            or self._busy
-            or self._now.now_ms < self._next_ms
-        ):
+        if document is None or self._peers.me not in self._topology.members:
+            return
+        if self._busy or self._now.now_ms < self._next_ms:
             return
         self._next_ms = self._now.now_ms + PAUSE_MS
         self._report_survivors(document)
@@ -92,28 +87,28 @@ class Rebalancing(NodeProtocol):
         me = self._peers.me
         if self._bootstrap.is_done and not any(map(self._is_disputed, self._shared.late_writes.keys)):
             change = bootstrapped if me in self._topology.bootstrapping else end_copying
-            self._propose(document, lambda: change(document, me))
+            self._propose(document, change)
         elif self._stays(document):
-            self._propose(document, lambda: keep_place(document, me))
+            self._propose(document, keep_place)
         elif not document.settled:
             return
         elif is_to_plan(document) and document.waits_for_survivors:
             if me in document.survivors and (self._given_up.is_done or not self._given_up.present):
-                self._propose(document, lambda: end_sharing(document, me))
+                self._propose(document, end_sharing)
         elif is_to_plan(document):
             if next(filter(self._peers.is_up, self._topology.members), None) == me and self._can_plan(document):
-                self._propose(document, partial(_plan, document))
+                self._propose(document, _plan)
         elif taken_over := [each for each in self._topology.sets if each.partner == me and each.filling is None]:
             if all(map(self._is_known, taken_over)):
-                self._propose(document, lambda: end_moves(document, me))
+                self._propose(document, end_moves)
         elif can_start(document, me):
-            self._propose(document, lambda: start_copying(document, me))
+            self._propose(document, start_copying)
         elif given_up := self._given_up.present:
             if self._given_up.is_done and all(self._is_known(each, by_majority=True) for each in given_up):
-                self._propose(document, lambda: end_giving_up(document, me))
+                self._propose(document, end_giving_up)
         elif gives_up(document, me):
             if all(self._is_known(each, by_majority=True) for each in self._topology.sets if me in each.owners):
-                self._propose(document, lambda: give_up(document, me))
+                self._propose(document, give_up)
         elif (
             not (self._topology.members[me].weight or document.table.routes)
             and self._leaves_since != self._topology.changed_max
@@ -137,9 +132,7 @@ class Rebalancing(NodeProtocol):
 
     def _stays(self, document: Document) -> bool:
         """Whether this node is declared lost, and has been among the others for a while."""
-        if self._peers.me not in document.lost or 2 * sum(map(self._peers.is_up, document.voters)) <= len(
-            document.voters
-        ):
+        if self._peers.me not in document.lost or sum(map(self._peers.is_up, document.voters)) < document.majority():
             self._back_ms = None
         elif self._back_ms is None:
             self._back_ms = self._now.now_ms
@@ -162,9 +155,9 @@ class Rebalancing(NodeProtocol):
         self._leaves_since = 0  # if the proposal fails, the next tick begins again
         document = self._topology.document
         if since == self._topology.changed_max and document is not None and not self._busy:
-            self._propose(document, lambda: depart(document, self._peers.me))
+            self._propose(document, depart)
 
-    def _propose(self, document: Document, make: Callable[[], Document | None]) -> None:
+    def _propose(self, document: Document, make: Callable[[Document, bytes], Document | None]) -> None:
         """Proposes the document that follows this one. To make it takes up to a second, so a worker does that."""
         self._busy = True
 
@@ -177,7 +170,7 @@ class Rebalancing(NodeProtocol):
 
             self._paxos.propose(change, self._decided, self._now.now_ms)
 
-        self._store.compute(make, made)
+        self._store.compute(partial(make, document, self._peers.me), made)
 
     def _decided(self, _result: Document | ProposalFailed) -> None:
         self._busy = False
@@ -204,14 +197,10 @@ class Rebalancing(NodeProtocol):
         # After the removal of a data centre, too few may be left. Then all of these have to know it.
         if len(earlier) - len(behind) >= needed or self._topology.members.keys().isdisjoint(behind):
             return True
-        question = encode(EpochReport(self._topology.saved_epoch, True))
-        for owner in behind:
-            link = self._peers.links.get(owner)
-            if link is not None and link.ready():
-                self._peers.post(link, question)
+        ask_for_epochs(self._peers, self._topology, behind)
         return False
 
 
-def _plan(document: Document) -> Document | None:
+def _plan(document: Document, _me: bytes) -> Document | None:
     members = [member for member in document.members if member.weight]
     return plan_moves(document, plan_owners(document, members, document.owners()))

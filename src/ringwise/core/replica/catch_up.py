@@ -102,38 +102,24 @@ class CatchUp(NodeProtocol):
             again = partial(self.bring, peer, slot, rkey, then, peer_waits=peer_waits)
             self._loader.load(slot, rkey, again, lambda _error: then(None))
         else:
-            self._ask(peer, slot, rkey, local, then, stored=True, peer_waits=peer_waits)
+            self._ask(MissingChanges(self, peer, slot, rkey, local, stored=True), then, peer_waits)
 
     def fetch(self, peer: NodeId, slot: int, rkey: bytes, local: bytes, then: Callback) -> None:
         """As `bring`, but for a reader: `local` is merged with the peer's changes, and is not stored."""
-        self._ask(peer, slot, rkey, local, then, stored=False)
+        self._ask(MissingChanges(self, peer, slot, rkey, local, stored=False), then)
 
-    def _ask(
-        self,
-        peer: NodeId,
-        slot: int,
-        rkey: bytes,
-        local: bytes,
-        then: Callback,
-        *,
-        stored: bool,
-        peer_waits: bool = False,
-    ) -> None:
-        key = peer, rkey, stored
-        pending = self._questions.get(key)
-        if pending is not None and pending.in_pages and peer_waits:
+    def _ask(self, new: MissingChanges, then: Callback, peer_waits: bool = False) -> None:
+        """Joins the same question if it is under way."""
+        question = self._questions.setdefault((new.peer, new.rkey, new.stored), new)
+        if question.in_pages and peer_waits:
             then(None)
             return
-        question = pending or MissingChanges(self, peer, slot, rkey, local, stored)
         (question.impatient if peer_waits else question.callbacks).append(then)
-        if pending is not None:
-            return
-        self._questions[key] = question
-        if isinstance(local, rows.IndexedCollection):
-            epoch, digest = self._topology.epoch, collection_sync.question(local)
-            self._send(question, lambda id_: messages.Read(id_, epoch, False, [slot], [rkey], [digest]))
-        else:
-            self._ask_for_page(question)
+        if question is new and isinstance(new.local, rows.IndexedCollection):
+            epoch, digest = self._topology.epoch, collection_sync.question(new.local)
+            self._send(new, lambda id_: messages.Read(id_, epoch, False, [new.slot], [new.rkey], [digest]))
+        elif question is new:
+            self._ask_for_page(new)
 
     def _send(self, question: MissingChanges, message: Callable[[int], messages.Message]) -> None:
         question.id, question.started_ms = self._peers.next_id(), self._now.now_ms
