@@ -5,7 +5,7 @@
 valgrind's callgrind counts the instructions of a whole process. Calls of `getppid`, which nothing else makes, separate the
 operations: callgrind writes a count at each. Hash seed, clocks and random numbers are fixed, so two runs differ by less than 1%.
 
-The cluster has three nodes, unless the row says 12. There, n1 owns the keys, but none of those that it forwards.
+The cluster has three nodes, unless the row says 12. There, n1 owns the keys, except in the last two rows.
 
 `bench/cost.toml` has the figures to compare with, and the Python that they hold for. A commit that makes an operation more than
 3% dearer writes them anew (`--write`) and says what was bought with it.
@@ -274,6 +274,7 @@ def cases(only: Collection[str] = ()) -> dict[str, Case]:
         "GET, 12 nodes": Case("key", get, nodes=LARGE),
         "INCR, 12 nodes": Case("counter", command("INCR"), nodes=LARGE),
         "SET, forwarded": Case("key", put, nodes=LARGE, owned=False),
+        "GET, no copy": Case("key", get, nodes=LARGE, owned=False),
     }
     return {name: case for name, case in every.items() if not only or name in only}
 

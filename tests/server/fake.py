@@ -194,8 +194,8 @@ class FakeNode:
         self._dots = DotSource(self.id, b"fake")
         self._clock = HybridClock(self.config.max_clock_offset_ms, self.now.wall_ms << 16)
 
-    def put(self, key: bytes, value: bytes, level: Level, sink: Sink, index: int) -> None:
-        self.write(key, Write(value=value), level, sink, index)
+    def put(self, key: bytes, value: bytes, level: Level, sink: Sink, index: int, expiry_ms: int = 0) -> None:
+        self.write(key, Write(value=value, expiry_ms=expiry_ms), level, sink, index)
 
     def write(self, key: bytes, write: Write, level: Level, sink: Sink, index: int) -> None:
         if write.if_current:

@@ -12,7 +12,7 @@ import random
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Protocol
+from typing import Any, Protocol, get_args
 
 from msgspec import structs
 
@@ -36,7 +36,7 @@ from ringwise.core.coordinator.read_batch import About
 from ringwise.core.coordinator.recent_reads import RecentReads
 from ringwise.core.coordinator.scan import Done, ScanCoordinator
 from ringwise.core.coordinator.updates import Updates
-from ringwise.core.coordinator.write import WriteCoordinator
+from ringwise.core.coordinator.write import Put, WriteCoordinator
 from ringwise.core.coordinator.write_relay import Relay
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.record import alarms
@@ -127,7 +127,7 @@ class Node:
         self._saving = False
         self._epoch = topology.epoch  # of the document that the protocols know
         self._changed = topology.changed_max
-        self.dirty: list[Flushable] = []  # sessions with replies
+        self.dirty: list[Flushable] = []  # sessions with replies; changed in place
         self.linked_since: dict[NodeId, int] = {}  # by the wall clock
         self._timers: list[
             tuple[float, int, Callable[[], None]]
@@ -200,7 +200,7 @@ class Node:
             self.reserving,
         )
 
-        self.put: Callable[[bytes, bytes, Level, Sink, int], None]
+        self.put: Put
         self.get: Get
         self._serve_home()
         self.scan = self.scans.scan
@@ -237,6 +237,7 @@ class Node:
             messages.Time: self._skew.receive,
             messages.Gossip: self._receive_gossip,
             Hello: self._receive_hello,
+            **dict.fromkeys(get_args(PaxosMessage), self._receive_vote),
             **dict.fromkeys(messages.Answer.__subclasses__(), peers.receive),
         }
 
@@ -310,7 +311,8 @@ class Node:
 
     def end_turn(self) -> None:
         """Logs the turn's writes, sends its frames, and writes the replies to clients, in this order."""
-        self._send_votes()
+        if self.topology.epoch != self._epoch or self.paxos.dirty or self.paxos.outbox:
+            self._send_votes()
         self._requests.check()
         self._turn_end.run()
         if self.eviction.has_buckets:
@@ -319,9 +321,12 @@ class Node:
         self._tombstones.end_turn()
         self.store.end_turn()
         self.peers.flush()
-        dirty, self.dirty = self.dirty, []
-        for session in dirty:
-            session.flush()
+        if self.dirty:
+            dirty = self.dirty.copy()
+            self.dirty.clear()
+            self._shared.requests += len(dirty)
+            for session in dirty:
+                session.flush()
 
     def after(self, delay_ms: float, call: Callable[[], None]) -> None:
         """Calls `call` in the first tick after the delay."""
@@ -434,7 +439,7 @@ class Node:
 
     def receive(self, link: Link, message: Message) -> None:
         """Any message, from either kind of link. HOT"""
-        self._receivers.get(type(message), self._receive_vote)(link, message)
+        self._receivers[type(message)](link, message)
 
     def _receive_gossip(self, link: Link, message: messages.Gossip) -> None:
         self.peers.incoming[link.peer] = link
@@ -540,21 +545,22 @@ class BucketView:
     """
 
     def __init__(self, node: Node, bucket: Bucket) -> None:
-        self._node, self.id, self.topology = node, node.id, node.topology
+        self._node, self.id, self.topology, self.now, self.dirty = node, node.id, node.topology, node.now, node.dirty
+        self._put, self._get = node.writes.put, node.reads.get
         self.bucket = bucket
         self.recent = RecentReads(node.reads, node.store, node.topology, node.id, node.now, bucket)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._node, name)
 
-    def put(self, key: bytes, value: bytes, level: Level, sink: Sink, index: int) -> None:
+    def put(self, key: bytes, value: bytes, level: Level, sink: Sink, index: int, expiry_ms: int = 0) -> None:
         """A plain SET."""
-        if self.bucket.rules.cache_ms:
+        rules = self.bucket.rules
+        if rules.cache_ms:
             self.recent.forget(key)
-        if self.bucket.rules.ttl_s:
-            self.write(key, Write(value=value), level, sink, index)
-        else:
-            self._node.writes.put(key, value, level, sink, index, self.bucket)
+        if rules.ttl_s and not expiry_ms:
+            expiry_ms = self.now.wall_ms + 1000 * rules.ttl_s
+        self._put(key, value, level, sink, index, expiry_ms, self.bucket)
 
     def get(self, key: bytes, level: Level, sink: Sink, index: int, *, about: About | None = None) -> None:
         if self.bucket.merge:
@@ -562,7 +568,7 @@ class BucketView:
         elif self.bucket.rules.cache_ms:
             self.recent.get(key, level, sink, index, about)
         else:
-            self._node.reads.get(key, level, sink, index, self.bucket, about)
+            self._get(key, level, sink, index, self.bucket, about)
 
     def write(self, key: bytes, write: Write, level: Level, sink: Sink, index: int) -> None:
         """A write with context, content type, flags or expiry. With `if_current` it is an update: the sink gets `updated`."""

@@ -10,7 +10,7 @@ In sync mode `batch`, the acknowledgements wait until this append is synced (S3)
 from __future__ import annotations
 
 from collections import deque
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from ringwise.core.coordinator.forward_receiver import ForwardReceiver
 from ringwise.core.coordinator.forwarding import Forwarding
@@ -28,6 +28,8 @@ from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.replica.replica import Replica
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
+Replies: TypeAlias = list[tuple[Link, WriteReply | ReadReply]]  # to other coordinators
+
 
 class _Acknowledgements(NamedTuple):
     """The acknowledgements that rely on the log up to `position`."""
@@ -35,7 +37,7 @@ class _Acknowledgements(NamedTuple):
     position: int
     writes: list[WriteBatch]  # of this node as a coordinator
     reads: list[ReadBatch]
-    replies: list[tuple[Link, WriteReply | ReadReply]]  # to other coordinators
+    replies: Replies
 
 
 class TurnEnd(NodeProtocol):
@@ -87,7 +89,8 @@ class TurnEnd(NodeProtocol):
             acceptor.seal()
         if self._loader.to_fetch:
             reads.fetch_lost()
-        replica.gather_late()
+        if replica.late_writes or replica.late_reads:
+            replica.gather_late()
         if self._forwarding.open:
             self._forwarding.seal()
         repair = self._read_repair
@@ -95,7 +98,8 @@ class TurnEnd(NodeProtocol):
             merged, repair.merged = repair.merged, []
             for record in merged:
                 writes.repair(*record)
-        writes.seal()
+        if writes.open or reads.open:
+            writes.seal()
         if self._reserving.open:  # behind the writes, so that the checksums of the owners include them
             self._reserving.seal()
         if self._hints.unneeded and not writes.open:
@@ -104,38 +108,46 @@ class TurnEnd(NodeProtocol):
             self._journal.commit()
         if acceptor.votes:
             acceptor.note_logged()
-        own_writes, own_reads = self._write_quorum.take_unlogged(), self._read_quorum.take_unsynced()
-        if not (own_writes or own_reads or replica.replies or self._forward_receiver.replies):
-            return bool(
-                (acceptor.unsynced and acceptor.can_tell)
-                or registers.is_open
-                or writes.open
-                or reads.open
-                or repair.merged
-                or self._forwarding.open
-                or self._loader.to_fetch
+        own_writes, own_reads = self._write_quorum.unlogged, self._read_quorum.unsynced
+        is_answered = False  # an operation may have ended, which may start anything
+        if own_writes or own_reads or replica.replies:
+            replies, replica.replies, self._write_quorum.unlogged, self._read_quorum.unsynced = (
+                replica.replies,
+                [],
+                [],
+                [],
             )
-        turn = _Acknowledgements(store.position, own_writes, own_reads, replica.replies)
-        replica.replies = []
-        if store.failed:
-            self._unsynced.append(turn)
-            self._refuse_all()
-        elif store.waits_for_sync and store.synced < store.position:
-            self._unsynced.append(turn)
-        else:
-            self._acknowledge(turn)
-        self._forward_receiver.send_replies()
-        return True
+            if store.failed or (store.waits_for_sync and store.synced < store.position):
+                self._unsynced.append(_Acknowledgements(store.position, own_writes, own_reads, replies))
+                if store.failed:
+                    self._refuse_all()
+            else:
+                self._acknowledge(own_writes, own_reads, replies)
+            is_answered = bool(own_writes or own_reads)
+        if self._forward_receiver.replies:
+            self._forward_receiver.send_replies()
+        return bool(
+            is_answered
+            or writes.open
+            or reads.open
+            or (acceptor.unsynced and acceptor.can_tell)
+            or registers.is_open
+            or repair.merged
+            or self._forwarding.open
+            or self._loader.to_fetch
+        )
 
-    def _acknowledge(self, turn: _Acknowledgements) -> None:
-        for link, reply in turn.replies:
+    def _acknowledge(self, writes: list[WriteBatch], reads: list[ReadBatch], replies: Replies) -> None:
+        for link, reply in replies:
             self._peers.post(link, encode(reply))
-        self._write_quorum.count_logged(turn.writes)
-        self._read_quorum.count_synced(turn.reads)
+        if writes:
+            self._write_quorum.count_logged(writes)
+        if reads:
+            self._read_quorum.count_synced(reads)
 
     def _release_synced(self) -> None:
         while self._unsynced and self._unsynced[0].position <= self._store.synced:
-            self._acknowledge(self._unsynced.popleft())
+            self._acknowledge(*self._unsynced.popleft()[1:])
         if self._store.failed:
             self._refuse_all()
 

@@ -4,8 +4,8 @@
                                   +OK  ...  ...  $1   <- stored / found / updated, in any order, in this turn or later
     flush()       -> write(+OK)  the replies that are ready, one write a turn; the others follow in later turns
 
-Results fill the slots in any order, and the replies are written in the order of the requests (B2). The hot path, plain `SET` and
-`GET`, creates no object for an operation: the batch is the sink, and the index names the slot (bench/session.py measures it).
+Results fill the slots in any order, and the replies are written in the order of the requests (B2). The hot path, `GET` and `SET`
+with at most an expiry, creates no object for an operation: the batch is the sink, and the index names the slot.
 
 In four cases a connection waits. What the client sends next then stays in the backlog, and its socket is not read:
 * B1: a write of a key with an unanswered read of this connection, which the write could overtake by way of a third node;
@@ -43,6 +43,22 @@ WINDOW_UNAUTHENTICATED = -1
 UNAUTHENTICATED_BYTES_MAX = 64 * 1024
 ARGUMENT_SHOWN = 256  # bytes, of the first argument of the last command: longer ones would fill the memory
 NOAUTH = error("NOAUTH Authentication required.")
+_GET, _SET = frozenset((b"GET", b"get")), frozenset((b"SET", b"set"))
+_OPTION_UNITS_MS = {b"EX": 1000, b"ex": 1000, b"PX": 1, b"px": 1}
+_COMMAND_UNITS_MS = {b"SETEX": 1000, b"setex": 1000, b"PSETEX": 1, b"psetex": 1}
+
+
+def _expiring_set(arguments: Request, wall_ms: int) -> tuple[bytes, bytes, bytes, int]:
+    """Name, key, value and expiry of `SET key value EX time` and its kin. The expiry is -1 for anything else. HOT"""
+    if len(arguments) == 5:
+        name, key, value, option, time = arguments
+        unit_ms = name in _SET and _OPTION_UNITS_MS.get(option)
+    else:
+        name, key, time, value = arguments
+        unit_ms = _COMMAND_UNITS_MS.get(name)
+    if unit_ms and time.isdigit() and len(time) < 13 and time >= b"1":  # no zero, and none in front
+        return name, key, value, wall_ms + int(time) * unit_ms
+    return name, key, value, -1
 
 
 class Session(Client):
@@ -81,8 +97,7 @@ class Session(Client):
         self._resume_reading = resume_reading
         self._batches: deque[ReplyBatch] = deque()
         self._open = 0  # slots in batches
-        self._answered = 0  # the number of the first batch in `_batches`
-        self._reading: dict[bytes, int] = {}  # by key: the number of the last batch that reads it
+        self._reading: dict[bytes, ReplyBatch] = {}  # by key: the last batch that reads it. One that was sent is empty
         self._backlog: deque[Request] = deque()
         self._client_is_slow = False  # it does not read its replies
         self._is_reading = True
@@ -151,7 +166,8 @@ class Session(Client):
         batches = self._batches
         parts: list[bytes] = []
         while batches:
-            replies = batches[0].replies
+            batch = batches[0]
+            replies = batch.replies
             if None in replies:
                 ready = replies.index(None)
                 parts.append(b"".join(replies[:ready]))  # type: ignore[arg-type]
@@ -160,11 +176,11 @@ class Session(Client):
             parts.append(b"".join(replies))  # type: ignore[arg-type]
             batches.popleft()
             self._open -= len(replies)
-            self._answered += 1
+            batch.replies = []  # for `_reading`
         if not batches:
             self._reading.clear()
         elif len(parts) > 1 and len(self._reading) > 2 * WINDOW_MAX:
-            self._reading = {key: number for key, number in self._reading.items() if number >= self._answered}
+            self._reading = {key: batch for key, batch in self._reading.items() if batch.replies}
         return b"".join(parts)
 
     def pause_writing(self) -> None:
@@ -194,58 +210,53 @@ class Session(Client):
         if self.queue is not None:
             self._run_queued(self.queue, requests, batch)
             return
-        node = self.node
-        put, get = node.put, node.get
-        level = self.level
-        reading, number = self._reading, self._answered + len(self._batches) - 1
         index = 0
         for arguments in requests:
-            name = arguments[0]
             count = len(arguments)
-            if count == 2 and (name == b"GET" or name == b"get"):
-                key = arguments[1]
-                if 0 < len(key) <= self._key_max:
-                    reading[key] = number
-                    get(key, level, batch, index)
+            if count == 2:
+                name, key = arguments
+                if name in _GET and 0 < len(key) <= self._key_max:
+                    self._reading[key] = batch
+                    self.node.get(key, self.level, batch, index)
                     index += 1
                     continue
-            elif count == 3 and (name == b"SET" or name == b"set"):
-                _, key, value = arguments
-                if 0 < len(key) <= self._key_max and len(value) <= self._value_max and not (reading and key in reading):
+            elif 2 < count < 6:
+                if count == 3:
+                    name, key, value = arguments
+                    expiry_ms = 0 if name in _SET else -1
+                else:
+                    name, key, value, expiry_ms = _expiring_set(arguments, self.now.wall_ms)
+                fits = expiry_ms >= 0 and 0 < len(key) <= self._key_max and len(value) <= self._value_max
+                if fits and key not in self._reading:
                     self.written.append(key)
-                    put(key, value, level, batch, index)
+                    self.node.put(key, value, self.level, batch, index, expiry_ms)
                     index += 1
                     continue
-            if (index or self._batches[0] is not batch) and self._table.is_barrier(arguments):
-                self._put_back(requests, batch, index)
+            name, key = arguments[0], arguments[1][:ARGUMENT_SHOWN] if count > 1 else b""
+            if not self._look_up(requests, batch, index):
+                index = len(batch.replies)
                 break
-            if self._table.only_reads(arguments):
-                for key in self._table.keys_of(arguments):
-                    reading[key] = number
-            elif reading and self._follows_read(arguments):
-                self._put_back(requests, batch, index)
-                break
-            self.clients.looked_up_total += 1
-            self._table.run(self, arguments, level, batch, index)
             index += 1
-            level = self.level
-            if self.node is not node:
-                node = self.node
-                put, get = node.put, node.get
-            if (
-                self.closing
-                or not self.authenticated
-                or self.queue is not None
-                or (self.updating and index < len(requests))
-            ):
-                self._put_back(requests, batch, index)
-                break
-        clients = self.clients
-        clients.commands_total += index
-        self.last_active_ms = node.now.wall_ms
-        self.last_command = name
-        key = arguments[1] if count > 1 else b""
-        self.last_argument = key if len(key) <= ARGUMENT_SHOWN else key[:ARGUMENT_SHOWN]
+        self.clients.commands_total += index
+        self.last_active_ms, self.last_command, self.last_argument = self.now.wall_ms, name, key
+
+    def _look_up(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
+        """Runs a command by the table, unless it has to wait. Returns whether the next one may run. HOT"""
+        arguments, table = requests[index], self._table
+        if (index or self._batches[0] is not batch) and table.is_barrier(arguments):
+            return self._put_back(requests, batch, index)
+        if table.only_reads(arguments):
+            for key in table.keys_of(arguments):
+                self._reading[key] = batch
+        elif self._reading and self._follows_read(arguments):
+            return self._put_back(requests, batch, index)
+        self.clients.looked_up_total += 1
+        table.run(self, arguments, self.level, batch, index)
+        if index + 1 < len(requests) and (
+            self.updating or self.closing or not self.authenticated or self.queue is not None
+        ):
+            return self._put_back(requests, batch, index + 1)
+        return True
 
     def _run_queued(self, queue: CommandQueue, requests: list[Request], batch: ReplyBatch) -> None:
         """Between MULTI and EXEC."""
@@ -264,14 +275,16 @@ class Session(Client):
     def _follows_read(self, arguments: Request) -> bool:
         """Whether a key of this command has an unanswered read. MULTI may be about any key."""
         keys = self._reading if arguments[0].lower() == b"multi" else self._table.keys_of(arguments)
-        return any(self._reading.get(key, -1) >= self._answered for key in keys)
+        return any(batch.replies for batch in map(self._reading.get, keys) if batch is not None)
 
-    def _put_back(self, requests: list[Request], batch: ReplyBatch, index: int) -> None:
+    def _put_back(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
+        """The requests from `index` on have to wait. Returns False."""
         self._backlog.extendleft(reversed(requests[index:]))
         self._open -= len(requests) - index
         del batch.replies[index:]
         if not batch.replies:
             self._batches.pop()
+        return False
 
     def _drain(self) -> None:
         """Runs the backlog until a command has to wait."""

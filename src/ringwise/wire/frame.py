@@ -11,11 +11,12 @@ from collections.abc import Callable
 from typing import Generic, TypeVar
 
 import msgspec
-import xxhash
+from xxhash import xxh32_intdigest
 
 T = TypeVar("T")
 
 _HEADER = struct.Struct(">II")
+_HEADER_BYTES, _pack_header, _unpack_header = _HEADER.size, _HEADER.pack, _HEADER.unpack_from
 FRAME_BYTES_MAX = 64 * 1024 * 1024  # no node sends so much, so the sender is no node, or has a bug
 # What a decoder of msgspec raises for bad bytes: its own errors, and those for invalid UTF-8 and for deep nesting.
 MALFORMED = (msgspec.MsgspecError, UnicodeError, RecursionError)
@@ -27,7 +28,7 @@ class FrameDamaged(Exception):
 
 def frame(body: bytes) -> bytes:
     """The body with its header."""
-    return _HEADER.pack(len(body), xxhash.xxh32_intdigest(body)) + body
+    return _pack_header(len(body), xxh32_intdigest(body)) + body
 
 
 class FrameReader(Generic[T]):
@@ -37,36 +38,31 @@ class FrameReader(Generic[T]):
         self._decode = decode
         self._frame_bytes_max = frame_bytes_max
         self._parts: list[bytes] = []  # joined when a whole frame is there, so that a large one is copied once
-        self._size = 0
-        self._needed = _HEADER.size
+        self._missing = 0  # bytes, until then
 
     def feed(self, data: bytes) -> list[T]:
-        """The messages that are now complete, in order. Raises FrameDamaged."""
-        self._size += len(data)
-        self._parts.append(data)
-        if self._size < self._needed:
-            return []
-        buffer = data if len(self._parts) == 1 else b"".join(self._parts)
-        view = memoryview(buffer)
+        """The messages that are now complete, in order. Raises FrameDamaged. HOT"""
+        if self._parts:
+            self._parts.append(data)
+            self._missing -= len(data)
+            if self._missing > 0:
+                return []
+            data, self._parts = b"".join(self._parts), []
+        rest = memoryview(data)
         messages: list[T] = []
-        start, size = 0, len(buffer)
-        self._needed = _HEADER.size
-        while size - start >= _HEADER.size:
-            length, checksum = _HEADER.unpack_from(buffer, start)
+        while rest:
+            length, checksum = _unpack_header(rest) if len(rest) >= _HEADER_BYTES else (0, 0)
             if length > self._frame_bytes_max:
                 raise FrameDamaged(f"a frame of {length} bytes; the limit is {self._frame_bytes_max}")
-            end = start + _HEADER.size + length
-            if end > size:
-                self._needed = _HEADER.size + length
+            end = _HEADER_BYTES + length
+            if end > len(rest):
+                self._parts, self._missing = [bytes(rest)], end - len(rest)
                 break
-            body = view[start + _HEADER.size : end]
-            if xxhash.xxh32_intdigest(body) != checksum:
+            body, rest = rest[_HEADER_BYTES:end], rest[end:]
+            if xxh32_intdigest(body) != checksum:
                 raise FrameDamaged("the checksum of a frame does not match")
             try:
                 messages.append(self._decode(body))
             except MALFORMED as error:
                 raise FrameDamaged(f"invalid message: {error}") from error
-            start = end
-        self._parts = [buffer[start:]] if start < size else []
-        self._size = size - start
         return messages

@@ -86,11 +86,9 @@ class RequestParser:
 
     def feed(self, data: bytes) -> list[Request]:
         if self._idle:
-            request = _parse_short(data)
-            if request is not None:
-                return [request]
-            requests = _parse_uniform(data) if len(data) <= self._bytes_max else None
-            return requests if requests is not None else self._parse_fast(data)
+            return (
+                _parse_short(data) or (len(data) <= self._bytes_max and _parse_uniform(data)) or self._parse_fast(data)
+            )
         requests = self._parse_slowly(data, 1)
         if requests and not self._idle:
             self._idle = True
@@ -139,23 +137,35 @@ class RequestParser:
         return list(filter(None, requests)) + self._parse_slowly(data[len(packed) :])
 
 
-def _parse_short(data: bytes) -> Request | None:
-    """The request, if `data` is exactly one with two or three short arguments. Clients without pipelines send these.
+def _parse_short(data: bytes) -> list[Request] | None:
+    """The request, if `data` is exactly one with two to five short arguments. Clients without pipelines send these.
 
     To split the bytes at CRLF takes half as long as hiredis. The result is certain: if the number of lines and all lengths are
     right, no split was inside an argument.
     """
-    parts = data.split(b"\r\n", 8)
+    parts = data.split(b"\r\n", 12)
     count = len(parts)
     try:
         if count == 6:
             head, first, name, second, key, rest = parts
             if head == b"*2" and first == _LENGTHS[len(name)] and second == _LENGTHS[len(key)] and not rest:
-                return [name, key]
+                return [[name, key]]
         elif count == 8:
             head, first, name, second, key, third, value, rest = parts
             if head == b"*3" and first == _LENGTHS[len(name)] and second == _LENGTHS[len(key)] and not rest:
-                return [name, key, value] if third == _LENGTHS[len(value)] else None
+                return [[name, key, value]] if third == _LENGTHS[len(value)] else None
+        elif count == 10:
+            head, first, name, second, key, third, one, fourth, two, rest = parts
+            if head == b"*4" and first == _LENGTHS[len(name)] and second == _LENGTHS[len(key)] and not rest:
+                is_whole = third == _LENGTHS[len(one)] and fourth == _LENGTHS[len(two)]
+                return [[name, key, one, two]] if is_whole else None
+        elif count == 12:
+            head, first, name, second, key, third, value, fourth, one, fifth, two, rest = parts
+            if head == b"*5" and first == _LENGTHS[len(name)] and second == _LENGTHS[len(key)] and not rest:
+                is_whole = (
+                    third == _LENGTHS[len(value)] and fourth == _LENGTHS[len(one)] and fifth == _LENGTHS[len(two)]
+                )
+                return [[name, key, value, one, two]] if is_whole else None
     except IndexError:  # an argument longer than the table
         pass
     return None

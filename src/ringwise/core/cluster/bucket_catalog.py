@@ -30,6 +30,17 @@ from ringwise.core.errors import NoSuchBucket
 CODE_SHIFT = 48  # operations are grouped by bucket, owners and level; the bits below are for the last two
 
 
+class _Heads(dict[int, bytes]):
+    """What a row key has before the key, by the length of the key."""
+
+    def __init__(self, incarnation: BucketIncarnation) -> None:
+        self._incarnation = incarnation
+
+    def __missing__(self, size: int) -> bytes:
+        head = self[size] = self._incarnation.row_key(bytes(size))[: -size or None]
+        return head
+
+
 class Bucket:
     """One bucket."""
 
@@ -52,6 +63,7 @@ class Bucket:
         self.merge = rules.policy.removeprefix(MERGE) if rules.policy.startswith(MERGE) else ""  # its merge function
         self.prefix = incarnation.prefix  # of its row keys
         self.row_key = incarnation.row_key
+        self.heads = _Heads(incarnation)  # `heads[len(key)] + key` is the same without a call
         level = level_of(rules, default) if rules.r or rules.w else None
         if (level, default) != (self.level, self.default):
             self.level, self.default = level, default

@@ -13,8 +13,9 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.peers.requests import Peers
 
-GROUP_SHIFT = 21  # the bits below are for the level
-HEALTHY = 1 << 20
+# The code of a batch has its bucket, its group, these flags, and its level.
+GROUP_SHIFT = 22
+INTERNAL, HEALTHY, NOT_BLIND = 1 << 21, 1 << 20, 1 << 19
 
 
 class BatchGroups(dict[int, int]):

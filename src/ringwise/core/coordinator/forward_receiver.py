@@ -8,7 +8,7 @@ sender may have given them to another owner.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -55,6 +55,7 @@ class _Outcomes(Sink):
     pops: set[int] = field(default_factory=set)  # operations whose client needs only what they remove
     _names: dict[int, Collection[bytes]] = field(default_factory=dict)
     outcomes: list[Outcome] = field(default_factory=list)
+    size: int = 0  # of these, in bytes
     _sloppy: set[int] = field(default_factory=set)
     _promises: dict[int, bytes] = field(default_factory=dict)
 
@@ -72,22 +73,26 @@ class _Outcomes(Sink):
     def promised(self, index: int, ballot: bytes) -> None:
         self._promises[index] = ballot
 
-    def _add(self, outcome: Outcome) -> None:
+    def _add(self, outcome: Outcome, size: int = 0) -> None:
         if not self.outcomes:
             self._receiver.replies.append(self)
+        self.size += size
         self.outcomes.append(outcome)
 
     def stored(self, index: int, record: bytes) -> None:
-        self._add(Outcome(index, b"", record, "", "", index in self._sloppy))
+        self._add(Outcome(index, b"", record, "", "", index in self._sloppy), size_of(record))
 
     def updated(self, index: int, before: bytes, after: bytes) -> None:
         names = collection_sync.changed_names(before, after) if index in self.pops else self._names.get(index)
         if names is not None:
             before, after = collection_sync.select_members(before, names), collection_sync.select_members(after, names)
-        self._add(Outcome(index, before, after, "", "", index in self._sloppy, self._promises.pop(index, b"")))
+        outcome = Outcome(index, before, after, "", "", index in self._sloppy, self._promises.pop(index, b""))
+        self._add(outcome, size_of(before) + size_of(after))
 
     def replied(self, index: int, reply: bytes) -> None:
-        self._add(Outcome(index, b"", b"", "", "", index in self._sloppy, self._promises.pop(index, b""), reply))
+        self._add(
+            Outcome(index, b"", b"", "", "", index in self._sloppy, self._promises.pop(index, b""), reply), len(reply)
+        )
 
     def failed(self, index: int, error: Failure) -> None:
         unknown = error.code == UnknownOutcome.code  # it may be that of another node
@@ -152,8 +157,12 @@ class ForwardReceiver(NodeProtocol):
                 )
                 self._reads.get(key, level, repeated, position, bucket, ordered=False, raw=True)
             elif isinstance(operation, ForwardedWrite):
-                stamp, blind = operation.stamp, operation.blind
-                self._writes.write(key, operation.write, level, outcomes, position, bucket, stamp=stamp, blind=blind)
+                write, stamp, blind = operation.write, operation.stamp, operation.blind
+                is_plain = write.context is None and not (write.tombstone or write.flags or write.content_type)
+                if is_plain and stamp <= self._clock.last:
+                    self._writes.put(key, write.value, level, outcomes, position, write.expiry_ms, bucket, stamp)
+                else:
+                    self._writes.write(key, write, level, outcomes, position, bucket, stamp=stamp, blind=blind)
             else:
                 outcomes.about(position, operation)
                 name, arguments = operation.operation, operation.arguments
@@ -187,11 +196,16 @@ class ForwardReceiver(NodeProtocol):
         replies, self.replies = self.replies, []
         for reply in replies:
             outcomes, reply.outcomes = reply.outcomes, []
-            part: list[Outcome] = []
-            size = 0
-            for outcome in outcomes:
-                part.append(outcome)
-                size += size_of(outcome.before) + size_of(outcome.after) + len(outcome.reply)
-                if size > self._config.frame_bytes_max or outcome is outcomes[-1]:
-                    self._peers.post(reply.link, encode(ForwardReply(reply.id, part, 0)))
-                    part, size = [], 0
+            size, reply.size = reply.size, 0
+            for part in [outcomes] if size <= self._config.frame_bytes_max else self._parts(outcomes):
+                self._peers.post(reply.link, encode(ForwardReply(reply.id, part, 0)))
+
+    def _parts(self, outcomes: list[Outcome]) -> Iterator[list[Outcome]]:
+        part: list[Outcome] = []
+        size = 0
+        for outcome in outcomes:
+            part.append(outcome)
+            size += size_of(outcome.before) + size_of(outcome.after) + len(outcome.reply)
+            if size > self._config.frame_bytes_max or outcome is outcomes[-1]:
+                yield part
+                part, size = [], 0

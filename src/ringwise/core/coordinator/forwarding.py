@@ -161,14 +161,20 @@ class Forwarding(NodeProtocol):
         self.send(update, bucket.slot_of(key), sink, index, ordered=ordered)
 
     def send(self, operation: Operation, slot: int, sink: Sink, index: int, *, ordered: bool = True) -> None:
-        """Sends an operation to an owner of its slot. `ordered`: after the reads of its key that are under way (B1)."""
-        if not ordered:
-            self._add(operation, slot, sink, index, None)
-            return
-        again = partial(self.send, operation, slot, sink, index)
-        in_order = self._in_order(operation.key, sink, again, WRITE)
-        if in_order is not None:
-            self._add(operation, slot, in_order, index, None)
+        """Sends an operation to an owner of its slot. HOT
+
+        `ordered`: reads and forwarded writes reach the owners by different ways (B1). So a write waits for the reads of its key
+        that are under way, a read waits for the writes, and later operations wait behind them.
+        """
+        key = operation.key
+        if ordered:
+            unfinished = self._unfinished.get(key, 0)
+            if unfinished < 0 or key in self._waiting:
+                self._waiting.setdefault(key, deque()).append(partial(self.send, operation, slot, sink, index))
+                return
+            self._unfinished[key] = unfinished + WRITE
+            sink = _InOrder(self, key, sink, WRITE)
+        self._add(operation, slot, sink, index, None)
 
     def is_busy(self, key: bytes) -> bool:
         """Whether operations on a key are under way, or wait for these."""
@@ -177,25 +183,19 @@ class Forwarding(NodeProtocol):
     def read(self, key: bytes, sink: Sink, again: Callable[[], None]) -> Sink | None:
         """The sink for a read of a key that this node does not own, or for another operation that it does not forward. None if
         it has to wait: `again` will start it."""
-        return self._in_order(key, sink, again, READ)
-
-    def _in_order(self, key: bytes, sink: Sink, again: Callable[[], None], kind: int) -> Sink | None:
-        """B1: reads and forwarded writes reach the owners by different ways. So a read waits for the writes of its key that are
-        under way, a write waits for the reads, and later operations wait behind them."""
         unfinished = self._unfinished.get(key, 0)
-        if key in self._waiting or unfinished * kind < 0:
+        if unfinished > 0 or key in self._waiting:
             self._waiting.setdefault(key, deque()).append(again)
             return None
-        self._unfinished[key] = unfinished + kind
-        return _InOrder(self, key, sink, kind)
+        self._unfinished[key] = unfinished + READ
+        return _InOrder(self, key, sink, READ)
 
     def finish(self, key: bytes, kind: int) -> None:
         """An operation on the key has ended. After the last one, the waiting operations start in order."""
-        unfinished = self._unfinished[key] - kind
+        unfinished = self._unfinished.pop(key) - kind
         if unfinished:
             self._unfinished[key] = unfinished
             return
-        del self._unfinished[key]
         waiting = self._waiting.pop(key, None)
         while waiting:
             waiting.popleft()()
@@ -219,20 +219,38 @@ class Forwarding(NodeProtocol):
                 owners = topology.local[slot]
                 if level.sloppy and not any(map(self._peers.is_up, owners)):
                     owners = topology.reachable(topology.owner_set[slot], LOCAL, self._peers.is_up).serving
-        return [owner for owner in self._peers.up(owners) if owner != first_owner]
+        return (
+            [owner for owner in self._peers.up(owners) if owner != first_owner]
+            if first_owner
+            else self._peers.up(owners)
+        )
+
+    def _choose(
+        self, operation: Operation, slot: int, sink: Sink, index: int, first_owner: NodeId | None
+    ) -> NodeId | None:
+        """The owner that gets the operation; None if it has failed."""
+        owners = self._owners_up(operation, slot, first_owner)
+        for owner in owners:
+            if not self._peers.full(owner):
+                return owner
+        error = Overloaded("send", self._config.queue_bytes_max)
+        if not owners:
+            sink.failed(index, _refusal(first_owner is not None))
+        else:
+            sink.failed(index, as_unknown(error) if operation.again else error)
+        return None
 
     def _add(self, operation: Operation, slot: int, sink: Sink, index: int, first_owner: NodeId | None) -> None:
-        is_second = first_owner is not None
-        owners = self._owners_up(operation, slot, first_owner)
-        if not owners:
-            sink.failed(index, _refusal(is_second))
-            return
-        owner = next((owner for owner in owners if not self._peers.full(owner)), None)
+        """HOT"""
+        is_second, owners = first_owner is not None, self._topology.serving[slot]
+        # The first owner is the best one. If it has a batch, it is up and has room.
+        batch = (
+            None if is_second or self._topology.spans_datacenters or not owners else self.open.get((owners[0], False))
+        )
+        owner = self._choose(operation, slot, sink, index, first_owner) if batch is None else batch.owner
         if owner is None:
-            error = Overloaded("send", self._config.queue_bytes_max)
-            sink.failed(index, as_unknown(error) if operation.again else error)
             return
-        batch = self.open.get((owner, is_second))
+        batch = batch or self.open.get((owner, is_second))
         size = _size(operation)
         if batch is not None and batch.size + size > self._config.frame_bytes_max:  # B3
             self._full.append(batch)
@@ -293,19 +311,18 @@ class Forwarding(NodeProtocol):
                 sink.fallback_counted(index)
             if outcome.promise:
                 sink.promised(index, outcome.promise)
-            is_unknown = bool(outcome.code and outcome.after)
             if not outcome.code and isinstance(operation, ForwardedWrite):
                 sink.stored(index, outcome.after)
             elif outcome.reply:
                 sink.replied(index, outcome.reply)
             elif not outcome.code:
                 sink.updated(index, outcome.before, outcome.after)
-            elif outcome.code in OWNER_TROUBLE and not (is_unknown or batch.is_second):
+            elif outcome.code in OWNER_TROUBLE and not (outcome.after or batch.is_second):
                 self._add(operation, slot_in(operation.bucket, operation.key), sink, index, link.peer)
-            elif batch.is_second and not is_unknown:
+            elif batch.is_second and not outcome.after:  # an error with `after` is an unknown outcome
                 sink.failed(index, _refusal(is_second=True))
             else:
-                sink.failed(index, Relayed(outcome.code, outcome.text, unknown=is_unknown))
+                sink.failed(index, Relayed(outcome.code, outcome.text, unknown=bool(outcome.after)))
         if not batch.unanswered:
             self._end(batch)
 
@@ -329,7 +346,7 @@ class Forwarding(NodeProtocol):
 
     def tick(self) -> None:
         """Gives up owners that are silent."""
-        late_ms = self._now.now_ms - SILENT_TIMEOUTS * self._config.request_timeout_ms
+        late_ms = self._now.now_ms - SILENT_TIMEOUTS * self._timeout_ms
         for batch in [batch for batch in self._sent.values() if batch.started_ms < late_ms]:
             self._peers.answered(batch.owner, batch.id)
             self.lost(batch, batch.owner)

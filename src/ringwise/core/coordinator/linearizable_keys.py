@@ -33,7 +33,6 @@ from ringwise.core.sink import Sink
 from ringwise.core.turn_clock import TurnClock
 
 SHOWN_MS = 50  # in which a command makes its reply from the state, perhaps on another node
-_NO_OPTIONS = b"", 0, 0  # content type, flags and expiry of a plain SET
 
 
 class Registers(NodeProtocol):
@@ -108,11 +107,6 @@ class Registers(NodeProtocol):
             or versions.visible_version(state, self.proposer.certain_ms(state)) is not None
         )
         return record if is_valid else None
-
-    def put(self, key: bytes, value: bytes, sink: Sink, index: int, bucket: Bucket | None = None) -> None:
-        """A plain SET. The sink hears of the new state with `stored`."""
-        arguments = value, *_NO_OPTIONS
-        self._send(key, Step("put", arguments), _Stored(sink, self._now), index, bucket or self._buckets.home)
 
     def write(self, key: bytes, write: Write, sink: Sink, index: int, bucket: Bucket | None = None) -> None:
         """The sink hears of the new state with `stored`."""

@@ -15,7 +15,6 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import PreferenceList
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.cluster.quorum import Replicas
-from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import MAJORITY, Level
 from ringwise.core.coordinator.batch_groups import HEALTHY, BatchGroups
 from ringwise.core.coordinator.forwarding import Forwarding
@@ -23,6 +22,7 @@ from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.coordinator.read_batch import About, ReadBatch
 from ringwise.core.coordinator.read_quorum import ReadQuorum
 from ringwise.core.data.keys import BUCKET_BYTES, key_of
+from ringwise.core.data.record import FORM_AT, REGISTER
 from ringwise.core.errors import Failure, ReadNotAnswered
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.replica.catch_up import CatchUp
@@ -56,7 +56,7 @@ class ReadCoordinator(NodeProtocol):
         self.quorum = ReadQuorum(shared, registers, fallbacks, catch_up)
         self._remote_collections = self.quorum.repair.remote_collections
         self._find = self._store.find
-        self._row_key = self._buckets.home.row_key
+        self._home = self._buckets.home
         self._owner_set = self._topology.owner_set
         self.groups = BatchGroups(self._topology, self._peers)
         self.open: dict[int, ReadBatch] = {}  # by bucket, group of owners and level
@@ -79,14 +79,9 @@ class ReadCoordinator(NodeProtocol):
         `ordered`: it waits for the earlier writes of the key that this node has forwarded (B1).
         `raw`: the sink takes the record of a linearizable key as one owner has it (V10).
         """
-        slot = slot_of(key) if bucket is None else bucket.slot_of(key)
-        code = self.groups[self._owner_set[slot]] | level.code
-        if bucket is None:
-            rkey = self._row_key(key)
-        else:
-            rkey = bucket.row_key(key)
-            code |= bucket.code
-        batch = self.open.get(code)
+        bucket = bucket or self._home
+        slot, rkey = bucket.slot_of(key), bucket.heads[len(key)] + key
+        batch = self.open.get(bucket.code | self.groups[self._owner_set[slot]] | level.code)
         if batch is None:
             if level.linearizable:
                 self._registers.read(key, sink, index, bucket)
@@ -100,50 +95,48 @@ class ReadCoordinator(NodeProtocol):
             except Failure as error:
                 sink.failed(index, error)
                 return
-        if ordered and not batch.owned:
+        if not batch.owned and ordered:
             again = partial(self.get, key, level, sink, index, bucket, about, ordered, raw)
             in_order = self._forwarding.read(key, sink, again)
             if in_order is None:
                 return
             sink, ordered = in_order, False
-        local_record: bytes | None
+        record: bytes | None
         if batch.owned or batch.is_fallback:
-            local_record = self._find(slot, rkey)
-            if local_record is None:
+            record = self._find(slot, rkey)
+            if record is None:
                 again = partial(self.get, key, level, sink, index, bucket, about, ordered, raw)
                 self._loader.load(slot, rkey, again, partial(sink.failed, index))
                 return
-            if local_record[8:9] == b"\x08" and not raw:  # `is_register`, written out
+            if record and record[FORM_AT] == REGISTER and not raw:
                 if not batch.owned:
                     sink.found_linearizable(index)
                 self._registers.read(key, sink, index, bucket, ordered=ordered)
                 return
             if batch.need == 1 and batch.owned and not batch.repair:
-                sink.found(index, local_record)
+                sink.found(index, record)
                 return
         else:
-            local_record = (
-                self._remote_collections.get(rkey, b"") if about is None and not batch.replicas.parts else b""
-            )
-        if rkey in self.open_keys and batch.join(rkey, local_record, about, sink, index, raw):
+            record = self._remote_collections.get(rkey, b"") if about is None and not batch.replicas.parts else b""
+        if rkey in self.open_keys and batch.join(rkey, record, about, sink, index, raw):
             return
         self.open_keys.add(rkey)
-        if about is not None and (type(local_record) is not bytes or not batch.owned):
+        if about is not None and (type(record) is not bytes or not batch.owned):
             batch.about[len(batch.slots)] = [about]
         if raw:
             batch.raw.add(len(batch.slots))
         batch.slots.append(slot)
         batch.rkeys.append(rkey)
-        batch.records.append(local_record)
+        batch.records.append(record)
         batch.sinks.append(sink)
         batch.indexes.append(index)
 
-    def _open_batch(self, owner_set: int, level: Level, bucket: Bucket | None) -> ReadBatch:
+    def _open_batch(self, owner_set: int, level: Level, bucket: Bucket) -> ReadBatch:
         """Raises the reason why this node cannot coordinate such reads now."""
         topology, me = self._topology, self._peers.me
         topology.check_member(me)
         group = self.groups.present(owner_set)
-        code = group | level.code | (0 if bucket is None else bucket.code)
+        code = bucket.code | group | level.code
         if not topology.formed:
             code = -1 - len(self.open)  # a batch for one read: if a write comes now, later reads wait behind it
         replicas = topology.in_scope(owner_set, level.read_scope)
@@ -151,8 +144,7 @@ class ReadCoordinator(NodeProtocol):
             replicas = topology.reachable(owner_set, level.read_scope, self._peers.is_up)
         serving = replicas.serving
         level.check(len(replicas.owners) + len(replicas.distant))
-        if bucket is not None:
-            bucket.check()
+        bucket.check()
         batch = ReadBatch(replicas, replicas.needed(level.r), me in serving, level, bucket)
         batch.is_healthy = bool(group & HEALTHY)
         up = len(serving) if batch.is_healthy else replicas.votes([*filter(self._peers.is_up, serving)], reading=True)
@@ -195,7 +187,6 @@ class ReadCoordinator(NodeProtocol):
 
     def apply_topology(self, change: TopologyChange) -> None:
         """T5: reads of flushed buckets begin again, and others if slots have other owners. A read has no effect, so it may."""
-        self._row_key = self._buckets.home.row_key
         sent, opened = self.quorum.sent, self.open
         begun = [batch for batch in (*sent.values(), *opened.values()) if self._is_concerned(batch, change)]
         for batch in begun:

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from functools import partial
+from operator import itemgetter
 from typing import Any
 
 from ringwise.core.cluster.quorum import Replicas
@@ -20,6 +21,7 @@ from ringwise.core.coordinator.read_repair import ReadRepair
 from ringwise.core.data import collection_sync, deltas, versions
 from ringwise.core.data.collection_sync import is_stub
 from ringwise.core.data.indexed_collection import is_excerpt, lacks_only_sums
+from ringwise.core.data.record import EXCERPT, FORM_AT, STUB
 from ringwise.core.errors import ReadNotAnswered
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.peers import messages
@@ -31,6 +33,8 @@ from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 FETCHES_MAX = 3  # of a large collection from one owner for one read
+_PARTS = bytes([STUB]), bytes([EXCERPT])  # forms of records
+_checksum_of = itemgetter(slice(8))
 
 
 class ReadQuorum(NodeProtocol):
@@ -42,7 +46,8 @@ class ReadQuorum(NodeProtocol):
         self._catch_up = catch_up
         self.repair = ReadRepair(shared, registers)
         self.sent: dict[int, ReadBatch] = {}  # unanswered, by id: the oldest first
-        self._unsynced: list[ReadBatch] = []
+        # This node's own records count for these when the log is synced (R3). The end of the turn takes them.
+        self.unsynced: list[ReadBatch] = []
         self._turn = 0  # so that the owners take turns
 
     # -- asking
@@ -52,17 +57,17 @@ class ReadQuorum(NodeProtocol):
         batch.counter = self
         batch.begin(self._peers, self._topology, self._now.now_ms, reading=True)
         about, tally = batch.about, batch.tally
-        batch.digests = [
-            record[:8] if type(record) is bytes and not about else self._digest(batch, position)
-            for position, record in enumerate(batch.records)
-        ]
+        if about or {*map(type, batch.records)} != {bytes}:
+            batch.digests = [self._digest(batch, position) for position in tally.positions]
+        else:
+            batch.digests = list(map(_checksum_of, batch.records))
         batch.synced = (
             self._store.sync_mode == "batch" and batch.repair
         )  # R3: such a read shows only what is on the disk
         self.sent[batch.id] = batch
         if batch.owned and batch.synced:
             batch.unsynced = True
-            self._unsynced.append(batch)
+            self.unsynced.append(batch)
         elif batch.owned:
             self._count(batch, tally.positions)
         elif batch.is_fallback:
@@ -95,7 +100,8 @@ class ReadQuorum(NodeProtocol):
     def _digest(self, batch: ReadBatch, position: int) -> bytes:
         """R3: reads that repair compare checksums, so that the copies agree as a whole. Others ask for what this node lacks."""
         record, names = batch.records[position], batch.names(position)
-        return record[:8] if batch.repair and names is None else collection_sync.question(record, names)
+        is_checksum = (batch.repair and names is None) or (type(record) is bytes and not batch.about)
+        return record[:8] if is_checksum else collection_sync.question(record, names)
 
     def ask_more(self, batch: ReadBatch, extra: int = 0) -> None:
         """Asks as many further nodes as each read needs, and `extra` ones. Fails the reads that too few nodes can answer."""
@@ -149,11 +155,6 @@ class ReadQuorum(NodeProtocol):
 
     # -- answers
 
-    def take_unsynced(self) -> list[ReadBatch]:
-        """New batches for which this node's own records count only when the log is synced (R3, sync mode `batch`)."""
-        unsynced, self._unsynced = self._unsynced, []
-        return unsynced
-
     def count_synced(self, batches: list[ReadBatch]) -> None:
         """The log is synced, so this node's own records count."""
         for batch in batches:
@@ -177,7 +178,8 @@ class ReadQuorum(NodeProtocol):
                 [(asked[at], reason) for at, reason in message.refused],
             )
         if message.differing:
-            to_fetch = {position for position, record in message.differing if _is_to_fetch(batch, position, record)}
+            parts = [each for each in message.differing if each[1][FORM_AT : FORM_AT + 1] in _PARTS]
+            to_fetch = {position for position, record in parts if _is_to_fetch(batch, position, record)}
             if to_fetch:
                 self._fetch_collections(request, link, message, to_fetch)
                 return
@@ -272,7 +274,7 @@ class ReadQuorum(NodeProtocol):
         # T4: a reader that follows another document may ask the other one of two partners. So both get the record first (R3).
         merges = batch.replicas.partner is not None and batch.repair
         for i in reached:
-            if merges or (differing and i in differing):
+            if merges or i in differing:
                 self.repair.answer(batch, i)
             else:
                 sinks[i].found(indexes[i], records[i])

@@ -17,6 +17,7 @@ from ringwise.core.coordinator.read_batch import Names, ReadBatch
 from ringwise.core.data import deltas, versions
 from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed, is_excerpt
 from ringwise.core.data.keys import key_of
+from ringwise.core.data.record import FORM_AT, ROWS
 from ringwise.core.data.register import NO_BALLOT, Register, decode, is_fast, is_register, votes_needed
 from ringwise.core.errors import Failure, ReadNotAnswered
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
@@ -57,6 +58,10 @@ class ReadRepair(NodeProtocol):
     def answer(self, batch: ReadBatch, position: int) -> None:
         """Merges the records, answers the reader, and prepares the repair."""
         others = batch.differing.get(position, [])
+        agree = not batch.owned and len(others) == batch.need == others.count(others[0])
+        if agree and batch.is_healthy and others[0] and others[0][FORM_AT] < ROWS:  # as most reads without a copy here
+            batch.sinks[position].found(batch.indexes[position], others[0])
+            return
         slot, rkey, record = batch.slots[position], batch.rkeys[position], batch.records[position]
         sink, index = batch.sinks[position], batch.indexes[position]
         if not (batch.owned or batch.is_fallback or _confirms(batch, position, others)):
@@ -74,8 +79,7 @@ class ReadRepair(NodeProtocol):
         if not batch.owned and names is None:
             self._keep(rkey, record)
         moves = batch.repair and batch.replicas.partner is not None and record
-        agree = not batch.owned and len(others) == batch.need and all(other == record for other in others)
-        if (agree and not moves) or not (others or record):
+        if (agree and others[0] == record and not moves) or not (others or record):
             sink.found(index, record)  # the owners agree, and at most this node has no copy
         elif batch.repair:
             answer = _AnswerWhenStored(sink, index, record)

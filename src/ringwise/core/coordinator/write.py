@@ -12,14 +12,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import Protocol
 
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.forming import Forming
-from ringwise.core.cluster.ring import slot_in, slot_of
 from ringwise.core.consistency import EVERYWHERE, Level
-from ringwise.core.coordinator.batch_groups import HEALTHY
+from ringwise.core.coordinator.batch_groups import HEALTHY, NOT_BLIND
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.coordinator.read import ReadCoordinator
@@ -29,6 +29,7 @@ from ringwise.core.coordinator.write_quorum import WriteQuorum
 from ringwise.core.data import indexed_collection, versions
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.record import FORM_AT, REGISTER
 from ringwise.core.data.register import is_register
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import (
@@ -47,6 +48,14 @@ from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.peers import messages
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.sink import Sink
+
+
+class Put(Protocol):
+    """A client's plain SET in one bucket (`WriteCoordinator.put`)."""
+
+    def __call__(
+        self, key: bytes, value: bytes, level: Level, sink: Sink, index: int, expiry_ms: int = 0, /
+    ) -> None: ...
 
 
 class WriteCoordinator(NodeProtocol):
@@ -72,59 +81,58 @@ class WriteCoordinator(NodeProtocol):
         self.batches = WriteBatches(shared)
         self.quorum = WriteQuorum(shared, self.batches, registers, hints, fallbacks)
         self.open = self.batches.open
-        self._open_reads = (
-            reads.open_keys
-        )  # these leave before a write of their key, or the owners would seem to differ
+        # These leave before a write of their key, or the owners would seem to differ.
+        self._open_reads = reads.open_keys
         self._owner_set = self._topology.owner_set
         self._groups = reads.groups
         self._find = self._store.find
         self._stage = self._journal.stage
-        self._make_record = self._dots.put
-        self._name_rows()
-
-    def _name_rows(self) -> None:
-        """Row keys of the default bucket begin with these, by the length of the key."""
-        row_key = self._buckets.home.row_key
-        sizes = range(self._config.key_bytes_max + 1)
-        self._prefixes = [row_key(bytes(size))[: -size or None] for size in sizes]
+        self._home = self._buckets.home
 
     # -- writes of clients
 
-    def put(self, key: bytes, value: bytes, level: Level, sink: Sink, index: int, bucket: Bucket | None = None) -> None:
-        """A plain SET, in the default bucket if none is given. It replaces all that this node has of the key (V5). HOT"""
-        slot = slot_of(key) if bucket is None else bucket.slot_of(key)
-        code = self._groups[self._owner_set[slot]] | level.code << 1 | 1
-        if bucket is None:
-            rkey = self._prefixes[len(key)] + key
-        else:
-            rkey = bucket.row_key(key)
-            code |= bucket.code
+    def put(
+        self,
+        key: bytes,
+        value: bytes,
+        level: Level,
+        sink: Sink,
+        index: int,
+        expiry_ms: int = 0,
+        bucket: Bucket | None = None,
+        stamp: int = 0,
+    ) -> None:
+        """A plain SET, in the default bucket if none is given. It replaces all that this node has of the key (V5). HOT
+
+        `stamp`: that of the node which has forwarded it. This node's clock has passed it.
+        """
+        bucket = bucket or self._home
+        slot, rkey = bucket.slot_of(key), bucket.heads[len(key)] + key
         if rkey in self._open_reads:
             self.seal()
-        batch = self.open.get(code)
-        if batch is None:
-            if level.linearizable:
-                self._registers.put(key, value, sink, index, bucket)
-                return
-            again = partial(self.put, key, value, level, sink, index, bucket)
-            batch = self._open_batch(slot, level, True, again, sink, index, bucket or self._buckets.home)
+        batch = self.open.get(bucket.code | self._groups[self._owner_set[slot]] | level.code)
+        if batch is None and not level.linearizable:
+            again = partial(self.put, key, value, level, sink, index, expiry_ms, bucket, stamp)
+            batch = self._open_batch(slot, level, True, again, sink, index, bucket)
             if batch is None:
                 return
-        if not batch.local:
-            self._forward(key, Write(value=value), level, True, sink, index, bucket)
-            return
-        local_record = self._find(slot, rkey)
-        if local_record is None:
-            again = partial(self.put, key, value, level, sink, index, bucket)
+        if batch is not None and not batch.local:
+            self._forward(key, slot, Write(value, "", 0, expiry_ms), level, True, sink, index, bucket)
+        elif batch is None or ((record := self._find(slot, rkey)) and record[FORM_AT] == REGISTER):
+            self._registers.write(key, Write(value, "", 0, expiry_ms), sink, index, bucket)
+        elif record is None:
+            again = partial(self.put, key, value, level, sink, index, expiry_ms, bucket, stamp)
             self._loader.load(slot, rkey, again, partial(sink.failed, index))
-            return
-        if local_record[8:9] == b"\x08":  # `is_register`, written out
-            self._registers.put(key, value, sink, index, bucket)
-            return
-        record = self._make_record(local_record, value, self._clock.issue())
-        base = local_record[:8]
-        self._stage(slot, rkey, base, record)
-        batch.rows.append((slot, rkey, base, record, sink, index))
+        else:
+            if not stamp or stamp <= versions.max_stamp(record):
+                stamp = self._clock.issue()
+            base = record[:8]
+            if expiry_ms:
+                record = self._dots.write(record, Write(value, "", 0, expiry_ms), stamp)
+            else:
+                record = self._dots.put(record, value, stamp)
+            self._stage(slot, rkey, base, record)
+            batch.rows.append((slot, rkey, base, record, sink, index))
 
     def write(
         self,
@@ -139,7 +147,7 @@ class WriteCoordinator(NodeProtocol):
         blind: bool = False,
         exact: bool = False,
     ) -> None:
-        """A write with a context, an expiry or a content type, or one that another node has forwarded with its stamp.
+        """A write with a context or a content type. `stamp`: that of the node which has forwarded it.
 
         `exact`: it must get this very stamp (R1). If the key has a greater one already, nobody can say which write came first.
         The context of a client may be from the future only if the key is, too (V7).
@@ -156,7 +164,7 @@ class WriteCoordinator(NodeProtocol):
         if batch is None:
             return
         if not batch.local and not exact:
-            self._forward(key, write, level, blind, sink, index, bucket)
+            self._forward(key, slot, write, level, blind, sink, index, bucket)
             return
         local_record = self._local_record(slot, rkey, again, sink, index)
         if local_record is None:
@@ -253,7 +261,7 @@ class WriteCoordinator(NodeProtocol):
         """The batch for a write; None if the write was refused, or `again` will begin it once more."""
         if rkey in self._open_reads:
             self.seal()
-        code = bucket.code | self._groups[self._owner_set[slot]] | level.code << 1 | blind
+        code = bucket.code | self._groups[self._owner_set[slot]] | level.code | NOT_BLIND * (not blind)
         return self.open.get(code) or self._open_batch(slot, level, blind, again, sink, index, bucket)
 
     def _local_record(self, slot: int, rkey: bytes, again: Callable[[], None], sink: Sink, index: int) -> bytes | None:
@@ -285,7 +293,7 @@ class WriteCoordinator(NodeProtocol):
         except Failure as error:
             sink.failed(index, error)
             return None
-        return self.open.setdefault(bucket.code | group | level.code << 1 | blind, batch)
+        return self.open.setdefault(bucket.code | group | level.code | NOT_BLIND * (not blind), batch)
 
     def _new_batch(self, slot: int, level: Level, blind: bool, bucket: Bucket, is_healthy: bool) -> WriteBatch:
         """Raises the reason why the writes cannot reach their level, or must not be taken now."""
@@ -315,12 +323,11 @@ class WriteCoordinator(NodeProtocol):
         return batch
 
     def _forward(
-        self, key: bytes, write: Write, level: Level, blind: bool, sink: Sink, index: int, bucket: Bucket | None
+        self, key: bytes, slot: int, write: Write, level: Level, blind: bool, sink: Sink, index: int, bucket: Bucket
     ) -> None:
         stamp = self._clock.issue()
-        number = bucket.number if bucket is not None else 0
-        forwarded = messages.ForwardedWrite(key, level.name.encode(), stamp, write, blind, False, number)
-        self._forwarding.send(forwarded, slot_in(number, key), sink, index)
+        forwarded = messages.ForwardedWrite(key, level.name.encode(), stamp, write, blind, False, bucket.number)
+        self._forwarding.send(forwarded, slot, sink, index)
 
     def seal(self) -> None:
         """Sends the open batches: writes before reads, which therefore see these writes on every owner (B1)."""
@@ -337,7 +344,6 @@ class WriteCoordinator(NodeProtocol):
     def apply_topology(self, change: TopologyChange) -> None:
         """T5: writes to flushed buckets end. All others go on with the present owners."""
         if change.ended:
-            self._name_rows()
             self._give_up(Flushed(), "the database was flushed meanwhile", change.ended)
         former = self._topology.former.get(self._me)
         if change.moved and former is not None:

@@ -15,7 +15,7 @@ from ringwise.core.cluster.bucket_catalog import code_of
 from ringwise.core.cluster.document import NODE_ID_BYTES
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.consistency import EVERYWHERE, MAJORITY
-from ringwise.core.coordinator.batch_groups import GROUP_SHIFT
+from ringwise.core.coordinator.batch_groups import GROUP_SHIFT, INTERNAL
 from ringwise.core.data import collection_sync, versions
 from ringwise.core.data.counter import is_value
 from ringwise.core.data.indexed_collection import IndexedCollection
@@ -44,7 +44,8 @@ class IssuedWrite(NamedTuple):
 class AnswerCounter(Protocol):
     """Gets the answers to a batch (write_quorum.py)."""
 
-    def receive(self, request: WriteRequest, link: Link, message: WriteReply) -> None: ...
+    def acknowledged(self, request: WriteRequest, reply: WriteReply) -> None: ...
+    def refused(self, request: WriteRequest, link: Link, message: WriteReply) -> None: ...
     def lost(self, request: WriteRequest) -> None: ...
 
 
@@ -61,7 +62,10 @@ class WriteRequest(BatchRequest["WriteBatch"]):
 
     def answer(self, link: Link, message: Answer) -> None:
         if isinstance(message, WriteReply) and self in self.batch.pending:
-            self.batch.counter.receive(self, link, message)
+            if message.refused:
+                self.batch.counter.refused(self, link, message)
+            else:
+                self.batch.counter.acknowledged(self, message)
 
     def lost(self, peer: NodeId) -> None:
         self.batch.counter.lost(self)
@@ -207,7 +211,7 @@ class WriteBatches(NodeProtocol):
             if not first.below_majority:  # N may have grown since
                 need = replicas.needed(MAJORITY) if replicas.parts else max(need, replicas.needed(MAJORITY))
         code = (
-            code_of(rkey) | number << GROUP_SHIFT | 1 << 19 | blind << 18 | local << 17 | sloppy << 16 | in_pages << 15
+            code_of(rkey) | number << GROUP_SHIFT | INTERNAL | blind << 18 | local << 17 | sloppy << 16 | in_pages << 15
         )
         code |= is_repair << 14 | scope << 12 | need
         batch = self.open.get(code)

@@ -51,7 +51,7 @@ class WriteQuorum(NodeProtocol):
         self._fallbacks = fallbacks
         self._shadowed_writes = ShadowedWrites(shared, batches)
         self.relays = RelaySender(shared, self)
-        self._unlogged: list[WriteBatch] = []
+        self.unlogged: list[WriteBatch] = []  # the end of the turn takes them, and calls `count_logged` when it is time
         # Requests that an owner has refused because it has a newer topology. It gets the writes again under that topology.
         self._stale: dict[WriteRequest, None] = {}
 
@@ -82,7 +82,7 @@ class WriteQuorum(NodeProtocol):
         if batch.local:
             if not batch.in_pages:
                 self._journal.log_staged(batch.chunk)
-            self._unlogged.append(batch)
+            self.unlogged.append(batch)
         batch.place = self._me
         by_owner = batch.by_owner()
         # A node that was an owner when it made the write is no fallback node at levels that count owners only. It has no vote.
@@ -209,11 +209,6 @@ class WriteQuorum(NodeProtocol):
 
     # -- acknowledgements
 
-    def take_unlogged(self) -> list[WriteBatch]:
-        """New batches. Once they are in the log, `count_logged` has to be called."""
-        unlogged, self._unlogged = self._unlogged, []
-        return unlogged
-
     def count_logged(self, batches: list[WriteBatch]) -> None:
         """The log has these batches, which is this node's own acknowledgement."""
         for batch in batches:
@@ -227,13 +222,6 @@ class WriteQuorum(NodeProtocol):
         for batch in batches:
             batch.unlogged = False
             self.fail_hopeless(batch)
-
-    def receive(self, request: WriteRequest, link: Link, message: WriteReply) -> None:
-        """A node has answered, for all writes of a request or for some. HOT"""
-        if message.refused:
-            self._refused(request, link, message)
-        else:
-            self.acknowledged(request, message)
 
     def acknowledged(self, request: WriteRequest, reply: WriteReply) -> None:
         """Counts what a node has stored. R2: an owner and its fallback node count once, because only one copy is left when the
@@ -252,7 +240,8 @@ class WriteQuorum(NodeProtocol):
         for at, stamp in reply.higher:
             stamps[request.positions[at]] = max(stamp, stamps.get(request.positions[at], 0))
 
-    def _refused(self, request: WriteRequest, link: Link, message: WriteReply) -> None:
+    def refused(self, request: WriteRequest, link: Link, message: WriteReply) -> None:
+        """A node has refused some writes of a request, or all."""
         batch, peer = request.batch, link.peer
         self._note_stamps(request, message)
         refused = [(request.positions[at], reason) for at, reason in message.refused]
@@ -314,10 +303,6 @@ class WriteQuorum(NodeProtocol):
             sinks[i].fallback_counted(indexes[i])
         if batch.below_majority or batch.greater_stamps:
             reached = self._shadowed_writes.complete(batch, reached)
-        if len(reached) == len(records):  # mostly, and faster
-            for sink, index, record in zip(sinks, indexes, records, strict=True):
-                sink.stored(index, record)
-            return
         for i in reached:
             sinks[i].stored(indexes[i], records[i])
 

@@ -221,6 +221,7 @@ class GetDigests(_Request, frozen=True, tag=12):
     limit: int
     slots: bytes = b""
     caches: bool = False  # only the rows of `memory` buckets (S7)
+    records: bool = False  # also the records, as far as they are small (T4)
 
 
 class DigestsReply(Answer, frozen=True, tag=13):
@@ -230,6 +231,8 @@ class DigestsReply(Answer, frozen=True, tag=13):
     rkeys: list[bytes]
     digests: bytes
     refused: int
+    records: list[bytes] = []  # if they were asked for: one for each row; b"" for one that has to be read by itself
+    requests: int = -1  # grows while the sender serves clients; older versions do not tell it
 
     @property
     def whole(self) -> bool:
@@ -429,12 +432,13 @@ Message: TypeAlias = (
 
 _message_encoder = msgspec.msgpack.Encoder(enc_hook=encoded)
 _message_decoder: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(Message)
+_encode = _message_encoder.encode
 decode = _message_decoder.decode  # for the body of a frame
 
 
 def encode(message: Message) -> bytes:
     """A message as a frame."""
-    return frame(_message_encoder.encode(message))
+    return frame(_encode(message))
 
 
 class Chunk(msgspec.Struct, array_like=True, frozen=True):

@@ -35,6 +35,7 @@ class Peers:
         self._background: dict[tuple[NodeId, int], Receiver] = {}  # requests without a deadline
         self._windows: dict[NodeId, tuple[Window, Window]] = {}  # for ordinary requests, and for `nested` ones
         self._queues: set[NodeId] = set()  # peers with requests that wait in a window
+        self._with_windows: set[NodeId] = set()  # peers that may have a request in a window, waiting or sent
         self._unsent: list[Link] = []  # links with frames of this turn
         self.last_id = 0  # the greatest request id so far
         self._ticked_ms = 0.0
@@ -78,6 +79,7 @@ class Peers:
     def _ask_in_order(self, link: Link, request: Request, frame: bytes) -> bool:
         peer = link.peer
         window = self._windows[peer][request.nested]
+        self._with_windows.add(peer)
         window.end(request.id)  # the caller may repeat a request
         large = len(frame) >= self._large
         if link.ready() and not window.has_keys(request.rkeys) and not (large and (window or not window.has_room())):
@@ -148,10 +150,13 @@ class Peers:
 
     def answered(self, peer: NodeId, request_id: int) -> None:
         """The peer has answered all of this request. HOT"""
-        self._outstanding.get(peer, {}).pop(request_id, None)
-        for window in self._windows.get(peer, ()):
-            if window.sent_bytes or window.queued_bytes:  # mostly empty, and this saves a call
-                window.end(request_id)
+        if peer in self._outstanding:
+            self._outstanding[peer].pop(request_id, None)
+            if peer in self._with_windows:
+                for window in self._windows[peer]:
+                    window.end(request_id)
+                if not any(window or window.sent_bytes for window in self._windows[peer]):
+                    self._with_windows.discard(peer)
 
     def link_up(self, link: Link) -> None:
         """A dialled link is ready. It replaces an earlier one to the same peer."""

@@ -11,9 +11,10 @@ Everything else in the frame is answered at the end of the turn.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Protocol
+from operator import itemgetter
+from typing import Any, Protocol
 
 from msgspec import structs
 
@@ -34,6 +35,7 @@ from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 GAP_DOTS = 64  # changes beyond a gap; fewer are probably on their way, and each of them makes every write slower
+_checksum_of: Callable[[Any], bytes] = itemgetter(slice(8))
 
 
 class Hints(Protocol):
@@ -59,13 +61,14 @@ class Replica(NodeProtocol):
         # The node sends these when this turn's chunks are logged, and in sync mode `batch` synced.
         self.replies: list[tuple[Link, WriteReply | ReadReply]] = []
         # Replies about keys that were loaded in this turn: one for each request.
-        self._late_writes: dict[tuple[int, int], tuple[Link, WriteReply]] = {}
-        self._late_reads: dict[tuple[int, int, bool], tuple[Link, ReadReply, bool]] = {}
+        self.late_writes: dict[tuple[int, int], tuple[Link, WriteReply]] = {}
+        self.late_reads: dict[tuple[int, int, bool], tuple[Link, ReadReply, bool]] = {}
 
     # -- writes
 
     def write(self, link: Link, message: Write) -> None:
         """Merges the records of a frame into this node's own. HOT"""
+        self._shared.requests += 1
         chunk = messages.decode_chunk(message.chunk)
         if (
             len(message.chunk) >= rows.INDEX_FROM_BYTES
@@ -226,12 +229,13 @@ class Replica(NodeProtocol):
             return messages.NOT_WRITING
         if self._store.overloaded:
             return messages.OVERLOADED
-        return 0 if self._observe(message.stamp) else messages.FAR_STAMP
+        return 0 if message.stamp <= self._clock.last or self._observe(message.stamp) else messages.FAR_STAMP
 
     # -- reads
 
     def read(self, link: Link, message: Read) -> None:
         """Looks up keys, and answers with the records that differ from the asker's digests. HOT"""
+        self._shared.requests += 1
         refusal = messages.BEHIND if message.epoch > self._topology.epoch else 0
         if message.rkeys and message.rkeys[0][:BUCKET_BYTES] not in self._live:
             refusal = refusal or messages.STALE  # T5: the bucket was flushed
@@ -239,19 +243,15 @@ class Replica(NodeProtocol):
             refused = [(i, refusal) for i in range(len(message.slots))]
             self._reply(link, ReadReply(message.id, [], [], refused), False)
             return
-        find, reply_for = self._store.find, versions.reply_for
+        records = list(map(self._store.find, message.slots, message.rkeys))
         differing: list[tuple[int, bytes]] = []
         cold: list[int] = []
         size = 0
-        for position, (slot, rkey, digest) in enumerate(
-            zip(message.slots, message.rkeys, message.digests, strict=False)
-        ):
-            record = find(slot, rkey)
-            if record is None:
-                cold.append(position)
-            elif record[:8] != digest:
-                difference = reply_for(record, digest)
-                if difference is not None:
+        if None in records or list(map(_checksum_of, records)) != message.digests:
+            for position, (record, digest) in enumerate(zip(records, message.digests, strict=False)):
+                if record is None:
+                    cold.append(position)
+                elif record[:8] != digest and (difference := versions.reply_for(record, digest)) is not None:
                     differing.append((position, difference))
                     size += size_of(difference)
         changed = self._topology.changed
@@ -315,14 +315,14 @@ class Replica(NodeProtocol):
     # -- replies about keys that had to be loaded
 
     def _late_write(self, link: Link, request_id: int) -> WriteReply:
-        return self._late_writes.setdefault((id(link), request_id), (link, WriteReply(request_id, [], [], [])))[1]
+        return self.late_writes.setdefault((id(link), request_id), (link, WriteReply(request_id, [], [], [])))[1]
 
     def _written(self, link: Link, request_id: int, position: int) -> None:
         self._late_write(link, request_id).positions.append(position)
 
     def _late_read(self, link: Link, request_id: int, synced: bool) -> ReadReply:
         reply = ReadReply(request_id, [], [], [])
-        return self._late_reads.setdefault((id(link), request_id, synced), (link, reply, synced))[1]
+        return self.late_reads.setdefault((id(link), request_id, synced), (link, reply, synced))[1]
 
     def _refuse_write(self, link: Link, request_id: int, position: int, error: Failure) -> None:
         self._late_write(link, request_id).refused.append((position, _reason(error)))
@@ -332,16 +332,14 @@ class Replica(NodeProtocol):
 
     def gather_late(self) -> None:
         """Before the end of a turn: adds the replies about keys that were loaded in it."""
-        if self._late_writes:
+        if self.late_writes:
             # A reply without positions would acknowledge the whole frame.
-            self.replies += [
-                (link, each) for link, each in self._late_writes.values() if each.positions or each.refused
-            ]
-            self._late_writes = {}
-        if self._late_reads:
-            for late_read in self._late_reads.values():
+            self.replies += [(link, each) for link, each in self.late_writes.values() if each.positions or each.refused]
+            self.late_writes = {}
+        if self.late_reads:
+            for late_read in self.late_reads.values():
                 self._reply_in_frames(*late_read)
-            self._late_reads = {}
+            self.late_reads = {}
 
 
 def _overwrites(record: bytes, local: bytes) -> bool:
