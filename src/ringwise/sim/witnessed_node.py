@@ -1,15 +1,17 @@
 """Parts of a node that report to the witness. They behave exactly as the parts that they extend."""
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
+from typing import Any
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
 from ringwise.core.data import record
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.dots import DotSource
+from ringwise.core.data.indexed_collection import covering
+from ringwise.core.data.record import Sibling
 from ringwise.core.data.register import is_register
-from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure
 from ringwise.core.node import Node
 from ringwise.core.operations.table import Step
@@ -34,17 +36,25 @@ class WitnessedDots(DotSource):
         self._witness.dots_issued(self._name, self._node_id, old, new, None)
         return new
 
-    def write(self, old: bytes, write: Write, stamp: int) -> bytes:
-        new = super().write(old, write, stamp)
-        self._witness.dots_issued(self._name, self._node_id, old, new, write.context)
-        return new
+    def replace(
+        self,
+        old: bytes,
+        new: Sequence[tuple[str, bytes]],
+        replaced: Collection[Sibling] | None,
+        *rest: Any,
+        **named: Any,
+    ) -> bytes:
+        after = super().replace(old, new, replaced, *rest, **named)
+        context = None if replaced is None else covering(replaced)
+        self._witness.dots_issued(self._name, self._node_id, old, after, context, len(new))
+        return after
 
     def write_each(
-        self, old: bytes, made: Sequence[tuple[str, bytes]], covered: Context, stamp: int, flags: int = 0
+        self, old: bytes, new: Sequence[tuple[str, bytes]], context: Context | None, *rest: Any, **named: Any
     ) -> bytes:
-        new = super().write_each(old, made, covered, stamp, flags)
-        self._witness.dots_issued(self._name, self._node_id, old, new, covered, len(made))
-        return new
+        after = super().write_each(old, new, context, *rest, **named)
+        self._witness.dots_issued(self._name, self._node_id, old, after, context, len(new))
+        return after
 
 
 class WitnessedStore(Store):

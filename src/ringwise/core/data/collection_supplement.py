@@ -72,7 +72,4 @@ def merge_supplement(record: bytes, supplement: bytes) -> bytes:
     dots.update(DotSet(head))
     missing = progress.missing_in_join(their_progress)
     partial = min(state.partial, head.partial) if record else head.partial
-    joined = indexed_collection.encode(Record(*dots.lists(), siblings, max(state.world, head.world), partial), missing)
-    if isinstance(joined, IndexedCollection):
-        joined.sort_members()
-    return joined
+    return indexed_collection.encode(Record(*dots.lists(), siblings, max(state.world, head.world), partial), missing)

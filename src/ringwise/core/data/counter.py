@@ -52,6 +52,8 @@ DELETES_EARLIER = b"\0"  # the value of a DEL's tombstone
 
 SESSION_PREFIX = b"\xff\xff\xff\xff"
 INTEGER_MAX = 2**63 - 1
+_INTEGER_MIN = -INTEGER_MAX - 1
+_INTEGER_BYTES_MAX = 20
 FRACTION_DIGITS = 17  # as Redis rounds
 _FLOAT_MAX = Decimal("1e308")
 _LEAST = Decimal(1).scaleb(-FRACTION_DIGITS)
@@ -60,6 +62,7 @@ _DECIMAL = re.compile(rb"[+-]?([0-9]++\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]{1,4})?"
 _TEXT_BYTES_MAX = 512
 _BASE_TAG_BYTES = 1 + entries.size
 _CUT_TAG_BYTES = 1 + 8
+_NO_CUT = bytes(_CUT_TAG_BYTES)
 # Sums of numbers of 308 digits before the point and 17 behind it are exact.
 _exact = DecimalContext(prec=340)
 
@@ -79,15 +82,6 @@ def session_actor(session: bytes) -> bytes:
 def is_session(actor: bytes) -> bool:
     """Whether an actor is a session: node ids never have this prefix."""
     return actor.startswith(SESSION_PREFIX)
-
-
-def only_values(siblings: Iterable[Sibling]) -> bool:
-    """Whether there are only values, contributions and registers: no collection, and no remains of one."""
-    for each in siblings:
-        role = each.content_type
-        if role[:1] == "\0" and role != CONTRIBUTION and role != EXPIRY:
-            return False
-    return True
 
 
 def newest_of(siblings: Iterable[Sibling]) -> Sibling | None:
@@ -159,7 +153,7 @@ def cut_in(tagged: bytes) -> int | None:
 
 def amount_in(tagged: bytes) -> bytes:
     """The amount behind a tag, as text."""
-    return tagged[_CUT_TAG_BYTES if tagged[:1] == b"\0" else _BASE_TAG_BYTES :]
+    return tagged[_BASE_TAG_BYTES if tagged[0] else _CUT_TAG_BYTES :]
 
 
 def last_of_each_actor(contributions: list[Sibling]) -> list[Sibling]:
@@ -193,36 +187,52 @@ def _last_end(siblings: Sequence[Sibling], wall_ms: int) -> int:
 class VisibleValue:
     """The visible value of a key at `wall_ms`, collections aside. `GET` shows it, and `INCR` adds to it."""
 
-    __slots__ = ("base", "contributions", "expiry_ms", "tag")
+    __slots__ = ("base", "contributions", "expiry_ms", "is_alone", "tag")
 
     def __init__(self, siblings: Sequence[Sibling], wall_ms: int) -> None:
-        contributions = [each for each in siblings if each.content_type == CONTRIBUTION]
-        base = newest_of(siblings)
-        self.expiry_ms = 0 if base is None else expiry_of(base, siblings)
-        if base is not None and not has_expired(self.expiry_ms, wall_ms):
+        """HOT"""
+        self.is_alone = True  # the key has no collection, and no remains of one
+        contributions: list[Sibling] = []
+        base: Sibling | None = None
+        register: Sibling | None = None
+        for each in siblings:
+            role = each.content_type
+            if role == CONTRIBUTION:
+                contributions.append(each)
+            elif role == EXPIRY:
+                register = each if register is None else max(register, each, key=age_key)
+            elif not role or role[0] != "\0":
+                base = each if base is None else max(base, each, key=age_key)
+            else:
+                self.is_alone = False
+        expiry_ms = register_ms = 0 if register is None else register.expiry_ms
+        if base is not None and (register is None or register.stamp <= base.stamp):
+            expiry_ms = base.expiry_ms
+        cut = expiry_ms if wall_ms >= expiry_ms else 0
+        if base is not None and not cut:
             self.base: Sibling | None = base
-            self.tag = base_tag(base)
+            self.expiry_ms, self.tag = expiry_ms, base_tag(base)
             if base.tombstone and found_nothing(base):
                 contributions = [each for each in contributions if each.stamp > base.stamp]
         else:
-            self.base = None
-            register = register_of(siblings)
-            register_ms = register.expiry_ms if register is not None else 0
-            ended_ms = register_ms if base is None else self.expiry_ms
-            cuts = [cut for each in contributions if (cut := cut_in(each.value)) is not None]
-            cut = max([ended_ms if has_expired(ended_ms, wall_ms) else 0, *cuts])
-            self.expiry_ms = register_ms if register_ms > cut else 0
-            self.tag = cut_tag(cut)
-        counted = [each for each in contributions if each.value.startswith(self.tag)]
+            tag = cut_tag(cut) if cut else _NO_CUT
+            for each in contributions:
+                if not each.value.startswith(tag) and (other := cut_in(each.value) or 0) > cut:
+                    cut, tag = other, cut_tag(other)
+            self.base, self.expiry_ms, self.tag = None, register_ms if register_ms > cut else 0, tag
+        counted = []
+        for each in contributions:
+            if each.value.startswith(self.tag):
+                counted.append(each)  # noqa: PERF401 - a comprehension is a call
         if len(counted) < len(contributions) and (self.base is None or self.base.tombstone):
             end = _last_end(siblings, wall_ms)
             counted += [each for each in contributions if each.flags > end]
-        self.contributions = last_of_each_actor(counted)
+        self.contributions = last_of_each_actor(counted) if len(counted) > 1 else counted
 
     @property
     def version(self) -> Sibling | None:
         """The value as one version, with the dot of its newest part; None if the key is absent."""
-        base, newest = self.base, _newest(self.contributions)
+        base, newest = self.base, _newest(self.contributions) if self.contributions else None
         if newest is None:
             if base is None or base.tombstone:
                 return None
@@ -235,16 +245,20 @@ class VisibleValue:
     def number(self) -> Number:
         """The sum of base and contributions; raises NotANumber."""
         value = self.base.value if self.base is not None and not self.base.tombstone else None
+        if not self.contributions:
+            return 0 if value is None else number_of(value)
         return total_of(value, [amount_in(each.value) for each in self.contributions])
 
 
 def number_of(text: bytes) -> Number:
     """An integer or a decimal number, as Redis reads them; raises NotANumber."""
     try:
-        if text[:1].isdigit() or text[:1] == b"-":
-            number = int(text)
-            if text == b"%d" % number and -INTEGER_MAX - 1 <= number <= INTEGER_MAX:
-                return number
+        if (
+            len(text) <= _INTEGER_BYTES_MAX
+            and _INTEGER_MIN <= (number := int(text)) <= INTEGER_MAX
+            and text == b"%d" % number
+        ):
+            return number
     except ValueError:
         pass
     return decimal_of(text)
@@ -299,17 +313,17 @@ class HasNumber(Protocol):
 
 def checked_sum(counter: HasNumber, amount: Number, not_a_number: type[NotANumber] = NotANumber) -> Number:
     """The number after an increment. Raises `not_a_number` or NumberOverflow, in which case nothing may be written."""
-    real = isinstance(amount, Decimal)
     try:
         before = counter.number
     except NotANumber as error:
-        raise not_a_number(real=real) from error
-    if not real and not isinstance(before, int):
-        raise not_a_number(real=False)
-    after = add(before, amount)
-    if not real and not -INTEGER_MAX - 1 <= after <= INTEGER_MAX:
-        raise NumberOverflow(real=False)
-    if real and abs(Decimal(after)) > _FLOAT_MAX:
+        raise not_a_number(real=isinstance(amount, Decimal)) from error
+    if isinstance(amount, int):
+        if not isinstance(before, int):
+            raise not_a_number(real=False)
+        if not _INTEGER_MIN <= before + amount <= INTEGER_MAX:
+            raise NumberOverflow(real=False)
+        return before + amount
+    if abs(Decimal(after := add(before, amount))) > _FLOAT_MAX:
         raise NumberOverflow(real=True)
     return after
 

@@ -10,21 +10,21 @@ begins a new key epoch if
 
 **The caller stores each record before it asks for the next dot of the same key.**
 
-The hot function `put` works on slices of plain records. It gives exactly the bytes that the decoded state would give:
-tests/core/data/test_versions.py compares them.
+The hot functions `put` and `replace` give exactly the bytes that `write_each` would give: tests/core/data/test_versions.py and
+tests/core/operations/test_shortcuts.py compare them.
 """
 
 import struct
-from bisect import insort
-from collections.abc import Sequence
-from typing import TypeAlias
+from bisect import bisect_right
+from collections.abc import Collection, Iterable, Sequence
+from operator import attrgetter
 
 from xxhash import xxh3_64_digest
 
 from ringwise.core.data import indexed_collection, versions
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, DotSet
-from ringwise.core.data.indexed_collection import Covered, IndexedCollection, as_indexed
+from ringwise.core.data.indexed_collection import Covered, as_indexed, covering
 from ringwise.core.data.record import (
     COUNT_AT,
     COUNTER_AT,
@@ -35,6 +35,7 @@ from ringwise.core.data.record import (
     OTHERS_AT,
     PLAIN,
     PLAIN_ACTORS_MAX,
+    ROWS,
     STAMP_AT,
     Dot,
     Record,
@@ -48,8 +49,7 @@ _FIRST = b"\0\0\0\1"
 _pack_lone = struct.Struct(">BBQ16sI").pack  # the head of a plain record whose vector has only its own dot
 _pack_first = struct.Struct(">BBQ10s6sI").pack  # the same, for the first dot of a key epoch
 _unpack_lone = struct.Struct(">Q16sI").unpack_from
-
-_Version: TypeAlias = tuple[int, int, str, bool, bytes]  # expiry, flags, content type, whether it is a tombstone, value
+_actor_of = attrgetter("actor")
 
 
 class DotSource:
@@ -150,32 +150,81 @@ class DotSource:
 
     def write(self, old: bytes, write: Write, stamp: int) -> bytes:
         """The record after a write of one version, which replaces the versions that `write.context` has seen (None: all)."""
-        version = write.expiry_ms, write.flags, write.content_type, write.tombstone, write.value
-        return self._write(old, [version], write.context, stamp, derived=write.derived)
+        new, flags, expiry_ms = [(write.content_type, write.value)], write.flags, write.expiry_ms
+        if write.context is None and not write.derived:
+            return self.replace(old, new, None, stamp, flags, expiry_ms, write.tombstone)
+        return self.write_each(old, new, write.context, stamp, flags, expiry_ms, write.tombstone, write.derived)
+
+    def replace(
+        self,
+        old: bytes,
+        new: Sequence[tuple[str, bytes]],
+        replaced: Collection[Sibling] | None,
+        stamp: int,
+        flags: int = 0,
+        expiry_ms: int = 0,
+        tombstone: bool = False,
+    ) -> bytes:
+        """`write_each` in the place of some versions of the record, or of all. It has seen their dots already. HOT"""
+        indexed = as_indexed(old)
+        state = indexed or records.unpack(old)
+        vector = dict(state.vector)
+        actor, last = self._last_dot(vector.items())
+        if state.cloud or last + len(new) > COUNTER_MAX or not new or (indexed and replaced is None):
+            context = None if replaced is None else covering(replaced)
+            return self.write_each(old, new, context, stamp, flags, expiry_ms, tombstone)
+        while not last and (not actor or actor in vector):
+            actor = self._new_actor()
+        greatest = 0
+        if isinstance(state, Record):
+            for each in state.siblings:
+                if each.stamp > greatest:
+                    greatest = each.stamp
+        else:
+            greatest = state.totals.stamp
+        if stamp <= greatest and (old or replaced is not None):
+            stamp = stamp_above(greatest, stamp)
+        added = []
+        for role, value in new:
+            last += 1
+            added.append(Sibling(actor, last, stamp, expiry_ms, flags, role, tombstone, value))
+        if not isinstance(state, Record):
+            return indexed_collection.after_write(state, added, covering(replaced or ()), versions.merge_states)
+        vector[actor] = last
+        dots = sorted(vector.items()) if len(vector) > 1 else [(actor, last)]
+        if replaced is None or replaced == state.siblings or not state.siblings:
+            return indexed_collection.encode_sorted(Record(dots, [], added, state.world, state.partial))
+        kept, changed = state.siblings.copy(), added.copy()
+        if replaced:
+            gone = records.dots_in(replaced)
+            kept.clear()
+            for each in state.siblings:
+                (changed if (each.actor, each.counter) in gone else kept).append(each)
+        at = bisect_right(kept, actor, key=_actor_of) if kept and kept[-1].actor > actor else len(kept)
+        kept[at:at] = added
+        after = Record(dots, [], kept, state.world, state.partial)
+        checksum = records.rows_checksum_after(old, state, after, changed) if old[FORM_AT] == ROWS else b""
+        return indexed_collection.encode_sorted(after, (), checksum)
 
     def write_each(
-        self, old: bytes, new: Sequence[tuple[str, bytes]], covered: Context, stamp: int, flags: int = 0
+        self,
+        old: bytes,
+        new: Sequence[tuple[str, bytes]],
+        context: Context | None,
+        stamp: int,
+        flags: int = 0,
+        expiry_ms: int = 0,
+        tombstone: bool = False,
+        derived: bool = False,
     ) -> bytes:
         """The record after a write of several versions, (content type, value), with one stamp, and a dot for each."""
-        return self._write(old, [(0, flags, role, False, value) for role, value in new], covered, stamp)
-
-    def _write(
-        self, old: bytes, new: Sequence[_Version], context: Context | None, stamp: int, *, derived: bool = False
-    ) -> bytes:
         state = as_indexed(old) or records.unpack(old)
-        stamps = [] if context is None else [context.stamp]
-        if isinstance(state, IndexedCollection) and not derived:
-            stamps.append(state.totals.stamp)
-        elif isinstance(state, Record) and not derived:
-            stamps += [each.stamp for each in state.siblings]
-        if stamps:
-            stamp = stamp_above(max(stamps), stamp)
+        if old or context:
+            stamp = stamp_above(max(context.stamp if context else 0, 0 if derived else versions.max_stamp(old)), stamp)
         dots, client = DotSet(state), DotSet(context)
         siblings = [
             Sibling(actor, counter, stamp, expiry_ms, flags, role, tombstone, value)
-            for (actor, counter), (expiry_ms, flags, role, tombstone, value) in zip(
-                self._next_dots(dots, client, len(new)), new, strict=True
-            )
+            for (actor, counter), (role, value) in zip(self._next_dots(dots, client, len(new)), new, strict=True)
         ]
         if isinstance(state, Record):
             kept = versions.unseen(state.siblings, client) if context is not None else []
@@ -185,24 +234,23 @@ class DotSource:
             kept = indexed_collection.unseen_versions(state, client) if context is not None else []
         missing = indexed_collection.missing_after(old, state, client)
         dots.update(client)
-        in_order = len(siblings) == 1 and isinstance(state, Record)
-        if in_order:
-            insort(kept, siblings[0], key=records.order)  # to sort a hundred members takes longer than all else
-        else:
-            kept += siblings
-        after = Record(*dots.lists(), kept, state.world, state.partial)
-        return indexed_collection.encode(after, missing, in_order=in_order)
+        return indexed_collection.encode(Record(*dots.lists(), kept + siblings, state.world, state.partial), missing)
 
     def last_actor(self, record: bytes) -> bytes:
         """The actor of the next dot of this key; b"" if that will be a new one."""
-        if not record:
-            return b""
-        return max(self._usable(versions.seen_dots(record).last_counters(self.prefix)), default=b"")
+        state = as_indexed(record) or records.unpack(record)
+        if isinstance(state, Record) and not state.cloud:
+            return self._last_dot(state.vector)[0]
+        return self._last_dot(DotSet(state).last_counters(self.prefix).items())[0]
 
-    def _usable(self, own: dict[bytes, int]) -> dict[bytes, int]:
-        if not self.retired:
-            return {actor: last for actor, last in own.items() if last < COUNTER_MAX}
-        return {actor: last for actor, last in own.items() if last < COUNTER_MAX and not self._is_retired(actor)}
+    def _last_dot(self, counters: Iterable[Dot]) -> Dot:
+        """Of the last counters of some actors, that of the greatest one that this node may go on with; or (b"", 0)."""
+        found = b"", 0
+        for dot in counters:
+            is_own = dot[0].startswith(self.prefix) and dot[1] < COUNTER_MAX
+            if is_own and dot > found and not (self.retired and self._is_retired(dot[0])):
+                found = dot
+        return found
 
     def _next_dot(self, record: DotSet, client: DotSet) -> Dot:
         """The dot after the last one of this incarnation that the record shows, or the first one of a new key epoch (V2)."""
@@ -210,10 +258,9 @@ class DotSource:
         intact = not (client.vector or client.cloud) or all(
             counter <= own.get(actor, 0) for actor, counter in client.last_counters(self.prefix).items()
         )
-        usable = self._usable(own)
-        if intact and usable:
-            actor = max(usable)
-            return actor, usable[actor] + 1
+        actor, last = self._last_dot(own.items())
+        if intact and last:
+            return actor, last + 1
         actor = self._new_actor()
         while record.has_actor(actor) or client.has_actor(actor):
             actor = self._new_actor()
@@ -221,10 +268,7 @@ class DotSource:
 
     def _next_dots(self, record: DotSet, client: DotSet, count: int) -> list[Dot]:
         """The next dots in ascending order, which are also added to `record`."""
-        if count == 1:
-            record.add(dots := [self._next_dot(record, client)])
-            return dots
-        dots = []
+        dots: list[Dot] = []
         while len(dots) < count:
             actor, first = self._next_dot(record, client)
             end = min(first + count - len(dots), COUNTER_MAX + 1)

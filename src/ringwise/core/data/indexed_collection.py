@@ -194,7 +194,7 @@ class IndexedCollection(Indexed):
 
     def sort_members(self) -> None:
         """Makes the index of a sorted set. With 100,000 members this takes a quarter of a second. So the worker that loads such
-        a set does it, and others get their index while they are small."""
+        a set does it, and others get their index when they are made, or while they are small."""
         if self.kind is maps.SORTED and self.sorted_index is None:
             self.sorted_index = SortedIndex.of(chain.from_iterable(self._scored(*row) for row in self.rows.items()))
 
@@ -232,11 +232,13 @@ def name_of(row: Sibling) -> bytes:
 def as_indexed(record: bytes) -> IndexedCollection | None:
     """A record as an indexed collection; None if it is small, or something else. HOT: several times for each write of a
     member."""
+    if len(record) <= FORM_AT or record[FORM_AT] != ROWS:
+        return None
     if isinstance(record, IndexedCollection):
         return record
-    if len(record) < INDEX_FROM_BYTES and not record.startswith(WITH_MISSING, ROWS_BODY_AT):
+    if len(record) < INDEX_FROM_BYTES and record[ROWS_BODY_AT : ROWS_BODY_AT + 1] != WITH_MISSING:
         return None  # with missing changes, it is indexed at any size, since other code does not know about them
-    return _decode(record) if record[FORM_AT] == ROWS else None
+    return _decode(record)
 
 
 @lru_cache(maxsize=DECODED_MAX)
@@ -397,7 +399,7 @@ def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
         removed = [each for name in changed for each in state._scored(name, state.rows.get(name, ()))]
         added = [each for row in changed.items() for each in state._scored(*row)]
         joined.sorted_index = state.sorted_index.changed(removed, added)
-    elif ORDERED_FROM <= len(rows) < 2 * ORDERED_FROM:
+    elif len(rows) >= ORDERED_FROM:
         joined.sort_members()
     step = Step(state[:CHECKSUM_BYTES], state.progress, tuple(changes), encoded_delta)
     joined.steps = state.steps.and_then(step, state.totals.size // STEPS_SHARE)
@@ -490,16 +492,22 @@ def _merge_delta(record: bytes, encoded_delta: bytes, generic: Join) -> bytes:
     return encode(generic(state, records.unpack(encoded_delta)), missing)
 
 
-def encode(state: Record, missing: Collection[Dot] = (), *, in_order: bool = False) -> bytes:
+def encode(state: Record, missing: Collection[Dot] = ()) -> bytes:
     """A state, with its siblings in any order, in the form in which the store keeps it."""
-    if not in_order:
-        state.siblings.sort(key=records.order)
+    state.siblings.sort(key=records.order)
+    return encode_sorted(state, missing)
+
+
+def encode_sorted(state: Record, missing: Collection[Dot] = (), rows_checksum: bytes = b"") -> bytes:
     record = b""
     if not missing and len(state.siblings) * _VERSION_BYTES_MIN < INDEX_FROM_BYTES:
-        record = records.encode(state)
+        record = records.encode(state, rows_checksum)
         if len(record) < INDEX_FROM_BYTES:
             return record
-    return index_state(state, missing) or record or records.encode(state)
+    indexed = index_state(state, missing)
+    if indexed is not None and len(indexed.rows) >= ORDERED_FROM:
+        indexed.sort_members()
+    return indexed or record or records.encode(state)
 
 
 def _merge_by_steps(mine: IndexedCollection, theirs: IndexedCollection) -> bytes | None:

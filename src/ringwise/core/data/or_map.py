@@ -54,7 +54,7 @@ ROLES[MEMBER] = frozenset([MEMBER, MARK, EXPIRY])
 
 _LENGTH_BYTES = 4
 _ADDED_TO, _PLAIN = b"\1", b"\0"
-_double = Struct(">d")
+_double, _length = Struct(">d"), Struct(">I")
 
 V = TypeVar("V")
 Payload: TypeAlias = bytes  # of a hash: the value; of a sorted set: the score, as eight bytes
@@ -62,7 +62,7 @@ Payload: TypeAlias = bytes  # of a hash: the value; of a sorted set: the score, 
 
 def pack_field(field: bytes, rest: bytes = b"") -> bytes:
     """The value of a version: the name of its field, and `rest`."""
-    return len(field).to_bytes(_LENGTH_BYTES, "big") + field + rest
+    return _length.pack(len(field)) + field + rest
 
 
 def unpack_field(value: bytes) -> tuple[bytes, bytes]:
@@ -217,7 +217,7 @@ class Fields(Members):
                 if each.stamp < expired_below and (role != kind.contribution or cut_in(unpack_field(value)[1]) is None):
                     self.obsolete.append(each)
                     continue
-                name = value[_LENGTH_BYTES : _LENGTH_BYTES + int.from_bytes(value[:_LENGTH_BYTES], "big")]
+                name = value[_LENGTH_BYTES : _LENGTH_BYTES + _length.unpack_from(value)[0]]
                 versions = by_name.get(name)
                 if versions is None:
                     by_name[name] = [each]
@@ -229,13 +229,15 @@ class Fields(Members):
                 self.registers.append(each)
             else:
                 self.obsolete.append(each)
-        values = [counters.cut_of_value(each) for each in self.obsolete if is_value(each)]
-        if values or self.marks:
+        self.cut = expired_below
+        if self.obsolete or self.marks:
+            values = [counters.cut_of_value(each) for each in self.obsolete if is_value(each)]
             self._drop_deleted(by_name)
-        self.cut = max([expired_below, *values, *map(cut_of_mark, self.marks)])
+            self.cut = max([expired_below, *values, *map(cut_of_mark, self.marks)])
         if self.cut:
             self._drop(by_name, self._is_void)
-        self.obsolete += obsolete_registers(self.registers, self.exists(), wall_ms)
+        if self.registers:
+            self.obsolete += obsolete_registers(self.registers, self.exists(), wall_ms)
 
     def _is_void(self, version: Sibling) -> bool:
         """Contributions with a cut below that of the key do not count."""

@@ -71,7 +71,8 @@ class Members:
                 self.obsolete.append(each)
         if self.obsolete or self.marks:
             self._drop_deleted(by_name)
-        self.obsolete += obsolete_registers(self.registers, bool(by_name), wall_ms)
+        if self.registers:
+            self.obsolete += obsolete_registers(self.registers, bool(by_name), wall_ms)
 
     def _drop_deleted(self, by_name: dict[bytes, list[Sibling]]) -> None:
         """A DEL also deletes earlier members that it has not seen."""
@@ -90,12 +91,12 @@ class Members:
     @classmethod
     def of_rows(cls, rows: Rows, wall_ms: int) -> Self | None:
         """The same for a large collection, without a look at its members; None if some of them have expired or were deleted."""
-        if rows.others and (
-            not rows.is_pure or max(expired_stamp(rows.others, wall_ms), deleted_below(rows.others)) > rows.oldest_stamp
-        ):
-            return None
         members = cls.__new__(cls)
-        members.by_name = rows.rows
+        members.by_name, members.marks, members.registers, members.obsolete = rows.rows, [], [], []
+        if not rows.others:
+            return members
+        if not rows.is_pure or max(expired_stamp(rows.others, wall_ms), deleted_below(rows.others)) > rows.oldest_stamp:
+            return None
         members.marks = [each for each in rows.others if each.content_type == MARK]
         members.registers = [each for each in rows.others if each.content_type == EXPIRY]
         members.obsolete = obsolete_registers(members.registers, True, wall_ms)
@@ -120,8 +121,11 @@ def obsolete_registers(registers: Sequence[Sibling], exists: bool, wall_ms: int)
 
 def expired_stamp(siblings: Iterable[Sibling], wall_ms: int) -> int:
     """Members and fields with a smaller stamp have expired."""
-    passed = [each for each in siblings if each.content_type == EXPIRY and has_expired(each.expiry_ms, wall_ms)]
-    return max([stamp_above(each.stamp, stamp_at(each.expiry_ms)) for each in passed]) if passed else 0
+    stamp = 0
+    for each in siblings:
+        if each.content_type == EXPIRY and has_expired(each.expiry_ms, wall_ms):
+            stamp = max(stamp, stamp_above(each.stamp, stamp_at(each.expiry_ms)))
+    return stamp
 
 
 def cut_of_mark(mark: Sibling) -> int:

@@ -48,6 +48,8 @@ WITH_MISSING = b"\x96"  # the first byte of an array of six in msgpack: a rows r
 # Workers encode and decode large states in pieces of so many versions, each in a fraction of a millisecond: Python's threads take
 # turns only between two calls, so one long call would stop the event loop.
 PIECE = 500
+REMEMBERED_BYTES_MAX = 16 * 1024  # of the rows record whose state is kept
+ROW_TYPES = "\0s", "\0h", "\0z"  # the content types of members and fields begin with these
 
 PLAIN = 1
 GENERAL = 2
@@ -78,6 +80,8 @@ REGISTER_BASE_AT = ACCEPTED_AT + BALLOT_BYTES + 4  # behind its length
 UNDECODABLE = (*MALFORMED, RecordDamaged, IndexError, struct_error)
 
 entries = Struct(">16sI")
+_unpack_checksum = Struct(">Q").unpack_from
+_unpack_dot = Struct(">BQ16sI").unpack_from  # of a plain record, behind the size of the vector and the stamp
 
 Actor = Annotated[bytes, Meta(min_length=ACTOR_BYTES, max_length=ACTOR_BYTES)]
 Counter = Annotated[int, Meta(ge=1, le=COUNTER_MAX)]
@@ -195,6 +199,7 @@ _excerpt_decoder = msgspec.msgpack.Decoder(Excerpt)
 _rows_decoder = msgspec.msgpack.Decoder(_Rows)
 _piece_decoder = msgspec.msgpack.Decoder(list[Sibling])
 pack = _encoder.encode
+_dot_of = attrgetter("actor", "counter")
 
 
 def encoded(record: bytes) -> bytes:
@@ -214,11 +219,11 @@ def memory_size_of(record: bytes) -> int:
 
 def is_row(sibling: Sibling) -> bool:
     """Whether a version belongs to one member of a set or sorted set, or to one field of a hash (or_set.py, or_map.py)."""
-    return sibling.content_type.startswith(("\0s", "\0h", "\0z"))
+    return sibling.content_type.startswith(ROW_TYPES)
 
 
 def dots_in(siblings: Iterable[Sibling]) -> set[Dot]:
-    return {(each.actor, each.counter) for each in siblings}
+    return set(map(_dot_of, siblings))
 
 
 # Sort key of siblings: the dot. If one dot ever has two contents, the other attributes decide.
@@ -257,7 +262,7 @@ def encode_rows(checksum: bytes, state: Record, missing: Sequence[Dot] = ()) -> 
         versions = [pack(piece)[len(_array_head(len(piece))) :] for piece in pieces]
         tail = pack(state.world) + pack(state.partial) + (pack(missing) if missing else b"")
         body = b"".join((head, _array_head(len(siblings)), *versions, tail))
-    return b"%b\x03%b%b" % (checksum, xxh3_64_digest(checksum + body), body)
+    return b"".join((checksum, b"\x03", xxh3_64_digest(checksum + body), body))
 
 
 def _array_head(count: int) -> bytes:
@@ -277,11 +282,17 @@ def decode_rows(record: bytes) -> tuple[Record, list[Dot]]:
     return Record(rows.vector, rows.cloud, siblings, rows.world, rows.partial), rows.missing
 
 
-def _rows_checksum(state: Record) -> bytes:
-    total = head_hash(state.vector, state.cloud, state.world, state.partial)
-    for sibling in state.siblings:
+def _rows_checksum(state: Record, siblings: Iterable[Sibling], total: int = 0) -> bytes:
+    total ^= head_hash(state.vector, state.cloud, state.world, state.partial)
+    for sibling in siblings:
         total ^= xxh3_64_intdigest(pack(sibling))
     return total.to_bytes(CHECKSUM_BYTES, "big")
+
+
+def rows_checksum_after(record: bytes, before: Record, after: Record, changed: Iterable[Sibling]) -> bytes:
+    """The same from the checksum of a rows record and its state `before`, and the versions that only one of the states has."""
+    total = _unpack_checksum(record)[0] ^ head_hash(before.vector, before.cloud, before.world, before.partial)
+    return _rows_checksum(after, changed, total)
 
 
 def is_intact(record: bytes) -> bool:
@@ -300,17 +311,19 @@ def is_intact(record: bytes) -> bool:
     return xxh3_64_digest(record[FORM_AT:]) == record[:FORM_AT]
 
 
-def encode(state: Record) -> bytes:
-    """The canonical bytes of a state; b"" for the empty state."""
-    if state == NOTHING:
+def encode(state: Record, rows_checksum: bytes = b"") -> bytes:
+    """The canonical bytes of a state; b"" for the empty state. `rows_checksum`: the one that it has if it has rows. HOT"""
+    global _last
+    siblings = state.siblings
+    for each in siblings:
+        if each.content_type.startswith(ROW_TYPES):
+            return encode_rows(rows_checksum or _rows_checksum(state, siblings), state)
+    if not siblings and state == NOTHING:
         return b""
-    body = _plain_body(state)
-    if body is not None:
-        return with_checksum(body)
-    if any(map(is_row, state.siblings)):
-        return encode_rows(_rows_checksum(state), state)
-    record = with_checksum(b"\x02" + pack(state))
-    _remember(record, state)
+    may_be_plain = len(siblings) == 1 and not (siblings[0].content_type or siblings[0].tombstone)
+    body = (may_be_plain and _plain_body(state)) or b"\x02" + pack(state)
+    record = xxh3_64_digest(body) + body
+    _last = record, state
     return record
 
 
@@ -333,7 +346,7 @@ def decode(record: bytes) -> Record:
     if record[FORM_AT] in (DELTA, EXCERPT):  # parts of a state, which have no canonical form
         return state
     _check(state)
-    if record != (encode_rows(_rows_checksum(state), state, missing) if missing else encode(state)):
+    if record != (encode_rows(_rows_checksum(state, state.siblings), state, missing) if missing else encode(state)):
         raise RecordDamaged("it is not in its canonical form")
     return state
 
@@ -346,32 +359,30 @@ def unpack_excerpt(record: bytes) -> Excerpt:
     return _excerpt_decoder.decode(memoryview(record)[COUNT_AT:])
 
 
+# An update decodes the same record several times in a row, and its reply does so with the new one.
 _last: tuple[bytes, Record] = (b"", NOTHING)
 
 
-def _remember(record: bytes, state: Record) -> None:
-    """An update decodes the same record several times in a row, and its reply does so with the new one."""
-    global _last
-    _last = record, state
-
-
 def unpack(record: bytes) -> Record:
-    """The state in bytes that were accepted before. Callers must not change it, since it may be cached."""
+    """The state in bytes that were accepted before. Callers must not change it, since it may be cached. HOT"""
+    global _last
     if not record:
         return NOTHING
+    last, state = _last
+    if last is record:
+        return state
     form = record[FORM_AT]
-    if form == PLAIN:
-        return _unpack_plain(record)
-    if form == GENERAL:
-        last, state = _last
-        if last is not record:
-            state = _decoder.decode(memoryview(record)[COUNT_AT:])
-            _remember(record, state)
+    if form in (PLAIN, GENERAL):
+        state = _unpack_plain(record) if form == PLAIN else _decoder.decode(record[COUNT_AT:])
+        _last = record, state
         return state
     if isinstance(record, Indexed):
         return record.state()
     if form == ROWS:
-        return _decoder.decode(memoryview(record)[ROWS_BODY_AT:])
+        state = _decoder.decode(record[ROWS_BODY_AT:])
+        if len(record) <= REMEMBERED_BYTES_MAX:
+            _last = record, state
+        return state
     if form == DELTA:  # as a state that has seen nothing else
         delta = unpack_delta(record)
         return Record([], delta.dots(), delta.siblings, partial=1)
@@ -395,12 +406,11 @@ def state_in_register(record: bytes) -> bytes:
 
 
 def _plain_body(state: Record) -> bytes | None:
-    """The plain form of a state, or None if it has none."""
-    vector, siblings = state.vector, state.siblings
-    if state.cloud or state.world or state.partial or len(siblings) != 1 or len(vector) > PLAIN_ACTORS_MAX:
+    """The plain form of a state with one value, or None if it has none."""
+    vector, one = state.vector, state.siblings[0]
+    if state.cloud or state.world or state.partial or len(vector) > PLAIN_ACTORS_MAX:
         return None
-    one = siblings[0]
-    if one.expiry_ms or one.flags or one.content_type or one.tombstone or one.dot not in vector:
+    if one.expiry_ms or one.flags or one.dot not in vector:
         return None
     others = b"".join([entries.pack(actor, counter) for actor, counter in vector if actor != one.actor])
     return b"%b%c%b%b%b%b" % (
@@ -418,10 +428,8 @@ def _unpack_plain(record: bytes) -> Record:
     end = DOT_AT + count * ENTRY_BYTES
     if not count or end > len(record):
         raise RecordDamaged("its context is cut short")
-    vector: list[Dot] = list(entries.iter_unpack(record[DOT_AT:end]))
-    actor, counter = vector[0]
-    vector.sort()
-    stamp = int.from_bytes(record[STAMP_AT:DOT_AT], "big")
+    _, stamp, actor, counter = _unpack_dot(record, COUNT_AT)
+    vector: list[Dot] = [(actor, counter)] if count == 1 else sorted(entries.iter_unpack(record[DOT_AT:end]))
     return Record(vector, [], [Sibling(actor, counter, stamp, 0, 0, "", False, record[end:])])
 
 

@@ -33,11 +33,14 @@ _FINITE = re.compile(rb"[+-]?([0-9]++\.?[0-9]*+|\.[0-9]++)([eE][+-]?[0-9]++)?")
 _HEX = re.compile(rb"[+-]?0[xX]([0-9a-fA-F]++\.?[0-9a-fA-F]*+|\.[0-9a-fA-F]++)([pP][+-]?[0-9]++)?")
 _INFINITY = re.compile(rb"[+-]?inf(inity)?", re.IGNORECASE)
 _TEXT_BYTES_MAX = 512
+_FINITE_DIGITS = 300
 _SPACE = b" \t\n\v\f\r"
 
 
 def score_of(text: bytes) -> float | None:
     """The score that a client wrote; None if it is no number, or too great or too small for a double."""
+    if text.isdigit() and len(text) < _FINITE_DIGITS:
+        return float(text)
     number = _double(text)
     if number is None or (isinf(number) and not _INFINITY.fullmatch(text)):
         return None

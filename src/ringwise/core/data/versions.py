@@ -197,6 +197,8 @@ def value_of(record: bytes, wall_ms: int) -> bytes | None:
 def visible_version(record: bytes, wall_ms: int) -> Sibling | None:
     """The newest version with its contributions (V9) and its expiry, or a collection without its members. None if the newest
     version is deleted or has expired: then the key is absent, even if it has older versions (V6)."""
+    if not record:
+        return None
     indexed = as_indexed(record)
     if indexed is not None and indexed.is_pure:
         return _visible_collection(indexed, wall_ms)
@@ -217,8 +219,9 @@ def _visible_collection(indexed: IndexedCollection, wall_ms: int) -> Sibling | N
 
 def _visible_of(siblings: list[Sibling], wall_ms: int) -> Sibling | None:
     """If two types were written at the same time, the one that was written last is shown (V9)."""
-    value = VisibleValue(siblings, wall_ms).version
-    if counters.only_values(siblings):
+    visible = VisibleValue(siblings, wall_ms)
+    value = visible.version
+    if visible.is_alone:
         return value
     collections = _collections_of(siblings, wall_ms)
     return max(collections if value is None else [value, *collections], key=age_key, default=None)
@@ -249,6 +252,27 @@ def allows_type(content_type: str, record: bytes, wall_ms: int) -> bool:
         return True  # the usual case: the key has never had another type
     version = _visible_of(siblings, wall_ms)
     return version is None or version.content_type == content_type
+
+
+def versions_for(content_type: str, record: bytes, wall_ms: int, starts: tuple[bytes, ...]) -> list[Sibling] | None:
+    """What a change of some members has to know of a small collection: the versions whose values have these beginnings, and all
+    that are no simple members. None if it has to look at all, since some may have ended, or the key has another type. HOT"""
+    if as_indexed(record) is not None:
+        return None
+    siblings = records.unpack(record).siblings
+    some = [each for each in siblings if each.content_type != content_type or each.value.startswith(starts)]
+    for each in some:
+        if each.content_type != content_type:
+            break
+    else:
+        return some
+    members = [each for each in siblings if each.content_type == content_type]
+    ended = max(sets.expired_stamp(some, wall_ms), sets.deleted_below(some))
+    if not members or not {each.content_type for each in some} <= maps.ROLES[content_type]:
+        return None
+    if ended and ended > min([each.stamp for each in members]):
+        return None
+    return some if members[0] in some else [*some, members[0]]  # which shows that the collection exists
 
 
 def members_in(record: bytes, wall_ms: int) -> sets.Members:

@@ -19,7 +19,6 @@ from ringwise.core.data.counter import (
     has_expired,
     is_session,
     number_of,
-    only_values,
     session_actor,
 )
 from ringwise.core.data.indexed_collection import as_indexed, covering
@@ -41,16 +40,15 @@ class _Sum:
     amount: Number
 
     def write(self, draft: Draft) -> None:
-        value, total, actor = self.value, self.amount, draft.dots.last_actor(draft.record)
-        replaced = [each for each in value.contributions if each.actor == actor]
-        for each in replaced:
-            total = add(total, number_of(amount_in(each.value)))
-        replaced += _leftovers(self.siblings, value, draft.wall_ms)
-        draft.write_each(
-            [(CONTRIBUTION, value.tag + amount_text(total))],
-            replaced,
-            origin=draft.origin(actor, value.base, value.contributions),
-        )
+        value, total = self.value, self.amount
+        actor = draft.dots.last_actor(draft.record) if value.contributions else b""
+        replaced = _leftovers(self.siblings, value, draft.wall_ms)
+        for each in value.contributions:
+            if each.actor == actor:
+                total = add(total, number_of(amount_in(each.value)))
+                replaced.append(each)
+        new = [(CONTRIBUTION, value.tag + amount_text(total))]
+        draft.write_each(new, replaced, origin=draft.origin(actor, value.base, value.contributions))
 
 
 def increment(draft: Draft, amount: bytes, is_decimal: bool = False) -> None:
@@ -59,8 +57,7 @@ def increment(draft: Draft, amount: bytes, is_decimal: bool = False) -> None:
     if isinstance(pending, _Sum) and isinstance(pending.number, int):
         pending.number, pending.amount = checked_sum(pending, added), add(pending.amount, added)
         return
-    siblings = _versions_of_number(draft)
-    value = VisibleValue(siblings, draft.wall_ms)
+    siblings, value = _number(draft)
     draft.sum = _Sum(siblings, value, checked_sum(value, added), added)
 
 
@@ -76,10 +73,9 @@ def increment_once(draft: Draft, amount: int, session: bytes, counter: int) -> b
         return True
     if counter > last + 1:
         raise SequenceGap(counter, last)
-    siblings = _versions_of_number(draft)
+    siblings, value = _number(draft)
     if not last and sum(map(is_session, versions.seen_dots(record).vector)) >= SESSIONS_MAX:
         raise TooManySessions(SESSIONS_MAX)
-    value = VisibleValue(siblings, draft.wall_ms)
     checked_sum(value, amount)
     total = amount + sum(int(amount_in(each.value)) for each in value.contributions if each.actor == actor)
     replaced = [each for each in siblings if each.actor == actor] + _leftovers(siblings, value, draft.wall_ms)
@@ -90,20 +86,22 @@ def increment_once(draft: Draft, amount: int, session: bytes, counter: int) -> b
     return False
 
 
-def _versions_of_number(draft: Draft) -> list[Sibling]:
-    """Raises WrongType."""
+def _number(draft: Draft) -> tuple[list[Sibling], VisibleValue]:
+    """The versions of the key, and the value to add to. Raises WrongType."""
     record = draft.record
-    if as_indexed(record) is None and only_values(siblings := records.unpack(record).siblings):
-        return siblings  # the usual case, which is cheaper to check
-    if (live := draft.string()) is not None and live.content_type == hyperloglog.ESTIMATE:
+    if as_indexed(record) is not None:
+        draft.string()  # before all its members are listed
+    siblings = records.unpack(record).siblings
+    value = VisibleValue(siblings, draft.wall_ms)
+    if not value.is_alone and (live := draft.string()) is not None and live.content_type == hyperloglog.ESTIMATE:
         raise WrongType
-    return records.unpack(record).siblings
+    return siblings, value
 
 
 def _leftovers(siblings: list[Sibling], value: VisibleValue, wall_ms: int) -> list[Sibling]:
     """The versions that are left of an expired value. Two nodes can have written one increment of a session, with the same dot
     (V9). So if one of these versions counts, the other one is no leftover."""
-    if value.base is not None:
+    if value.base is not None or len(siblings) == len(value.contributions):
         return []
     counted = records.dots_in(value.contributions)
     return [

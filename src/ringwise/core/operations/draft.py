@@ -14,10 +14,8 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import FORMAT, FORMAT_LATE_WRITES
 from ringwise.core.data import record as records
 from ringwise.core.data import versions
-from ringwise.core.data.causal_context import Context
 from ringwise.core.data.counter import EXPIRY, Number
 from ringwise.core.data.dots import DotSource
-from ringwise.core.data.indexed_collection import covering
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import CollectionTooLarge, WrongType
@@ -101,8 +99,7 @@ class Draft:
         origin: int = 0,
     ) -> None:
         """New versions (content type, value) in the place of some, or of all. Raises CollectionTooLarge."""
-        context: Context = versions.context_of(self.record) if replaced is None else covering(replaced)
-        record = self.dots.write_each(self.record, new, context, self.clock.issue(), origin)
+        record = self.dots.replace(self.record, new, replaced, self.clock.issue(), origin)
         if bytes_max and (size := records.size_of(record)) > bytes_max:
             raise CollectionTooLarge(size, bytes_max, noun)
         self._record = record
@@ -111,8 +108,14 @@ class Draft:
         """Of an actor's next contribution to a counter (V9): that of its last one, or the latest of the others."""
         if (base is not None and not base.tombstone) or self.format < FORMAT_LATE_WRITES:
             return 0
-        return max([(each.actor == actor, each.flags) for each in counted])[1] if counted else self.clock.issue()
+        for each in counted:
+            if each.actor == actor:
+                return each.flags
+        return max([each.flags for each in counted]) if counted else self.clock.issue()
 
     def expire(self, expiry_ms: int) -> None:
         """A new expiry in the place of the others (V7). 0: never."""
-        self.write(Write(b"", EXPIRY, expiry_ms=expiry_ms, context=covering(versions.registers(self.record))))
+        record = self.record
+        self._record = self.dots.replace(
+            record, [(EXPIRY, b"")], versions.registers(record), self.clock.issue(), 0, expiry_ms
+        )

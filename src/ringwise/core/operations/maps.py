@@ -20,8 +20,13 @@ from ringwise.core.operations.draft import GT, LT, NX, XX, Draft
 COUNTS_CHANGED = 16  # ZADD with CH
 
 
-def _fields(kind: Kind, draft: Draft) -> Fields:
+def _fields(kind: Kind, draft: Draft, names: Iterable[bytes] = ()) -> Fields:
+    """With `names`, it may lack other fields. Raises WrongType."""
     record = draft.record
+    if names:
+        some = versions.versions_for(kind.entry, record, draft.wall_ms, tuple(map(pack_field, names)))
+        if some is not None:
+            return Fields(kind, some, draft.wall_ms)
     if not versions.allows_type(kind.entry, record, draft.wall_ms):
         raise WrongType
     return versions.fields_in(kind, record, draft.wall_ms)
@@ -29,20 +34,24 @@ def _fields(kind: Kind, draft: Draft) -> Fields:
 
 def hash_set(draft: Draft, bytes_max: int, *pairs: bytes) -> int:
     """`pairs`: field, value, … Returns how many fields are new."""
-    fields, values = _fields(HASH, draft), dict(zip(pairs[::2], pairs[1::2], strict=True))
-    added = sum([fields.value(name) is None for name in values])
+    fields, added = _fields(HASH, draft, pairs[::2]), 0
+    values: dict[bytes, Payload] = {}
+    for at in range(0, len(pairs), 2):
+        added += pairs[at] not in values and fields.value(pairs[at]) is None
+        values[pairs[at]] = pairs[at + 1]
     _write_entries(draft, fields, values, bytes_max)
     return added
 
 
 def score_set(draft: Draft, bytes_max: int, conditions: int, *pairs: bytes) -> int:
     """`pairs`: member, score, … Returns how many members are new, or have another score if that counts."""
-    fields, count = _fields(SORTED, draft), 0
+    fields, count = _fields(SORTED, draft, pairs[::2]), 0
     chosen: dict[bytes, Payload] = {}
-    for member, payload in zip(pairs[::2], pairs[1::2], strict=True):
-        old, new = score_from(chosen[member]) if member in chosen else fields.score(member), score_from(payload)
-        if _meets(old, new, conditions):
-            count += old is None or bool(conditions & COUNTS_CHANGED and old != new)
+    for at in range(0, len(pairs), 2):
+        member, payload = pairs[at], pairs[at + 1]
+        old = score_from(chosen[member]) if member in chosen else fields.score(member)
+        if not conditions or _meets(old, score_from(payload), conditions):
+            count += old is None or bool(conditions & COUNTS_CHANGED and old != score_from(payload))
             chosen[member] = payload
     if chosen:
         _write_entries(draft, fields, chosen, bytes_max)
@@ -68,14 +77,14 @@ def _write_entries(draft: Draft, fields: Fields, payloads: Mapping[bytes, Payloa
 
 
 def hash_increment(draft: Draft, bytes_max: int, field: bytes, amount: bytes, is_decimal: bool = False) -> None:
-    fields = _fields(HASH, draft)
+    fields = _fields(HASH, draft, [field])
     checked_sum(fields.of(field), decimal_of(amount) if is_decimal else int(amount), FieldNotANumber)
     _contribute(draft, fields, field, lambda amounts: amount_text(total_of(amount, amounts)), bytes_max)
 
 
 def score_increment(draft: Draft, bytes_max: int, conditions: int, member: bytes, amount: Payload) -> bool:
     """Returns whether the sum meets the conditions. Raises ScoreNotANumber."""
-    fields = _fields(SORTED, draft)
+    fields = _fields(SORTED, draft, [member])
     old = fields.score(member)
     if not _meets(old, inf, conditions & (NX | XX)):
         return False

@@ -19,7 +19,8 @@ def _members(draft: Draft) -> Members:
 
 def set_add(draft: Draft, bytes_max: int, *members: bytes) -> int:
     """A version for each new member; those that have expired go. Returns how many are new."""
-    present = _members(draft)
+    some = versions.versions_for(MEMBER, draft.record, draft.wall_ms, members)
+    present = _members(draft) if some is None else Members(some, draft.wall_ms)
     added = [(MEMBER, member) for member in dict.fromkeys(members) if member not in present.by_name]
     if added:
         mark, marks = present.mark()
