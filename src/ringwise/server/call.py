@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from ringwise.core.consistency import Level
+from ringwise.core.data.versions import has_no_expiry, visible_version
 from ringwise.core.errors import Failure, ValueTooLong
 from ringwise.core.sink import Sink
 from ringwise.server.clients import Client
@@ -44,7 +45,7 @@ class Call(Sink):
     def begin_update(self, keys: list[bytes]) -> None:
         """B2: later commands of this connection on these keys wait until this one is answered."""
         self.updating = keys
-        self.client.begin_update(keys)
+        self.client.updating.update(keys)
 
     def hold_back_others(self) -> None:
         """B2: all later commands of this connection wait until this one is answered."""
@@ -55,16 +56,25 @@ class Call(Sink):
 
     def reply(self, encoded: bytes) -> None:
         if self.updating:
-            self.client.end_update(self.updating)
+            self.client.updating.difference_update(self.updating)
         self.batch.fill(self.index, encoded)
 
     def fail(self, failure: Failure) -> None:
         if self.updating:
-            self.client.end_update(self.updating)
+            self.client.updating.difference_update(self.updating)
         self.batch.failed(self.index, failure)
 
     def replied(self, index: int, reply: bytes) -> None:
         self.reply(reply)
+
+    def updated(self, index: int, before: bytes, after: bytes) -> None:
+        """Of a DEL of one key."""
+        try:
+            exists = before if has_no_expiry(before) else visible_version(before, self.node.now.wall_ms)
+        except Exception as mistake:
+            self.client.crash(mistake)
+        else:
+            self.reply(b":1\r\n" if exists else b":0\r\n")
 
     def failed(self, index: int, error: Failure) -> None:
         self.fail(error)

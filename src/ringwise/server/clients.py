@@ -112,7 +112,7 @@ class Client:
         self.gone = False
         # Keys written since the last WAIT (commands/wait.py).
         self.written: deque[bytes] = deque(maxlen=WRITTEN_MAX + 2)
-        self.updating: set[bytes] = set()  # keys with an unfinished multi-phase operation
+        self.updating: set[bytes] = set()  # B2: keys whose commands wait for an unfinished one; b"": all commands wait
         self.library: dict[str, str] = {}
         self._later = later
         self._abort = abort
@@ -184,14 +184,8 @@ class Client:
             self.written.append(key)
         else:
             self.wrote_elsewhere = True
-        self._note_level(level)
-
-    def begin_update(self, keys: list[bytes]) -> None:
-        """B2: commands on these keys wait until `end_update`; on b"", which is no key, all commands wait."""
-        self.updating.update(keys)
-
-    def end_update(self, keys: list[bytes]) -> None:
-        self.updating.difference_update(keys)
+        if level is not self.level:
+            self._note_level(level)
 
     def is_updating(self, keys: list[bytes]) -> bool:
         """Whether one of these keys has an unfinished multi-phase operation."""

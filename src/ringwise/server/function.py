@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeAlias
 
@@ -33,9 +33,10 @@ class Function:
     start: Callable[[Function, Call], object]
     # Rewrites a command line that depends on the connection or its node, so that it means the same on every node.
     resolve: Callable[[Client, Request], Request] | None = None
+    prepare: Callable[..., Sequence[Any]] | None = None  # takes the arguments of the line, and returns those of `body`
 
     def __post_init__(self) -> None:
-        parameters = list(inspect.signature(self.body).parameters.values())[1:]
+        parameters = list(inspect.signature(self.prepare or self.body).parameters.values())[1:]
         converters = [_CONVERTERS[each.annotation] for each in parameters]
         self._rest = converters.pop() if parameters[-1].kind is inspect.Parameter.VAR_POSITIONAL else None
         self._count = len(converters)
@@ -44,14 +45,15 @@ class Function:
     def __call__(self, call: Call) -> None:
         self.start(self, call)
 
-    def parse(self, view: View) -> list[Any]:
+    def parse(self, view: View) -> Sequence[Any]:
         """Raises a Failure. The table has checked the number of arguments."""
         values: list[Any] = view.arguments[1:]
         for at, convert in self._converters:
             values[at] = convert(view, values[at])
         if self._rest is not None:
-            values[self._count :] = [self._rest(view, each) for each in values[self._count :]]
-        return values
+            for at in range(self._count, len(values)):
+                values[at] = self._rest(view, values[at])
+        return values if self.prepare is None else self.prepare(view, *values)
 
 
 def function_of(table: CommandTable, arguments: Request) -> Function | None:

@@ -3,6 +3,8 @@
     call ─▶ it reads ─────────▶ the node reads at the level ─▶ call again, and the read returns the records ─▶ … ─▶ reply
         └─▶ it changes a key ─▶ the whole command runs as a step (steps.py) ─▶ reply
 
+An `update` is known to begin with a change, so it is called only in its step.
+
 A change after a read of other keys is a step of that one operation, and then the command is called again, too. So is each change
 while a member of the cluster knows no steps of commands (T6).
 """
@@ -47,6 +49,46 @@ def command(body: Callable[..., Value]) -> Function:
     return Function(body, Run)
 
 
+def update(body: Callable[..., Value], prepare: Callable[..., Sequence[Any]] | None = None) -> Function:
+    """The same for a command that always begins with a change of its first argument, without a condition. It is called only when
+    the key is reserved, so `prepare` has to refuse what is wrong with its arguments."""
+    return Function(body, _start_update, prepare=prepare)
+
+
+def update_after(prepare: Callable[..., Sequence[Any]]) -> Callable[[Callable[..., Value]], Function]:
+    return partial(update, prepare=prepare)
+
+
+def deletion(body: Callable[..., Value]) -> Function:
+    """The same for DEL, which is an operation (`Run.delete`)."""
+    return Function(body, _start_deletion)
+
+
+def _start_update(function: Function, call: Call) -> None:
+    """HOT"""
+    node, line = call.node, call.arguments
+    if node.topology.format < FORMAT_STEPS or len(line) > MEMBERS_AT_ONCE:
+        Run(function, call)
+        return
+    step = Commands(node, call.table, call.client.protocol, node.now.wall_ms, [line])
+    step.view.arguments = line
+    step.function, step.values = function, function.parse(step.view)
+    _start(call, line[1], step)
+
+
+def _start_deletion(function: Function, call: Call) -> None:
+    if len(call.arguments) == 2 and can_be(call, call.arguments[1]):
+        _start(call, call.arguments[1], Step("delete"))
+    else:
+        Run(function, call)
+
+
+def _start(call: Call, key: bytes, step: Step) -> None:
+    call.begin_update([key])
+    call.client.note_write(call.node, key, call.level)
+    call.node.run(key, step, call.level, call, 0)
+
+
 class Run(View):
     """The view of the whole cluster, for one command."""
 
@@ -63,6 +105,7 @@ class Run(View):
         self._function, self._call = function, call
         self.bucket, self.protocol, self.level = node.bucket, call.client.protocol, call.level
         self.arguments = function.resolve(call.client, call.arguments) if function.resolve else call.arguments
+        self.now_ms = node.now.wall_ms
         self._values = function.parse(self)
         self._run()
 

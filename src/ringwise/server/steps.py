@@ -52,21 +52,19 @@ class RecordView(View):
 class DraftView(View):
     """Of one key that a step changes. `others`: the records of other keys, which were read before."""
 
-    def __init__(
-        self, node: Node, protocol: int, draft: Draft, sent_ms: int, others: Mapping[bytes, bytes] | None
-    ) -> None:
-        self._others = others
-        self.node, self.bucket, self.protocol, self._draft = node, draft.bucket, protocol, draft
-        self.wall_ms, self.now_ms = draft.wall_ms, max(sent_ms, draft.now_ms)  # by neither clock does a lock end early
+    draft: Draft  # set when the step runs
+
+    def __init__(self, node: Node, protocol: int, sent_ms: int, others: Mapping[bytes, bytes] | None) -> None:
+        self.node, self.protocol, self.now_ms, self.others = node, protocol, sent_ms, others
 
     def read_all(self, keys: Sequence[bytes], names: Names = None) -> Sequence[bytes]:
-        return [(self._others or {}).get(key, self._draft.record) for key in keys]
+        return [(self.others or {}).get(key, self.draft.record) for key in keys]
 
     def change(self, key: bytes, operation: Callable[..., T], arguments: Any, named: Any, conditional: bool) -> T:
-        return self._draft.apply(operation, *arguments, **named)
+        return self.draft.apply(operation, *arguments, **named) if named else self.draft.apply(operation, *arguments)
 
     def number(self, key: bytes) -> bytes:
-        pending = self._draft.sum
+        pending = self.draft.sum
         return b"%d" % pending.number if pending and isinstance(pending.number, int) else super().number(key)
 
 
@@ -106,7 +104,7 @@ class Probe(RecordView):
         raise Suspended
 
 
-def reply_to(view: View, function: Function | None, line: Request, values: list[Any] | None = None) -> bytes:
+def reply_to(view: View, function: Function | None, line: Request, values: Sequence[Any] | None = None) -> bytes:
     """Runs a command. `values`: its arguments, if they are parsed already. HOT"""
     if function is None:  # it comes from a later version
         return error(unknown_command(line))
@@ -125,7 +123,7 @@ class Commands(Step):
     is `watch`, or that is empty.
     """
 
-    __slots__ = ("_lines", "_node", "_others", "_protocol", "_sent_ms", "_table", "_watch", "function", "values")
+    __slots__ = ("_lines", "_sent_ms", "_table", "_watch", "function", "values", "view")
 
     def __init__(
         self,
@@ -137,27 +135,32 @@ class Commands(Step):
         watch: bytes | None = None,
         others: Mapping[bytes, bytes] | None = None,
     ) -> None:
-        self.name, self._node, self._table, self._others = COMMANDS, node, table, others
-        self._protocol, self._sent_ms, self._lines, self._watch = protocol, sent_ms, lines, watch
+        self.name, self._table = COMMANDS, table
+        self._sent_ms, self._lines, self._watch = sent_ms, lines, watch
+        self.view = DraftView(node, protocol, sent_ms, others)
         self.function: Function | None = None  # of one command that this node has parsed already
-        self.values: list[Any] | None = None
+        self.values: Sequence[Any] | None = None
 
     def arguments(self) -> Arguments:
-        others = self._others and {key: encoded(record) for key, record in self._others.items()}
-        return (msgpack.encode((self._protocol, self._sent_ms, self._lines, self._watch, others)),)
+        others = self.view.others and {key: encoded(record) for key, record in self.view.others.items()}
+        return (msgpack.encode((self.view.protocol, self._sent_ms, self._lines, self._watch, others)),)
 
     @staticmethod
     def forwarded(table: CommandTable, node: Node, arguments: Any) -> Step:
         return Commands(node, table, *_FORWARDED.decode(arguments[0]))
 
     def names(self) -> Names:
-        return Probe(self._node, self._table, self._lines).names if self._lines and not self._watch else None
+        return Probe(self.view.node, self._table, self._lines).names if self._lines and not self._watch else None
 
     def parts(self) -> Sequence[bytes]:
         return [part for line in self._lines for part in line[1:]]
 
     def run(self, draft: Draft) -> bytes:
-        view, lines = DraftView(self._node, self._protocol, draft, self._sent_ms, self._others), self._lines
+        view, lines = self.view, self._lines
+        view.draft, view.bucket, view.wall_ms = draft, draft.bucket, draft.wall_ms
+        view.now_ms = (
+            draft.now_ms if draft.now_ms > self._sent_ms else self._sent_ms
+        )  # by neither clock does a lock end early
         if self._watch is None:
             return reply_to(view, self.function or function_of(self._table, lines[0]), lines[0], self.values)
         fingerprint = _fingerprint(draft) if self._watch or not lines else b""

@@ -248,7 +248,7 @@ class TransactionBatch(ReplyBatch):
             reply = TOO_LONG if self._call.table.only_reads(self._commands[index]) else TOO_LONG_WRITTEN
         self.replies[index] = reply
         self._unanswered -= 1
-        self.client.begin_update([b""])  # a command of the batch that held back all others has just ended that
+        self.client.updating.add(b"")  # a command of the batch that held back all others has just ended that
         self.run_ready()
 
     def stored(self, index: int, record: bytes) -> None:

@@ -12,33 +12,27 @@ from ringwise.server.arguments import (
 )
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.function import Key
-from ringwise.server.run import command
+from ringwise.server.run import command, update
 from ringwise.server.view import View
 from ringwise.wire.replies import Value
 
 SESSION_BYTES_MAX = 255
 
 
-@command
+@update
 def incr(view: View, key: Key) -> Value:
     return _add(view, key, 1)
 
 
-@command
+@update
 def decr(view: View, key: Key) -> Value:
     return _add(view, key, -1)
 
 
-@command
-def incrby(view: View, key: Key, amount: int) -> Value:
-    return _add(view, key, amount)
-
-
-@command
-def decrby(view: View, key: Key, amount: int) -> Value:
+def _negated(_view: View, key: Key, amount: int) -> tuple[bytes, int]:
     if amount == -INTEGER_MAX - 1:
         raise CommandError("ERR decrement would overflow")
-    return _add(view, key, -amount)
+    return key, -amount
 
 
 @command
@@ -49,8 +43,11 @@ def incrbyfloat(view: View, key: Key, amount: bytes) -> Value:
 
 
 def _add(view: View, key: Key, amount: int) -> int:
-    view.apply(key, counters.increment, b"%d" % amount)
+    view.change(key, counters.increment, (b"%d" % amount,), {}, False)
     return int(view.number(key))
+
+
+incrby, decrby = update(_add), update(_add, _negated)
 
 
 @command

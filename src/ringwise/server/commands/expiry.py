@@ -6,6 +6,7 @@ time is not hidden by an older value with a new expiry (core/data/counter.py).
 
 from __future__ import annotations
 
+from ringwise.core.data.counter import INTEGER_MAX
 from ringwise.core.operations import expiry
 from ringwise.core.operations.draft import GT, LT, NX, XX
 from ringwise.core.operations.expiry import PLAIN
@@ -15,18 +16,16 @@ from ringwise.server.arguments import (
 )
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.function import Key
-from ringwise.server.run import command
+from ringwise.server.run import command, update, update_after
 from ringwise.server.view import View
 from ringwise.wire.replies import Value
 
-_UNITS = {"expire": b"EX", "pexpire": b"PX", "expireat": b"EXAT", "pexpireat": b"PXAT"}
+_UNITS = {b"expire": b"EX", b"pexpire": b"PX", b"expireat": b"EXAT", b"pexpireat": b"PXAT"}
 _CONDITIONS = {b"NX": NX, b"XX": XX, b"GT": GT, b"LT": LT}
 NO_KEY, NO_EXPIRY = -2, -1
 
 
-@command
-def expire(view: View, key: Key, time: bytes, *options: bytes) -> Value:
-    """EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT."""
+def _lifetime(view: View, key: Key, time: bytes, *options: bytes) -> tuple[bytes, int, bool, int]:
     conditions = 0
     for option in options:
         condition = _CONDITIONS.get(option.upper())
@@ -37,11 +36,22 @@ def expire(view: View, key: Key, time: bytes, *options: bytes) -> Value:
         raise CommandError("ERR NX and XX, GT or LT options at the same time are not compatible")
     if conditions & GT and conditions & LT:
         raise CommandError("ERR GT and LT options at the same time are not compatible")
-    is_set, _ = view.apply(key, expiry.expire, max(1, expiry_of(view, _UNITS[view.name], time, past=True)), conditions)
+    unit = _UNITS[view.arguments[0].lower()]
+    _, is_relative = EXPIRY_OPTIONS[unit]
+    return key, expiry_of(view, unit, time, past=True) - is_relative * view.now_ms, is_relative, conditions
+
+
+@update_after(_lifetime)
+def expire(view: View, key: bytes, time_ms: int, is_relative: bool, conditions: int) -> Value:
+    """EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT."""
+    expiry_ms = time_ms + view.now_ms if is_relative else time_ms
+    if not 0 < expiry_ms <= INTEGER_MAX:
+        expiry_ms = 1 if expiry_ms <= 0 else INTEGER_MAX
+    is_set, _ = view.change(key, expiry.expire, (expiry_ms, conditions), {}, False)
     return int(is_set)
 
 
-@command
+@update
 def persist(view: View, key: Key) -> Value:
     is_set, _ = view.apply(key, expiry.expire, expiry_ms=0)
     return int(is_set)

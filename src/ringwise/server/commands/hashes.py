@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from ringwise.core.data import versions
 from ringwise.core.operations import conditional, maps
 from ringwise.server.arguments import (
@@ -13,20 +15,24 @@ from ringwise.server.commands.random_members import by_chance, members_reply
 from ringwise.server.errors import CommandError, wrong_arity
 from ringwise.server.function import Data, Key
 from ringwise.server.pages import cursor_of, page_reply
-from ringwise.server.run import command
+from ringwise.server.run import command, update, update_after
 from ringwise.server.view import DONE, View
 from ringwise.wire.replies import Value
 
 
-@command
-def hset(view: View, key: Key, *pairs: Data) -> Value:
-    """HSET and HMSET."""
+def _pairs(view: View, key: Key, *pairs: Data) -> tuple[bytes, int, Sequence[bytes]]:
     if len(pairs) % 2:
         raise CommandError(wrong_arity(view.name))
     if len(pairs) > 2:  # the last value of a field counts
         pairs = tuple(part for pair in dict(zip(pairs[::2], pairs[1::2], strict=True)).items() for part in pair)
-    reply = DONE if view.name == "hmset" else None
-    return view.change_members(key, maps.hash_set, (limit_for(view, pairs, "hash"),), pairs, width=2, reply=reply)
+    return key, limit_for(view, pairs, "hash"), pairs
+
+
+@update_after(_pairs)
+def hset(view: View, key: bytes, limit: int, pairs: Sequence[bytes]) -> Value:
+    """HSET and HMSET."""
+    reply = DONE if view.arguments[0].lower() == b"hmset" else None
+    return view.change_members(key, maps.hash_set, (limit,), pairs, 2, reply)
 
 
 @command
@@ -34,12 +40,12 @@ def hsetnx(view: View, key: Key, field: Data, value: Data) -> Value:
     return int(view.apply_if(key, conditional.hash_set_new, limit_for(view, [field, value], "hash"), field, value))
 
 
-@command
+@update
 def hdel(view: View, key: Key, *fields: bytes) -> Value:
     return view.change_members(key, maps.hash_remove, (), distinct(fields))
 
 
-@command
+@update
 def hincrby(view: View, key: Key, field: Data, amount: int) -> Value:
     return int(_increment(view, key, field, b"%d" % amount, is_decimal=False))
 

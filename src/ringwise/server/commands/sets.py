@@ -14,19 +14,19 @@ from ringwise.server.commands.random_members import by_chance
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.function import Data, Key
 from ringwise.server.pages import cursor_of, page_reply
-from ringwise.server.run import command
+from ringwise.server.run import command, update
 from ringwise.server.view import View
 from ringwise.wire.replies import Value
 
 NOT_POSITIVE = "ERR value is out of range, must be positive"
 
 
-@command
+@update
 def sadd(view: View, key: Key, *members: Data) -> Value:
     return view.change_members(key, sets.set_add, (view.node.config.collection_bytes_max,), distinct(members))
 
 
-@command
+@update
 def srem(view: View, key: Key, *members: bytes) -> Value:
     return view.change_members(key, sets.set_remove, (), distinct(members))
 

@@ -21,7 +21,7 @@ from ringwise.server.commands.sets import count_to_pop
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.function import Data, Key
 from ringwise.server.pages import cursor_of, page_reply
-from ringwise.server.run import command
+from ringwise.server.run import command, update, update_after
 from ringwise.server.view import View
 from ringwise.wire.replies import Double, Value
 
@@ -31,9 +31,8 @@ _CONDITIONS = {b"NX": NX, b"XX": XX, b"GT": GT, b"LT": LT, b"CH": maps.COUNTS_CH
 Scores = Mapping[bytes, float]
 
 
-@command
-def zadd(view: View, key: Key, *words: Data) -> Value:
-    """ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member …"""
+def _scored(view: View, key: Key, *words: Data) -> tuple[bytes, int | None, int, list[bytes]]:
+    """ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member …; with INCR, it returns no limit."""
     conditions, increments, at = 0, False, 0
     while at < len(words) and (option := words[at].upper()) in _CONDITIONS:
         conditions, increments, at = conditions | _CONDITIONS[option], increments or option == b"INCR", at + 1
@@ -46,11 +45,17 @@ def zadd(view: View, key: Key, *words: Data) -> Value:
         raise CommandError("ERR GT, LT, and/or NX options at the same time are not compatible")
     if increments and len(rest) > 2:
         raise CommandError("ERR INCR option supports a single increment-element pair")
-    if increments:
-        return _increment(view, key, rest[1], rest[0], conditions)
-    flat = [part for at in range(0, len(rest), 2) for part in (rest[at + 1], score_bytes(score_in(rest[at])))]
-    head = limit_for(view, set(rest[1::2]), "sorted set"), conditions
-    return view.change_members(key, maps.score_set, head, flat, width=2)
+    flat: list[bytes] = []
+    for at in range(0, len(rest), 2):
+        flat += rest[at + 1], score_bytes(score_in(rest[at]))
+    return key, None if increments else limit_for(view, set(rest[1::2]), "sorted set"), conditions, flat
+
+
+@update_after(_scored)
+def zadd(view: View, key: bytes, limit: int | None, conditions: int, flat: list[bytes]) -> Value:
+    if limit is None:
+        return _increment(view, key, flat[0], flat[1], conditions)
+    return view.change_members(key, maps.score_set, (limit, conditions), flat, 2)
 
 
 def score_in(text: bytes, trouble: str = NOT_A_FLOAT) -> float:
@@ -60,18 +65,19 @@ def score_in(text: bytes, trouble: str = NOT_A_FLOAT) -> float:
     return score
 
 
-@command
-def zincrby(view: View, key: Key, amount: bytes, member: Data) -> Value:
-    return _increment(view, key, member, amount, conditions=0)
+def _amount(_view: View, key: Key, amount: bytes, member: Data) -> tuple[bytes, bytes, bytes, int]:
+    return key, member, score_bytes(score_in(amount)), 0
 
 
-def _increment(view: View, key: Key, member: bytes, amount: bytes, conditions: int) -> Value:
-    limit = view.node.config.collection_bytes_max
-    is_met = view.apply(key, maps.score_increment, limit, conditions, member, score_bytes(score_in(amount)))
+def _increment(view: View, key: bytes, member: bytes, amount: bytes, conditions: int) -> Value:
+    is_met = view.apply(key, maps.score_increment, view.node.config.collection_bytes_max, conditions, member, amount)
     return Double(view.after(versions.scores, key).get(member, 0.0)) if is_met else None
 
 
-@command
+zincrby = update(_increment, _amount)
+
+
+@update
 def zrem(view: View, key: Key, *members: bytes) -> Value:
     return view.change_members(key, maps.score_remove, (), distinct(members))
 

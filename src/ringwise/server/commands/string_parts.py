@@ -10,12 +10,12 @@ from ringwise.server.arguments import expiry_of, integer_of
 from ringwise.server.call import Call
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.function import Data, Key
-from ringwise.server.run import command
+from ringwise.server.run import command, update
 from ringwise.server.view import DONE, View
 from ringwise.wire.replies import Simple, Value
 
 
-@command
+@update
 def append(view: View, key: Key, suffix: Data) -> Value:
     return view.apply(key, strings.append, suffix, view.node.config.value_bytes_max)
 
@@ -27,12 +27,12 @@ def setrange(view: View, key: Key, offset: int, part: Data) -> Value:
     return view.apply(key, strings.set_range, offset, part, view.node.config.value_bytes_max)
 
 
-@command
+@update
 def getset(view: View, key: Key, value: Data) -> Value:
     return view.apply(key, strings.set_, value, returns_old=True)
 
 
-@command
+@update
 def getdel(view: View, key: Key) -> Value:
     return view.apply(key, strings.take)
 

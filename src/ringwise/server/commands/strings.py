@@ -22,7 +22,7 @@ from ringwise.server.arguments import (
 )
 from ringwise.server.errors import SYNTAX, CommandError, wrong_arity
 from ringwise.server.function import Data, Key
-from ringwise.server.run import command
+from ringwise.server.run import command, deletion
 from ringwise.server.view import DONE, View
 from ringwise.wire.replies import Value
 
@@ -142,7 +142,7 @@ def mset(view: View, *pairs: bytes) -> Value:
     return DONE
 
 
-@command
+@deletion
 def delete(view: View, *names: bytes) -> Value:
     """A key that is named twice counts once, and one that cannot exist does not count."""
     keys = [key for key in distinct(names) if can_be(view, key)]
