@@ -11,7 +11,6 @@ tests/core/replica/test_reservation_model.py checks these rules.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 
 from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.consistency import MAJORITY, Level
@@ -23,6 +22,7 @@ from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
 
 KEYS_MAX = 1_000  # in a frame (B3)
+CHOICE_MS = 1_000  # for so long, an owner in another data centre stays the nearest
 
 
 class Claim:
@@ -32,15 +32,15 @@ class Claim:
     slot: int
     rkey: bytes
     tries: int  # that a slow owner has ended
-    peer: NodeId  # this node. It and the following are set by `Reserving.reserve`
-    id: int
-    epoch: int
+    peer: NodeId  # this node
+    id = 0
+    epoch: int  # it and the following are set by `Reserving.reserve`
     level: Level
     began_ms: float
     owners: Sequence[NodeId]
     asked: int  # how many of them
     request: _Request | None  # to the last of these
-    told: set[bytes | None]  # the checksums of the others; None: the owners have to be read
+    told: tuple[bytes | None, ...]  # the checksums of the others; None: the owners have to be read
 
     def granted(self, slot: int, rkey: bytes) -> None:
         self.reserving.go_on(self)
@@ -54,15 +54,15 @@ class Claim:
         raise NotImplementedError
 
 
-@dataclass(eq=False, slots=True)
 class _Request(Request):
     """What one turn asks of one owner."""
 
-    peer: NodeId
-    slots: dict[bytes, int] = field(default_factory=dict)
-    released: dict[bytes, bytes] = field(default_factory=dict)
-    id: int = 0
-    started_ms: float = 0.0
+    __slots__ = ("id", "peer", "released", "room", "slots", "started_ms")
+
+    def __init__(self, peer: NodeId) -> None:
+        self.peer, self.room, self.id, self.started_ms = peer, KEYS_MAX, 0, 0.0
+        self.slots: dict[bytes, int] = {}
+        self.released: dict[bytes, bytes] = {}
 
     @property
     def rkeys(self) -> list[bytes]:
@@ -84,21 +84,28 @@ class Reserving(NodeProtocol):
         self._claims: dict[bytes, Claim] = {}  # that are not held yet, by row key
         self._answered: dict[NodeId, int] = {}  # the last request that each owner has taken
         self._slow_ms: dict[NodeId, float] = {}  # when an owner was given up, unless it has answered since
-        self._choices: dict[int, tuple[Sequence[NodeId], bool]] = {}  # of this turn, by owners and level
-        self._chosen_ms = 0.0
+        self._choices: dict[int, tuple[Sequence[NodeId], bool]] = {}  # by owners and level
+        self._chosen_by: object = None  # what was known of the owners
+        self._checked_ms, self._checked_epoch = -1.0, 0
         self.unreserved = 0  # turns without a majority of the owners
 
     def reserve(self, claim: Claim, level: Level) -> None:
         """Calls `claim.held` or `claim.begin`, now or in a later turn. HOT"""
         topology, now_ms = self._topology, self._now.now_ms
-        if self._chosen_ms != now_ms:
-            self._chosen_ms, self._choices = now_ms, {}
+        if self._checked_ms != now_ms or self._checked_epoch != topology.epoch:
+            self._checked_ms, self._checked_epoch = now_ms, topology.epoch
+            known = topology.epoch, self._peers.doubtful(topology.members), topology.distant and now_ms // CHOICE_MS
+            if known != self._chosen_by:
+                self._chosen_by, self._choices = known, {}
         number = topology.owner_set[claim.slot]
         choice = self._choices.get(number << 20 | level.code)
         if choice is None:
-            choice = self._choices[number << 20 | level.code] = self._choose(number, level)
-        claim.level, claim.owners, claim.told = level, choice[0], set() if choice[1] else {None}
-        claim.peer, claim.id, claim.epoch, claim.began_ms, claim.asked = self._me, 0, topology.epoch, now_ms, 0
+            unreserved, choice = self.unreserved, self._choose(number, level)
+            if unreserved == self.unreserved:
+                self._choices[number << 20 | level.code] = choice
+        claim.owners, is_read = choice
+        claim.level, claim.told = level, () if is_read else (None,)
+        claim.epoch, claim.began_ms, claim.asked = topology.epoch, now_ms, 0
         self._claims[claim.rkey] = claim
         self.go_on(claim)
 
@@ -124,34 +131,39 @@ class Reserving(NodeProtocol):
 
     def go_on(self, claim: Claim) -> None:
         """Asks the next owner. HOT"""
-        claim.request = None
+        rkey = claim.rkey
         for owner in claim.owners[claim.asked :]:
             claim.asked += 1
             if owner != self._me:
                 claim.request = request = self._request_to(owner)
-                request.slots[claim.rkey] = claim.slot
+                request.slots[rkey] = claim.slot
                 return
-            if not self._local.reserve(claim, claim.slot, claim.rkey):
+            if not self._local.reserve(claim, claim.slot, rkey):
+                claim.request = None
                 return
-        del self._claims[claim.rkey]
+        del self._claims[rkey]
         claim.held()
 
     def _request_to(self, owner: NodeId) -> _Request:
+        """With room for one more key."""
         request = self.open.get(owner)
-        if request is None or len(request.slots) + len(request.released) >= KEYS_MAX:
+        if request is None or not request.room:
             if request is not None:
                 self._send(request)
             request = self.open[owner] = _Request(owner)
+        request.room -= 1
         return request
 
     def release(self, claim: Claim, written: bytes = b"") -> None:
         """`written`: the checksum of the record that W owners have, if the holder has written one. HOT"""
-        asked, claim.asked = claim.asked, 0
+        asked, claim.asked, rkey = claim.asked, 0, claim.rkey
         for owner in claim.owners[:asked]:
             if owner == self._me:
-                self._local.release(owner, 0, claim.rkey, written)
-            elif (request := self._request_to(owner)).slots.pop(claim.rkey, None) is None:
-                request.released[claim.rkey] = written
+                self._local.release(owner, 0, rkey, written)
+            elif rkey in (request := self._request_to(owner)).slots:
+                del request.slots[rkey]
+            else:
+                request.released[rkey] = written
 
     def seal(self) -> None:
         """Sends the requests of this turn."""
@@ -171,15 +183,16 @@ class Reserving(NodeProtocol):
     def receive(self, link: Link, message: Granted) -> None:
         """HOT"""
         self._peers.answered(link.peer, message.id)
-        self._slow_ms.pop(link.peer, None)
+        if self._slow_ms and self._slow_ms.pop(link.peer, None) is not None:
+            self._choices = {}
         if message.refused:
             sync_topology(self._peers, self._topology, link, {message.refused})
-        else:
-            self._answered[link.peer] = max(message.id, self._answered.get(link.peer, 0))
+        elif message.id > self._answered.get(link.peer, 0):
+            self._answered[link.peer] = message.id
         for rkey, checksum in message.checksums.items():
             claim = self._claims.get(rkey)
             if claim is not None and claim.request is not None and claim.request.id == message.id:
-                claim.told.add(checksum)
+                claim.told += (checksum,)
                 self.go_on(claim)
         if message.refused == messages.BEHIND:  # it has got the topology now
             self._begin_again(

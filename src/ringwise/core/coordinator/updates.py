@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from functools import partial
 from itertools import filterfalse
-from typing import TypeAlias
+from typing import TypeAlias, cast
 
 from msgspec import structs
 
@@ -26,12 +26,13 @@ from ringwise.core.coordinator.write import WriteCoordinator
 from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.record import CHECKSUM_BYTES, UNKNOWN, Indexed
+from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, UNKNOWN
 from ringwise.core.data.register import is_register
 from ringwise.core.errors import Busy, Failure, Overloaded, QuorumNotReached, as_unknown
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.strings import DELETE
 from ringwise.core.operations.table import COMMANDS, Step, outcome_of
+from ringwise.core.peers.messages import NodeId
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.reservations import IN_REGISTER, Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
@@ -64,6 +65,7 @@ class Updates(NodeProtocol):
         eviction: Eviction,
     ) -> None:
         super().__init__(shared)
+        self._me = self._peers.me
         self._forming = forming
         self._forwarding = forwarding
         self._registers = registers
@@ -80,15 +82,15 @@ class Updates(NodeProtocol):
             self._forming.wait(partial(self.run, key, step, level, sink, index, bucket), sink, index)
             return
         slot, rkey = bucket.slot_of(key), bucket.row_key(key)
-        turn, is_owner = self._turns.get(rkey), self._peers.me in self._topology.serving[slot]
-        if level.linearizable or (turn is None and is_owner and is_register(self._store.find(slot, rkey) or b"")):
+        turn, is_owner = self._turns.get(rkey), self._me in self._topology.serving[slot]
+        record = self._store.find(slot, rkey) if is_owner and turn is None else None
+        if level.linearizable or (record and record[FORM_AT] == REGISTER):
             self._registers.update(key, step, sink, index, bucket)
         elif not is_owner or bucket.dropped:
             self._forwarding.send_step(key, step, level, sink, index, bucket)
         elif turn is None:
-            turn = self._turns[rkey] = _Turn(
-                self, key, slot, rkey, bucket, [(step, level, sink, index, self._now.now_ms)]
-            )
+            waiting = [(step, level, sink, index, self._now.now_ms)]
+            turn = self._turns[rkey] = _Turn(self, self._me, key, slot, rkey, bucket, waiting)
             self.reserving.reserve(turn, level)
         elif len(turn.waiting) < WAITING_MAX:
             turn.waiting.append((step, level, sink, index, self._now.now_ms))
@@ -98,7 +100,7 @@ class Updates(NodeProtocol):
     def begin(self, turn: _Turn, in_register: bool = False) -> None:
         """Begins the next turn on a key, or this one again."""
         turn.waiting[:0], turn.running = turn.running, []
-        is_owner = self._peers.me in self._topology.serving[turn.slot] and turn.rkey[:BUCKET_BYTES] in self._live
+        is_owner = self._me in self._topology.serving[turn.slot] and turn.rkey[:BUCKET_BYTES] in self._live
         if turn.waiting and is_owner and not in_register:
             self.reserving.reserve(turn, turn.waiting[0][1])
             return
@@ -117,7 +119,7 @@ class Updates(NodeProtocol):
         elif checksum == IN_REGISTER or IN_REGISTER in turn.told:
             self.reserving.release(turn)
             self.begin(turn, in_register=True)
-        elif turn.told <= {checksum} and checksum != UNKNOWN:
+        elif turn.told.count(checksum) == len(turn.told) and checksum != UNKNOWN:
             self.apply(turn, b"")
         else:
             self._reads.get(turn.key, turn.level, turn, 0, turn.bucket, turn.names, ordered=False, raw=True)
@@ -132,7 +134,7 @@ class Updates(NodeProtocol):
         if local is None:
             self._loader.load(slot, rkey, partial(self.apply, turn, found), partial(turn.failed, 0))
             return
-        if is_stale or is_register(local) or is_register(found):
+        if is_stale or (local and local[FORM_AT] == REGISTER) or (found and is_register(found)):
             self.reserving.release(turn)
             self.begin(turn, in_register=not is_stale)
             return
@@ -157,7 +159,7 @@ class Updates(NodeProtocol):
             # S7: a tombstone replaces the copy that another owner may have of an evicted key, but no newer key.
             after = self._dots.write(b"", structs.replace(DELETE, context=Context(stamp=evicted_stamp)), 0)
         # R2: W owners must have what the replies rest on. A write has all of a small record, but only the changes of a large one.
-        confirms = (after is record or isinstance(record, Indexed)) and record and self._is_on_too_few(turn, batch.need)
+        confirms = record and (after is record or type(record) is not bytes) and self._is_on_too_few(turn, batch.need)
         names = turn.names() if confirms else None
         if after is not record:
             turn.written, turn.writes = after[:CHECKSUM_BYTES], 1
@@ -187,15 +189,15 @@ class Updates(NodeProtocol):
         self.reserving.release(turn, turn.written)
         running, turn.running, turn.tries = turn.running, [], 0
         failure = as_unknown(turn.failure) if turn.failure and turn.written else turn.failure
-        for (_, _, sink, index, _), outcome in zip(running, turn.outcomes or [b""] * len(running), strict=True):
-            if isinstance(outcome, Failure):
-                sink.failed(index, outcome)
-            elif failure is not None:
-                sink.failed(index, failure)
-            elif isinstance(outcome, tuple):
+        outcomes, at = turn.outcomes or [b""] * len(running), 0
+        for _, _, sink, index, _ in running:
+            outcome, at = outcomes[at], at + 1
+            if failure is None and isinstance(outcome, bytes):
+                sink.replied(index, outcome)
+            elif failure is None and isinstance(outcome, tuple):
                 sink.updated(index, *outcome)
             else:
-                sink.replied(index, outcome)
+                sink.failed(index, outcome if isinstance(outcome, Failure) else cast("Failure", failure))
         if turn.waiting:
             self.begin(turn)
         else:
@@ -223,23 +225,26 @@ class _Turn(Claim, Sink):
     """The steps of this node on one key, and the sink of their read and their write."""
 
     def __init__(
-        self, updates: Updates, key: bytes, slot: int, rkey: bytes, bucket: Bucket, waiting: list[Waiting]
+        self, updates: Updates, me: NodeId, key: bytes, slot: int, rkey: bytes, bucket: Bucket, waiting: list[Waiting]
     ) -> None:
         self._updates, self.reserving, self.tries = updates, updates.reserving, 0
         self.key, self.slot, self.rkey, self.bucket = key, slot, rkey, bucket
-        self.waiting = waiting
+        self.peer, self.waiting = me, waiting
         self.running: list[Waiting] = []
 
     def take_steps(self) -> None:
         """Those that wait and have the level of the reservation, as many as one turn may have."""
-        waiting, count, parts, size = self.waiting, 0, 0, 0
-        for step, level, _, _, _ in waiting:
-            if len(waiting) > 1:
+        waiting = self.waiting
+        if len(waiting) == 1 and waiting[0][1] is self.level:
+            self.running, self.waiting = waiting, []
+        else:
+            count = parts = size = 0
+            for step, level, _, _, _ in waiting:
                 parts, size = parts + 1 + len(step.parts()), size + sum(map(len, step.parts()))
-            if level.code != self.level.code or (count and (parts > TURN_PARTS_MAX or size > TURN_BYTES_MAX)):
-                break
-            count += 1
-        self.running, self.waiting = waiting[:count], waiting[count:]
+                if level.code != self.level.code or (count and (parts > TURN_PARTS_MAX or size > TURN_BYTES_MAX)):
+                    break
+                count += 1
+            self.running, self.waiting = waiting[:count], waiting[count:]
         self.outcomes: list[bytes | tuple[bytes, bytes] | Failure] = []
         self.differs = False  # fewer than R owners have all of the record
         self.all_answered: bool | None = None  # in the second read, if there was one (S7)

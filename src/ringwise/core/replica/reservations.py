@@ -16,8 +16,7 @@ from itertools import takewhile
 from typing import Protocol
 
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.record import CHECKSUM_BYTES, UNKNOWN
-from ringwise.core.data.register import is_register
+from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, UNKNOWN
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Granted, NodeId, Reserve, encode
@@ -74,14 +73,14 @@ class Reservations(NodeProtocol):
     def checksum(self, slot: int, rkey: bytes) -> bytes | None:
         """That of the record; UNKNOWN if it may lack the last update; None if it is not in memory."""
         record = self._store.find(slot, rkey)
-        if record and is_register(record):
+        if record and record[FORM_AT] == REGISTER:
             return IN_REGISTER
         return None if record is None else UNKNOWN if rkey in self._doubted else record[:CHECKSUM_BYTES]
 
     def reserve(self, asker: Asker, slot: int, rkey: bytes) -> bool:
         """Returns whether the asker holds the key at once. HOT"""
-        holder = self._holders.get(rkey)
-        if holder is not None:
+        if rkey in self._holders:
+            holder = self._holders[rkey]
             if holder[0].peer != asker.peer:
                 self._queues.setdefault(rkey, {})[asker.peer] = asker
                 return False
@@ -97,18 +96,22 @@ class Reservations(NodeProtocol):
         holder = self._holders.get(rkey)
         if holder is not None and holder[0].peer == peer and holder[0].id <= upto:
             if written:
-                self._doubted.pop(rkey, None)
+                if rkey in self._doubted:
+                    del self._doubted[rkey]
                 if peer != self._peers.me and self.checksum(holder[1], rkey) != written:
                     self._doubted[rkey] = self._now.now_ms
-            self._end(rkey)
+            if rkey in self._queues or rkey in self._between:
+                self._end(rkey)
+            else:
+                del self._holders[rkey]
         elif (waiting := self._queues.get(rkey, {}).get(peer)) is not None and waiting.id <= upto:
             del self._queues[rkey][peer]
 
     def _end(self, rkey: bytes) -> None:
         _, slot, _ = self._holders.pop(rkey)
-        for then in self._between.pop(rkey, ()) if self._between else ():
+        for then in self._between.pop(rkey, ()):
             then()
-        if self._queues and (queue := self._queues.pop(rkey, None)):
+        if queue := self._queues.pop(rkey, None):
             asker = queue.pop(next(iter(queue)))
             self._queues[rkey] = queue
             self._holders[rkey] = asker, slot, self._now.now_ms
