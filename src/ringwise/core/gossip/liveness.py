@@ -47,6 +47,7 @@ class Liveness:
         self._topology = topology
         self._epoch = 0  # whose members the protocol has
         self._membership = Membership(member.id, _address(member), started_ms, preset, rng)
+        self.state, self.incarnation = self._membership.state, self._membership.incarnation
 
     def tick(self, now_ms: float) -> None:
         self._update_members(now_ms)
@@ -71,13 +72,6 @@ class Liveness:
         """A clean stop begins."""
         self._membership.leave(now_ms)
         self._drain()
-
-    def state(self, node: NodeId) -> State:
-        return self._membership.state(node)
-
-    def incarnation(self, node: NodeId) -> int:
-        """0 if nothing was heard of the node."""
-        return self._membership.incarnation(node)
 
     @property
     def moves(self) -> int:

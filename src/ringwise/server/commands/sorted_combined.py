@@ -119,19 +119,3 @@ def zintercard(view: View, count: int, *rest: bytes) -> Value:
     """ZINTERCARD numkeys key … [LIMIT n]."""
     combination = _Combination(view, count, rest)
     return min(len(combination.result), combination.limit or len(combination.result))
-
-
-def keys_of(arguments: list[bytes]) -> list[bytes]:
-    """The keys of ZUNION, SINTERCARD and others: numkeys key …"""
-    return _counted(arguments, 1)
-
-
-def stored_keys_of(arguments: list[bytes]) -> list[bytes]:
-    """The keys of ZUNIONSTORE and others: destination numkeys key …"""
-    return arguments[1:2] + _counted(arguments, 2)
-
-
-def _counted(arguments: list[bytes], at: int) -> list[bytes]:
-    if len(arguments) <= at or not arguments[at].isdigit():
-        return []
-    return arguments[at + 1 : at + 1 + int(arguments[at])]

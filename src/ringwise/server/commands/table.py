@@ -154,9 +154,14 @@ def _inner_keys(arguments: list[bytes]) -> list[bytes]:
     return TABLE.keys_of(inner) if inner and inner[0].lower() != b"rw.at" else []
 
 
-def _script_keys(arguments: list[bytes]) -> list[bytes]:
-    """The keys of EVAL script number key … argument …"""
-    return arguments[3 : 3 + int(arguments[2])] if len(arguments) > 2 and arguments[2].isdigit() else []
+def _counted_keys(at: int, arguments: list[bytes], stores: bool = False) -> list[bytes]:
+    """The keys behind their number, which is the argument `at`. A command that `stores` names its destination first."""
+    count = int(arguments[at]) if len(arguments) > at and arguments[at].isdigit() else 0
+    return arguments[1 : 1 + stores] + arguments[at + 1 : at + 1 + count]
+
+
+_SOURCES, _STORED = partial(_counted_keys, 1), partial(_counted_keys, 2, stores=True)
+_OF_SCRIPT = partial(_counted_keys, 2)
 
 
 
@@ -185,9 +190,9 @@ TABLE = CommandTable((
     _row("discard", 1, FREE, NO_KEYS, transaction.discard, "Drops the commands since MULTI"),
     _row("echo", 2, FREE, NO_KEYS, connection.echo, "Returns the argument"),
     _row("eval", -3, "write movablekeys noscript", NO_KEYS, scripts.eval_,
-         "Runs one of the scripts of lock and cache libraries that Ringwise knows", find_keys=_script_keys),
+         "Runs one of the scripts of lock and cache libraries that Ringwise knows", find_keys=_OF_SCRIPT),
     _row("evalsha", -3, "write movablekeys noscript", NO_KEYS, scripts.eval_,
-         "Does what EVAL does, with the SHA-1 of a script that this node has seen", find_keys=_script_keys),
+         "Does what EVAL does, with the SHA-1 of a script that this node has seen", find_keys=_OF_SCRIPT),
     _row("exec", 1, ABOUT, NO_KEYS, transaction.exec_,
          "Runs the commands since MULTI: as one step if they are about one key, else in order"),
     _row("exists", -2, "readonly fast", ALL_KEYS, strings.exists, "Returns how many of the keys exist"),
@@ -316,7 +321,7 @@ TABLE = CommandTable((
          "Overwrites a part of a value, and returns the new length"),
     _row("sinter", -2, "readonly", ALL_KEYS, sets.combine, "Returns the members that are in all sets"),
     _row("sintercard", -3, "readonly movablekeys", NO_KEYS, sets.sintercard,
-         "Returns how many members are in all sets: numkeys key … [LIMIT n]", find_keys=sorted_combined.keys_of),
+         "Returns how many members are in all sets: numkeys key … [LIMIT n]", find_keys=_SOURCES),
     _row("sinterstore", -3, "write denyoom", ALL_KEYS, sets.store, "Stores the result of SINTER under the first key"),
     _row("sismember", 3, "readonly fast", ONE_KEY, sets.sismember, "Returns 1 if the member is in the set"),
     _row("smembers", 2, "readonly", ONE_KEY, sets.smembers, "Returns all members"),
@@ -346,18 +351,16 @@ TABLE = CommandTable((
     _row("zcard", 2, "readonly fast", ONE_KEY, sorted_sets.zcard, "Returns the number of members"),
     _row("zcount", 4, "readonly fast", ONE_KEY, sorted_ranges.zcount, "Returns how many members have a score from min to max"),
     _row("zdiff", -3, "readonly movablekeys", NO_KEYS, sorted_combined.combine,
-         "Returns the members of the first set that are in no other: numkeys key … [WITHSCORES]",
-         find_keys=sorted_combined.keys_of),
+         "Returns the members of the first set that are in no other: numkeys key … [WITHSCORES]", find_keys=_SOURCES),
     _row("zdiffstore", -4, "write denyoom movablekeys", NO_KEYS, sorted_combined.store,
-         "Stores the result of ZDIFF under the first key", find_keys=sorted_combined.stored_keys_of),
+         "Stores the result of ZDIFF under the first key", find_keys=_STORED),
     _row("zincrby", 4, "write denyoom fast", ONE_KEY, sorted_sets.zincrby, "Adds to a score"),
     _row("zinter", -3, "readonly movablekeys", NO_KEYS, sorted_combined.combine,
-         "Returns the members that are in all sets: numkeys key [key …], and the options of ZUNION",
-         find_keys=sorted_combined.keys_of),
+         "Returns the members that are in all sets: numkeys key [key …], and the options of ZUNION", find_keys=_SOURCES),
     _row("zintercard", -3, "readonly movablekeys", NO_KEYS, sorted_combined.zintercard,
-         "Returns how many members are in all sets: numkeys key … [LIMIT n]", find_keys=sorted_combined.keys_of),
+         "Returns how many members are in all sets: numkeys key … [LIMIT n]", find_keys=_SOURCES),
     _row("zinterstore", -4, "write denyoom movablekeys", NO_KEYS, sorted_combined.store,
-         "Stores the result of ZINTER under the first key", find_keys=sorted_combined.stored_keys_of),
+         "Stores the result of ZINTER under the first key", find_keys=_STORED),
     _row("zlexcount", 4, "readonly fast", ONE_KEY, sorted_ranges.zcount, "Returns how many members are between min and max"),
     _row("zmscore", -3, "readonly fast", ONE_KEY, sorted_sets.zmscore, "Returns the scores of several members"),
     _row("zpopmax", -2, "write fast", ONE_KEY, sorted_sets.zpop,
@@ -387,9 +390,9 @@ TABLE = CommandTable((
     _row("zscore", 3, "readonly fast", ONE_KEY, sorted_sets.zscore, "Returns the score of a member"),
     _row("zunion", -3, "readonly movablekeys", NO_KEYS, sorted_combined.combine,
          "Returns the members that are in any set: numkeys key … [WEIGHTS w …] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]",
-         find_keys=sorted_combined.keys_of),
+         find_keys=_SOURCES),
     _row("zunionstore", -4, "write denyoom movablekeys", NO_KEYS, sorted_combined.store,
-         "Stores the result of ZUNION under the first key", find_keys=sorted_combined.stored_keys_of),
+         "Stores the result of ZUNION under the first key", find_keys=_STORED),
 ))
 # fmt: on
 
