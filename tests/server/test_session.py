@@ -249,3 +249,15 @@ def test_a_value_too_long_is_refused_and_the_connection_goes_on(command: str) ->
     reply = client.run(*command.split(), b"x" * (limit + 1))
     assert reply == b"-ERR the value has 1048577 bytes, the limit is 1048576; split it over several keys\r\n"
     assert not client.run(*command.split(), b"x" * limit).startswith(b"-")
+
+
+@pytest.mark.parametrize("time", ["1", "600", "0", "007", "-5", "+5", "", "1.5", " 1", "9" * 12, "9" * 13, "9" * 19])
+@pytest.mark.parametrize("line", ["SET k v EX {}", "set k v px {}", "SETEX k {} v", "psetex k {} v", "SET k v EXAT {}"])
+def test_a_set_with_an_expiry_means_the_same_to_the_session_and_to_the_table(line, time):
+    """The session serves it itself, but only in the usual spellings."""
+    name, *rest = (word.format(time) for word in line.split())
+    seen = []
+    for spelling in (name, name.capitalize()):
+        client = Connection(FakeNode())
+        seen.append([client.run(spelling, *rest), client.run("PTTL", "k"), client.run("GET", "k")])
+    assert seen[0] == seen[1]
