@@ -108,7 +108,8 @@ def test_the_ring_is_even_and_knows_where_a_key_lives(shell: Shell) -> None:
     owners = shell.json("ring", "--key", "paint")["owners"]
     assert owners == [owner["node"] for owner in shell.json("explain", "paint")["owners"]]
     assert owners == shell.json("ring", "--slot", "8492")["owners"]
-    assert b"of its fair share" in shell.run("ring").stdout
+    shown = shell.run("ring").stdout
+    assert b"of its fair share" in shown and b"all copies of a slot: 100%" in shown
 
 
 def test_a_partition_is_explained_at_each_step(shell: Shell) -> None:
@@ -228,7 +229,13 @@ def test_the_json_of_each_command_keeps_its_shape(shell: Shell) -> None:
     member = {
         "node": str, "id": str, "rack": str, "weight": float, "slots": int, "first": int, "fair": float
     }  # fmt: skip
-    assert shape(shell.json("ring")) == {"epoch": int, "formed": int, "slots": int, "members": [member]}
+    assert shape(shell.json("ring")) == {
+        "epoch": int,
+        "formed": int,
+        "slots": int,
+        "members": [member],
+        "loss_chance": float,
+    }
     assert shape(shell.json("ring", "--key", "shape")) == {"slot": int, "owners": [str], "changed": int}
     told = shape(shell.json("status"))
     assert told.items() >= {"cluster": str, "epoch": int, "formed": bool, "replicas": int, "attention": []}.items()

@@ -45,3 +45,6 @@ def _print(ring: dict[str, Any]) -> None:
         slots, first = str(member["slots"]), str(member["first"])
         rows.append((member["node"], member["rack"], f"{member['weight']:g}", slots, share, first))
     print_table(console, columns, rows)
+    if "loss_chance" in ring:  # older nodes do not tell it
+        percent = f"{100 * ring['loss_chance']:.3g}%"
+        console.print(f"chance that three failed nodes take all copies of a slot: {percent}")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from itertools import islice
 
+from ringwise.core.cluster.loss_chance import loss_chance
 from ringwise.core.cluster.placement import by_datacenter
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.topology import Topology
@@ -50,7 +51,14 @@ def _ring(topology: Topology) -> Value:
         }
         for member in topology.members.values()
     ]
-    return {"epoch": topology.epoch, "formed": int(topology.formed), "slots": SLOTS, "members": members}
+    chance = loss_chance(islice(topology.owners, SLOTS), len(topology.members.keys() | owned.keys()))
+    return {
+        "epoch": topology.epoch,
+        "formed": int(topology.formed),
+        "slots": SLOTS,
+        "members": members,
+        "loss_chance": chance,
+    }
 
 
 def fair_shares(weights: dict[bytes, float], copies: int) -> dict[bytes, float]:
