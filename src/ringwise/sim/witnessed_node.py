@@ -31,8 +31,8 @@ class WitnessedDots(DotSource):
         self._name = name
         self._node_id = node_id
 
-    def put(self, old: bytes, value: bytes, stamp: int) -> bytes:
-        new = super().put(old, value, stamp)
+    def put(self, old: bytes, value: bytes, stamp: int, expiry_ms: int = 0) -> bytes:
+        new = super().put(old, value, stamp, expiry_ms)
         self._witness.dots_issued(self._name, self._node_id, old, new, None)
         return new
 

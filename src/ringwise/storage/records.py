@@ -89,7 +89,7 @@ class Records:
             self._written_bases.append(base)
             self._written_records.append(record)
         table = self.tables[slot]
-        if isinstance(record, Indexed) and rkey not in table:
+        if type(record) is not bytes and isinstance(record, Indexed) and rkey not in table:
             self._collection_bytes += record.memory_size
         elif not record and not rkey.startswith(HINTS.prefix):
             self._removed += 1
@@ -106,9 +106,13 @@ class Records:
         tables, has_older = self.tables, self._has_older
         others: list[int] = []
         absent: list[int] = []  # here, though not on the node that made the record
-        for position, (slot, rkey, base, record) in enumerate(zip(slots, rkeys, bases, records, strict=True)):
-            table = tables[slot]
-            present = table.get(rkey)
+        unlisted = b"?" if has_older else b""  # the first is no base
+        for position, rkey in enumerate(rkeys):
+            table = tables[slots[position]]
+            if table.get(rkey, unlisted)[:CHECKSUM_BYTES] == bases[position]:
+                table[rkey] = records[position]
+                continue
+            slot, base, record, present = slots[position], bases[position], records[position], table.get(rkey)
             if present is None and has_older:
                 present = self._find_older(slot, rkey)
                 if present is None:

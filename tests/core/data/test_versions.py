@@ -3,12 +3,14 @@
 What histories of puts, merges, crashes and restarts come to is in test_versions_history.py.
 """
 
+import random
 from base64 import urlsafe_b64encode
 from itertools import product
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import structs
 from tests.core.data.plain_dots import INCARNATION, NEVER, NODE, compact, dots_of, expand, plain
 from xxhash import xxh32_digest
 
@@ -71,6 +73,28 @@ def test_put_gives_what_a_general_write_gives_for_every_small_record(retired: bo
             assert made.counter == context.get(made.actor, 0) + 1 and made.actor.startswith(NODE + INCARNATION)
             assert dict(decode(new).vector) == context | {made.actor: made.counter}
             assert not retired or made.actor != epochs[1]
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_put_with_an_expiry_gives_what_a_general_write_gives(seed):
+    """After any history of values, siblings, deletions and expiries, of this node and of others."""
+    chance = random.Random(seed)
+    hot, general, other = DotSource(NODE, INCARNATION), DotSource(NODE, INCARNATION), DotSource(b"\2" * 6, b"else")
+    record = b""
+    for _ in range(30):
+        stamp, expiry_ms = chance.randrange(99), chance.choice([NOW_MS - 1, NOW_MS, NOW_MS + 1])
+        if chance.random() < 0.4:
+            write = Write(b"x", chance.choice(["", "a/b"]), 0, chance.choice([0, expiry_ms]), chance.random() < 0.3)
+            record = other.write(record, structs.replace(write, context=chance.choice([None, Context()])), stamp)
+        else:
+            if chance.random() < 0.1:
+                hot.retire(record)
+                general.retire(record)
+            expected = general.write_each(record, [("", b"new")], None, stamp, 0, expiry_ms)
+            record = hot.put(record, b"new", stamp, expiry_ms)
+            assert record == expected == encode(decode(record))
+        shown = versions.visible_version(record, NOW_MS)
+        assert versions.value_of(record, NOW_MS) == (shown and shown.value)
 
 
 @pytest.mark.parametrize("others", [{}, {b"another node, id": 1}])

@@ -55,7 +55,6 @@ class ReadCoordinator(NodeProtocol):
         self._fallbacks = fallbacks
         self.quorum = ReadQuorum(shared, registers, fallbacks, catch_up)
         self._remote_collections = self.quorum.repair.remote_collections
-        self._find = self._store.find
         self._home = self._buckets.home
         self._owner_set = self._topology.owner_set
         self.groups = BatchGroups(self._topology, self._peers)
@@ -103,7 +102,7 @@ class ReadCoordinator(NodeProtocol):
             sink, ordered = in_order, False
         record: bytes | None
         if batch.owned or batch.is_fallback:
-            record = self._find(slot, rkey)
+            record = self._store.find(slot, rkey)
             if record is None:
                 again = partial(self.get, key, level, sink, index, bucket, about, ordered, raw)
                 self._loader.load(slot, rkey, again, partial(sink.failed, index))

@@ -85,7 +85,6 @@ class WriteCoordinator(NodeProtocol):
         self._open_reads = reads.open_keys
         self._owner_set = self._topology.owner_set
         self._groups = reads.groups
-        self._find = self._store.find
         self._stage = self._journal.stage
         self._home = self._buckets.home
 
@@ -111,26 +110,25 @@ class WriteCoordinator(NodeProtocol):
         if rkey in self._open_reads:
             self.seal()
         batch = self.open.get(bucket.code | self._groups[self._owner_set[slot]] | level.code)
-        if batch is None and not level.linearizable:
+        if batch is None:
+            if level.linearizable:
+                self._registers.write(key, Write(value, "", 0, expiry_ms), sink, index, bucket)
+                return
             again = partial(self.put, key, value, level, sink, index, expiry_ms, bucket, stamp)
             batch = self._open_batch(slot, level, True, again, sink, index, bucket)
             if batch is None:
                 return
-        if batch is not None and not batch.local:
+        if not batch.local:
             self._forward(key, slot, Write(value, "", 0, expiry_ms), level, True, sink, index, bucket)
-        elif batch is None or ((record := self._find(slot, rkey)) and record[FORM_AT] == REGISTER):
-            self._registers.write(key, Write(value, "", 0, expiry_ms), sink, index, bucket)
-        elif record is None:
+        elif (old := self._store.find(slot, rkey)) is None:
             again = partial(self.put, key, value, level, sink, index, expiry_ms, bucket, stamp)
             self._loader.load(slot, rkey, again, partial(sink.failed, index))
+        elif old and old[FORM_AT] == REGISTER:
+            self._registers.write(key, Write(value, "", 0, expiry_ms), sink, index, bucket)
         else:
-            if not stamp or stamp <= versions.max_stamp(record):
+            if not stamp or stamp <= versions.max_stamp(old):
                 stamp = self._clock.issue()
-            base = record[:8]
-            if expiry_ms:
-                record = self._dots.write(record, Write(value, "", 0, expiry_ms), stamp)
-            else:
-                record = self._dots.put(record, value, stamp)
+            base, record = old[:8], self._dots.put(old, value, stamp, expiry_ms)
             self._stage(slot, rkey, base, record)
             batch.rows.append((slot, rkey, base, record, sink, index))
 
@@ -223,7 +221,7 @@ class WriteCoordinator(NodeProtocol):
             sink.failed(index, Flushed())
             return
         owned = self._me in self._topology.serving[slot]
-        local_record = self._find(slot, rkey) if owned else b""
+        local_record = self._store.find(slot, rkey) if owned else b""
         if local_record is None:
             again = partial(self.repair, slot, rkey, record, need, sink, index, names, scope)
             self._loader.load(slot, rkey, again, partial(sink.failed, index))
@@ -266,7 +264,7 @@ class WriteCoordinator(NodeProtocol):
 
     def _local_record(self, slot: int, rkey: bytes, again: Callable[[], None], sink: Sink, index: int) -> bytes | None:
         """This node's record; None if it has to be loaded, and `again` will run."""
-        record = self._find(slot, rkey)
+        record = self._store.find(slot, rkey)
         if record is None:
 
             def loaded() -> None:

@@ -91,8 +91,10 @@ class DotSource:
         self.next_epoch = 1
         self.retired.clear()
 
-    def put(self, old: bytes, value: bytes, stamp: int) -> bytes:
+    def put(self, old: bytes, value: bytes, stamp: int, expiry_ms: int = 0) -> bytes:
         """The record after a plain value has replaced everything in `old`. HOT."""
+        if expiry_ms:
+            return self._put_expiring(old, value, stamp, expiry_ms)
         if not old:
             epoch = self.next_epoch
             self.next_epoch = epoch + 1
@@ -146,6 +148,22 @@ class DotSource:
         while at < len(others) and others[at : at + ENTRY_BYTES] < entry:
             at += ENTRY_BYTES
         body = b"\1%c%b%b%b%b%b%b" % (count, stamp8, dot, others[:at], entry, others[at:], value)
+        return xxh3_64_digest(body) + body
+
+    def _put_expiring(self, old: bytes, value: bytes, stamp: int, expiry_ms: int) -> bytes:
+        """HOT"""
+        if old:
+            state = records.unpack(old if old[FORM_AT] < ROWS else b"")
+            actor, last = dot = self._last_dot(state.vector)
+            if not last or len(state.siblings) != 1 or state.cloud:
+                return self.replace(old, [("", value)], None, stamp, 0, expiry_ms)
+            vector, stamp = state.vector.copy(), stamp_above(state.siblings[0].stamp, stamp)
+            vector[vector.index(dot)] = actor, last + 1
+        else:
+            actor, last, state = self._new_actor(), 0, records.NOTHING
+            vector = [(actor, 1)]
+        version = actor, last + 1, stamp, expiry_ms, 0, "", False, value
+        body = b"\x02" + records.pack((vector, (), (version,), state.world, state.partial))
         return xxh3_64_digest(body) + body
 
     def write(self, old: bytes, write: Write, stamp: int) -> bytes:

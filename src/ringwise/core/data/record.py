@@ -199,6 +199,7 @@ _excerpt_decoder = msgspec.msgpack.Decoder(Excerpt)
 _rows_decoder = msgspec.msgpack.Decoder(_Rows)
 _piece_decoder = msgspec.msgpack.Decoder(list[Sibling])
 pack = _encoder.encode
+unpack_general = _decoder.decode  # the bytes behind the form; as `unpack`, for a caller that needs the state once
 _dot_of = attrgetter("actor", "counter")
 
 

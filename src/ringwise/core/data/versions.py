@@ -45,6 +45,7 @@ from ringwise.core.data.record import (
     DOT_AT,
     ENTRY_BYTES,
     FORM_AT,
+    GENERAL,
     PLAIN,
     REGISTER,
     ROWS,
@@ -186,6 +187,10 @@ def value_of(record: bytes, wall_ms: int) -> bytes | None:
         return None
     if record[FORM_AT] == PLAIN:
         return record[DOT_AT + record[COUNT_AT] * ENTRY_BYTES :]
+    if record[FORM_AT] == GENERAL:
+        siblings = records.unpack_general(record[COUNT_AT:]).siblings
+        if len(siblings) == 1 and not (only := siblings[0]).content_type:  # as a SET with an expiry or a DEL leaves it
+            return None if only.tombstone or 0 < only.expiry_ms <= wall_ms else only.value
     sibling = visible_version(record, wall_ms)
     if sibling is None:
         return None
