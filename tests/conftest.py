@@ -81,7 +81,6 @@ def reserved_ports() -> Iterator[None]:
 
 @pytest.fixture(autouse=True, scope="module")
 def collected() -> Iterator[None]:
-    """A cluster in one process has Merkle trees of some MiB for each node, in cycles that the collector does not count: a hundred
-    scenes without this take gigabytes."""
+    """A cluster in one process has large arrays for each node, in cycles whose size the collector does not count."""
     yield
     gc.collect()

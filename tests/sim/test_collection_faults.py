@@ -19,7 +19,7 @@ from ringwise.core.data.indexed_collection import Covered, IndexedCollection
 from ringwise.core.data.record import Dot
 from ringwise.core.operations.sets import set_add
 from ringwise.sim.scenario import LONG_TURN_MS, MIXES, Scenario
-from ringwise.sim.simulator import run
+from ringwise.sim.simulator import is_indexed, run
 from ringwise.storage.replay import Replay
 
 FIRST = len(MIXES)  # the first seed in which all collections are indexed (simulator.run)
@@ -121,8 +121,8 @@ def test_a_deliberate_fault_is_caught(
 @pytest.mark.long
 def test_the_scenarios_have_no_violation_without_the_faults(scenario: Scenario) -> None:
     for seed in (FIRST, FIRST + 1):
+        assert is_indexed(seed)
         assert run(seed, scenario).violations == []
-    assert rows.INDEX_FROM_BYTES < rows.INDEX_FROM_BYTES_DEFAULT, "collections are indexed"
 
 
 test_a_fault_can_be_planted = planting_test(FAULTS)

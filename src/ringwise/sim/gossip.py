@@ -121,7 +121,6 @@ def row(nodes: int, seeds: int, preset: Preset, loss: float, quiet_ms: float, ru
 @click.option("--pauses", default=20.0, help="Seconds of random pauses.")
 def main(nodes: str, seeds: int, preset: str, loss: float, quiet: float, pauses: float) -> None:
     """Print a table of gossip in large clusters."""
-    gc.disable()  # there are millions of objects and few cycles, and the search for them takes a third of the time
     click.echo("| " + " | ".join(COLUMNS) + " |")
     click.echo("|" + " ---: |" * len(COLUMNS))
     for number in nodes.split(","):
@@ -130,4 +129,5 @@ def main(nodes: str, seeds: int, preset: str, loss: float, quiet: float, pauses:
 
 
 if __name__ == "__main__":
+    gc.disable()  # there are millions of objects and few cycles, and the search for them takes a third of the time
     main()

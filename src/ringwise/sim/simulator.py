@@ -28,6 +28,7 @@ from ringwise.sim.cluster import Cluster
 from ringwise.sim.history import N, Operation, Violation
 from ringwise.sim.nemesis import FAULTS_MIN, Nemesis
 from ringwise.sim.scenario import MIXES, Scenario
+from ringwise.sim.small_ring import replaced
 from ringwise.sim.workload import REGISTERS, Client, Workload
 
 CLIENTS = 5
@@ -233,6 +234,11 @@ class Simulation:
         return story if last == len(lines) else [*story, "…", *(line for _, line in lines[-STORY_LINES_LAST:])]
 
 
+def is_indexed(seed: int) -> bool:
+    """Whether even the small collections of this history get an index."""
+    return seed // len(MIXES) % 4 > 0
+
+
 def run(
     seed: int,
     scenario: Scenario | None = None,
@@ -247,13 +253,16 @@ def run(
     """
     rng = random.Random(seed)
     drawn = Scenario.draw(seed, rng, nodes)
-    indexed = seed // len(MIXES) % 4 > 0
-    indexed_collection.INDEX_FROM_BYTES = INDEXED_BYTES_MIN if indexed else indexed_collection.INDEX_FROM_BYTES_DEFAULT
-    linearizable_handover.OPERATIONS_COUNTED = 1 if seed % 2 else linearizable_handover.OPERATIONS_COUNTED_DEFAULT
+    indexed_bytes = INDEXED_BYTES_MIN if is_indexed(seed) else indexed_collection.INDEX_FROM_BYTES_DEFAULT
+    counted = 1 if seed % 2 else linearizable_handover.OPERATIONS_COUNTED_DEFAULT
     drawn = replace(drawn, mix=REGISTERS, collection=False) if linearizable else drawn
     drawn = drawn.in_datacenters(seed) if datacenters else drawn
     simulation = Simulation(seed, scenario or drawn, rng, write)
     simulation.command += f" --nodes {nodes}" if nodes else ""
     simulation.command += " --linearizable" if linearizable else ""
     simulation.command += " --datacenters" if datacenters else ""
-    return simulation.run_and_report()
+    with (
+        replaced(indexed_collection, "INDEX_FROM_BYTES", indexed_bytes),
+        replaced(linearizable_handover, "OPERATIONS_COUNTED", counted),
+    ):
+        return simulation.run_and_report()
