@@ -642,7 +642,7 @@ def flushed_rows_stay_in_the_merkle_trees(patch: Patch) -> None:
 
 def node_counts_during_bootstrap(patch: Patch) -> None:
     """T4: an empty node counts as an owner as soon as it has its place."""
-    patch.setattr(hash_responder, "PAGE_KEYS", 4)  # so that the bootstrap takes some time
+    patch.setattr(hash_responder, "BULK_KEYS", 4)  # so that the bootstrap takes some time
     install = Topology.install
 
     def serve(self: Topology, document: Document) -> bool:

@@ -118,6 +118,21 @@ def test_a_store_is_a_dictionary_through_flushes_and_crashes(machine: Machine, s
         assert machine.listed() == sorted(filter(model.get, model))
 
 
+def test_small_records_are_listed_whole_and_large_ones_by_their_checksums(machine):
+    model = {b"flushed": machine.put(b"flushed", b"v"), b"large": machine.put(b"large", bytes(20_000))[:8]}
+    machine.put(b"removed", b"v")
+    machine.flush()
+    machine.crash()
+    machine.put(b"removed", None)
+    model[b"new"] = machine.put(b"new", b"v")
+    pages = []
+    machine.store.small_records(0, POSITIONS_END, 10, b"", lambda page, _: pages.append(dict(page)))
+    machine.store.search(0, POSITIONS_END, 10, b"", lambda record: len(record) > 99, lambda page, _: pages.append(page))
+    machine.worker.drain()
+    assert pages[0] == {machine.bucket.row_key(key): record for key, record in model.items()}
+    assert pages[1] == [(machine.bucket.row_key(b"large"), model[b"large"])]
+
+
 def test_a_dictionary_makes_small_records_smaller_and_they_stay_readable(machine: Machine) -> None:
     model = {}
     for number in range(1500):

@@ -34,7 +34,7 @@ class NodeConfig:
     collect_after_ms: int = 10_000  # from the deletion or expiry of a record to its collection (V8); 0: never
     collect_interval_ms: int = 10_000  # between two searches for such records
     membership: str = "lan"  # a name in core/gossip/presets.py, for the speed of the network between members (R6)
-    bootstrap_keys_per_s: int = 50_000  # that an empty node copies (T4); less if its donors are busy
+    bootstrap_keys_per_s: int = 200_000  # that an empty node copies (T4); less if its donors are busy
     # Between two steps of the moves of slots (T4), and up to twice as long. A step takes all nodes some milliseconds at the same
     # time. If it came more often, more than 1% of the requests would have to wait for it.
     step_pause_ms: int = 1_000

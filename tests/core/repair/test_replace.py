@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -21,6 +22,7 @@ from ringwise.core.errors import Failure, QuorumNotReached, Replaced, UnknownOut
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import decode
+from ringwise.core.repair.pauses import Pauses
 from ringwise.core.topology_requests import LostMember
 from ringwise.server.cluster_map import ClusterMap
 from ringwise.wire.frame import FrameReader
@@ -381,10 +383,10 @@ def test_a_flush_during_bootstrap() -> None:
 
 
 def test_bootstrap_continues_after_a_restart() -> None:
-    cluster = Cluster(config=FAST)
+    cluster = Cluster(config=replace(FAST, bootstrap_keys_per_s=10_000))
     write(cluster, cluster.nodes[0], 2000)
     _, new = empty_third(cluster)
-    for _ in range(8):
+    while not new.bootstrap.received:
         cluster.pass_time(10)
     assert new.bootstrap.active and 0 < new.bootstrap.received < 2000
     store, document = cluster.stores[2], new.topology.document
@@ -401,6 +403,73 @@ def test_bootstrap_continues_after_a_restart() -> None:
         cluster.connect(other, again)
     fill(cluster, again)
     assert same_everywhere(cluster, 2000) and again.bootstrap.received < 2000
+
+
+def copy_ms(cluster, new, count, each_tick=lambda: None):
+    began_ms = cluster.now_ms
+    while new.bootstrap.received < count:
+        assert cluster.now_ms < began_ms + 5_000
+        each_tick()
+        cluster.pass_time(10)
+    return cluster.now_ms - began_ms
+
+
+@pytest.mark.parametrize("clients_at", [None, 0, 2], ids=["idle", "donor", "newcomer"])
+def test_records_come_in_bulk_and_the_copying_pauses_only_for_clients(clients_at):
+    cluster = Cluster(config=FAST)
+    write(cluster, cluster.nodes[0], 2000)
+    _, new = empty_third(cluster)
+    reads, receivers = [], cluster.nodes[0]._receivers
+    read = receivers[messages.Read]
+    receivers[messages.Read] = lambda link, message: (reads.extend(message.rkeys), read(link, message))
+
+    def serve_a_client():
+        if clients_at is not None:
+            cluster.nodes[clients_at]._shared.requests += 10
+
+    took_ms = copy_ms(cluster, new, 2000, serve_a_client)
+    assert took_ms <= 60 if clients_at is None else took_ms >= 70
+    assert len(reads) <= 200, "only the first page is fetched key by key"
+
+
+def test_a_donor_of_the_version_before_sends_no_records_in_bulk(monkeypatch):
+    cluster = Cluster(config=FAST)
+    write(cluster, cluster.nodes[0], 700)
+    _, new = empty_third(cluster)
+    reply = messages.DigestsReply
+    monkeypatch.setattr("ringwise.core.repair.hash_responder.DigestsReply", lambda *fields: reply(*fields[:5]))
+    fill(cluster, new)
+    assert same_everywhere(cluster, 700)
+
+
+def test_large_and_damaged_records_and_newer_writes_are_not_lost_in_bulk():
+    cluster, heard = Cluster(config=FAST), Heard()
+    write(cluster, cluster.nodes[0], 600)
+    for number in range(0, 600, 50):
+        cluster.nodes[0].put(b"key-%d" % number, bytes(20_000), QUORUM, heard, number)
+    cluster.run()
+    _, new = empty_third(cluster)
+    write(cluster, cluster.nodes[0], 20, b"newer")
+    rows = [LIVE.row_key(b"key-%d" % number) for number in range(21, 600, 50)]
+    cluster.stores[0].damaged.update(rows)
+    while new.bootstrap.unreadable < len(rows):
+        assert cluster.now_ms < 60_000
+        cluster.stores[0].loaded()
+        cluster.pass_time(100)
+    fill(cluster, new)
+    assert same_everywhere(cluster, 600)
+
+
+def test_the_limit_of_keys_a_second_holds_in_bulk():
+    cluster = Cluster(config=replace(FAST, bootstrap_keys_per_s=1000))
+    write(cluster, cluster.nodes[0], 1000)
+    _, new = empty_third(cluster)
+    assert 800 <= copy_ms(cluster, new, 1000) <= 1200
+
+
+def test_a_slow_machine_does_not_make_the_pauses_long():
+    pauses = Pauses()
+    assert pauses.after(2.0) < pauses.after(4.0) < pauses.after(300.0) <= 50
 
 
 def test_one_node_is_replaced_at_a_time() -> None:

@@ -110,6 +110,7 @@ class Read(_Request, frozen=True, tag=4):
     slots: list[int]
     rkeys: list[bytes]
     digests: list[bytes]
+    background: bool = False  # no client waits for it
 
 
 class ReadReply(Answer, frozen=True, tag=5):

@@ -136,7 +136,7 @@ class CopySearch(NodeProtocol):
             request_id, rkeys = self._peers.next_id(), [rkey for rkey, _ in some]
             self._asked[owner, request_id] = rkeys
             slots, digests = [slot_of_row(rkey) for rkey in rkeys], [digest for _, digest in some]
-            question = Read(request_id, self._topology.epoch, False, slots, rkeys, digests)
+            question = Read(request_id, self._topology.epoch, False, slots, rkeys, digests, background=True)
             self._peers.ask_in_background(self._peers.links[owner], request_id, self, encode(question))
 
     def answer(self, link: Link, message: Answer) -> None:

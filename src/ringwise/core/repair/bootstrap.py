@@ -3,6 +3,7 @@
 A newcomer, a member that gets more slots, and an empty node in the place of a lost one all do the same:
 
     with one donor after another: list all keys of the slots, page by page ─▶ fetch the records that this node lacks
+        if it lacks most of a page, the next page brings its records along (bulk_copy.py)
     enough donors are done, and everything is on this node's disk ─▶ scheduler.py proposes that this node answers reads
 
 Why no write is lost
@@ -13,9 +14,9 @@ Why no write is lost
 
 This node sends no records: anti-entropy repairs the donors (R5).
 
-Limits: one page and one batch at a time. After each, the node pauses, and much longer if one of the two nodes is busy: requests
-come first (pauses.py). The topology document limits the keys a second, which an operator can change meanwhile, or else
-`bootstrap_keys_per_s`. The progress is not on disk: after a restart, the node lists its keys again.
+Limits: one page and one batch at a time. If one of the two nodes has served clients since the last page, pages are small, and the
+node pauses after each: requests come first (pauses.py). The topology document limits the keys a second, which an operator can
+change meanwhile, or else `bootstrap_keys_per_s`. The progress is not on disk: after a restart, the node lists its keys again.
 """
 
 from __future__ import annotations
@@ -33,7 +34,8 @@ from ringwise.core.data.record import size_of
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.repair.anti_entropy import ANSWER_DEADLINES
-from ringwise.core.repair.comparison import Comparison, DifferingKey, are_near, position_ranges
+from ringwise.core.repair.bulk_copy import BulkCopy
+from ringwise.core.repair.comparison import DifferingKey, are_near, position_ranges
 from ringwise.core.repair.hash_responder import HashResponder
 from ringwise.core.repair.pauses import Pauses
 from ringwise.core.repair.record_fetch import RecordFetch
@@ -41,7 +43,9 @@ from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 DIFFERING_MAX = 4_000  # keys that are listed and not yet fetched: some pages ahead
+IDLE_REQUESTS = 2  # during a page: somebody looks at the status
 RETRY_MS = 500.0
+AHEAD_MS = 20.0  # of the limit on the keys a second, because a pause ends only with a tick
 TRIES_MAX = 20  # for a record that the donor cannot read; after that, it is left to the other donors, and reported
 SKIP_DOUBLINGS_MAX = 14  # 2^14 slots are all there are
 
@@ -52,7 +56,7 @@ class Donor(RecordFetch):
     def __init__(self, shared: SharedState, bootstrap: Bootstrap, peer: NodeId) -> None:
         super().__init__(shared, bootstrap.catch_up, peer)
         self._bootstrap = bootstrap
-        self._comparison = Comparison(shared, bootstrap.responder, peer, self)
+        self._comparison = BulkCopy(shared, bootstrap.responder, peer, self, self.merge, self._count)
         self.gives: list[Replicas] = []  # the sets of nodes whose slots it is to give
         self.slots = 0
         self._wanted = bytearray(ALL_SLOTS)  # by slot: 1 if it is to give it
@@ -66,6 +70,10 @@ class Donor(RecordFetch):
         self._pause_until_ms = 0.0
         self._list_from_ms = 0.0
         self._fetch_from_ms = 0.0
+        self._paid_until_ms = 0.0  # when the keys so far are within the limit
+        self._lacks_most = False  # of the last page
+        self._has_clients = True  # one of the two nodes, during the last page
+        self._requests = 0  # of both nodes, at the last page
         self._list_pauses = Pauses()
         self._fetch_pauses = Pauses()
 
@@ -91,22 +99,36 @@ class Donor(RecordFetch):
 
     def tick(self) -> None:
         """Asks for whatever comes next."""
-        now_ms, link = self._now.now_ms, self._peers.links[self.peer]
-        late_ms = now_ms - ANSWER_DEADLINES * self._config.request_timeout_ms
+        late_ms = self._now.now_ms - ANSWER_DEADLINES * self._config.request_timeout_ms
         asking = self._comparison.question is not None
         if (asking and self._comparison.asked_ms < late_ms) or (self.request_id and self.asked_ms < late_ms):
             self.retry()
-        if now_ms < self._pause_until_ms or not link.ready():
+        self._ask()
+        self.done = not (self._ranges or self.differing or self.busy)
+
+    def _ask(self) -> None:
+        now_ms, link = self._now.now_ms, self._peers.links.get(self.peer)
+        may_ask = now_ms >= max(self._pause_until_ms, self._paid_until_ms - AHEAD_MS)
+        if not may_ask or link is None or not link.ready() or self._store.failed or self._store.overloaded:
             return
         if self.differing and not self.busy and now_ms >= self._fetch_from_ms:
             self.fetch(link, self.take_batch())
-        if asking:
-            return
-        if self._ranges:
-            if len(self.differing) < DIFFERING_MAX and now_ms >= self._list_from_ms:
+        has_room = len(self.differing) < DIFFERING_MAX and not self.loading
+        if self._ranges and has_room and self._comparison.question is None and now_ms >= self._list_from_ms:
+            if self._lacks_most:
+                responder = self._bootstrap.responder
+                keys = min(responder.page_keys if self._has_clients else responder.bulk_keys, self._keys_per_s // 10)
+                self._comparison.copy_records(link, *self._ranges[0], bytes(self._wanted), keys)
+            else:
                 self._comparison.compare_keys(link, *self._ranges[0], bytes(self._wanted))
-        elif not (self.differing or self.busy):
-            self.done = True
+
+    @property
+    def _keys_per_s(self) -> int:
+        document = self._topology.document
+        return (document.copy_keys_per_s if document else 0) or self._config.bootstrap_keys_per_s
+
+    def _pay(self, count: int, since_ms: float) -> None:
+        self._paid_until_ms = max(self._paid_until_ms, since_ms) + 1000.0 * count / self._keys_per_s
 
     def retry(self) -> None:
         """The donor has not answered, or refuses: the same questions are asked again after a pause."""
@@ -120,13 +142,22 @@ class Donor(RecordFetch):
 
     def keys_compared(self, differing: list[DifferingKey], listed: int, rest: tuple[int, int] | None) -> None:
         self._list_tries = self._skips = 0
-        now_ms = self._now.now_ms
-        self._list_from_ms = now_ms + self._list_pauses.after(now_ms - self._comparison.asked_ms)
+        now_ms, comparison = self._now.now_ms, self._comparison
+        before, self._requests = self._requests, self._shared.requests + comparison.peer_requests
+        self._has_clients = self._requests - before > IDLE_REQUESTS or comparison.peer_requests < 0
+        pause_ms = self._list_pauses.after(now_ms - comparison.asked_ms)
+        self._list_from_ms = now_ms + pause_ms if self._has_clients else 0.0
+        self._pay(comparison.brought, comparison.asked_ms)
         self.keys += listed
-        self.differing.extend(key for key in differing if key.remote)
+        lacking = [key for key in differing if key.remote]
+        self.differing.extend(lacking)
+        if listed:
+            self._lacks_most = 2 * (len(lacking) + comparison.brought) > listed
         self._ranges.popleft()
         if rest is not None:
             self._ranges.appendleft(rest)
+        if not self._has_clients:
+            self._ask()
 
     def hashes_compared(self, level: int, differing: list[int]) -> None:
         """The lists of keys are the proof: a slot that is written all the time never has equal hashes."""
@@ -166,17 +197,16 @@ class Donor(RecordFetch):
         return versions.copy_merge(local, record)
 
     def merged(self, key: DifferingKey, record: bytes, state: bytes, *, changed: bool) -> None:
-        self.received += changed
-        self._bootstrap.received += changed
-        self._bootstrap.received_bytes += size_of(record)
+        self._count(changed, size_of(record))
+
+    def _count(self, keys: int, size_bytes: int) -> None:
+        self.received += keys
+        self._bootstrap.received += keys
+        self._bootstrap.received_bytes += size_bytes
 
     def batch_ended(self, count: int) -> None:
-        now_ms = self._now.now_ms
-        took_ms = now_ms - self.asked_ms
-        document = self._topology.document
-        keys_per_s = (document.copy_keys_per_s if document else 0) or self._config.bootstrap_keys_per_s
-        pause_ms = max(self._fetch_pauses.after(took_ms), 1000.0 * count / keys_per_s - took_ms)
-        self._fetch_from_ms = now_ms + pause_ms
+        self._pay(count, self.asked_ms)
+        self._fetch_from_ms = self._now.now_ms + self._fetch_pauses.after(self._now.now_ms - self.asked_ms)
 
 
 class Bootstrap(NodeProtocol):

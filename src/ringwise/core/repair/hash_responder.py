@@ -10,6 +10,7 @@ from __future__ import annotations
 from functools import partial
 
 from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.data.deltas import is_delta
 from ringwise.core.data.keys import slots_of_range
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
@@ -20,6 +21,7 @@ from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 PAGE_KEYS = 200  # 6 KB of usual keys, and a millisecond or two of the event loop, during which requests wait
+BULK_KEYS = 500  # in a page with records: two or three milliseconds
 FOLDED_AT_ONCE = 1000  # writes: a millisecond or two
 FOLDS_MAX = (
     20  # ticks that a comparison waits for the tree; then it goes on, and may find differences that do not exist
@@ -54,7 +56,8 @@ class HashResponder(NodeProtocol):
         self._shared_slots_epoch = 0
         self._waiting: list[tuple[Link, GetHashes, int]] = []  # for the tree; the number counts their ticks
         config = self._config
-        self.page_keys = max(1, min(PAGE_KEYS, config.frame_bytes_max // (config.key_bytes_max + 2 * DIGEST_BYTES)))
+        self.bulk_keys = max(1, min(BULK_KEYS, config.frame_bytes_max // (config.key_bytes_max + 2 * DIGEST_BYTES)))
+        self.page_keys = min(PAGE_KEYS, self.bulk_keys)
 
     def tick(self) -> None:
         """Answers the questions that wait for the tree, if it is up to date."""
@@ -94,10 +97,12 @@ class HashResponder(NodeProtocol):
         if not refusal and self._reservations.has_older():  # R11
             refusal = messages.OVERLOADED
         if not refusal:
-            limit = max(1, min(question.limit, self.page_keys))
+            limit = max(1, min(question.limit, self.bulk_keys if question.records else self.page_keys))
             start, end = question.start, question.end
             wanted = unpack_slots(question.slots, *slots_of_range(start, end))
             list_rows = self._store.cached if question.caches else self._store.digests
+            if question.records:
+                list_rows = self._store.small_records
             if list_rows(start, end, limit, wanted, partial(self._send_page, link, question)):
                 return
             refusal = messages.OVERLOADED
@@ -108,9 +113,19 @@ class HashResponder(NodeProtocol):
         if page is None or refusal:
             reply = DigestsReply(question.id, 0, [], b"", refusal or messages.DAMAGED)
         else:
-            rkeys, digests = [rkey for rkey, _ in page], b"".join(digest for _, digest in page)
-            reply = DigestsReply(question.id, end, rkeys, digests, 0)
-        self._peers.post(link, self.encode(reply))
+            rkeys, digests = [rkey for rkey, _ in page], b"".join([each[:DIGEST_BYTES] for _, each in page])
+            records = self._to_send(page) if question.records else []
+            reply = DigestsReply(question.id, end, rkeys, digests, 0, records, self._shared.requests)
+        self._peers.post(link, encode(reply) if question.records else self.encode(reply))
+
+    def _to_send(self, page: list[tuple[bytes, bytes]]) -> list[bytes]:
+        """The records of a page, as far as a frame has room, and b"" for the others."""
+        room, records = self._config.frame_bytes_max, []
+        for _, record in page:
+            is_sent = room > 0 and len(record) > DIGEST_BYTES and not is_delta(record)
+            records.append(record if is_sent else b"")
+            room -= len(record)
+        return records
 
     def encode(self, message: GetHashes | HashesReply | GetDigests | DigestsReply) -> bytes:
         """A message as a frame, whose bytes are counted."""

@@ -4,6 +4,7 @@ from math import inf
 
 PAUSE_SHARE = 0.5  # of the time that an answer took
 BUSY_SHARE = 4.0  # of the time that it took longer than the fastest one
+PAUSE_MS_MAX = 50.0  # many times the work of an answer: one that takes far longer has waited for a busy machine
 
 
 class Pauses:
@@ -18,4 +19,4 @@ class Pauses:
     def after(self, took_ms: float) -> float:
         """The pause after an answer that took so long, in ms."""
         self._fastest_ms = min(self._fastest_ms, took_ms)
-        return PAUSE_SHARE * took_ms + BUSY_SHARE * (took_ms - self._fastest_ms)
+        return min(PAUSE_MS_MAX, PAUSE_SHARE * took_ms + BUSY_SHARE * (took_ms - self._fastest_ms))

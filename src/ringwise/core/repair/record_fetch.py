@@ -86,7 +86,9 @@ class RecordFetch(NodeProtocol):
         self._batch, self._batch_bytes = batch, 0
         self._unanswered = set(range(len(batch)))
         slots, rkeys, digests = ([key.slot for key in batch], [key.rkey for key in batch], [key.local for key in batch])
-        self.send(link, Read(self._peers.next_id(), self._topology.epoch, False, slots, rkeys, digests))
+        self.send(
+            link, Read(self._peers.next_id(), self._topology.epoch, False, slots, rkeys, digests, background=True)
+        )
 
     def send(self, link: Link, message: Read | Write) -> None:
         self.request_id, self.asked_ms = message.id, self._now.now_ms

@@ -235,7 +235,7 @@ class Replica(NodeProtocol):
 
     def read(self, link: Link, message: Read) -> None:
         """Looks up keys, and answers with the records that differ from the asker's digests. HOT"""
-        self._shared.requests += 1
+        self._shared.requests += not message.background
         refusal = messages.BEHIND if message.epoch > self._topology.epoch else 0
         if message.rkeys and message.rkeys[0][:BUCKET_BYTES] not in self._live:
             refusal = refusal or messages.STALE  # T5: the bucket was flushed
