@@ -97,3 +97,16 @@ def test_redis_pys_transaction_loses_no_update(shared):
             return [client.transaction(add_one, "watched", value_from_callable=True) for _ in range(10)]
 
     assert together(work, [shared.client(number % 3 + 1) for number in range(THREADS)]) == [*range(1, 61)]
+
+
+def test_one_worker_claims_each_job_by_rename(shared):
+    def work(client):
+        with client:
+            replies = [
+                client.pipeline(False).rename(f"job{n}", f"job{n}:{id(client)}").execute(False) for n in range(20)
+            ]
+        return [number for number, reply in enumerate(replies) if reply == [True]]
+
+    clients = [shared.client(number % 3 + 1) for number in range(THREADS)]
+    clients[0].mset({f"job{number}": number for number in range(20)})
+    assert together(work, clients) == [*range(20)]

@@ -187,6 +187,7 @@ class FakeNode:
         self.down: set[NodeId] = set()
         self.repair: Any = FakeRepair()
         self.liveness: Any = FakeLiveness()
+        self.exclusions: Any = SimpleNamespace(enter=lambda _key, _level, _bucket, start: start(lambda: None))
         self.linked_since = {member.id: 1_700_000_000_000 + i for i, member in enumerate(MEMBERS) if i != me}
         self.log: list[tuple[str, bytes, str]] = []  # operation, key, level
         self.fail: dict[bytes, Failure] = {}  # by key

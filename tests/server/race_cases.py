@@ -59,13 +59,17 @@ CASES = {
     "pfadd": [(ABSENT, "PFADD $k e$j")],
     "pfmerge": [("PFADD $a e1 e4", "PFMERGE $k $a", "PFADD $k e$j")],
     "rename": [
+        (TEXT, "RENAME $k $a", "RENAME $k $b"),
         ("SET $a 50", "RENAME $a $k", *["INCR $k"] * 11),
         (NUMBER, "RENAME $k $a", *["INCR $k"] * 11),
         ("INCR $k", "RENAME $k $a", *["INCR $k"] * 11),
         (HASH, "RENAME $k $a", *["HINCRBY $k m1 1"] * 11),
         (SORTED, "RENAME $k $a", *["ZINCRBY $k 1 m1"] * 11),
     ],
-    "renamenx": [("MSET $a 1 $b 2", "RENAMENX $a $k", "RENAMENX $b $k", *["SETNX $k 3"] * 10)],
+    "renamenx": [
+        ("MSET $a 1 $b 2", "RENAMENX $a $k", "RENAMENX $b $k", *["SETNX $k 3"] * 10),
+        (SET, "RENAMENX $k $a", "RENAMENX $k $b"),
+    ],
     "rw.at": [(NUMBER, "RW.AT strong INCR $k", "INCR $k"), (NUMBER, "RW.AT linearizable INCR $k")],
     "rw.cas": [(TEXT, "RW.CAS $k $version $i")],
     "rw.del": [(NUMBER, "RW.DEL $k", "INCR $k")],

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+from collections import Counter
 from functools import partial
 
 import pytest
 from multidict import CIMultiDict
 from tests.server.race_cases import CASES, NO_UPDATES, PADDING, in_both_sizes
-from tests.server.racing import Racing
+from tests.server.racing import Racing, says
 from tests.server.serial_order import CLIENTS, Race
 
 from ringwise.core.coordinator.reserving import Reserving
@@ -100,6 +101,16 @@ def test_updates_take_turns_while_a_condition_makes_their_key_linearizable(nodes
         *in_both_sizes([("HSET $k m 1", "HSETNX $k n 50", *["HINCRBY $k n 1"] * 5)]),
     ]
     assert list(faults(Racing(nodes), cases * rounds)) == []
+
+
+@pytest.mark.parametrize("nodes", [1, 3, 5])
+def test_one_of_many_renames_finds_the_source(nodes):
+    cluster = Racing(nodes)
+    cluster.client()("SET job v")
+    history = cluster.race(says(f"RENAME job worker{number}") for number in range(300))
+    assert Counter(each.reply for each in history) == {"OK": 1, "-ERR no such key": 299}
+    assert cluster.client()("DBSIZE") == 1
+    assert not any(node.exclusions.queues for node in cluster.nodes)
 
 
 def over_http(cluster, method, query="", headers=(), count=CLIENTS):

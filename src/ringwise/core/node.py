@@ -24,6 +24,7 @@ from ringwise.core.cluster.paxos_messages import PaxosMessage
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import Level
+from ringwise.core.coordinator.exclusion import Exclusions
 from ringwise.core.coordinator.explain import Explanation, Explanations
 from ringwise.core.coordinator.forward_receiver import ForwardReceiver
 from ringwise.core.coordinator.forwarding import Forwarding
@@ -168,6 +169,7 @@ class Node:
         self.relays = self.writes.quorum.relays
         self.updates = Updates(shared, forming, forwarding, registers, reads, self.writes, reservations, self.eviction)
         self.reserving = self.updates.reserving
+        self.exclusions = Exclusions(self.id, self.reserving)
         steps = partial(commands, self)
         self.forward_receiver = ForwardReceiver(shared, reads, self.writes, self.updates, registers, steps)
         self.scans = ScanCoordinator(shared, self.reads)

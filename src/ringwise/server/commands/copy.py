@@ -1,19 +1,26 @@
 """COPY and RENAME: a read of one key, then a write of another (core/operations/copy.py).
 
 Writes to the source between the two steps are not in the copy. RENAME then deletes what it has read, and nothing else;
-only after increments does it take everything, and write the target again.
+only after increments does it take everything, and write the target again. The RENAMEs of one source take turns, so only one
+of them finds it.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+
 from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.data import versions
 from ringwise.core.data.record import Sibling
+from ringwise.core.errors import Failure
 from ringwise.core.operations.copy import copied_values, forget, move_out, place, read_context
+from ringwise.server.arguments import can_be
+from ringwise.server.call import Call
 from ringwise.server.commands.buckets import numbered_bucket
 from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.function import Key
-from ringwise.server.run import command
+from ringwise.server.function import Function, Key
+from ringwise.server.run import Run, command
 from ringwise.server.view import DONE, View
 from ringwise.wire.replies import Value
 
@@ -35,7 +42,40 @@ def copy(view: View, source: Key, target: Key, *options: bytes) -> Value:
     return int(version is not None and _write(view, target, replaces, record, version))
 
 
-@command
+class _Turn(Call):
+    """A call that ends its turn with its answer."""
+
+    end: Callable[[], None]
+
+    def reply(self, encoded: bytes) -> None:
+        self.end()
+        super().reply(encoded)
+
+    def fail(self, failure: Failure) -> None:
+        self.end()
+        super().fail(failure)
+
+
+def _in_turn(function: Function, call: Call) -> None:
+    node, source = call.node, call.arguments[1]
+    if node.topology.format < FORMAT_STEPS or not can_be(call, source):
+        Run(function, call)
+        return
+    turn = _Turn(call.client, call.table, call.command, call.arguments, call.level, call.batch, call.index)
+
+    def start(end: Callable[[], None]) -> None:
+        turn.node, turn.end = node, end
+        node.after(node.config.request_timeout_ms, end)  # as its reservation ends
+        try:
+            Run(function, turn)
+        except Failure as failure:
+            turn.fail(failure)
+
+    turn.begin_update(call.arguments[1:])
+    node.exclusions.enter(source, call.level, node.bucket, call.client.guarded(start))
+
+
+@partial(Function, start=_in_turn)
 def rename(view: View, source: Key, target: Key) -> Value:
     """RENAME and RENAMENX; in between, both keys exist."""
     replaces = view.name == "rename"
