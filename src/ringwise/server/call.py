@@ -124,15 +124,16 @@ class CommandTable:
         # Both usual spellings need one look-up.
         self._by_bytes = {name.encode(): command for name, command in self.commands.items()}
         self._by_bytes |= {name.upper().encode(): command for name, command in self.commands.items()}
+        self._writes = {name for name, each in self._by_bytes.items() if "write" in each.flags and each.name != "rw.at"}
 
     def find(self, name: bytes) -> Command | None:
         return self._by_bytes.get(name) or self._by_bytes.get(name.lower())
 
     def run(self, client: Client, arguments: Request, level: Level, batch: ReplyBatch, index: int) -> None:
         """Runs any command, and answers with its error if it fails at once."""
-        command = self.find(arguments[0])
+        command, count = self._by_bytes.get(arguments[0]) or self.find(arguments[0]), len(arguments)
         client.clients.families["unknown" if command is None else command.group] += 1
-        if command is None or not command.accepts(len(arguments)):
+        if command is None or (count != command.arity and not command.accepts(count)):
             batch.failed(index, misfit(client, command, arguments))
             return
         call = Call(client, self, command, arguments, level, batch, index)
@@ -148,6 +149,8 @@ class CommandTable:
 
     def only_reads(self, arguments: Request) -> bool:
         """Whether a command line reads keys, and changes none."""
+        if arguments[0] in self._writes:
+            return False
         command = self.find(arguments[0])
         if command is not None and command.name == "rw.at" and len(arguments) > 2:
             command = self.find(arguments[2])

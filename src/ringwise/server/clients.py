@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol, TypeVar
@@ -273,7 +273,8 @@ class Clients:
     connections_total: int = 0
     commands_total: int = 0
     looked_up_total: int = 0  # of them, those that went through the command table: all but plain GET and SET
-    families: Counter[str] = field(default_factory=Counter)  # commands that the table has run, by their group
+    # Commands that the table has run, by their group.
+    families: defaultdict[str, int] = field(default_factory=lambda: defaultdict(int))
     errors: Counter[str] = field(default_factory=Counter)  # error replies, by their first word
     # CLUSTER SLOTS and similar replies, encoded, while the epoch and the states of the members stay the same: with 30 nodes one
     # takes 20 ms and more, and after a failure every cluster client asks at once.
@@ -298,7 +299,7 @@ class Clients:
     def commands_by_family(self) -> Counter[str]:
         """Commands run since the start; "unknown": names that are not in the table. Plain GET and SET are the rest,
         so that counting costs them nothing."""
-        return self.families + Counter(string=self.commands_total - self.looked_up_total)
+        return Counter(self.families) + Counter(string=self.commands_total - self.looked_up_total)
 
     def note_error(self, reply: bytes) -> None:
         """Counts an error by its first word."""

@@ -96,5 +96,6 @@ class OneStep:
             call.client.note_write(node, key, level)
             step = Commands(node, call.table, call.client.protocol, node.now.wall_ms, lines, expected)
             node.run(key, step, level, Gather(call, 1, replied), 0)
-        call.client.clients.families.update(self._groups)
+        for group in self._groups:
+            call.client.clients.families[group] += 1
         return True

@@ -269,10 +269,7 @@ class Run(View):
     def put(self, key: bytes, value: bytes, expiry_ms: int = 0) -> None:
         node, level = self.node, self.level
         self._call.client.note_write(node, key, level)
-        if expiry_ms:
-            self._last.append(partial(node.write, key, Write(value, expiry_ms=expiry_ms), level))
-        else:
-            self._last.append(partial(node.put, key, value, level))
+        self._last.append(lambda sink, index: node.put(key, value, level, sink, index, expiry_ms))
 
     def write(self, key: bytes, write: Write) -> bytes:
         if outcome := self._next():

@@ -28,6 +28,10 @@ CHOICE_MS = 1_000  # for so long, an owner in another data centre stays the near
 class Claim:
     """The reservation of one key by this node. A subclass says what it is for."""
 
+    __slots__ = (
+        "asked", "began_ms", "epoch", "level", "owners", "peer", "request", "reserving", "rkey", "slot", "told", "tries"
+    )  # fmt: skip
+
     reserving: Reserving
     slot: int
     rkey: bytes

@@ -224,6 +224,10 @@ class Updates(NodeProtocol):
 class _Turn(Claim, Sink):
     """The steps of this node on one key, and the sink of their read and their write."""
 
+    __slots__ = (
+        "_updates", "all_answered", "bucket", "differs", "failure", "key", "outcomes", "running", "waiting", "writes", "written"
+    )  # fmt: skip
+
     def __init__(
         self, updates: Updates, me: NodeId, key: bytes, slot: int, rkey: bytes, bucket: Bucket, waiting: list[Waiting]
     ) -> None:

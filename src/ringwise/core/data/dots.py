@@ -185,43 +185,39 @@ class DotSource:
     ) -> bytes:
         """`write_each` in the place of some versions of the record, or of all. It has seen their dots already. HOT"""
         indexed = as_indexed(old)
-        state = indexed or records.unpack(old)
-        vector = dict(state.vector)
-        actor, last = self._last_dot(vector.items())
+        state = records.unpack(old) if indexed is None else indexed.with_siblings([])
+        actor, last = dot = self._last_dot(state.vector)
         if state.cloud or last + len(new) > COUNTER_MAX or not new or (indexed and replaced is None):
             context = None if replaced is None else covering(replaced)
             return self.write_each(old, new, context, stamp, flags, expiry_ms, tombstone)
-        while not last and (not actor or actor in vector):
+        while not last and (not actor or (old and actor in dict(state.vector))):
             actor = self._new_actor()
-        greatest = 0
-        if isinstance(state, Record):
-            for each in state.siblings:
-                if each.stamp > greatest:
-                    greatest = each.stamp
-        else:
-            greatest = state.totals.stamp
+        siblings, greatest = state.siblings, 0 if indexed is None else indexed.totals.stamp
+        for each in siblings:
+            if each.stamp > greatest:
+                greatest = each.stamp
         if stamp <= greatest and (old or replaced is not None):
             stamp = stamp_above(greatest, stamp)
         added = []
         for role, value in new:
             last += 1
             added.append(Sibling(actor, last, stamp, expiry_ms, flags, role, tombstone, value))
-        if not isinstance(state, Record):
-            return indexed_collection.after_write(state, added, covering(replaced or ()), versions.merge_states)
-        vector[actor] = last
-        dots = sorted(vector.items()) if len(vector) > 1 else [(actor, last)]
-        if replaced is None or replaced == state.siblings or not state.siblings:
-            return indexed_collection.encode_sorted(Record(dots, [], added, state.world, state.partial))
-        kept, changed = state.siblings.copy(), added.copy()
+        if indexed is not None:
+            return indexed_collection.after_write(indexed, added, covering(replaced or ()), versions.merge_states)
+        vector = [(actor, last)]
+        if len(state.vector) > (dot[1] > 0):  # it has other actors
+            vector = sorted((dict(state.vector) | {actor: last}).items())
+        if replaced is None or replaced == siblings:
+            return indexed_collection.encode_sorted(Record(vector, [], added, state.world, state.partial))
+        kept, changed = [] if replaced else siblings.copy(), added.copy()
         if replaced:
             gone = records.dots_in(replaced)
-            kept.clear()
-            for each in state.siblings:
+            for each in siblings:
                 (changed if (each.actor, each.counter) in gone else kept).append(each)
         at = bisect_right(kept, actor, key=_actor_of) if kept and kept[-1].actor > actor else len(kept)
         kept[at:at] = added
-        after = Record(dots, [], kept, state.world, state.partial)
-        checksum = records.rows_checksum_after(old, state, after, changed) if old[FORM_AT] == ROWS else b""
+        after = Record(vector, [], kept, state.world, state.partial)
+        checksum = records.rows_checksum_after(old, state, after, changed) if old and old[FORM_AT] == ROWS else b""
         return indexed_collection.encode_sorted(after, (), checksum)
 
     def write_each(

@@ -65,6 +65,7 @@ ROW_BYTES = 200  # of memory for each member, beside its versions as bytes
 ORDERED_FROM = 500  # members of a sorted set: from here on it has a sorted index
 ENCODED_MAX = 4  # encoded states that are kept
 DECODED_MAX = 4  # indexed collections that are kept, of records that the store has as bytes
+_WITH_MISSING = WITH_MISSING[0]
 _NEVER = 1 << 64  # above any stamp
 _VERSION_BYTES_MIN = 40
 _CONTRIBUTIONS = {kind.contribution for kind in maps.KINDS.values()}
@@ -200,6 +201,8 @@ class IndexedCollection(Indexed):
 
     def _scored(self, name: bytes, versions: tuple[Sibling, ...]) -> list[ScoredMember]:
         """A member and its score; nothing if it does not exist."""
+        if not versions:
+            return []
         if self._is_simple(versions):
             return [(maps.score_in(versions[0]), name)]
         assert self.kind is not None
@@ -232,13 +235,13 @@ def name_of(row: Sibling) -> bytes:
 def as_indexed(record: bytes) -> IndexedCollection | None:
     """A record as an indexed collection; None if it is small, or something else. HOT: several times for each write of a
     member."""
-    if len(record) <= FORM_AT or record[FORM_AT] != ROWS:
+    if type(record) is not bytes:
+        return record if isinstance(record, IndexedCollection) else None
+    size = len(record)
+    # With missing changes, it is indexed at any size, since other code does not know about them.
+    if size <= ROWS_BODY_AT or (size < INDEX_FROM_BYTES and record[ROWS_BODY_AT] != _WITH_MISSING):
         return None
-    if isinstance(record, IndexedCollection):
-        return record
-    if len(record) < INDEX_FROM_BYTES and record[ROWS_BODY_AT : ROWS_BODY_AT + 1] != WITH_MISSING:
-        return None  # with missing changes, it is indexed at any size, since other code does not know about them
-    return _decode(record)
+    return _decode(record) if record[FORM_AT] == ROWS else None
 
 
 @lru_cache(maxsize=DECODED_MAX)
@@ -297,9 +300,9 @@ def _create(
     partial: int,
 ) -> IndexedCollection:
     """A collection that still lacks `removed`, `sorted_index` and `steps`."""
-    vector, cloud = sorted(progress.vector.items()), sorted(progress.cloud)
+    vector, cloud = sorted(progress.vector.items()), sorted(progress.cloud) if progress.cloud else []
     checksum = totals.hash ^ records.head_hash(vector, cloud, world, partial)
-    created = IndexedCollection(checksum.to_bytes(CHECKSUM_BYTES, "big") + bytes((ROWS,)))
+    created = IndexedCollection(checksum.to_bytes(CHECKSUM_BYTES, "big") + b"\x03")
     created.content_type, created.kind = content_type, maps.KINDS.get(content_type)
     created.rows, created.others, created.totals = rows, others, totals
     created.progress, created.world, created.partial = progress, world, partial
@@ -323,10 +326,13 @@ class Covered(Context, frozen=True):
     names: tuple[bytes, ...] = ()  # the members that they belong to
 
 
+_NOTHING_COVERED = Covered()
+
+
 def covering(versions: Collection[Sibling]) -> Covered:
     """The context that covers exactly these versions."""
     if not versions:
-        return Covered([], [], names=())
+        return _NOTHING_COVERED
     names = {name_of(each) for each in versions if is_row(each)}
     return Covered([], sorted(dots_in(versions)), names=tuple(sorted(names)))
 
@@ -371,19 +377,14 @@ def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
             new_others.append(each)
     join = _VersionJoin(state, delta)
     others = join.of(state.others, new_others) if state.others or new_others else ()
+    rows = state.rows
     changed: dict[bytes, tuple[Sibling, ...]] = {}
     for name, versions in new_rows.items():
-        before = state.rows.get(name, ())
+        before = rows.get(name, ())
         after = join.of(before, versions)
         if after is not before:
             changed[name] = after
-    with state.rows.mutate() as mutation:
-        for name, after in changed.items():
-            if after:
-                mutation[name] = after
-            else:
-                mutation.pop(name, None)
-        rows = mutation.finish()
+            rows = rows.set(name, after) if after else rows.delete(name)
     if not rows or len(others) > OTHERS_MAX:
         return None
     dots, changes = DotSet(state.progress), delta.changes()

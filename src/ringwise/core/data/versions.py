@@ -202,8 +202,8 @@ def value_of(record: bytes, wall_ms: int) -> bytes | None:
 def visible_version(record: bytes, wall_ms: int) -> Sibling | None:
     """The newest version with its contributions (V9) and its expiry, or a collection without its members. None if the newest
     version is deleted or has expired: then the key is absent, even if it has older versions (V6)."""
-    if not record:
-        return None
+    if not record or record[FORM_AT] == PLAIN:
+        return records.unpack(record).siblings[0] if record else None
     indexed = as_indexed(record)
     if indexed is not None and indexed.is_pure:
         return _visible_collection(indexed, wall_ms)
@@ -340,6 +340,8 @@ def living_versions(record: bytes) -> Sequence[Sibling]:
 
 def registers(record: bytes) -> list[Sibling]:
     """The expiries that were set after the value (core/data/counter.py)."""
+    if has_no_expiry(record):
+        return []
     return [sibling for sibling in living_versions(record) if sibling.content_type == counters.EXPIRY]
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from ringwise.core.data import hyperloglog, versions
 from ringwise.core.data import record as records
@@ -30,8 +30,7 @@ from ringwise.core.operations.draft import Draft
 SESSIONS_MAX = 1000  # of one key, because the context of the key keeps twenty bytes for each
 
 
-@dataclass(eq=False, slots=True)
-class _Sum:
+class _Sum(Struct, gc=False):
     """A new contribution of this actor, with its last one added."""
 
     siblings: list[Sibling]
@@ -54,7 +53,7 @@ class _Sum:
 def increment(draft: Draft, amount: bytes, is_decimal: bool = False) -> None:
     """INCRBY and INCRBYFLOAT. Raises a Failure if there is no sum."""
     added, pending = decimal_of(amount) if is_decimal else int(amount), draft.sum
-    if isinstance(pending, _Sum) and isinstance(pending.number, int):
+    if type(pending) is _Sum and isinstance(pending.number, int):
         pending.number, pending.amount = checked_sum(pending, added), add(pending.amount, added)
         return
     siblings, value = _number(draft)

@@ -68,7 +68,7 @@ def _meets(old: float | None, new: float, conditions: int) -> bool:
 def _write_entries(draft: Draft, fields: Fields, payloads: Mapping[bytes, Payload], bytes_max: int) -> None:
     """Writes an entry for each field, which replaces the known versions of it."""
     added, marks = fields.mark(fields.cut)
-    replaced = [*fields.obsolete, *marks]
+    replaced = fields.obsolete + marks
     for name, payload in payloads.items():
         entry, covered = fields.replaced_by(name, payload)
         added.append((fields.kind.entry, entry))

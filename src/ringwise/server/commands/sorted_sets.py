@@ -39,10 +39,11 @@ def _scored(view: View, key: Key, *words: Data) -> tuple[bytes, int | None, int,
     rest = words[at:]
     if len(rest) % 2 or not rest:
         raise CommandError(SYNTAX)
-    if conditions & NX and conditions & XX:
-        raise CommandError("ERR XX and NX options at the same time are not compatible")
-    if (conditions & NX and conditions & (GT | LT)) or (conditions & GT and conditions & LT):
-        raise CommandError("ERR GT, LT, and/or NX options at the same time are not compatible")
+    if conditions & (conditions - 1):  # several
+        if conditions & NX and conditions & XX:
+            raise CommandError("ERR XX and NX options at the same time are not compatible")
+        if (conditions & NX and conditions & (GT | LT)) or (conditions & GT and conditions & LT):
+            raise CommandError("ERR GT, LT, and/or NX options at the same time are not compatible")
     if increments and len(rest) > 2:
         raise CommandError("ERR INCR option supports a single increment-element pair")
     flat: list[bytes] = []
