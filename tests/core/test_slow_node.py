@@ -3,11 +3,14 @@
 import pytest
 from tests.core.nodes import Cluster, Heard
 
-from ringwise.core.consistency import QUORUM
+from ringwise.core.consistency import LINEARIZABLE, QUORUM
 from ringwise.core.turn_clock import DELAY_MS_USUAL, SLOWNESS_MAX, TurnClock
 
 OPERATIONS = {
+    "write": lambda node, heard, key, index: node.put(key, b"x", QUORUM, heard, index),
+    "read": lambda node, heard, key, index: node.get(key, QUORUM, heard, index),
     "update": lambda node, heard, key, index: node.update(key, "append", (b"x", 100), QUORUM, heard, index),
+    "linearizable": lambda node, heard, key, index: node.put(key, b"x", LINEARIZABLE, heard, index),
 }
 
 
@@ -62,5 +65,6 @@ def test_slowness_has_a_limit_and_fades():
 
     assert tick(100, DELAY_MS_USUAL) == 1
     assert tick(60_000, 59_000) == SLOWNESS_MAX
-    assert tick(62_000, 0) == (1 + SLOWNESS_MAX) / 2
-    assert tick(80_000, 0) < 1.01
+    assert tick(65_000, 0) > 9.9, "the time of a long turn may show only in the tick after the late one"
+    fading = [tick(now_ms, 0) for now_ms in range(65_010, 95_000, 10)]
+    assert fading[297] == pytest.approx((1 + SLOWNESS_MAX) / 2) and fading[-1] < 1.01

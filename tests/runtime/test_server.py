@@ -16,6 +16,7 @@ from tests.runtime.certificates import certificates, directory
 from tests.runtime.helpers import IdleNode, until
 
 from ringwise.core.status_conditions import Conditions
+from ringwise.core.turn_clock import TurnClock
 from ringwise.runtime import server as server_module
 from ringwise.runtime.server import READ_BYTES_MIN, ClientServer
 from ringwise.runtime.turn import Turn
@@ -25,6 +26,7 @@ from ringwise.server.clients import Clients
 class FakeNode(IdleNode):
     def __init__(self) -> None:
         self.conditions = Conditions()
+        self.now = TurnClock()
 
 
 class Echo:
@@ -129,6 +131,21 @@ def test_a_client_that_does_not_read_its_replies_is_not_read_until_it_does() -> 
         await until(lambda: it.sessions[0].gone)
 
     serving(scenario)
+
+
+def test_a_slow_node_reads_less_in_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    sizes = []
+    monkeypatch.setattr(Echo, "receive", lambda _, data: sizes.append(len(data)))
+
+    async def scenario(it: Served) -> None:
+        it.server.node.now.slowness = 8.0
+        _, writer = await asyncio.open_connection("127.0.0.1", it.port)
+        writer.write(bytes(2**21))
+        await until(lambda: sum(sizes) == 2**21)
+        writer.close()
+
+    serving(scenario)
+    assert max(sizes) == server_module.LARGE_READ_BYTES_MAX // 8
 
 
 def trusting() -> ssl.SSLContext:

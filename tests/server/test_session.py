@@ -180,6 +180,25 @@ def test_the_window_bounds_what_is_under_way_and_grows_while_replies_are_small()
     assert client.reading
 
 
+def test_slow_answers_narrow_the_window_until_they_are_fast_again() -> None:
+    node = FakeNode(delay=True)
+    client = Connection(node)
+    client.send(request("GET", "k") * 8 * WINDOW_MAX)
+
+    def under_way_after(rounds, took_ms):
+        for _ in range(rounds):
+            node.now.now_ms += took_ms
+            node.release()
+            client.settle()
+        return len(node.waiting)
+
+    assert under_way_after(5, 1) == WINDOW_MAX
+    assert under_way_after(1, 300) == WINDOW_MAX // 2
+    assert under_way_after(2, 200) == WINDOW_MAX // 2
+    assert under_way_after(6, 300) == WINDOW_MIN
+    assert under_way_after(5, 1) == WINDOW_MAX
+
+
 def test_large_replies_narrow_the_window() -> None:
     node = FakeNode()
     client = Connection(node)

@@ -21,7 +21,7 @@ from math import inf
 
 DELAY_MS_USUAL = 20.0  # of a tick: a long turn, and a slice of background work
 DELAY_MS_PER_TIMEOUT = 250.0  # so much recent delay adds one timeout: an update takes four turns on two nodes
-DELAY_HALF_LIFE_MS = 2_000.0
+DELAY_HALF_LIFE_MS = 3_000.0  # of the time in which the node runs
 SLOWNESS_MAX = 10.0  # clients get an answer in the end, and what waits for one is limited
 
 
@@ -80,7 +80,7 @@ class TurnClock:
 
     def tick(self, delay_ms: float) -> None:
         """A tick has come so long after it was due."""
-        since_ms, self._ticked_ms = self.now_ms - self._ticked_ms, self.now_ms
+        since_ms, self._ticked_ms = min(self.now_ms - self._ticked_ms, DELAY_MS_USUAL), self.now_ms
         before = (self.slowness - 1) * 0.5 ** (max(0.0, since_ms) / DELAY_HALF_LIFE_MS)
         self.slowness = min(SLOWNESS_MAX, 1 + before + max(0.0, delay_ms - DELAY_MS_USUAL) / DELAY_MS_PER_TIMEOUT)
 

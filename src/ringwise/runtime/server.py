@@ -2,7 +2,7 @@
 
 Each read and write through a transport of the event loop costs two to three microseconds, which is more than a command. So the
 sockets of clients have a selector of their own, and the loop watches only that: one event stands for all clients that are ready
-(`make bench`, unpipelined).
+(`python -m bench.compare`, unpipelined).
 
     loop ─ one event ─▶ selector ─ ready sockets ─▶ recv ─▶ Session.receive …… end of the turn ─▶ Session.flush ─▶ send
 
@@ -39,9 +39,8 @@ from ringwise.server.session import Session
 
 WRITE_BUFFER_BYTES_MAX = 4 * 1024 * 1024  # with more unsent bytes, a connection is not read; a few large values fit
 FREE_SHARE = 0.1  # of the connections; with so many free again, the condition `clients_refused` is cleared
-# The first size is enough for most pipelines. A connection that fills its reads gets larger ones, up to the size of a frame.
+# The first size is enough for most pipelines. A connection that fills its reads gets larger ones.
 READ_BYTES_MIN = 16 * 1024
-READ_BYTES_MAX = 256 * 1024
 LARGE_READ_BYTES_MAX = 256 * 1024  # in one turn, from all clients that send much; it takes some milliseconds
 ACCEPTS_MAX = 64  # in one turn, so that many new connections do not hold up the others
 # After so many commands, a long turn logs and sends what it has so far. So the other owners work at the same time as this node.
@@ -156,7 +155,7 @@ class Connection:
             self.end()
             return 0
         if size >= self._read_bytes:
-            self._read_bytes = min(2 * self._read_bytes, READ_BYTES_MAX)
+            self._read_bytes = min(2 * self._read_bytes, self._server.large_read_bytes)
             self.sends_much = True
         elif self.sends_much and size < READ_BYTES_MIN:
             self._read_bytes = READ_BYTES_MIN
@@ -397,6 +396,11 @@ class ClientServer:
             use = Use(bucket.rules.label, session.last_argument, "write" in command.flags)
         self.clients.hot_keys.add(use, count, self.node.now.wall_ms)
 
+    @property
+    def large_read_bytes(self) -> int:
+        """What a turn reads from clients that send much. A slow node reads less, so that its turns stay short."""
+        return max(READ_BYTES_MIN, int(LARGE_READ_BYTES_MAX / self.node.now.slowness))
+
     def _read_large_senders(self, ready: list[Connection]) -> None:
         """Reads from clients that send much. After a whole request, a client goes to the end of the queue."""
         if self._congested():
@@ -405,7 +409,7 @@ class ClientServer:
             self._suspended_connections += ready
             return
         ready.sort(key=lambda connection: connection.last_served)
-        clients, budget_bytes = self.clients, LARGE_READ_BYTES_MAX
+        clients, budget_bytes = self.clients, self.large_read_bytes
         for connection in ready:
             before = clients.commands_total
             budget_bytes -= connection.on_readable()

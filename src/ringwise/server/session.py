@@ -36,6 +36,8 @@ VALUE_SLACK_BYTES = 1024 * 1024
 WINDOW_MIN = 32
 WINDOW_MAX = 1024
 FLUSH_BYTES_HIGH = 1024 * 1024
+# Of the request timeout. If answers take longer, the window shrinks: a pipeline waits in the backlog, where no deadline runs.
+ROUND_SHARE_HIGH = 0.25
 # Before AUTH a connection runs no batch: every request goes through `_drain`, one by one. So the check costs the others nothing.
 WINDOW_UNAUTHENTICATED = -1
 # Before AUTH a client may use no more of the node's memory. Its first bytes contain AUTH, and it is not read while that is
@@ -102,6 +104,8 @@ class Session(Client):
         self._client_is_slow = False  # it does not read its replies
         self._is_reading = True
         self._resumes = False  # in a coming turn
+        # A round lasts until a command is answered that has left the backlog in it.
+        self._round_began_ms, self._round_commands = 0.0, 0
 
     def reset(self) -> None:
         super().reset()
@@ -129,6 +133,8 @@ class Session(Client):
             return
         requests = self._parser.feed(data)
         if self._backlog or self.updating or self._client_is_slow or len(requests) > self._window - self._open:
+            if not self._batches:
+                self._round_began_ms, self._round_commands = self.node.now.now_ms, 0
             self._backlog.extend(requests)
             if not self.authenticated:
                 self._unauthenticated_bytes += len(data)
@@ -307,6 +313,7 @@ class Session(Client):
             self._run([backlog.popleft() for _ in range(min(room, before))])
             if len(backlog) == before:
                 return
+            self._round_commands += before - len(backlog)
 
     def _run_unauthenticated(self, arguments: Request) -> None:
         command = self._table.find(arguments[0])
@@ -347,8 +354,14 @@ class Session(Client):
         self._update_reading()
 
     def _widen(self, flushed_bytes: int) -> None:
-        """Fits the window to the size of the replies."""
+        """Fits the window to the size of the replies, and once in a round to the time that they take."""
         if flushed_bytes > FLUSH_BYTES_HIGH:
             self._window = max(WINDOW_MIN, self._window // 4)
-        elif 0 < self._window < WINDOW_MAX:
-            self._window *= 2
+        elif self._window > 0 and self._open < self._round_commands:
+            now_ms = self.node.now.now_ms
+            share = (now_ms - self._round_began_ms) / self.node.config.request_timeout_ms
+            self._round_began_ms, self._round_commands = now_ms, 0
+            if share > ROUND_SHARE_HIGH:
+                self._window = max(WINDOW_MIN, self._window // 2)
+            elif 2 * share < ROUND_SHARE_HIGH:
+                self._window = min(WINDOW_MAX, 2 * self._window)

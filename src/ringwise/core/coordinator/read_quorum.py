@@ -292,7 +292,7 @@ class ReadQuorum(NodeProtocol):
             age_ms = self._now.now_ms - batch.started_ms
             if age_ms < self._config.hedge_ms:
                 break
-            if age_ms >= self._config.request_timeout_ms:
+            if age_ms >= self._timeout_ms:
                 self.sent.pop(batch.id, None)
                 for position in batch.tally.unreached():
                     self.fail(batch, position)

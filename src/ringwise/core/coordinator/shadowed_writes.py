@@ -121,7 +121,7 @@ class ShadowedWrites(NodeProtocol):
         """Forgets the writes that ended more than four request timeouts ago."""
         if self._now.now_ms >= self._next_generation_ms:
             self._ended_before, self._ended = self._ended, {}
-            self._next_generation_ms = self._now.now_ms + 2 * self._config.request_timeout_ms
+            self._next_generation_ms = self._now.now_ms + 2 * self._timeout_ms
 
 
 def find_replacement(

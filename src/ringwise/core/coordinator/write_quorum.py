@@ -196,7 +196,7 @@ class WriteQuorum(NodeProtocol):
     def _ask_fallback(self, batch: WriteBatch, owner: NodeId, replicas: Replicas, positions: Sequence[int]) -> bool:
         if not (batch.sloppy and replicas.has_vote(owner)):
             return False
-        if batch.started_ms + self._config.request_timeout_ms < self._now.now_ms:
+        if batch.started_ms + self._timeout_ms < self._now.now_ms:
             return False  # the client has its answer, and a fallback node would be late at once
         for node in self._fallbacks.available(replicas):
             if node != self._me and (replicas, node) not in batch.fallbacks:
@@ -353,7 +353,7 @@ class WriteQuorum(NodeProtocol):
         """Fails the writes that are past their deadline."""
         self._shadowed_writes.tick()
         self.relays.tick()
-        late_ms = self._now.now_ms - self._config.request_timeout_ms
+        late_ms = self._now.now_ms - self._timeout_ms
         for batch in list(takewhile(lambda batch: batch.started_ms <= late_ms, self._sent.values())):
             self._sent.pop(batch.id, None)
             for position in batch.tally.unreached():

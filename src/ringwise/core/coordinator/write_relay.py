@@ -111,7 +111,7 @@ class RelaySender(NodeProtocol):
     def tick(self) -> None:
         """Gives up the relays that are slow."""
         if self._crossings:
-            late_ms = self._now.now_ms - PATIENCE * self._config.request_timeout_ms
+            late_ms = self._now.now_ms - PATIENCE * self._timeout_ms
             for crossing in list(takewhile(lambda each: each.started_ms <= late_ms, self._crossings.values())):
                 self.end(crossing)
 
