@@ -83,6 +83,17 @@ def test_balance_and_movement_in_every_topology(count: int, racks: int, weighted
     assert moved(table, left) <= 1.1 * loads(table)[leaver.id] + 1
 
 
+@pytest.mark.parametrize("racks", [0, 3])
+def test_a_large_cluster_has_few_sets_of_owners_and_a_newcomer_adds_few(racks):
+    members = cluster(31, racks)
+    table = plan(members[:-1], 3, None)
+    sets = Counter(map(frozenset, table))
+    usual = [nodes for nodes, slots in sets.items() if slots > 100]
+    assert len(sets) <= 80 and sum(map(sets.get, usual)) >= 0.99 * SLOTS
+    assert all(6 <= len({node for nodes in usual if each.id in nodes for node in nodes}) <= 13 for each in members[:-1])
+    assert len(set(map(frozenset, plan(members, 3, table)))) <= len(sets) + 60
+
+
 def test_a_thousand_nodes() -> None:
     members = cluster(1000, 5, weighted=True)
     table = plan(members, 3, None)

@@ -9,6 +9,10 @@ different racks and hosts, and moves few slots.
     4. even out  a node above its share hands slots to one below it, over other nodes if necessary
     5. order     the same for the first owners, then the first two, …, because clients prefer the first ones
 
+A cluster that begins with many members plans a few *sets* of owners in this way, and gives each set a run of slots (Cidon et al.,
+"Copysets", 2013). So a node shares its slots with about a dozen others: its frames are fuller, and three nodes that fail are
+rarely the owners of a slot.
+
 Invariants
 - The owners of a slot are distinct. Its copies are spread over racks, and in a rack over hosts, as evenly as possible
   (`copies_per_rack_and_host`).
@@ -22,7 +26,7 @@ all in one rack.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from functools import lru_cache
 from itertools import chain, islice
 from math import ceil, floor
@@ -35,6 +39,10 @@ from ringwise.core.cluster.ring import CIRCLE_BITS, SLOTS, Ring, points_of
 
 Owners = list[tuple[NodeId, ...]]
 Bounds = tuple[list[int], list[int]]  # the least and the greatest load of each node
+
+PARTNERS = 12  # of a node, with which it shares slots; also the donors from which it could get them back
+SETS_FROM_MEMBERS = 16  # with fewer, a node has hardly more partners anyway
+LEFT_SHARE = 0.1  # of the slots, for which the sets may have no room
 
 _GAP = -1  # in a list of owners
 _ROUNDING = 1e-6
@@ -88,7 +96,12 @@ def _plan_datacenter(
 @lru_cache(maxsize=32)
 def _first_plan(members: Sequence[Member], copies: int, slots: int) -> list[tuple[int, ...]]:
     planner = _Planner(members, copies, slots)
-    planner.walk(_rounded(members, planner.shares))
+    most = _rounded(members, planner.shares)
+    if copies > 1 and len(members) >= SETS_FROM_MEMBERS and planner.are_peers_alike():
+        count = ceil(len(members) * PARTNERS / (copies * (copies - 1)))
+        if count < slots // 2:
+            planner.fill_from(_first_plan(members, copies, count), most)
+    planner.walk(most)
     return planner.result()
 
 
@@ -223,6 +236,39 @@ class _Planner:
             if _GAP in nodes:
                 self.gaps[slot] = [position for position, node in enumerate(nodes) if node == _GAP]
 
+    def are_peers_alike(self) -> bool:
+        """Whether a node may take any place of another one of its rack, and needs no place of other racks.
+
+        If not, few sets leave too little choice: a change of the members would move a fifth more slots than necessary.
+        """
+        racks, hosts = len(set(self.racks)), len(set(self.hosts))
+        return racks == self.copies or (racks == 1 and hosts in (1, self.copies, len(self.members)))
+
+    def fill_from(self, sets: Sequence[tuple[int, ...]], most: Sequence[int]) -> None:
+        """Deals empty slots out to the sets, as long as `most` allows it for all their nodes. A few slots are left.
+
+        If more would be left, because the shares are no multiples of one set's, it deals none: evening out would take seconds.
+        """
+        loads, counts, left = self.loads.copy(), [0] * len(sets), self.slots
+        turns = deque(range(len(sets)))
+        while turns and left:
+            number = turns.popleft()
+            if all(loads[node] < most[node] for node in sets[number]):
+                for node in sets[number]:
+                    loads[node] += 1
+                counts[number] += 1
+                left -= 1
+                turns.append(number)
+        if left > LEFT_SHARE * self.slots:
+            return
+        self.loads = loads
+        dealt: list[list[int]] = []
+        for nodes, count in zip(sets, counts, strict=True):
+            for at in range(count):
+                first = at * self.copies // count  # each node is first for its part, which leaves little to `order`
+                dealt.append([*nodes[first:], *nodes[:first]])
+        self.lists[: len(dealt)] = dealt
+
     def walk(self, most: Sequence[int]) -> None:
         """Fills gaps with the first nodes clockwise that hold fewer slots than `most` allows."""
         ring = Ring([(member.name, member.weight) for member in self.members], self.slots)
@@ -253,16 +299,25 @@ class _Planner:
                 self.place(nodes, position, min(candidates, key=lambda node: (loads[node] - self.shares[node], node)))
 
     def even_out(self) -> None:
+        set_of = _numbered(list(map(frozenset, self.lists))) if len(self.members) >= SETS_FROM_MEMBERS else []
+
         @lru_cache(maxsize=16)  # in a small cluster, the same few nodes are looked up again and again
         def near(node: int) -> list[int]:
-            """All slots, in the order in which their walks clockwise reach the node."""
+            """All slots, in the order in which their walks clockwise reach the node. Those of one set stand together, so that
+            a node that joins adds few sets."""
             member = self.members[node]
             slots = self.slots
             reached = sorted({point * slots >> CIRCLE_BITS for point in points_of(member.name, member.weight)})
             distances: list[int] = []
             for slot in [*reached, reached[0] + slots]:  # the first once more, because the circle has no end
                 distances += range(slot - len(distances), -1, -1)
-            return sorted(range(slots), key=distances.__getitem__)
+            nearest = sorted(range(slots), key=distances.__getitem__)
+            if not set_of:
+                return nearest
+            by_set: dict[int, list[int]] = {}
+            for slot in nearest:
+                by_set.setdefault(set_of[slot], []).append(slot)
+            return list(chain.from_iterable(by_set.values()))
 
         def near_gaps(node: int) -> list[int]:
             return [slot for slot in near(node) if slot in self.gaps]
@@ -368,15 +423,33 @@ class _Balancer:
                     next_move[giver] = (node, slot)
                     if self.loads[giver] > bound[giver]:
                         # The slots of a chain differ, because each belongs to its giver and not to its receiver.
+                        hops: list[tuple[int, int]] = []
                         while giver != receiver:
                             following, slot = next_move[giver]
                             self._move(slot, giver, following)
+                            hops.append((giver, following))
                             giver = following
+                        if len(self.loads) >= SETS_FROM_MEMBERS:
+                            self._repeat(hops, bound)
                         return True
                     queue.append(giver)
                 if len(next_move) == len(self.loads):
                     break  # the other slots cannot lead to another node
         return False
+
+    def _repeat(self, hops: Sequence[tuple[int, int]], bound: Sequence[int]) -> None:
+        """Moves more slots along a chain of (giver, receiver). With few sets of owners, hundreds may need the same one."""
+
+        def movable(giver: int, receiver: int) -> Iterator[int]:
+            yield from (slot for slot in self.near(receiver) if giver in self.givers(receiver, slot))
+
+        first, last, candidates = hops[0][0], hops[-1][1], [movable(*hop) for hop in hops]
+        while self.loads[first] > bound[first] and self.loads[last] < self.low[last]:
+            slots = [next(each, _GAP) for each in candidates]
+            if _GAP in slots or len(set(slots)) < len(slots):
+                return
+            for slot, hop in zip(slots, hops, strict=True):
+                self._move(slot, *hop)
 
     def _move(self, slot: int, giver: int, receiver: int) -> None:
         self.hand_over(slot, giver, receiver)
