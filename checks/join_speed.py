@@ -24,13 +24,13 @@ from harness import generator, report, servers
 
 from checks import releases
 
-LOOK_S = 0.1  # each look is a request, for which the copying pauses
+LOOK_S = 0.1
 COPY_S_MAX = 600.0
 TIMES_MIN = 5.0
 
 
-def copy_rate(directory: Path, behind: Sequence[str], keys: int, value_bytes: int) -> tuple[float, float]:
-    """Keys for each second, and for each second of the processor time of all four nodes."""
+def copy_rate(directory: Path, behind: Sequence[str], keys: int, value_bytes: int) -> float:
+    """Keys a second."""
     with ExitStack() as stack:
         donors = servers.serve(stack, directory, behind=behind)
         first, value = donors[0].port, b"v" * value_bytes
@@ -44,11 +44,10 @@ def copy_rate(directory: Path, behind: Sequence[str], keys: int, value_bytes: in
         stack.callback(new.stop)
         new.start(behind)
         servers.until(new.answers, "n4 answers")
-        nodes = servers.running("nodes", "the nodes", [node.port for node in (*donors, new)])
 
-        def look() -> tuple[int, float, float]:
+        def look() -> tuple[int, float]:
             time.sleep(LOOK_S)
-            return int(info(port)["fill_received"]), time.monotonic(), nodes.cpu_seconds()
+            return int(info(port)["fill_received"]), time.monotonic()
 
         looks = [look()]
         while looks[-1][0] < 0.73 * keys:  # its share is three quarters
@@ -56,8 +55,7 @@ def copy_rate(directory: Path, behind: Sequence[str], keys: int, value_bytes: in
             if looks[-1][1] > looks[0][1] + COPY_S_MAX:
                 raise servers.BenchmarkError(f"{looks[-1][0]:,} keys were copied in {COPY_S_MAX:.0f} s")
     copying = [(a, b) for a, b in pairwise(looks) if b[0] > a[0]]
-    copied, seconds, cpu_seconds = (sum(b[at] - a[at] for a, b in copying) for at in range(3))
-    return copied / seconds, copied / cpu_seconds
+    return sum(b[0] - a[0] for a, b in copying) / sum(b[1] - a[1] for a, b in copying)
 
 
 def run(keys: int, value_bytes: int) -> None:
@@ -66,11 +64,9 @@ def run(keys: int, value_bytes: int) -> None:
         release = releases.check_out(releases.BEFORE, directory / "release")
         before = copy_rate(directory / "before", release, keys, value_bytes)
         now = copy_rate(directory / "now", (), keys, value_bytes)
-    names = "a second", "a second of processor time, all nodes"
-    rows = [[name, f"{a:,.0f}", f"{b:,.0f}", f"{b / a:.1f}"] for name, a, b in zip(names, before, now, strict=True)]
-    print(report.markdown_table(("keys", releases.BEFORE, "now", "times"), rows))
+    print(f"keys a second: {before:,.0f} with {releases.BEFORE}, {now:,.0f} now, which is {now / before:.1f} times")
     print(report.machine_text(report.machine()))
-    if now[0] < TIMES_MIN * before[0]:
+    if now < TIMES_MIN * before:
         raise servers.BenchmarkError(f"less than {TIMES_MIN:g} times as fast")
 
 
