@@ -193,20 +193,21 @@ def watch(load: Load, ports: Sequence[int], look: Callable[[int], None], lanes_p
 
 
 def best_rate(system: System, requests: Callable[[float], Requests], lanes_per_node: int = LANES_PER_NODE) -> float:
-    """The most good answers a second, whatever their latency: doubles the offered rate until the system falls behind.
+    """The most good answers a second, whatever their latency: doubles the offered rate until hardly more is served.
 
     `requests` makes those for a rate.
     """
     best, rate = 0.0, float(IDLE_RATE * 2)
-    while best >= 0.9 * rate / 2 or not best:
+    while True:
         load = Load(requests(rate), rate, RAMP_SECONDS, persists=True)
         _, took = uvloop.run(drive(load, system.ports, lanes_per_node))
         served = (load.answered - load.failures) / took
         report.say(f"{rate:,.0f}/s offered, {served:,.0f}/s served")
         if not served:
             raise servers.BenchmarkError(f"no request was served: {load.first_failure}")
-        best, rate = max(best, served), rate * 2
-    return best
+        if served < PRECISION * best:
+            return max(best, served)
+        best, rate = served, rate * 2
 
 
 class Bench:

@@ -145,7 +145,34 @@ def test_a_slow_node_reads_less_in_a_turn(monkeypatch: pytest.MonkeyPatch) -> No
         writer.close()
 
     serving(scenario)
-    assert max(sizes) == server_module.LARGE_READ_BYTES_MAX // 8
+    assert max(sizes) == server_module.TURN_READ_BYTES_MAX // 8
+
+
+def test_clients_take_turns_if_together_they_send_more_than_a_turn_reads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each client sends again as soon as it is read, so all are always ready."""
+    size, clients, turns = 8_192, {}, {}
+    monkeypatch.setattr(server_module, "TURN_READ_BYTES_MAX", 4 * size)
+
+    async def scenario(it: Served) -> None:
+        def receive(session, _data):
+            turns.setdefault(it.server.turn.began_ms, []).append(it.sessions.index(session))
+            if len(turns) < 6:
+                clients[session].sendall(bytes(size))
+
+        monkeypatch.setattr(Echo, "receive", receive)
+        with contextlib.ExitStack() as stack:
+            for count in range(12):
+                client = stack.enter_context(socket.create_connection(("127.0.0.1", it.port)))
+                await until(lambda count=count: len(it.sessions) > count)
+                clients[it.sessions[-1]] = client
+            for client in clients.values():
+                client.sendall(bytes(size))
+            await until(lambda: len(turns) >= 6)
+
+    serving(scenario)
+    first = list(turns.values())[:6]
+    assert list(map(len, first)) == [4] * 6
+    assert sorted(number for turn in first for number in turn) == sorted([*range(12)] * 2)
 
 
 def trusting() -> ssl.SSLContext:

@@ -8,7 +8,8 @@ sockets of clients have a selector of their own, and the loop watches only that:
 
 With TLS, a connection begins as a `_Handshake` in the same selector. After that, its `TlsSocket` behaves like a plain socket.
 
-Clients that send much are read after the others, and only so much in each turn. While the node gets more of it than its peers and
+A turn reads only so much from clients, and all that peers have sent. So under overload, a node finishes requests before it takes
+new ones, and clients take turns. Those that send much are read after the others. While the node gets more of it than its peers and
 its disk can take (`congested`), they are not read at all.
 
 A client that does not read its replies is not read either, until most of them are sent. So its memory in the node is limited.
@@ -41,7 +42,7 @@ WRITE_BUFFER_BYTES_MAX = 4 * 1024 * 1024  # with more unsent bytes, a connection
 FREE_SHARE = 0.1  # of the connections; with so many free again, the condition `clients_refused` is cleared
 # The first size is enough for most pipelines. A connection that fills its reads gets larger ones.
 READ_BYTES_MIN = 16 * 1024
-LARGE_READ_BYTES_MAX = 256 * 1024  # in one turn, from all clients that send much; it takes some milliseconds
+TURN_READ_BYTES_MAX = 256 * 1024  # from all clients that send much, and as much from the others
 ACCEPTS_MAX = 64  # in one turn, so that many new connections do not hold up the others
 # After so many commands, a long turn logs and sends what it has so far. So the other owners work at the same time as this node.
 COMMANDS_MAX = 128
@@ -74,7 +75,7 @@ class Connection:
         self._closing = False  # it closes when everything is sent
         self._wants_read = True
         self._is_suspended = False  # it is not read while the node is congested
-        self.last_served = 0  # orders the connections that send much: the lowest is read first
+        self.last_served = 0  # orders the connections if a turn cannot read all: the lowest is read first
         self._events = 0  # that the selector watches
         self.session: Session | None = kind(
             server.node,
@@ -155,7 +156,7 @@ class Connection:
             self.end()
             return 0
         if size >= self._read_bytes:
-            self._read_bytes = min(2 * self._read_bytes, self._server.large_read_bytes)
+            self._read_bytes = min(2 * self._read_bytes, self._server.turn_read_bytes)
             self.sends_much = True
         elif self.sends_much and size < READ_BYTES_MIN:
             self._read_bytes = READ_BYTES_MIN
@@ -245,7 +246,7 @@ class Connection:
 class _Handshake:
     """The TLS handshake of a new client. It ends with a `Connection`."""
 
-    __slots__ = ("_address", "_kind", "_server", "_socket", "_timeout")
+    __slots__ = ("_address", "_kind", "_server", "_socket", "_timeout", "last_served")
     session = None
     sends_much = False
 
@@ -254,16 +255,17 @@ class _Handshake:
         self._socket = sock
         self._address = address
         self._kind = kind
+        self.last_served = 0
         self._timeout = server.loop.call_later(HANDSHAKE_TIMEOUT_S, self.end)
         server.handshakes[self] = None
         server.selector.register(sock, _READ, self)
 
-    def on_readable(self) -> None:
+    def on_readable(self) -> int:
         server = self._server
         if self not in server.handshakes:  # it ended after the selector had returned this event
-            return
+            return 0
         if not server.handshake_steps:  # the selector returns the event again
-            return
+            return 0
         server.handshake_steps -= 1
         try:
             self._socket.do_handshake()
@@ -279,7 +281,8 @@ class _Handshake:
             self._release()
             connection = Connection(server, self._socket, self._address, self._kind)
             server.connections.add(connection)
-            connection.on_readable()  # the first request may have arrived with the end of the handshake
+            return connection.on_readable()  # the first request may have arrived with the end of the handshake
+        return 0
 
     on_writable = on_readable
 
@@ -315,7 +318,8 @@ class ClientServer:
         self._listeners: dict[socket.socket, type[Session]] = {}  # and the kind of their sessions
         self.connections: set[Connection] = set()
         self._suspended_connections: list[Connection] = []
-        self._requests_served = 0  # of clients that send much
+        self._served = 0  # grows, for `last_served`
+        self._is_behind = False  # the last turn has read all that it may
         self.handshakes: dict[_Handshake, None] = {}  # the oldest first
         self.handshake_steps = 0  # left in this event
         self.failed_handshakes = log.LimitedWarning("tls_failed")
@@ -358,6 +362,10 @@ class ClientServer:
         self.handshake_steps = HANDSHAKE_STEPS_MAX
         large_senders: list[Connection] = []
         ready = self.selector.select(0)
+        if self._is_behind:
+            ready.sort(key=lambda each: each[0].data.last_served if each[0].data else 0)
+        budget_bytes = self.turn_read_bytes
+        served = self._served = self._served + 1
         self.turn.enter_clients()
         for key, events in ready:
             connection = key.data
@@ -366,13 +374,15 @@ class ClientServer:
                 continue
             if events & _READ and connection.sends_much:
                 large_senders.append(connection)
-            elif events & _READ:
-                connection.on_readable()
+            elif events & _READ and budget_bytes > 0:  # else it is still ready in the next turn
+                budget_bytes -= connection.on_readable()
+                connection.last_served = served
                 if clients.commands_total >= cut_at:
                     self.node.cut_turn()
                     cut_at = clients.commands_total + COMMANDS_MAX
             if events & _WRITE:
                 connection.on_writable()
+        self._is_behind = budget_bytes <= 0
         if large_senders:
             self._read_large_senders(large_senders)
         if clients.commands_total > before and clients.commands_total >= self._next_timed:
@@ -397,9 +407,9 @@ class ClientServer:
         self.clients.hot_keys.add(use, count, self.node.now.wall_ms)
 
     @property
-    def large_read_bytes(self) -> int:
-        """What a turn reads from clients that send much. A slow node reads less, so that its turns stay short."""
-        return max(READ_BYTES_MIN, int(LARGE_READ_BYTES_MAX / self.node.now.slowness))
+    def turn_read_bytes(self) -> int:
+        """What a turn reads from each of the two kinds of clients. A slow node reads less, so that its turns stay short."""
+        return max(READ_BYTES_MIN, int(TURN_READ_BYTES_MAX / self.node.now.slowness))
 
     def _read_large_senders(self, ready: list[Connection]) -> None:
         """Reads from clients that send much. After a whole request, a client goes to the end of the queue."""
@@ -409,13 +419,13 @@ class ClientServer:
             self._suspended_connections += ready
             return
         ready.sort(key=lambda connection: connection.last_served)
-        clients, budget_bytes = self.clients, self.large_read_bytes
+        clients, budget_bytes = self.clients, self.turn_read_bytes
         for connection in ready:
             before = clients.commands_total
             budget_bytes -= connection.on_readable()
             if clients.commands_total != before:
-                self._requests_served += 1
-                connection.last_served = self._requests_served
+                self._served += 1
+                connection.last_served = self._served
                 self.node.cut_turn()
             if budget_bytes <= 0:
                 return  # the others are still ready in the next turn
