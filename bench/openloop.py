@@ -39,7 +39,7 @@ FIRST_RATE = 4_000
 RATE_MAX = 500_000
 PRECISION = 1.05
 PROBE_SECONDS = 4.0
-RAMP_SECONDS = 2.0
+RAMP_SECONDS = 3  # of which the first does not count
 BEHIND_SECONDS_MAX = 1.0  # more unanswered than this much load: the rate is lost, and going on measures only the queue
 DRAIN_SECONDS_MAX = 15.0
 LANES_PER_NODE = 8
@@ -192,22 +192,29 @@ def watch(load: Load, ports: Sequence[int], look: Callable[[int], None], lanes_p
     uvloop.run(both())
 
 
+def good_answers(load: Load, ports: Sequence[int], lanes_per_node: int) -> list[int]:
+    """How many there were after each second of a load."""
+    good: list[int] = []
+    watch(load, ports, lambda _: good.append(load.answered - load.failures), lanes_per_node)
+    return good
+
+
 def best_rate(system: System, requests: Callable[[float], Requests], lanes_per_node: int = LANES_PER_NODE) -> float:
     """The most good answers a second, whatever their latency: doubles the offered rate until hardly more is served.
 
     `requests` makes those for a rate.
     """
-    best, rate = 0.0, float(IDLE_RATE * 2)
+    best, rate = 0.0, FIRST_RATE / 2
     while True:
         load = Load(requests(rate), rate, RAMP_SECONDS, persists=True)
-        _, took = uvloop.run(drive(load, system.ports, lanes_per_node))
-        served = (load.answered - load.failures) / took
+        good = good_answers(load, system.ports, lanes_per_node)
+        served = (good[-1] - good[0]) / (RAMP_SECONDS - 1)
         report.say(f"{rate:,.0f}/s offered, {served:,.0f}/s served")
-        if not served:
+        if not (served or best):
             raise servers.BenchmarkError(f"no request was served: {load.first_failure}")
-        if served < PRECISION * best:
+        if served < PRECISION * best and rate > 2 * best:
             return max(best, served)
-        best, rate = served, rate * 2
+        best, rate = max(best, served), rate * 2
 
 
 class Bench:

@@ -51,6 +51,7 @@ def check(seconds: int, share: float, connections: int) -> None:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-overload-")))
         system = servers.ringwise(stack, directory / "cluster", "quorum")
         generator.preload(system.ports[0], KEYS, len(VALUE))
+        generator.measure_all(system.ports, generator.ANY, requests[: 3 * KEYS])  # makes most counters and hashes
         for pid in system.pids if share else ():
             stack.enter_context(capped([pid], share, PERIOD_MS))
         best = best_rate(system, lambda _: requests, lanes)

@@ -55,6 +55,14 @@ def test_a_node_that_runs_on_time_waits_no_longer_for_silent_peers(name):
     assert len(failures(heard)) == 12
 
 
+def test_an_update_ends_although_each_round_trip_takes_longer_than_a_request_timeout():
+    cluster, heard = begin("update")
+    for _ in range(14):
+        pass_without_frames(cluster, 700, delay_ms=690)
+        cluster.deliver()
+    assert len(heard.outcomes) == 12 and not failures(heard)
+
+
 def test_slowness_has_a_limit_and_fades():
     now = TurnClock()
 

@@ -87,6 +87,7 @@ class Reserving(NodeProtocol):
         self.open: dict[NodeId, _Request] = {}  # of this turn
         self._claims: dict[bytes, Claim] = {}  # that are not held yet, by row key
         self._answered: dict[NodeId, int] = {}  # the last request that each owner has taken
+        self._heard_ms: dict[NodeId, float] = {}  # and when: an owner that works through earlier ones is not silent
         self._slow_ms: dict[NodeId, float] = {}  # when an owner was given up, unless it has answered since
         self._choices: dict[int, tuple[Sequence[NodeId], bool]] = {}  # by owners and level
         self._chosen_by: object = None  # what was known of the owners
@@ -192,7 +193,7 @@ class Reserving(NodeProtocol):
         if message.refused:
             sync_topology(self._peers, self._topology, link, {message.refused})
         elif message.id > self._answered.get(link.peer, 0):
-            self._answered[link.peer] = message.id
+            self._answered[link.peer], self._heard_ms[link.peer] = message.id, self._now.now_ms
         for rkey, checksum in message.checksums.items():
             claim = self._claims.get(rkey)
             if claim is not None and claim.request is not None and claim.request.id == message.id:
@@ -212,15 +213,16 @@ class Reserving(NodeProtocol):
 
     def tick(self) -> None:
         """Gives up an owner that is silent, after twice the time with each try. No claim gets older than half the time for
-        which its first owner keeps it."""
+        which its first owner keeps it. A slow node waits longer (B3), unless another node has granted the claim."""
         now_ms, late = self._now.now_ms, []
         for claim in self._claims.values():
             if now_ms - claim.began_ms < self._config.hedge_ms:
                 break
             request = claim.request
-            is_old = now_ms - claim.began_ms >= self._config.request_timeout_ms / 2
-            is_silent = request is not None and request.id > self._answered.get(request.peer, 0)
-            if request and is_silent and now_ms - request.started_ms >= self._hedge_ms([request.peer]) * 2**claim.tries:
+            is_granted = any(owner != self._me for owner in claim.owners[: claim.asked - 1])
+            timeout_ms = self._config.request_timeout_ms if is_granted else self._timeout_ms
+            is_old = now_ms - claim.began_ms >= timeout_ms / 2
+            if request and self._silent_ms(request) >= self._hedge_ms([request.peer]) * 2**claim.tries:
                 self._slow_ms[request.peer] = now_ms
                 claim.tries += 1
             elif not is_old:
@@ -228,6 +230,11 @@ class Reserving(NodeProtocol):
             late.append(claim)
         if late:
             self._begin_again(late)
+
+    def _silent_ms(self, request: _Request) -> float:
+        if request.id <= self._answered.get(request.peer, 0):
+            return 0.0
+        return self._now.now_ms - max(request.started_ms, self._heard_ms.get(request.peer, 0.0))
 
     def _begin_again(self, claims: list[Claim]) -> None:
         self._choices = {}
