@@ -7,12 +7,13 @@ import java.util.concurrent.*;
 import java.util.concurrent.atomic.AtomicInteger;
 
 /**
- * Load for Cassandra at QUORUM: 50 clients, each of which sends its next request when the last one is answered.
- * Arguments: "SET" or "GET", the number of keys, the number of requests, the port, and the addresses to connect to.
- * Prints requests per second, the median and p99 latency in milliseconds, and the number of errors.
+ * Load for Cassandra at QUORUM: each client sends its next request when the last one is answered.
+ * Arguments: the number of keys, the port, and the addresses to connect to.
+ * Each line of the input is a run: "SET", "GET" or "FILL" (keys in their order), the number of clients, and that of requests.
+ * For each, it prints requests per second, the median and p99 latency in milliseconds, and the number of errors.
  */
 public class CassandraLoad {
-    static final int CLIENTS = 50, VALUE_BYTES = 100;
+    static final int VALUE_BYTES = 100;
     static final AtomicInteger sent = new AtomicInteger(), errors = new AtomicInteger();
     static Session session;
     static PreparedStatement statement;
@@ -35,28 +36,28 @@ public class CassandraLoad {
                 errors.incrementAndGet();
             }
             nanoseconds[number] = System.nanoTime() - began;
-            unanswered.countDown();
             send(random);
+            unanswered.countDown(); // last, so that no callback of this run takes a number of the next one
         }, Runnable::run);
     }
 
     /** Returns the seconds that it took. */
-    static double run(int requests, boolean random) throws InterruptedException {
+    static double run(int clients, int requests, boolean random) throws InterruptedException {
         nanoseconds = new long[requests];
         unanswered = new CountDownLatch(requests);
         sent.set(0);
+        errors.set(0);
         long began = System.nanoTime();
-        for (int client = 0; client < CLIENTS; client++) send(random);
+        for (int client = 0; client < clients; client++) send(random);
         unanswered.await();
         return (System.nanoTime() - began) / 1e9;
     }
 
     public static void main(String[] arguments) throws InterruptedException {
-        writes = arguments[0].equals("SET");
-        keys = Integer.parseInt(arguments[1]);
-        int requests = Integer.parseInt(arguments[2]), port = Integer.parseInt(arguments[3]);
+        keys = Integer.parseInt(arguments[0]);
+        int port = Integer.parseInt(arguments[1]);
         List<InetSocketAddress> nodes = new ArrayList<>();
-        for (int i = 4; i < arguments.length; i++) nodes.add(new InetSocketAddress(arguments[i], port));
+        for (int i = 2; i < arguments.length; i++) nodes.add(new InetSocketAddress(arguments[i], port));
         try (Cluster cluster = Cluster.builder().addContactPointsWithPorts(nodes)
                 .withLoadBalancingPolicy(new TokenAwarePolicy(new WhiteListPolicy(new RoundRobinPolicy(), nodes)))
                 .withQueryOptions(new QueryOptions().setConsistencyLevel(ConsistencyLevel.QUORUM)).build()) {
@@ -64,13 +65,18 @@ public class CassandraLoad {
             session.execute("CREATE KEYSPACE IF NOT EXISTS bench"
                     + " WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 3}");
             session.execute("CREATE TABLE IF NOT EXISTS bench.data (key text PRIMARY KEY, value blob)");
-            statement = session.prepare(writes
-                    ? "INSERT INTO bench.data (key, value) VALUES (?, ?)" : "SELECT value FROM bench.data WHERE key = ?");
-            run(keys, false); // Every key once: they all exist then, and Java has compiled what is measured.
-            double seconds = run(requests, true);
-            Arrays.sort(nanoseconds);
-            System.out.printf("%f %f %f %d%n", requests / seconds,
-                    nanoseconds[requests / 2] / 1e6, nanoseconds[requests * 99 / 100] / 1e6, errors.get());
+            PreparedStatement write = session.prepare("INSERT INTO bench.data (key, value) VALUES (?, ?)");
+            PreparedStatement read = session.prepare("SELECT value FROM bench.data WHERE key = ?");
+            for (Scanner input = new Scanner(System.in); input.hasNext(); ) {
+                String operation = input.next();
+                int clients = input.nextInt(), requests = input.nextInt();
+                writes = !operation.equals("GET");
+                statement = writes ? write : read;
+                double seconds = run(clients, requests, !operation.equals("FILL"));
+                Arrays.sort(nanoseconds);
+                System.out.printf(Locale.ROOT, "%f %f %f %d%n", requests / seconds,
+                        nanoseconds[requests / 2] / 1e6, nanoseconds[requests * 99 / 100] / 1e6, errors.get());
+            }
         }
     }
 }

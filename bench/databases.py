@@ -2,8 +2,8 @@
 
     python -m bench.databases [--turns 5] [--linearizable]
 
-All systems run at the same time and are loaded in turn; every other turn reverses the order. Medians are shown, and a ratio
-is taken inside a turn. At the end, one node of each is killed, while clients write to the other two.
+All systems run at the same time and are loaded in turn (harness/turns.py). At the end, one node of each is killed, while
+clients write to the other two.
 
 With `--linearizable`, only Ringwise and etcd run, and Ringwise agrees on each change as etcd does: the state is on the disks of a
 majority. One more row has writes of a single key by all clients.
@@ -15,6 +15,7 @@ Maven, Java 17 and Go. As root on Debian it installs these too; elsewhere it say
 import argparse
 import json
 import os
+import random
 import re
 import shutil
 import signal
@@ -28,15 +29,12 @@ import urllib.request
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
-from statistics import median
 
-from harness import generator, redis_benchmark, report, servers
-from harness.redis_benchmark import Figures
+from harness import generator, report, servers
 from harness.servers import BenchmarkError, Process, System
-
-from bench import compare
+from harness.turns import REQUESTS_MIN, Compared, Result, Turns, others_share, table
 
 CASSANDRA_VERSION, ETCD_VERSION = "5.0.9", "3.7.3"
 ROOT = Path(__file__).parent.parent
@@ -52,27 +50,19 @@ POM = f"""<project>
 # Packages of Java's own library that Cassandra uses although they are closed to programs.
 OPENED = "java.io java.lang java.math java.nio java.util java.util.concurrent java.util.concurrent.atomic"
 OPENED += " jdk.internal.misc jdk.internal.ref sun.nio.ch"
-CLIENTS, KEYS, VALUE_BYTES = 50, 100_000, 100
-KILL_AFTER_SECONDS = 10.0
-RUN_SECONDS_MAX = 900.0
+CLIENTS, VALUE_BYTES = 50, 100
+ALL_NODES = range(servers.NODES)
+KILL_AFTER_SECONDS, KILL_TEST_SECONDS = 3.0, 12.0
+RUN_SECONDS_MAX = 3600.0  # a busy machine takes long to build etcd
 CONTENDED = "SET of one key"
-HEADINGS = ("", "system", "a second", "lowest to highest", "÷ Ringwise", "p50 ms", "p99 ms", "load generator's CPU")
 
 
 @dataclass(frozen=True)
 class Database:
     system: System  # its process ids are in the order of its nodes
-    requests: int  # of one run, so that it takes some seconds
-    # "SET", "GET" or CONTENDED, the number of requests, the nodes that clients connect to; returns the number of errors too.
-    run: Callable[[str, int, Sequence[int]], tuple[Figures, int]]
+    # "SET", "GET" or CONTENDED, the nodes that clients connect to, the number of clients, and that of requests.
+    run: Callable[[str, Sequence[int], int, int], Result]
     leader: Callable[[], int] = lambda: 0  # the node to kill; without a leader, any
-
-
-@dataclass(frozen=True)
-class Run:
-    figures: Figures
-    generator_share: float  # of all processors
-    others_share: float  # of all processors, by processes that have no part in this
 
 
 def output_of(*arguments: str, cwd: str | None = None, env: Mapping[str, str] | None = None) -> str:
@@ -106,7 +96,7 @@ def install(names: Sequence[str]) -> None:
             shutil.copytree(f"{scratch}/programs", PROGRAMS / "etcd")
 
 
-def etcd(stack: ExitStack, directory: Path) -> Database:
+def etcd(stack: ExitStack, directory: Path, keys: int) -> Database:
     first = servers.free_ports(range(6))  # three for clients, three for the other servers
     ports = [first, first + 1, first + 2]
     cluster = ",".join(f"n{port}=http://127.0.0.1:{port + 3}" for port in ports)
@@ -126,26 +116,26 @@ def etcd(stack: ExitStack, directory: Path) -> Database:
             status = json.load(reply)
         return bool(status.get("leader") == status["header"]["member_id"])
 
-    def run(operation: str, requests: int, nodes: Sequence[int]) -> tuple[Figures, int]:
+    def run(operation: str, nodes: Sequence[int], clients: int, requests: int) -> Result:
         # The tool writes binary keys, and reads one key again and again: here the only one that begins with a B.
-        keys = 1 if operation == CONTENDED else KEYS
-        put = ["put", "--sequential-keys", f"--key-space-size={keys}", f"--val-size={VALUE_BYTES}"]
+        count = 1 if operation == CONTENDED else keys
+        put = ["put", "--sequential-keys", f"--key-space-size={count}", f"--val-size={VALUE_BYTES}"]
         words = ["range", "B", "C"] if operation == "GET" else put
-        words += [f"--total={requests}", f"--clients={CLIENTS}", f"--conns={CLIENTS}", "--precise"]
+        words += [f"--total={requests}", f"--clients={clients}", f"--conns={clients}", "--precise"]
         # Writes are fastest on the leader: the others pass them on to it.
         chosen = filter(leads, ports) if len(nodes) == len(ports) else (ports[node] for node in nodes)
         words += [f"--endpoints={','.join(f'127.0.0.1:{port}' for port in chosen)}"]
         text, _, errors = output_of(f"{PROGRAMS}/etcd/benchmark", *words).partition("Error distribution:")
         rate, p50, p99 = re.findall(r"(?:Requests/sec:|50% in|99% in)\s+([\d.]+)", text)
-        figures = Figures(float(rate), float(p50) * 1000, float(p99) * 1000)
-        return figures, sum(map(int, re.findall(r"\[(\d+)\]", errors)))
+        failures = sum(map(int, re.findall(r"\[(\d+)\]", errors)))
+        return Result(requests, float(rate), float(p50) * 1000, float(p99) * 1000, failures)
 
     servers.wait_until_ready(lambda: any(map(leads, ports)), processes[0], "etcd")
     system = System("etcd", f"etcd {ETCD_VERSION}", ports, [process.popen.pid for process in processes])
-    return Database(system, 20_000, run, lambda: [*map(leads, ports)].index(True))
+    return Database(system, run, lambda: [*map(leads, ports)].index(True))
 
 
-def cassandra(stack: ExitStack, directory: Path) -> Database:
+def cassandra(stack: ExitStack, directory: Path, keys: int) -> Database:
     """The defaults, except for heaps of 1 GB, and a start without the pauses that a cluster with data needs."""
     first = servers.free_ports([0, 1])
     addresses = ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
@@ -176,121 +166,107 @@ def cassandra(stack: ExitStack, directory: Path) -> Database:
         places = [f"-Dcassandra.storagedir={home}", f"-Dcassandra.config=file://{home}/cassandra.yaml"]
         process = Process([*java, *options, *places, "org.apache.cassandra.service.CassandraDaemon"], home / "log")
         stack.callback(process.stop)
+        stack.callback(process.popen.kill)  # a clean stop would flush its data first
         servers.wait_until_ready(partial(accepts, address), process, f"Cassandra on {address}", 300)
         pids.append(process.popen.pid)
 
-    def run(operation: str, requests: int, nodes: Sequence[int]) -> tuple[Figures, int]:
-        arguments = [operation, *map(str, (KEYS, requests, first + 1)), *(addresses[node] for node in nodes)]
-        rate, p50, p99, errors = output_of(*java, f"{ROOT}/bench/CassandraLoad.java", *arguments).split()
-        return Figures(float(rate), float(p50), float(p99)), int(errors)
+    @cache
+    def client(nodes: tuple[int, ...]) -> subprocess.Popen[str]:
+        """It stays, so that Java compiles its code once."""
+        words = [*java, f"{ROOT}/bench/CassandraLoad.java", str(keys), str(first + 1)]
+        words += [addresses[node] for node in nodes]
+        started = stack.enter_context(subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
+        stack.callback(started.kill)
+        return started
 
-    return Database(System("cassandra", f"Cassandra {CASSANDRA_VERSION}", [first + 1], pids), 20_000, run)
+    def run(operation: str, nodes: Sequence[int], clients: int, requests: int) -> Result:
+        load = client(tuple(nodes))
+        assert load.stdin is not None and load.stdout is not None
+        print(operation, clients, requests, file=load.stdin, flush=True)
+        if not (line := load.stdout.readline()):
+            raise BenchmarkError(f"the client of Cassandra ended with status {load.wait()}")
+        rate, p50, p99, errors = line.split()
+        return Result(requests, float(rate), float(p50), float(p99), int(errors))
+
+    run("FILL", ALL_NODES, CLIENTS, keys)
+    return Database(System("cassandra", f"Cassandra {CASSANDRA_VERSION}", [first + 1], pids), run)
 
 
-def redis(system: System, requests: int = 300_000) -> Database:
+def redis(system: System, keys: int) -> Database:
     """Redis, or Ringwise."""
 
-    def run(operation: str, requests: int, nodes: Sequence[int]) -> tuple[Figures, int]:
-        keys = 1 if operation == CONTENDED else KEYS
-        size = {"requests": requests, "keys": keys, "value_bytes": VALUE_BYTES, "connections": CLIENTS}
-        if len(nodes) < servers.NODES:  # redis-benchmark ends at the first error
-            found = generator.measure([system.ports[node] for node in nodes], generator.SET, **size)
-            return Figures(found.rps, found.p50_ms, found.p99_ms), found.failures
-        return redis_benchmark.run(system.ports[0], operation[:3].lower(), pipeline=1, **size), 0
+    def run(operation: str, nodes: Sequence[int], clients: int, requests: int) -> Result:
+        count = 1 if operation == CONTENDED else keys
+        size = {"requests": requests, "keys": count, "value_bytes": VALUE_BYTES, "connections": clients}
+        if len(nodes) < servers.NODES:
+            return Result.of(generator.measure([system.ports[node] for node in nodes], generator.SET, **size))
+        chosen = [generator.key_of(random.randrange(count)) for _ in range(requests)]
+        name, value = operation[:3].encode(), [] if operation == "GET" else [b"x" * VALUE_BYTES]
+        commands = [generator.command(name, key, *value) for key in chosen]
+        return Result.of(generator.measure_all(system.ports[:1], generator.ANY, commands, clients))
 
     system.pids = [servers.pids_listening([port])[0] for port in system.ports]
-    generator.preload(system.ports[0], KEYS, VALUE_BYTES)
-    return Database(system, requests, run)
+    generator.preload(system.ports[0], keys, VALUE_BYTES)
+    return Database(system, run)
 
 
-def measure(database: Database, operation: str) -> Run:
-    system = database.system
-    system.prepare()
-    system.settle()
-    began, own, others = time.monotonic(), sum(os.times()[:4]), compare.others_cpu_seconds(system)
-    figures, errors = database.run(operation, database.requests, range(servers.NODES))
-    if errors:
-        raise BenchmarkError(f"{system.title} refused {errors} requests")
-    machine = (time.monotonic() - began) * (os.cpu_count() or 1)
-    own, others = sum(os.times()[:4]) - own, compare.others_cpu_seconds(system) - others
-    report.say(f"{operation}  {system.title}: {figures.rps:,.0f}/s")
-    return Run(figures, own / machine, others / machine)
+def measure(databases: Sequence[Database], operation: str, clients: int, turns: Turns) -> Compared:
+    loads = [(each.system, partial(each.run, operation, ALL_NODES, clients)) for each in databases]
+    return turns.compare(operation, clients, loads)
 
 
-def row(operation: str, title: str, runs: Sequence[Run], ringwise: Sequence[Run]) -> list[str]:
-    rates = [run.figures.rps for run in runs]
-    return [
-        operation,
-        title,
-        f"{median(rates):,.0f}",
-        f"{min(rates):,.0f} to {max(rates):,.0f}",
-        f"{median(rate / other.figures.rps for rate, other in zip(rates, ringwise, strict=True)):.2f}",
-        f"{median(run.figures.p50_ms for run in runs):.2f}",
-        f"{median(run.figures.p99_ms for run in runs):.2f}",
-        f"{median(run.generator_share for run in runs):.0%}",
-    ]
-
-
-def kill_a_node(database: Database) -> None:
-    """While clients write to the other two."""
+def kill_a_node(database: Database, rate: float) -> None:
+    """While clients write to the other two. They go on until the node has been dead for some seconds."""
     victim = database.leader()
+    others = [node for node in ALL_NODES if node != victim]
+    database.run("SET", others, CLIENTS, REQUESTS_MIN)
     timer = threading.Timer(KILL_AFTER_SECONDS, os.kill, (database.system.pids[victim], signal.SIGKILL))
+    results, until = [], time.monotonic() + KILL_TEST_SECONDS
     timer.start()
-    others = [node for node in range(servers.NODES) if node != victim]
-    _, errors = database.run("SET", 3 * database.requests, others)
-    if timer.is_alive():
-        timer.cancel()
-        raise BenchmarkError(f"{database.system.title}: the load ended before the node was killed")
-    print(f"{database.system.title}, one node killed: {errors} errors in {3 * database.requests:,} writes")
+    try:
+        while time.monotonic() < until:
+            results.append(database.run("SET", others, CLIENTS, max(REQUESTS_MIN, int(rate * KILL_TEST_SECONDS))))
+    finally:
+        timer.cancel()  # after an error, the servers are stopped before it is due
+    errors, writes = sum(each.failures for each in results), sum(each.requests for each in results)
+    print(f"{database.system.title}, one node killed: {errors} errors in {writes:,} writes")
 
 
-def show_fairness(database: Database) -> None:
+def show_fairness(database: Database, requests: int) -> None:
     """Clients of all nodes write one key."""
     ports, size = database.system.ports, {"value_bytes": VALUE_BYTES, "connections": CLIENTS}
-    found = generator.measure(ports, generator.SET, requests=database.requests, keys=1, **size)
-    ratio = f"{found.most / found.fewest:.2f}"
-    print(
-        f"One key: of {CLIENTS} clients of all nodes, one got {found.most:,} writes done and one {found.fewest:,}, {ratio} to 1"
-    )
+    found = generator.measure(ports, generator.SET, requests=requests, keys=1, **size)
+    print(f"One key: of {CLIENTS} clients of all nodes, one got {found.most:,} writes done and one {found.fewest:,}")
 
 
-def compare_all(turns: int, linearizable: bool) -> None:
+def compare_all(turns: int, seconds: float, keys: int, linearizable: bool) -> None:
     install(["etcd"] if linearizable else ["cassandra", "etcd"])
     with ExitStack() as stack:
         data = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-bench-")))
-        if linearizable:
-            ringwise = redis(servers.ringwise(stack, data / "ringwise", "linearizable"), 60_000)
-            others = [etcd(stack, data / "etcd")]
-            databases = [ringwise, *others]
-        else:
-            ringwise = redis(servers.ringwise(stack, data / "ringwise", "quorum"))
-            others = [cassandra(stack, data / "cassandra"), etcd(stack, data / "etcd")]
-            databases = [ringwise, redis(servers.redis_replicated(stack, data / "redis")), *others]
-        runs: dict[tuple[str, str], list[Run]] = {}
-        for turn in range(turns + 1):
-            for operation in ("SET", "GET", *([CONTENDED] if linearizable else [])):
-                for database in databases if turn % 2 else reversed(databases):
-                    run = measure(database, operation)
-                    if turn:  # the first one warms everything up
-                        runs.setdefault((operation, database.system.title), []).append(run)
-        in_order = sorted(runs.items(), key=lambda item: item[0][0], reverse=True)  # SET before GET
-        body = [row(*key, own, runs[key[0], ringwise.system.title]) for key, own in in_order]
-        print(report.markdown_table(HEADINGS, body))
+        level = "linearizable" if linearizable else "quorum"
+        killed = [redis(servers.ringwise(stack, data / "ringwise", level), keys), etcd(stack, data / "etcd", keys)]
+        databases = list(killed)
+        if not linearizable:
+            killed.append(cassandra(stack, data / "cassandra", keys))
+            databases = [*killed, redis(servers.redis_replicated(stack, data / "redis"), keys)]
+        operations = ("SET", "GET", *([CONTENDED] if linearizable else []))
+        found = [measure(databases, operation, CLIENTS, Turns(turns, seconds)) for operation in operations]
+        print(table(found, "÷ Ringwise"))
         print(report.machine_text(report.machine()))
-        busy = median(run.others_share for own in runs.values() for run in own)
-        print(f"Other processes, idle systems included, took {busy:.0%} of the machine.")
+        print(f"Other processes, idle systems included, took {others_share(found):.0%} of the machine.")
         if linearizable:
-            show_fairness(ringwise)
-        for database in (ringwise, *others):  # the replicas of Redis refuse writes anyway
-            kill_a_node(database)
+            show_fairness(killed[0], found[-1].results[killed[0].system.title][-1].requests)
+        for database in killed:  # the replicas of Redis refuse writes anyway
+            kill_a_node(database, found[0].median(database.system.title, "rate"))
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.databases", description=__doc__.partition("\n")[0])
     parser.add_argument("--turns", type=int, default=5, help="how often each system is measured (default 5)")
     parser.add_argument("--linearizable", action="store_true", help="only etcd and linearizable keys")
-    given = parser.parse_args()
-    return servers.run_to_the_end(lambda: compare_all(given.turns, given.linearizable))
+    parser.add_argument("--seconds", type=float, default=5.0, help="of one run (default 5)")
+    parser.add_argument("--keys", type=int, default=100_000)
+    return servers.run_to_the_end(partial(compare_all, **vars(parser.parse_args())))
 
 
 if __name__ == "__main__":

@@ -13,8 +13,9 @@ import argparse
 import asyncio
 import gc
 import random
-from collections.abc import Container, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from time import perf_counter
 from typing import cast
 
@@ -68,13 +69,22 @@ ADD = Kind(b"", 1, frozenset(COUNTS))
 ADD_WAIT = Kind(WAIT, 2, frozenset(count + held for count in COUNTS for held in (b":1\r\n", b":2\r\n")))
 
 
-class _Run:
-    """What the connections of one run share: the requests, how far they have got, and the tally."""
+class _Values:
+    """All replies but errors and null. They must be so short that a server writes them at once."""
 
-    def __init__(self, requests: list[bytes], kind: Kind) -> None:
-        self.requests = requests
+    def __contains__(self, reply: object) -> bool:
+        return isinstance(reply, bytes) and reply.endswith(b"\r\n") and not reply.startswith((b"-", b"$-"))
+
+
+ANY = Kind(b"", 1, _Values())
+
+
+class _Run:
+    """What the connections of one run share: how far they have got, and the tally."""
+
+    def __init__(self, total: int, kind: Kind) -> None:
+        self.total = total
         self.kind = kind
-        self.sent = 0
         self.answered = 0
         self.failures = 0
         self.first_failure = ""
@@ -89,11 +99,11 @@ class _Run:
 class _Lane(asyncio.Protocol):
     __slots__ = ("answer", "answered", "counts", "good", "requests", "run", "sent_at", "transport", "write")
 
-    def __init__(self, run: _Run) -> None:
+    def __init__(self, run: _Run, requests: Iterator[bytes]) -> None:
         self.run = run
         self.counts = run.histogram.counts
         self.good = run.kind.good
-        self.requests = run.requests
+        self.requests = requests
         self.answer = b""
         self.answered = 0
         self.sent_at = 0.0
@@ -107,12 +117,9 @@ class _Lane(asyncio.Protocol):
             self.run.done.set_exception(ConnectionError(f"the server closed a connection: {error}"))
 
     def send_next(self) -> None:
-        run = self.run
-        number = run.sent
-        if number < len(self.requests):
-            run.sent = number + 1
+        if request := next(self.requests, None):
             self.sent_at = perf_counter()
-            self.write(self.requests[number])
+            self.write(request)
 
     def data_received(self, data: bytes) -> None:
         if self.answer:
@@ -126,14 +133,12 @@ class _Lane(asyncio.Protocol):
         self.answer = b""
         now = perf_counter()
         self.counts[min(int((now - self.sent_at) * BUCKETS_PER_SECOND), BUCKETS)] += 1
-        number = run.sent
-        if number < len(self.requests):
-            run.sent = number + 1
+        if request := next(self.requests, None):
             self.sent_at = now
-            self.write(self.requests[number])
+            self.write(request)
         self.answered += 1
         run.answered += 1
-        if run.answered == len(self.requests) and not run.done.done():
+        if run.answered == run.total and not run.done.done():
             run.done.set_result(None)
 
 
@@ -143,20 +148,19 @@ async def _finish(run: _Run) -> None:
         before = run.answered
         await asyncio.wait({run.done}, timeout=ANSWER_TIMEOUT_SECONDS)
         if not run.done.done() and run.answered == before:
-            raise TimeoutError(
-                f"no answer for {ANSWER_TIMEOUT_SECONDS:.0f} s after {run.answered} of {len(run.requests)}"
-            )
+            raise TimeoutError(f"no answer for {ANSWER_TIMEOUT_SECONDS:.0f} s after {run.answered} of {run.total}")
     run.done.result()
 
 
 async def _drive(
-    requests: list[bytes], kind: Kind, ports: Sequence[int], connections: int
+    requests: Sequence[tuple[int, Iterator[bytes]]], total: int, kind: Kind, connections: int
 ) -> tuple[_Run, float, list[int]]:
     loop = asyncio.get_running_loop()
-    run = _Run(requests, kind)
+    run = _Run(total, kind)
     lanes = []
     for number in range(connections):
-        _, lane = await loop.create_connection(lambda: _Lane(run), "127.0.0.1", ports[number % len(ports)])
+        port, own = requests[number % len(requests)]
+        _, lane = await loop.create_connection(partial(_Lane, run, own), "127.0.0.1", port)
         lanes.append(lane)
     gc.collect()
     gc.disable()  # a collection over hundreds of thousands of request objects would be charged to the server as latency
@@ -192,14 +196,23 @@ def measure(
 
 def measure_all(ports: Sequence[int], kind: Kind, commands: Sequence[bytes], connections: int = 50) -> Measured:
     """These commands, each with what the kind has behind it, as fast as the connections get their answers."""
-    prepared = [each + kind.suffix for each in commands]
-    run, seconds, answered = uvloop.run(_drive(prepared, kind, ports, connections))
+    prepared = iter([each + kind.suffix for each in commands])
+    return _measured(*uvloop.run(_drive([(port, prepared) for port in ports], len(commands), kind, connections)))
+
+
+def measure_routed(commands: Mapping[int, Sequence[bytes]], connections: int) -> Measured:
+    """Each port has commands of its own, and at least one of the connections."""
+    requests = [(port, iter(own)) for port, own in commands.items()]
+    return _measured(*uvloop.run(_drive(requests, sum(map(len, commands.values())), ANY, connections)))
+
+
+def _measured(run: _Run, seconds: float, answered: Sequence[int]) -> Measured:
     return Measured(
-        requests=len(prepared),
+        requests=run.total,
         failures=run.failures,
         first_failure=run.first_failure,
         seconds=seconds,
-        rps=len(prepared) / seconds,
+        rps=run.total / seconds,
         p50_ms=run.histogram.percentile_ms(50),
         p99_ms=run.histogram.percentile_ms(99),
         most=max(answered),

@@ -1,0 +1,121 @@
+"""Compares systems on a machine whose speed changes: they are loaded in turn, in the reverse order in every second turn.
+
+A ratio is taken inside a turn, and tables show medians. The first two runs of a system warm it up, and tell how many requests
+fill a run.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from statistics import median
+
+from harness import report, servers
+from harness.generator import Measured
+from harness.servers import System
+
+REQUESTS_MIN = 200  # so that there is a p99
+SETTLE_SECONDS = 0.2  # for the last copies and the log
+
+
+@dataclass(frozen=True)
+class Result:
+    """One run."""
+
+    requests: int
+    rate: float
+    p50_ms: float
+    p99_ms: float
+    failures: int
+    cpu_us: float = 0.0  # of all servers, for one request
+    others_share: float = 0.0  # of the machine, taken by processes that are neither these servers nor this program
+
+    @staticmethod
+    def of(measured: Measured) -> Result:
+        if measured.failures:
+            report.say(f"{measured.failures:,} requests failed, the first with: {measured.first_failure}")
+        return Result(measured.requests, measured.rps, measured.p50_ms, measured.p99_ms, measured.failures)
+
+
+Load = Callable[[int], Result]  # sends so many requests
+
+
+@dataclass(frozen=True)
+class Compared:
+    title: str
+    connections: int
+    results: dict[str, list[Result]]  # by system; ratios are to the first
+
+    def median(self, system: str, name: str) -> float:
+        return median(float(getattr(result, name)) for result in self.results[system])
+
+    def ratios(self, system: str) -> list[float]:
+        first = next(iter(self.results.values()))
+        return [own.rate / other.rate for own, other in zip(self.results[system], first, strict=True)]
+
+    def failures(self, system: str) -> int:
+        return sum(result.failures for result in self.results[system])
+
+
+@dataclass(frozen=True)
+class Turns:
+    count: int
+    seconds: float  # of one run
+
+    def compare(self, title: str, connections: int, loads: Sequence[tuple[System, Load]]) -> Compared:
+        results: dict[str, list[Result]] = {system.title: [] for system, _ in loads}
+        requests = {}
+        for system, load in loads:
+            system.prepare()
+            first = load(max(REQUESTS_MIN, 10 * connections))
+            requests[system.title] = self._requests(load(max(first.requests, self._requests(first) // 3)))
+        for turn in range(self.count):
+            for system, load in loads if turn % 2 == 0 else loads[::-1]:
+                results[system.title].append(_run(system, load, requests[system.title]))
+        compared = Compared(title, connections, results)
+        rates = ", ".join(f"{system} {compared.median(system, 'rate'):,.0f}/s" for system in results)
+        report.say(f"{title}, {connections} connections: {rates}")
+        return compared
+
+    def _requests(self, result: Result) -> int:
+        return max(REQUESTS_MIN, int(result.rate * self.seconds))
+
+
+def _run(system: System, load: Load, requests: int) -> Result:
+    def spent() -> tuple[float, float, float]:
+        own = system.cpu_seconds()
+        return time.monotonic(), own, servers.machine_cpu_seconds() - own - sum(os.times()[:4])
+
+    before = spent()
+    result = load(requests)
+    time.sleep(SETTLE_SECONDS)
+    took, own, others = (after - then for after, then in zip(spent(), before, strict=True))
+    share = max(0.0, others) / took / (os.cpu_count() or 1)
+    return replace(result, cpu_us=own / result.requests * 1e6, others_share=share)
+
+
+def others_share(found: Sequence[Compared]) -> float:
+    return median(result.others_share for each in found for own in each.results.values() for result in own)
+
+
+def table(found: Sequence[Compared], ratio: str) -> str:
+    """As Markdown. `ratio` is the heading of the ratios to the first system."""
+    rows = [
+        [
+            "" if number else each.title,
+            "" if number else str(each.connections),
+            system,
+            f"{each.median(system, 'rate'):,.0f}",
+            f"{median(each.ratios(system)):.2f}",
+            f"{each.median(system, 'p50_ms'):.2f}",
+            f"{each.median(system, 'p99_ms'):.2f}",
+            f"{each.median(system, 'cpu_us'):,.0f}",
+            f"{each.failures(system):,}",
+        ]
+        for each in found
+        for number, system in enumerate(each.results)
+    ]
+    headings = "load", "connections", "system", "a second", ratio, "p50 ms", "p99 ms", "CPU µs", "failed"
+    return report.markdown_table(headings, rows)
