@@ -1,0 +1,23 @@
+"""The soak test tells growth from a plateau, and reads only sessions that it has made."""
+
+import hiredis
+from checks.soak import GROWTH_MAX, LANES, Line, Sessions, growth
+
+
+def test_steady_growth_is_not_flat_but_a_sawtooth_is():
+    leaking = growth([Line(300 + 20 * minute, 10 * minute, 5) for minute in range(1, 31)])
+    assert leaking["memory"] > GROWTH_MAX["memory"] and leaking["disk"] > GROWTH_MAX["disk"]
+    assert set(growth([Line(300 + 50 * (minute % 3), 10 + 90 * (minute % 5), 5) for minute in range(30)]).values()) == {
+        1
+    }
+
+
+def test_a_session_is_read_over_its_connection_before_half_of_its_time():
+    rate, expiry, made, reader = 200, 4, {}, hiredis.Reader()
+    sessions = Sessions(expiry, rate)
+    for number in range(LANES * 90):
+        reader.feed(sessions[number])
+        name, key, *_ = reader.gets()
+        age = number - (made.setdefault(key, number) if name == b"SET" else made[key])
+        assert age % LANES == 0 and age <= rate * expiry / 2
+    assert len(made) == LANES * 30
