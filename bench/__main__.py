@@ -1,4 +1,4 @@
-"""`python -m bench`, which is `make bench`: the table beside Redis."""
+"""`python -m bench`: the table beside Redis."""
 
 import sys
 

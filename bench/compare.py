@@ -1,4 +1,4 @@
-"""Ringwise beside Redis: one command, one table, the same machine and the same run (`make bench`).
+"""Ringwise beside Redis: one command, one table, the same machine and the same run.
 
 Systems are loaded one at a time, in turn, pair after pair; every other pair runs them in the opposite order, so
 that a machine that slows down or speeds up does so for all. A ratio is taken inside a pair, and the median of

@@ -1,0 +1,117 @@
+"""Writes what `make bench` has found: docs/performance.md, its plots, and the tables between marks on other pages."""
+
+import re
+from dataclasses import dataclass, field
+from pathlib import Path
+from statistics import median
+from string import Template
+
+from harness import plot, report, turns
+from harness.turns import Compared, Turns
+
+from bench import scale_cost
+from bench.uses import uses
+
+PAGE = "docs/performance.md"
+TEMPLATE = Path(__file__).with_name("performance.md.in")
+MARKED = "README.md", "docs/scale.md"
+MARKS = re.compile(r"(<!-- written by make bench -->\n).*?(<!-- end -->)", re.DOTALL)
+THREE = "Ringwise, 3 nodes"
+SET_WAIT = "`SET`; Redis: `SET` and `WAIT 1`"
+TARGETS = {SET_WAIT: 1.0, "`SET … EX`": 0.55, "`INCR`": 0.35, "`HSET`": 0.30}  # of Redis's rate
+NOT_MEASURED = "Not measured in this run.\n"
+LARGE_RATE = 10_000_000  # requests a second, in docs/scale.md
+
+
+@dataclass
+class Findings:
+    machine: dict[str, str]
+    turns: Turns
+    keys: int
+    parts: dict[str, list[Compared]] = field(default_factory=dict)
+    costs: scale_cost.Costs = field(default_factory=dict)
+    errors: dict[str, str] = field(default_factory=dict)  # by part
+
+    def crowded(self, part: str) -> list[Compared]:
+        """The loads with many connections."""
+        return [each for each in self.parts.get(part, []) if each.connections > 1]
+
+
+def write(found: Findings, root: Path) -> None:
+    def section(part: str, ratio: str, *plots: tuple[str, str, int]) -> str:
+        if part not in found.parts:
+            return NOT_MEASURED
+        text = ""
+        for figure, title, digits in plots:
+            groups = {
+                each.title: {own: each.median(own, figure) for own in each.results} for each in found.crowded(part)
+            }
+            name = f"performance-{part}-{figure.partition('_')[0]}.svg"
+            (root / "docs" / name).write_text(plot.bars(title, groups, digits))
+            text += f"![{title}]({name})\n\n"
+        share = turns.others_share(found.parts[part])
+        return f"{text}{turns.table(found.parts[part], ratio)}\nOther processes took {share:.0%} of the machine.\n"
+
+    rate, p99 = ("rate", "Requests a second, 50 connections", 0), ("p99_ms", "p99 in ms, 50 connections", 1)
+    page = Template(TEMPLATE.read_text()).substitute(
+        found.machine,
+        turns=found.turns.count,
+        seconds=f"{found.turns.seconds:g}",
+        keys=f"{found.keys:,}",
+        use_texts="\n".join(f"- **{use.title.capitalize()}:** {use.text}." for use in uses(found.keys)),
+        uses=section("uses", "÷ Redis", rate, p99),
+        commands=_commands(found.crowded("commands")),
+        databases=section("databases", "÷ Ringwise", rate, p99),
+        linearizable=section("linearizable", "÷ Ringwise"),
+        costs=scale_cost.table(found.costs) if found.costs else NOT_MEASURED,
+    )
+    (root / PAGE).write_text(page.rstrip() + "\n")
+    for name, text in zip(MARKED, (_headlines(found), _cores(found)), strict=True):
+        before, begin, end, after = MARKS.split((root / name).read_text())
+        (root / name).write_text(f"{before}{begin}\n{text}\n{end}{after}")
+
+
+def _commands(found: list[Compared]) -> str:
+    rows = []
+    for each in found:
+        ratios, target = each.ratios(THREE), TARGETS[each.title]
+        rates = [f"{each.median(system, 'rate'):,.0f}" for system in each.results]
+        latency = [f"{each.median(THREE, figure):.2f}" for figure in ("p50_ms", "p99_ms")]
+        spread = f"{min(ratios):.2f} to {max(ratios):.2f}"
+        verdict = f"{target:.2f}, {'reached' if median(ratios) >= target else 'missed'}"
+        rows.append([each.title, *rates, *latency, str(each.failures(THREE)), f"{median(ratios):.2f}", spread, verdict])
+    headings = "command", "Redis", "Ringwise", "p50 ms", "p99 ms", "failed", "÷ Redis", "in single turns", "target"
+    return report.markdown_table(headings, rows) if rows else NOT_MEASURED
+
+
+def _headlines(found: Findings) -> str:
+    rows = []
+    for each in (*found.crowded("uses"), *found.crowded("databases")):
+        rates = [
+            next((f"{each.median(system, 'rate'):,.0f}" for system in each.results if system.startswith(name)), "")
+            for name in (THREE, "Redis", "Cassandra", "etcd")
+        ]
+        title = f"`{each.title}`" if each.title.isupper() else each.title
+        rows.append([title, rates[0], f"{each.median(THREE, 'p99_ms'):.1f}", *rates[1:]])
+    headings = "requests a second", "Ringwise", "its p99, ms", "Redis, two replicas", "Cassandra", "etcd"
+    return report.markdown_table(headings, rows) if rows else NOT_MEASURED
+
+
+def _cores(found: Findings) -> str:
+    """The real cost of sessions on three nodes, multiplied by its growth up to 30 nodes."""
+    sessions = next((each for each in found.crowded("uses") if each.title == "sessions"), None)
+    if sessions is None or not found.costs:
+        return NOT_MEASURED
+    small, large = scale_cost.SIZES[0], scale_cost.SIZES[-1]
+
+    def cost_us(receiver: str, nodes: int) -> float:
+        return (2 * found.costs["GET", receiver][nodes] + found.costs["SET … EX", receiver][nodes]) / 3
+
+    rows, real_us = [], sessions.median(THREE, "cpu_us")
+    for receiver in (scale_cost.TO_OWNER, scale_cost.TO_ANY):
+        growth = cost_us(receiver, large) / cost_us(scale_cost.TO_OWNER, small)
+        us = real_us * growth
+        figures = f"{real_us:.0f}", f"{growth:.2f}", f"{us:.0f}", f"{round(1e6 / us, -2):,.0f}"
+        rows.append([receiver, *figures, f"{round(2 * LARGE_RATE * us / 1e6, -1):,.0f}"])
+    headings = "requests go to", f"µs on {small} nodes", "growth", f"µs on {large} nodes", "a second for each core"
+    return report.markdown_table((*headings, "cores for 10 million, at half load"), rows)
