@@ -32,8 +32,8 @@ def compare(nodes: int, share: float, use: str, connections: int, turns: int, se
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-scale-out-")))
         loads = []
         for count in (servers.NODES, nodes):
-            system = servers.ringwise(stack, directory / str(count), "quorum", "lan", count)
-            system.title = f"{count} nodes"
+            started = servers.serve(stack, directory / str(count), "--membership", "lan", count=count)
+            system = servers.running("ringwise", f"{count} nodes", [node.port for node in started])
             loads.append((system, Client(system, chosen).load(connections * count)))
         for pid in [pid for system, _ in loads for pid in system.pids]:
             stack.enter_context(capped([pid], share, PERIOD_MS))
@@ -41,10 +41,10 @@ def compare(nodes: int, share: float, use: str, connections: int, turns: int, se
     rows = []
     for system, _ in loads:
         rate, p50, p99, cpu_us = (found.median(system.title, name) for name in ("rate", "p50_ms", "p99_ms", "cpu_us"))
-        ratios, used = found.ratios(system.title), rate * cpu_us / 1e6 / len(system.pids) / share
+        ratios = found.ratios(system.title)
         figures = f"{rate:,.0f}", f"{median(ratios):.2f}", f"{min(ratios):.2f} to {max(ratios):.2f}"
-        rows.append([system.title, *figures, f"{p50:.0f}", f"{p99:.0f}", f"{cpu_us:.0f}", f"{used:.0%}"])
-    headings = use, "a second", "ratio", "in single turns", "p50 ms", "p99 ms", "CPU µs", "of their shares used"
+        rows.append([system.title, *figures, f"{p50:.0f}", f"{p99:.0f}", f"{cpu_us:.0f}"])
+    headings = use, "a second", "ratio", "in single turns", "p50 ms", "p99 ms", "CPU µs"
     print(report.markdown_table(headings, rows))
     print(f"{share:.0%} of a core for each node. Other processes took {others_share([found]):.0%} of the machine.")
     print(report.machine_text(report.machine()))
