@@ -14,6 +14,8 @@ import pytest
 from harness import ports
 from hypothesis import settings
 
+from ringwise.core.data.record import alarms
+
 # Without cached bytecode, each of the many hundred processes that tests start would compile Ringwise again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
@@ -77,6 +79,12 @@ def reserved_ports() -> Iterator[None]:
     """A test gives its ports back. Fixtures of a wider scope are set up before this one, and keep theirs."""
     with ports.scope():
         yield
+
+
+@pytest.fixture(autouse=True)
+def no_earlier_alarms() -> None:
+    """They count for a process, and some tests raise them on purpose."""
+    alarms.clear()
 
 
 @pytest.fixture(autouse=True, scope="module")

@@ -20,7 +20,6 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.cluster.conftest import free_base
 from tests.server.fake import request
 
-from ringwise.core.data.record import alarms
 from ringwise.runtime.files import divide_files
 from ringwise.runtime.serve import Process
 from ringwise.runtime.settings import Settings
@@ -37,7 +36,6 @@ needs_promtool = pytest.mark.skipif(PROMTOOL is None, reason="needs promtool, of
 @pytest.fixture(scope="module")
 def scraped(tmp_path_factory: pytest.TempPathFactory) -> str:
     """The metrics after some commands, one of them wrong, and with a hot key and two conditions."""
-    alarms.clear()  # of other tests: they count for a process
     return uvloop.run(_scrape(tmp_path_factory.mktemp("node")))
 
 

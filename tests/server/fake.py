@@ -50,8 +50,15 @@ FOURTH = Member("n3", bytes([3]) * 6, "127.0.0.1", 9382, 7382, 8382, cluster_por
 T = TypeVar("T")
 
 
-@cache
 def formed_topology(members: int = len(MEMBERS)) -> Topology:
+    """A copy, which a test may change."""
+    topology = Topology.__new__(Topology)
+    vars(topology).update({name: copy(each) for name, each in vars(_formed_topology(members)).items()})
+    return topology
+
+
+@cache
+def _formed_topology(members: int) -> Topology:
     document = first_document(b"c" * 16, MEMBERS[0])
     for member in [*MEMBERS, FOURTH][1:members]:
         document = join(document, member) or document
@@ -61,8 +68,8 @@ def formed_topology(members: int = len(MEMBERS)) -> Topology:
 
 
 def older_topology() -> Topology:
-    """As during an upgrade. It is a copy, because all tests share `formed_topology`."""
-    topology = copy(formed_topology())
+    """As during an upgrade."""
+    topology = formed_topology()
     topology.format = 10
     return topology
 
