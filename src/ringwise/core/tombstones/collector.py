@@ -57,15 +57,16 @@ HASTE_PAGE_MS = 25.0  # the longest such pause: keys that expire for hours must 
 MANY = 8  # dead records in a page: then the next one comes in haste
 MANY_IN_ALL = 1_000  # in the last pass: then the next one begins at once, and all of its pages come in haste
 BEHIND = PAGE_NAMES // 4  # dead records in a page: then the next one comes at once
-PAGES_AT_ONCE = 3  # in a tick
+PAGES_AT_ONCE = 2  # in a tick
 KEYS_PER_S = 2_500  # some percent of a core on each owner
 SAVED_S = 4  # an idle node saves up for so long
 ROUND_KEYS = 40_000  # a round takes some seconds however small it is, because it waits for the disks twice
 ROUND_WAIT_MS = 1_000.0  # for more records, after the first
-FRAME_KEYS = 200  # a millisecond at an owner
-FRAMES_AT_ONCE = 5  # for an owner, in a tick
+# An owner gets one frame in a tick. So a busy node, whose ticks are late, collects more slowly, and its turns stay short.
+FRAME_KEYS = 200  # two or three milliseconds
+DROPS_IN_FLIGHT = 2  # frames to one owner; checks have no such limit, because their answers wait for a sync
 STEP_MS = 500.0  # the frames of a step are spread over so long, and a few over less
-DEADLINES = 10  # request timeouts that each step of a round may take
+DEADLINES = 10  # request timeouts that a step of a round may take after its last frame
 PAUSE_MS = 2_000.0  # after a round that failed
 
 
@@ -127,6 +128,7 @@ class TombstoneCollector(NodeProtocol):
         self._after_check: Callable[[], None] = self._wait_for_quiescence
         self._stamp = 0
         self._step_ms = 0.0  # when the step began
+        self._sent_ms = 0.0  # and when it has sent its last frame
         self._to_send: dict[NodeId, int] = {}  # by owner: how many of its records were sent; only if some are left
         self._asked: dict[tuple[NodeId, int], list[DeadRecord]] = {}  # by owner and request
         self._not_quiescent: set[NodeId] = set()
@@ -160,7 +162,7 @@ class TombstoneCollector(NodeProtocol):
         elif self._candidates.epoch != topology.epoch or self._is_late() or self._store.failed:
             self._give_up({*self._not_quiescent, *(peer for peer, _ in self._asked), *self._to_send})
         else:
-            for owner in list(self._to_send) * FRAMES_AT_ONCE:
+            for owner in list(self._to_send):
                 self._send(owner)
 
     # -- the search
@@ -259,19 +261,23 @@ class TombstoneCollector(NodeProtocol):
         self._to_send = dict.fromkeys(sorted(self._candidates.by_owner), 0)
 
     def _enter(self, step: Step) -> None:
-        self._step, self._step_ms = step, self._now.now_ms
+        self._step = step
+        self._step_ms = self._sent_ms = self._now.now_ms
         for owner, request_id in self._asked:
             self._peers.end_in_background(owner, request_id)
         self._asked, self._to_send = {}, {}
 
     def _is_late(self) -> bool:
-        return self._now.now_ms > self._step_ms + DEADLINES * self._config.request_timeout_ms
+        return self._now.now_ms > self._sent_ms + DEADLINES * self._config.request_timeout_ms
 
     def _take_frame(self, owner: NodeId) -> list[DeadRecord]:
         """The next records for an owner, if they are due."""
         sent, records = self._to_send[owner], self._candidates.by_owner[owner]
         if sent > max(KEYS_PER_S, len(records)) * (self._now.now_ms - self._step_ms) / STEP_MS:
             return []
+        if self._step is Step.DROP and sum(asked == owner for asked, _ in self._asked) >= DROPS_IN_FLIGHT:
+            return []
+        self._sent_ms = self._now.now_ms
         self._to_send[owner] = end = sent + FRAME_KEYS
         if end >= len(records):
             del self._to_send[owner]
