@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from tests.core.buckets import create, view
 from tests.core.nodes import Heard
+from tests.core.outcomes import value
 from tests.core.rebalancing.moves import FORGETFUL, KEY, NEW, OLD, SLOT, Moves
 from tests.core.replacing import lose
+from tests.core.tombstones import deletions
 
 from ringwise.core.cluster.bucket_rules import Settings
-from ringwise.core.consistency import LINEARIZABLE, STRONG
+from ringwise.core.consistency import ALL, LINEARIZABLE, STRONG
+from ringwise.core.data import register
 from ringwise.core.operations.draft import NX
 
 
@@ -72,3 +75,23 @@ def test_two_of_five_owners_do_not_outvote_a_write_that_three_have():
     cluster.step(a)
     cluster.split(d, e)
     assert cluster.is_acknowledged(heard) and cluster.shows(OLD, view(a, "own"), LINEARIZABLE)
+
+
+def test_v8_the_value_from_before_a_first_deletion_does_not_come_back_while_the_owners_drop_it():
+    """An owner keeps that value beside a fast state, which no longer counts once two owners have dropped it. Mixed seed 10."""
+    cluster, heard = deletions.cluster_of(), Heard()
+    first = deletions.first_of(cluster)
+    first.put(b"k", OLD, ALL, heard, 2)
+    cluster.run()
+    first.update(b"k", "delete", (), LINEARIZABLE, heard, 1)
+    deletions.until(cluster, lambda: 1 in heard.outcomes)
+    deletions.until(cluster, lambda: not all(register.decode(each).state for each in deletions.held(cluster)))
+    first.keep_records(True)  # so it is the one owner that has not dropped the state
+    next(node for node in cluster.nodes if node is not first).registers.settle(deletions.ROW, heard)  # as a repair does
+    deletions.until(cluster, lambda: len(heard.outcomes) == 3)
+    first.keep_records(False)
+    deletions.idle(cluster, 20)
+    first.get(b"k", LINEARIZABLE, heard, 3)
+    deletions.until(cluster, lambda: 3 in heard.outcomes)
+    assert value(heard, 3) is None
+    deletions.until(cluster, lambda: deletions.gone(cluster), ticks=2_000)

@@ -133,6 +133,11 @@ def digest_of(record: bytes) -> bytes:
     return record[_DIGEST] if record[_FORM] == b"\x08" else record[:CHECKSUM_BYTES] or _NO_DIGEST
 
 
+def has_base(record: bytes) -> bool:
+    """Whether the record has a fast state, and an ordinary record from before it."""
+    return is_register(record) and bool(decode(record).base)
+
+
 def has_promise_after(record: bytes, stamp: int) -> bool:
     """Whether an owner has promised a ballot with a greater stamp."""
     return is_register(record) and stamp_of(decode(record).promised) > stamp

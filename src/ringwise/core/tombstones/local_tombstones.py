@@ -21,7 +21,7 @@ from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.data import versions
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
-from ringwise.core.data.register import has_promise_after, is_register, without_state
+from ringwise.core.data.register import has_base, has_promise_after, is_register, without_state
 from ringwise.core.errors import Failure
 from ringwise.core.operations.table import DROP_REMOVED, Step
 from ringwise.core.peers import messages
@@ -130,7 +130,11 @@ class LocalTombstones(NodeProtocol):
         else:
             local_digest = versions.digest_of_member(record, member)
             is_dead = lookup.confirmed or versions.is_removed(record, member, self._dead_since_ms)
-        if not local_digest:
+        if is_dead and member is None and has_base(record):
+            # V10: once some owners had dropped a fast state, it would not count, and the value in its base would be back.
+            if self._topology.owners[slot][0] == self._peers.me:
+                self._registers.settle(rkey)
+        elif not local_digest:
             lookup.absent.append(position)
         elif local_digest == digest and is_dead:
             lookup.same.append(position)
