@@ -187,16 +187,22 @@ def forward_coordinated_twice(patch: Patch) -> None:
 
 def coordinated_by_a_node_that_is_no_owner(patch: Patch) -> None:
     """V2: a node opens a batch for keys that it does not own, so the second SET of a turn is not forwarded."""
-    open_batch = WriteCoordinator._open_batch
+    open_batch, close, foreign = WriteCoordinator._open_batch, WriteBatch.close, set()
 
     def open_any(self: WriteCoordinator, *arguments: Any) -> WriteBatch | None:
         batch = open_batch(self, *arguments)
         if batch is None or batch.local:
             return batch
         forwarded, batch.local = copy(batch), True
+        foreign.add(batch)
         return forwarded
 
+    def close_unlogged(self: WriteBatch) -> None:
+        self.local &= self not in foreign
+        close(self)
+
     patch.setattr(WriteCoordinator, "_open_batch", open_any)
+    patch.setattr(WriteBatch, "close", close_unlogged)
 
 
 # Versions.
