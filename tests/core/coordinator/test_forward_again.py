@@ -10,7 +10,7 @@ from tests.core.roles import parts
 from ringwise.core.cluster.document_changes import make_table
 from ringwise.core.cluster.paxos_messages import Learn
 from ringwise.core.cluster.ring import slot_of
-from ringwise.core.consistency import QUORUM, STRONG
+from ringwise.core.consistency import LINEARIZABLE, QUORUM, STRONG
 from ringwise.core.errors import Flushed
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
@@ -186,12 +186,12 @@ def test_a_forward_that_was_late_on_its_way_is_refused_however_clocks_differ(ske
     """Another owner has applied the write meanwhile. Then the key was deleted, and its tombstone collected."""
     cluster, heard = Cluster(5), Heard()
     (a, _, c), (x, _) = parts(cluster)
-    x.now.wall_ms += skew_ms
+    cluster.begin = lambda node: node.begin(cluster.wall_ms + (skew_ms if node is x else 0), cluster.now_ms)
+    cluster.run()
     x.put(b"k", b"before", QUORUM, heard, 0)
     cluster.run()
     assert heard.outcomes[0][0] == "stored"
     back, link = cluster.back[x.id, a.id], cluster.links[x.id, a.id]
-    x.now.wall_ms = cluster.wall_ms + skew_ms
     x.put(b"k", b"late", QUORUM, heard, 1)
     cluster.step(x)
     waits, link.wire = list(link.wire), []
@@ -200,7 +200,7 @@ def test_a_forward_that_was_late_on_its_way_is_refused_however_clocks_differ(ske
         cluster.now_ms += 10
         cluster.wall_ms += 10
         for node in cluster.nodes:
-            node.begin(cluster.wall_ms + (skew_ms if node is x else 0), cluster.now_ms)
+            cluster.begin(node)
             node.tick()
             cluster.step(node)
         link.wire, back.wire = [], []
@@ -270,3 +270,34 @@ def test_an_update_begins_anew_if_its_coordinator_ceases_to_be_an_owner() -> Non
     cluster.run()
     assert heard.outcomes[0][0] == heard.outcomes[1][0] == "updated"
     assert read(cluster, heard, x, 2) == b"2"
+
+
+@pytest.mark.parametrize("level", [QUORUM, LINEARIZABLE], ids=["quorum", "linearizable"])
+def test_an_update_that_its_sender_has_given_up_does_not_undo_a_later_logout(level) -> None:
+    """A partition holds the frame back, and the connection delivers it afterwards. It is the first one of its link."""
+    cluster, heard = Cluster(5), Heard()
+    (a, _, c), (x, _) = parts(cluster)
+    for store in cluster.stores:
+        store.sync_mode = "off"
+    cluster.run()
+    link = cluster.links[x.id, a.id]
+    x.update(b"k", "append", (b"session", 1000), level, heard, 0)
+    cluster.step(x)
+    held = []
+    while 0 not in heard.outcomes:
+        held, link.wire = held + link.wire, []
+        cluster.now_ms += 10
+        cluster.wall_ms += 10
+        for node in cluster.nodes:
+            cluster.begin(node)
+            node.tick()
+            cluster.step(node)
+        held, link.wire = held + link.wire, []
+        cluster.deliver()
+    assert error(heard, 0).code == "UNKNOWN"
+    c.update(b"k", "delete", (), level, heard, 1)
+    cluster.run()
+    assert heard.outcomes[1][0] == "updated"
+    link.wire = held + link.wire
+    cluster.run()
+    assert read(cluster, heard, c, 2) is None

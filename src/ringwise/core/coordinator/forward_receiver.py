@@ -2,7 +2,7 @@
 
 Another owner may have coordinated an operation before it died. Such an operation comes with `again`, and this owner reads before
 it writes (repeated_writes.py). An owner that was paused, or gets a Forward late, refuses plain SETs and deletes, because the
-sender may have given them to another owner.
+sender may have given them to another owner. It refuses all operations that the sender no longer waits for.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from ringwise.core.consistency import level_named
-from ringwise.core.coordinator.forwarding import is_repeatable
+from ringwise.core.coordinator.forwarding import SILENT_TIMEOUTS, is_repeatable
 from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.coordinator.read import ReadCoordinator
 from ringwise.core.coordinator.repeated_writes import RepeatedWrite
@@ -137,7 +137,7 @@ class ForwardReceiver(NodeProtocol):
         if not self._is_new(sender, message.id):
             return
         is_late = self._is_late(sender, message.wall_ms)
-        is_given_up = message.stamp < self._clock.floor
+        is_given_up = message.stamp < self._clock.floor or self._is_overdue(link, message.wall_ms)
         self._clock.follow(message.stamp, self._now.wall_ms)  # V5: updates get stamps after the time of their request
         outcomes = _Outcomes(self, link, message.id)
         for position, operation in enumerate(message.operations):
@@ -180,6 +180,11 @@ class ForwardReceiver(NodeProtocol):
         if len(sender.ids) > IDS_MAX:
             del sender.ids[next(iter(sender.ids))]
         return True
+
+    def _is_overdue(self, link: Link, sent_ms: int) -> bool:
+        """Whether the sender has stopped waiting. Its client has got `UNKNOWN`, and may have written the key again since."""
+        clock_ms = self._peers.clocks_ms.get(link.peer)
+        return clock_ms is not None and self._now.now_ms + clock_ms - sent_ms > SILENT_TIMEOUTS * self._timeout_ms
 
     def _is_late(self, sender: _Sender, sent_ms: int) -> bool:
         """Whether the sender may have given these operations to another owner. A Forward is compared with others of its link,

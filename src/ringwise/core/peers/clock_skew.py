@@ -50,7 +50,7 @@ class ClockSkew:
         self._now = now
         self._conditions = conditions
         self._limit_ms = clock.max_offset_ms // 2
-        self._clocks: dict[NodeId, float] = {}  # by peer: its wall clock minus this node's monotonic clock
+        self._clocks = peers.clocks_ms  # by peer: its wall clock minus this node's monotonic clock
         self._machines: dict[NodeId, float] = {}  # the same by the clock of its machine, which it may not believe
         # The same, as the peer has told it unasked. This is wrong if the message was delayed.
         self._announced: dict[NodeId, float] = {}

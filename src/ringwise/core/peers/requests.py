@@ -27,6 +27,7 @@ class Peers:
         # Links that a peer dialled, and sent Paxos or gossip over. This node may be unable to dial some of these peers.
         self.incoming: dict[NodeId, Link] = {}
         self.round_trips_ms: dict[NodeId, float] = {}  # measured when clocks are compared (clock_skew.py)
+        self.clocks_ms: dict[NodeId, float] = {}  # then, too: the wall clock of each, minus this node's monotonic clock
         self._distant = distant  # members in other data centres
         self.late: set[NodeId] = set()
         self.dead: frozenset[NodeId] = frozenset()  # dead or left, as gossip says
