@@ -17,12 +17,15 @@ REPLIES = {
 
 
 def violations(kind, commands, shown, **options):
-    """Commands begin 100 ms apart. One with `&` lasts until after the others; `>` names a reply other than success."""
+    """Commands begin 100 ms apart. One with `&` lasts until after the others; `>` names a reply other than success.
+    One with `@` goes to another node."""
     operations = []
     for number, command in enumerate([*commands.split("; "), "READ"]):
-        words, _, reply = command.removesuffix(" &").partition(" > ")
+        words, _, reply = command.removesuffix(" &").removesuffix(" @").partition(" > ")
         call = tuple(words.encode().split())
-        operation = Operation(number, 0, "n1", kind, b"k", "default", 0, 0, 100 * number, call=call)
+        operation = Operation(
+            number, 0, "n2" if "@" in command else "n1", kind, b"k", "default", 0, 0, 100 * number, call=call
+        )
         operation.end(100 * number + (999 if "&" in command else 10), shown if words == "READ" else REPLIES[reply])
         operations.append(operation)
     return [each.check for each in check_last_write(operations[:-1], operations[-1], **options)]
@@ -85,3 +88,10 @@ def test_a_key_that_cannot_be_read_is_a_violation():
 @pytest.mark.parametrize(("reply", "found"), [("17", []), ("20", ["last"])])
 def test_an_increment_gives_way_to_an_earlier_set_only_if_it_missed_it(reply, found):
     assert violations("counter", f"INCRBY 1; SET 4; INCRBY 16 > {reply}", b"4") == found
+
+
+def test_a_removed_value_uncovers_an_earlier_one_only_if_another_node_wrote_it():
+    assert violations("hash", "HSET f a @; HSET f b; HDEL f", [b"f", b"a"]) == []
+    assert violations("hash", "HSET f a; HSET f b; HDEL f", [b"f", b"a"]) == ["last"]
+    assert violations("hash", "HSET f a @; HSET f b", [b"f", b"a"]) == ["last"]
+    assert violations("hash", "HSET f a @; HSET f b; HDEL f; HSET f c", [b"f", b"a"]) == ["last"]

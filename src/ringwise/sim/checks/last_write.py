@@ -92,6 +92,11 @@ def _effects(writes: Sequence[Operation], part: bytes, skew_ms: float) -> Iterat
             yield Effect(write, None, began_ms, ended_ms, certain and len(found) == 1 and not prolonged)
         elif name in (b"HDEL", b"SREM") and part in arguments:
             yield Effect(write, None, began_ms, ended_ms, certain and sum(part in parts for parts in found) == 1)
+            # It may have removed a later value of the field, whose node had not seen an earlier one (V9).
+            values = [each for each in writes if each.began_ms <= ended_ms and part in _written(each)]
+            for each in values:
+                if any(later.node != each.node and _ended_ms(later) >= each.began_ms for later in values):
+                    yield Effect(each, _written(each)[part], began_ms, ended_ms, False)
         elif value is not None or name in (b"SET", b"DEL"):
             if b"PX" in arguments:
                 yield Effect(write, None, began_ms, ended_ms, certain)
