@@ -8,6 +8,7 @@ from ringwise.sim.history import Operation
 REPLIES = {
     "": 1,
     "0": 0,
+    "16": 16,
     "17": 17,
     "20": 20,
     "nil": None,
@@ -95,3 +96,10 @@ def test_a_removed_value_uncovers_an_earlier_one_only_if_another_node_wrote_it()
     assert violations("hash", "HSET f a; HSET f b; HDEL f", [b"f", b"a"]) == ["last"]
     assert violations("hash", "HSET f a @; HSET f b", [b"f", b"a"]) == ["last"]
     assert violations("hash", "HSET f a @; HSET f b; HDEL f; HSET f c", [b"f", b"a"]) == ["last"]
+
+
+def test_a_counter_goes_on_past_a_del_only_if_both_replies_say_so():
+    assert violations("counter", "INCRBY 1; DEL > 0; INCRBY 16 > 17", b"17") == []
+    assert violations("counter", "INCRBY 1; DEL; INCRBY 16 > 17", b"17") == ["last"]
+    assert violations("counter", "INCRBY 1; DEL > 0; INCRBY 16 > 16", b"17") == ["last"]
+    assert violations("counter", "INCRBY 1; DEL > 0", b"1") == ["last"]

@@ -86,6 +86,8 @@ def _effects(writes: Sequence[Operation], part: bytes, skew_ms: float) -> Iterat
             part in _written(each) and _missed(each, write, writes) for each in writes
         ):
             yield Effect(write, None, began_ms, inf, False)
+        if name == b"INCRBY" and _goes_on_with(part, write, writes):
+            yield Effect(write, PRESENT, began_ms, ended_ms, False)
         if name == b"PEXPIRE":
             if write.kind != "string":  # members that come meanwhile expire, too
                 ended_ms += int(arguments[0])
@@ -112,6 +114,15 @@ def _missed(increment: Operation, reset: Operation, writes: Sequence[Operation])
     if reset.call[0] == b"SET":
         return total.isdisjoint(_written(reset))
     return any(each.began_ms <= _ended_ms(reset) and not total.isdisjoint(_written(each)) for each in writes)
+
+
+def _goes_on_with(part: bytes, increment: Operation, writes: Sequence[Operation]) -> bool:
+    """Whether an increment has added to a sum with this part, which a DEL says that it has not found (V5)."""
+    if not any(each.call[0] == b"DEL" and each.outcome == "ok" and not each.reply for each in writes):
+        return False
+    if increment.outcome == "ok":
+        return part in _shown("counter", increment.reply)
+    return any(each.call[0] == b"INCRBY" and part in _written(each) for each in writes)
 
 
 def _ended_ms(write: Operation) -> float:
