@@ -111,12 +111,8 @@ class TurnEnd(NodeProtocol):
         own_writes, own_reads = self._write_quorum.unlogged, self._read_quorum.unsynced
         is_answered = False  # an operation may have ended, which may start anything
         if own_writes or own_reads or replica.replies:
-            replies, replica.replies, self._write_quorum.unlogged, self._read_quorum.unsynced = (
-                replica.replies,
-                [],
-                [],
-                [],
-            )
+            replies, replica.replies = replica.replies, []
+            self._write_quorum.unlogged, self._read_quorum.unsynced = [], []
             if store.failed or (store.waits_for_sync and store.synced < store.position):
                 self._unsynced.append(_Acknowledgements(store.position, own_writes, own_reads, replies))
                 if store.failed:

@@ -33,9 +33,8 @@ class QuorumBatch(Generic[R]):
     need: int  # how many answers each operation needs
     # Whether all owners are up and no slot moves. Only then may the operations have different owners.
     is_healthy: bool = field(init=False, default=False)
-    by_fallback: frozenset[int] = field(
-        init=False, default=frozenset()
-    )  # positions for which a fallback node has counted
+    # The positions for which a fallback node has counted.
+    by_fallback: frozenset[int] = field(init=False, default=frozenset())
     pending: dict[R, None] = field(init=False, default_factory=dict)  # the requests that are not answered yet
     id: int = field(init=False, default=0)  # this and the following are set when the batch is sent
     epoch: int = field(init=False)
