@@ -23,7 +23,7 @@ help:
 	@echo "make check    lint, strict types and the quick tests: before each commit"
 	@echo "make test     lint, strict types and the tests of every feature (under ten minutes on two cores)"
 	@echo "make long     all tests, with the slow ones and more examples: after a change of a protocol (an hour or two)"
-	@echo "make bench    writes docs/performance.md (eight minutes)      make sim SEEDS=200   the simulator"
+	@echo "make bench    writes docs/reference/performance.md (eight minutes)      make sim SEEDS=200   the simulator"
 	@echo "make cost     instructions of each operation, beside those of before (five minutes)"
 	@echo "make chaos    what clients see while a node fails, eight ways (about ten minutes)"
 	@echo "make grow     what clients notice while members join, leave and lose a disk (about four minutes)"

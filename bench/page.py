@@ -1,4 +1,4 @@
-"""Writes what `make bench` has found: docs/performance.md, its plots, and the tables between marks on other pages."""
+"""Writes what `make bench` has found: docs/reference/performance.md, its plots, and the tables between marks on other pages."""
 
 import re
 from dataclasses import dataclass, field
@@ -12,15 +12,15 @@ from harness.turns import Compared, Turns
 from bench import scale_cost
 from bench.uses import uses
 
-PAGE = "docs/performance.md"
+PAGE = "docs/reference/performance.md"
 TEMPLATE = Path(__file__).with_name("performance.md.in")
-MARKED = "README.md", "docs/scale.md"
+MARKED = "README.md", "docs/reference/scale.md"
 MARKS = re.compile(r"(<!-- written by make bench -->\n).*?(<!-- end -->)", re.DOTALL)
 THREE = "Ringwise, 3 nodes"
 SET_WAIT = "`SET`; Redis: `SET` and `WAIT 1`"
 TARGETS = {SET_WAIT: 1.0, "`SET … EX`": 0.55, "`INCR`": 0.35, "`HSET`": 0.30}  # of Redis's rate
 NOT_MEASURED = "Not measured in this run.\n"
-LARGE_RATE = 10_000_000  # requests a second, in docs/scale.md
+LARGE_RATE = 10_000_000  # requests a second, in docs/reference/scale.md
 
 
 @dataclass
@@ -47,7 +47,7 @@ def write(found: Findings, root: Path) -> None:
                 each.title: {own: each.median(own, figure) for own in each.results} for each in found.crowded(part)
             }
             name = f"performance-{part}-{figure.partition('_')[0]}.svg"
-            (root / "docs" / name).write_text(plot.bars(title, groups, digits))
+            (root / PAGE).with_name(name).write_text(plot.bars(title, groups, digits))
             text += f"![{title}]({name})\n\n"
         share = turns.others_share(found.parts[part])
         return f"{text}{turns.table(found.parts[part], ratio)}\nOther processes took {share:.0%} of the machine.\n"

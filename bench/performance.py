@@ -1,4 +1,4 @@
-"""Measures what docs/performance.md shows, and writes that page, its plots, and the figures on other pages: `make bench`.
+"""Measures what docs/reference/performance.md shows, and writes that page, its plots, and figures elsewhere: `make bench`.
 
     python -m bench.performance [--turns 3] [--seconds 0.8] [--keys 20000] [--without databases] [--into DIRECTORY]
 

@@ -1,4 +1,4 @@
-"""How evenly slots spread, and how much moves when a node joins or leaves (T1): prints the table of docs/placement.md.
+"""How evenly slots spread, and how much moves when a node joins or leaves (T1): prints the table of docs/internals/placement.md.
 
     .venv/bin/python bench/spread.py
 

@@ -363,7 +363,7 @@ def manifest_file() -> Decoder:
 @covers("storage/btree.py")
 def verified_btree_file() -> Decoder:
     """As `ringwise check` opens it. A known limit: a running node does not verify the structure of LMDB's pages, so some of
-    these files would end it, or hide a key (docs/disk-faults.md)."""
+    these files would end it, or hide a key (docs/operate/disk-faults.md)."""
     return _engine_file("data.mdb", ENGINES.index("btree") << ENGINE_SHIFT | 1)
 
 

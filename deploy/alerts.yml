@@ -1,4 +1,4 @@
-# Alerts for Ringwise, one for each kind of thing that needs a person. `description` says what to do; docs/metrics.md has all of
+# Alerts for Ringwise, one for each kind of thing that needs a person. `description` says what to do; docs/reference/metrics.md has all of
 # them in one table. They expect that Prometheus scrapes the nodes under the job name "ringwise".
 # Checked by: promtool test rules deploy/alerts.test.yml
 groups:

@@ -1,6 +1,6 @@
 """Django's own Redis cache back end, unmodified, on Ringwise.
 
-`clear` empties the whole database. `add` and `get_or_set` make a key linearizable (docs/locks.md): of several callers at
+`clear` empties the whole database. `add` and `get_or_set` make a key linearizable (docs/use/locks.md): of several callers at
 the same time, one creates the key. So the session engine `django.contrib.sessions.backends.cache` works, too.
 
     .venv/bin/pip install Django

@@ -2,7 +2,7 @@
 
 Scores are added to, not overwritten, so two servers that give a player points at once both count. A point whose request
 was not answered may have been counted or not; who needs to know for certain keeps a counter for each player
-(`increment_once` in docs/client.md) and puts its value on the board.
+(`increment_once` in docs/use/python.md) and puts its value on the board.
 
     .venv/bin/python examples/leaderboard.py
 """

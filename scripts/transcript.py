@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Does what a page says, and compares what comes out with what the page shows: docs that are tests.
 
-    scripts/transcript.py docs/first-hour.md                       as a reader would: on the ports and in the directory it names
-    scripts/transcript.py docs/first-hour.md --port 20000 --data-dir DIR     beside a cluster that is running: other ports
+    scripts/transcript.py docs/start/first-hour.md     as a reader would: on the ports and in the directory it names
+    scripts/transcript.py docs/start/first-hour.md --port 20000 --data-dir DIR     beside a cluster that is running: other ports
 
 In a block marked `console`, a line that starts with `$ ` is a command (`> ` continues it), and the lines below it are what it
 prints. `...` stands for anything: in a line for a part, alone for any lines. A command with the comment `# soon` is repeated

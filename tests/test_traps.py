@@ -1,4 +1,4 @@
-"""docs/traps.md names a test for each trap: every one of them is there, and so is every rule and file it speaks of."""
+"""docs/internals/traps.md names a test for each trap: every one of them is there, and so is every rule and file it speaks of."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parent.parent
-PAGE = (ROOT / "docs" / "traps.md").read_text()
+PAGE = (ROOT / "docs" / "internals" / "traps.md").read_text()
 # The rows of all tables of traps, without their heads.
 TABLES = PAGE.partition("## Do the tests notice small mistakes?")[0]
 ROWS = [
@@ -57,7 +57,7 @@ def test_each_trap_names_tests_that_are_there(row: list[str]) -> None:
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row[0].strip("| ")[:40])
 def test_rules_and_files_are_there(row: list[str]) -> None:
-    protocol = (ROOT / "docs" / "protocol.md").read_text()
+    protocol = (ROOT / "docs" / "internals" / "protocol.md").read_text()
     headings = re.findall(r"^### (\w+) ", protocol, re.MULTILINE)
     for rules in re.findall(r"\[([^]]+)\]\(protocol\.md\)", row[1]):
         for rule in rules.split(", "):

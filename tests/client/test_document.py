@@ -1,4 +1,4 @@
-"""The Python in docs/client.md runs as it stands, against real nodes."""
+"""The Python in docs/use/python.md runs as it stands, against real nodes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ringwise import Client
 from .conftest import Cluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.xdist_group("cluster")]
-PAGE = Path(__file__).parents[2] / "docs" / "client.md"
+PAGE = Path(__file__).parents[2] / "docs" / "use" / "python.md"
 BLOCKS = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
 
 

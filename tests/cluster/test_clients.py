@@ -15,7 +15,7 @@ from redis.exceptions import LockNotOwnedError
 
 from .conftest import Cluster
 
-LOCKS = Path(__file__).parents[2] / "docs" / "locks.md"
+LOCKS = Path(__file__).parents[2] / "docs" / "use" / "locks.md"
 needs_redis_tools = pytest.mark.skipif(shutil.which("redis-cli") is None, reason="redis-cli is not installed")
 
 

@@ -1,4 +1,4 @@
-"""Each fault of docs/disk-faults.md, with real nodes on real file systems.
+"""Each fault of docs/operate/disk-faults.md, with real nodes on real file systems.
 
 n3 has the faults, and a bucket of each engine on its disk. It begins each test with a copy of its directory after a `kill -9`.
 """

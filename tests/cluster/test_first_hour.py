@@ -1,4 +1,4 @@
-"""README.md and docs/first-hour.md, as their readers go through them."""
+"""README.md and docs/start/first-hour.md, as their readers go through them."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from .conftest import free_base
     ("page", "commands"),
     [
         ("README.md", 10),
-        ("docs/datacenters.md", 14),
-        ("docs/first-hour.md", 26),
-        ("docs/grow.md", 8),
-        ("docs/locks.md", 11),
-        ("docs/pictures.md", 30),
+        ("docs/operate/datacenters.md", 14),
+        ("docs/start/first-hour.md", 26),
+        ("docs/operate/resize.md", 8),
+        ("docs/use/locks.md", 11),
+        ("docs/internals/pictures.md", 30),
     ],
 )
 def test_everything_goes_as_the_page_says(page: str, commands: int, tmp_path: Path) -> None:

@@ -55,7 +55,7 @@ def test_a_node_without_a_password_is_for_its_own_machine_alone(tmp_path: Path) 
     for host in ("0.0.0.0", "::"):
         line = serve(tmp_path, "--host", host)
         assert f"--host {host} can be reached" in line and "--password-file" in line and "--insecure" in line
-        assert "docs/security.md" in line and not (tmp_path / "data").exists()
+        assert "docs/operate/security.md" in line and not (tmp_path / "data").exists()
     (tmp_path / "password").write_text("secret")
     base = free_base()
     for option in (["--insecure"], ["--password-file", "password"]):

@@ -1,4 +1,4 @@
-"""GET /metrics of a real node in this process. The files in deploy/ and docs/metrics.md use the same names."""
+"""GET /metrics of a real node in this process. The files in deploy/ and docs/reference/metrics.md use the same names."""
 
 from __future__ import annotations
 
@@ -141,10 +141,10 @@ def test_every_expression_of_the_dashboard_is_promql(tmp_path: Path) -> None:
 
 
 def test_the_page_has_every_metric_and_every_alert(families: dict[str, Metric]) -> None:
-    page = (ROOT / "docs" / "metrics.md").read_text()
+    page = (ROOT / "docs" / "reference" / "metrics.md").read_text()
     rows = [*_metric_rows(families), *_alert_rows()]
     missing = [row for row in rows if row not in page.splitlines()]
-    assert not missing, "docs/metrics.md lacks these rows:\n" + "\n".join(missing)
+    assert not missing, "docs/reference/metrics.md lacks these rows:\n" + "\n".join(missing)
     documented = set(re.findall(r"^\| `?((?:ringwise_|process_|Ringwise)\w+)", page, re.MULTILINE))
     assert documented == {row.split("|")[1].strip(" `") for row in rows}, "it has other rows, too"
 

@@ -543,7 +543,7 @@ def test_the_document_is_valid_and_describes_the_replies(http: Http) -> None:
 
 def test_the_documentation_names_every_status_and_field(http: Http) -> None:
     document = told(http("GET", "/api/v1/openapi.json"))
-    written = (Path(__file__).parents[2] / "docs" / "http.md").read_text()
+    written = (Path(__file__).parents[2] / "docs" / "use" / "http.md").read_text()
     rows = [line for line in written.splitlines() if line.startswith("|")]
     for status in (name[1:] for name in document["components"]["responses"]):
         assert any(status in row.split("|")[1] for row in rows), status

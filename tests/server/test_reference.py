@@ -1,4 +1,4 @@
-"""docs/commands.md is what the tables say, and the tables have every command of Redis."""
+"""docs/reference/commands.md is what the tables say, and the tables have every command of Redis."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from ringwise.server.reference import GROUPS, reference
 from ringwise.server.unsupported import LATER, NEVER
 
 redis = redis_fixture
-DOCUMENT = Path(__file__).parents[2] / "docs" / "commands.md"
+DOCUMENT = Path(__file__).parents[2] / "docs" / "reference" / "commands.md"
 
 
 def test_the_document_is_up_to_date() -> None:
-    assert DOCUMENT.read_text() == reference(), "run: python -m ringwise.server.reference > docs/commands.md"
+    assert DOCUMENT.read_text() == reference(), "run: python -m ringwise.server.reference > docs/reference/commands.md"
 
 
 def test_every_command_of_redis_is_served_or_comes_later_or_is_refused_and_only_one_of_these() -> None:

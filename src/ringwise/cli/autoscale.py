@@ -1,4 +1,4 @@
-"""`ringwise autoscale`: adds and drains nodes as the load changes (docs/autoscale.md). The parts are in autoscaling/."""
+"""`ringwise autoscale`: adds and drains nodes as the load changes (docs/operate/autoscale.md). The parts are in autoscaling/."""
 
 from __future__ import annotations
 

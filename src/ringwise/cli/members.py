@@ -1,4 +1,4 @@
-"""`ringwise plan`, `leave`, `remove`, `weight`, `pace` and `abort`: change the members of a cluster with data (docs/grow.md)."""
+"""`ringwise plan`, `leave`, `remove`, `weight`, `pace` and `abort`: change the members (docs/operate/resize.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The Python client: `Client` for threads, `AsyncClient` for asyncio. docs/client.md shows how to use them.
+"""The Python client: `Client` for threads, `AsyncClient` for asyncio. docs/use/python.md shows how to use them.
 
 The modules here have no sockets: they build requests, read replies, choose a node, and decide which requests may be sent again.
 `asynchronous/` is the client itself. `scripts/generate_blocking_client.py` writes `blocking/` from it. `backends/` has the code

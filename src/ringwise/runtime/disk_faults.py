@@ -1,4 +1,4 @@
-"""What a process does about faults of its disk, beside what the store does (docs/disk-faults.md)."""
+"""What a process does about faults of its disk, beside what the store does (docs/operate/disk-faults.md)."""
 
 from __future__ import annotations
 

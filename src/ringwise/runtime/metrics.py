@@ -2,7 +2,7 @@
 
 They are read from the counters of the node when Prometheus asks, so requests pay nothing for them. Names follow Prometheus's
 conventions: base units, and `_total` for counters. Each value of a label is a time series. So no label has values that users
-choose, except for a few hot keys. docs/metrics.md has the same texts.
+choose, except for a few hot keys. docs/reference/metrics.md has the same texts.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ TEXTS = {
         "1 for each condition that needs a person; `ringwise status` says what to do. A severe one makes the node "
         "refuse requests."
     ),
-    "ringwise_commands_total": "Redis commands that ran, by family: the groups of docs/commands.md, and unknown ones.",
+    "ringwise_commands_total": "Redis commands that ran, by family: the groups of docs/reference/commands.md, and unknown ones.",
     "ringwise_command_duration_seconds": (
         "How long Redis commands took, from reading to answering. The node measures one command in 16, and counts its time "
         "for the others, too."

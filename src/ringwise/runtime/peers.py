@@ -482,7 +482,7 @@ class Peers:
         self.node.conditions.set(
             "peer_refused",
             f"a peer without the cluster's credentials was refused: {name}: {reason}",
-            "a member needs the same credentials as the others (docs/security.md); keep all else off the peer port",
+            "a member needs the same credentials as the others (docs/operate/security.md); keep all else off the peer port",
         )
         if self._stranger_timer is not None:
             self._stranger_timer.cancel()

@@ -552,7 +552,8 @@ def _check_host(settings: Settings) -> None:
     if not all(ipaddress.ip_address(address).is_loopback for address in addresses):
         raise StartError(
             f"--host {host} can be reached from other machines, and anybody there could read, write and delete: "
-            "set a password with --password-file FILE, and TLS with --tls-cert, --tls-key and --tls-ca (docs/security.md); "
+            "set a password with --password-file FILE, and TLS with --tls-cert, --tls-key and --tls-ca "
+            "(docs/operate/security.md); "
             "or, on a network where everybody is trusted, say --insecure"
         )
 

@@ -1,4 +1,4 @@
-"""A turn: everything that one round of the event loop brings, handled as one batch (docs/architecture.md).
+"""A turn: everything that one round of the event loop brings, handled as one batch (docs/internals/architecture.md).
 
 The first input (bytes of a client, a frame, a timer, a result of a thread) opens the turn. The node then learns the time, and the
 end of the turn is scheduled behind all other inputs that are ready. `end_turn` does once what others do for each request: one

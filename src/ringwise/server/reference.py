@@ -1,4 +1,4 @@
-"""Generates docs/commands.md from the command table and the tables of unsupported commands.
+"""Generates docs/reference/commands.md from the command table and the tables of unsupported commands.
 
 python -m ringwise.server.reference            prints it
 """
@@ -18,7 +18,7 @@ _HEAD = """# Commands
 Every command of Redis 7.0 is on this page: [served](#served), [coming later](#coming-later) or [refused](#refused).
 A refused command gets an error with the reason that stands here.
 
-[Differences](differences.md#two-clients-at-the-same-time) says what happens if two clients write one key.
+[Differences](../use/differences.md#two-clients-at-the-same-time) says what happens if two clients write one key.
 
 `python -m ringwise.server.reference` makes this page from the tables that the node uses.
 

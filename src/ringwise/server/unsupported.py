@@ -10,7 +10,7 @@ LATER: dict[str, str] = {
     "acl": "comes with users: so far there is only one, `default`",
 }  # fmt: skip
 
-_ORDER = "needs one order of all changes; Ringwise keeps such an order only for linearizable keys (docs/locks.md)"
+_ORDER = "needs one order of all changes; Ringwise keeps such an order only for linearizable keys (docs/use/locks.md)"
 _SORT = "sorts in the node; read the members, and sort them in the client"
 _SUBSCRIBERS = "needs one place that knows all subscribers; use a message broker"
 _SCRIPTS = "needs a node that has all keys to itself; send commands, or MULTI as an ordered batch"

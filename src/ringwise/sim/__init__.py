@@ -1,4 +1,4 @@
-"""A deterministic simulator: real nodes run in virtual time, under faults, and must keep the promises of docs/protocol.md.
+"""A deterministic simulator: real nodes run in virtual time, under faults, and keep the promises of docs/internals/protocol.md.
 
     simulator                    one history from one seed, from the first node to the last check
     scenario, workload, nemesis  the conditions of a history, what clients do, and the faults

@@ -1,4 +1,4 @@
-"""The file of `ringwise export`: JSON Lines, with a line for each bucket and for each key (docs/moving-in.md#the-file)."""
+"""The file of `ringwise export`: JSON Lines, a line for each bucket and for each key (docs/operate/moving-in.md#the-file)."""
 
 from __future__ import annotations
 

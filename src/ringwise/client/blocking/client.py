@@ -32,7 +32,7 @@ MERGED = "a merged value was written"
 
 
 class Client:
-    """A cluster, through any of its nodes. Threads or tasks may share one client; see docs/client.md.
+    """A cluster, through any of its nodes. Threads or tasks may share one client; see docs/use/python.md.
 
     `timeout`: seconds for a whole call, tries on other nodes included. `level`: the default consistency level; None leaves
     it to the bucket, or the node. `bucket`: the name of the bucket that has the keys, or its number from 0 to 15.
@@ -101,7 +101,7 @@ class Client:
     ) -> bool:
         """Writes a value if nobody has changed the key since `seen`: a reply of `get`, or None where the key did not exist.
 
-        Returns whether it was written. The key is linearizable from then on (docs/locks.md).
+        Returns whether it was written. The key is linearizable from then on (docs/use/locks.md).
         """
         if seen is None:
             return self._one(commands.create(self._stored(key), value, ttl), timeout)

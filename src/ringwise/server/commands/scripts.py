@@ -29,7 +29,7 @@ from ringwise.wire.resp import Request
 
 NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL."
 UNKNOWN_SCRIPT = (
-    "ERR this script is not served; there is no Lua, only some scripts of lock libraries; see docs/locks.md"
+    "ERR this script is not served; there is no Lua, only some scripts of lock libraries; see docs/use/locks.md"
 )
 
 

@@ -1,4 +1,4 @@
-"""The command table: every command that is served. Dispatch, COMMAND and docs/commands.md use it."""
+"""The command table: every command that is served. Dispatch, COMMAND and docs/reference/commands.md use it."""
 
 from __future__ import annotations
 

@@ -4,7 +4,7 @@
     partial    a key of a cache may be absent, or have begun anew. But if it shows a write, it lacks no later one
 
 The *parts* of a key are the value of a string, the fields of a hash, the members of a set, and the increments of a counter, each
-of which adds a bit of its own. docs/verification.md lists what this check lets pass.
+of which adds a bit of its own. docs/internals/testing.md lists what this check lets pass.
 """
 
 from collections.abc import Iterator, Sequence
