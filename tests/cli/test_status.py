@@ -11,9 +11,10 @@ from click.testing import CliRunner
 from tests.server.fake import Connection, FakeNode
 
 from ringwise import __version__
+from ringwise.admin.cluster_status import ChangeStatus, ClusterStatus, MemberStatus
 from ringwise.admin.node_client import NodeClient, NodeError, Reply
 from ringwise.cli import cli
-from ringwise.cli.status import ATTENTION, ChangeStatus, ClusterStatus, MemberStatus, status
+from ringwise.cli.status import ATTENTION, status
 
 
 def answer(connection: Connection, arguments: tuple[str, ...]) -> Reply:

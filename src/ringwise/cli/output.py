@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
+from ringwise.admin.sizes import size_text as size_text
+
 if TYPE_CHECKING:
     from rich.console import Console
 
@@ -23,14 +25,6 @@ def readable(value: bytes) -> str:
     except UnicodeDecodeError:
         return repr(value)
     return text if text.isprintable() else repr(text)
-
-
-def size_text(size: int) -> str:
-    """A number of bytes, for people."""
-    for unit, scale in (("TB", 1e12), ("GB", 1e9), ("MB", 1e6), ("kB", 1e3)):
-        if size >= scale:
-            return f"{size / scale:.3g} {unit}"
-    return f"{size} bytes"
 
 
 def aligned(rows: Sequence[Sequence[str]]) -> list[str]:

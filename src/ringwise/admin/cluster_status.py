@@ -1,0 +1,237 @@
+"""The state of a cluster: the members that one node knows, what each of them reports, and what needs attention.
+
+`ringwise status` prints it, and the live page draws it (overview.py).
+"""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from ringwise.admin.node_client import NodeClient, NodeError, UnreachableError
+from ringwise.admin.sizes import size_text
+
+NODE_ID_DIGITS = 12  # CLUSTER NODES fills them up to Redis's forty with zeros
+ASKED_AT_ONCE = 8  # members; a silent one costs its thread two seconds
+
+
+@dataclass
+class MemberStatus:
+    """A member: what it reports where it answers, else what the node asked knows of it."""
+
+    id: str
+    address: str  # its client port, which several processes of a host may share
+    own_address: str  # its port for clients in cluster mode, where no other member answers
+    peer_port: int
+    linked: bool  # to the node that was asked
+    gossip: str = ""  # alive, suspect, dead or left, at the node that was asked
+    answers: bool = False
+    refusal: str = ""  # its error reply, where it answers with one
+    cut_off: bool = False  # by `ringwise dev partition`
+    name: str = ""
+    epoch: int = 0
+    members_up: int = 0
+    clients: int = 0
+    commands: int = 0
+    uptime_s: int = 0
+    filling: bool = False  # it started on an empty disk, and lacks some data yet
+    fill_percent: int = 100
+    reap_waiting: int = 0  # tombstones and expired records that are not collected yet
+    reap_waits_for: str = ""  # the members that hold this up
+    lost: bool = False  # given up by `ringwise replace`
+    datacenter: str = ""
+    weight: float = 1.0
+    slots: int = 0
+    slots_planned: int = 0  # after the change that is under way
+    conditions: dict[str, str] = field(default_factory=dict)  # by name: what is wrong with it / what to do
+    version: str = ""  # of Ringwise
+    hints_waiting: int = 0  # writes that it keeps for other owners, or for the register of their key
+
+
+@dataclass
+class ChangeStatus:
+    """A change of the members that is under way."""
+
+    joining: list[str]
+    leaving: list[str]
+    removed: list[str]
+    weights: list[dict[str, Any]]  # node, before, after
+    planning: bool  # the moves are not known yet
+    moves: int  # of slots
+    moves_left: int
+    slot_bytes: float = 0.0  # the data in one slot, by an estimate
+
+    def __str__(self) -> str:
+        parts = [f"{name} joins" for name in self.joining] + [f"{name} leaves" for name in self.leaving]
+        parts += [f"{name} is removed" for name in self.removed]
+        parts += [
+            f"{each['node']} gets weight {each['after']:g} instead of {each['before']:g}" for each in self.weights
+        ]
+        what = ", ".join(parts) or "slots get other owners"
+        if self.planning:
+            return f"{what}: the moves of slots are not planned yet"
+        moved = self.moves - self.moves_left
+        text = f"{what}: {moved:,} of {self.moves:,} slots moved ({100 * moved // max(1, self.moves)}%)"
+        done, total = (size_text(round(slots * self.slot_bytes)) for slots in (moved, self.moves))
+        return f"{text}, about {done} of {total}" if self.slot_bytes else text
+
+
+@dataclass
+class ClusterStatus:
+    cluster: str
+    epoch: int
+    formed: bool
+    replicas: int
+    named_buckets: int
+    under_replicated_slots: int  # with fewer copies than that whole and up
+    members: list[MemberStatus]
+    attention: list[str]
+    change: ChangeStatus | None = None  # None if the members stay as they are
+
+
+def cluster_status(node: NodeClient) -> ClusterStatus:
+    """The members that a node knows, each asked for its own state. Raises UnreachableError or NodeError of the first node."""
+    return survey(node)[0]
+
+
+def survey(node: NodeClient) -> tuple[ClusterStatus, dict[str, dict[str, str]]]:
+    """As `cluster_status`, and by id the INFO of each member, which is empty if it does not answer."""
+    info = node.info()
+    settings, lines = node.json("CONFIG", "GET", "rw.replicas"), node.json("CLUSTER", "NODES")
+    with ThreadPoolExecutor(ASKED_AT_ONCE) as pool:
+        asked = list(pool.map(lambda line: _member_status(node, info, line), lines.splitlines()))
+    members = [member for member, _ in asked]
+    cluster = ClusterStatus(
+        cluster=info["cluster_id"],
+        epoch=int(info["epoch"]),
+        formed=info["formed"] == "1",
+        replicas=int(settings["rw.replicas"]),
+        named_buckets=int(info.get("named_buckets", "0")),
+        under_replicated_slots=int(info.get("under_replicated_slots", "0")),
+        members=sorted(members, key=lambda member: member.name or member.id),
+        attention=[],
+    )
+    if cluster.epoch:
+        with suppress(NodeError):  # the version before this one does not know the command (T6)
+            _add_slots(cluster, node.json("RW.MEMBERS", "STATUS"))
+    cluster.attention = _attention(cluster)
+    return cluster, {member.id: its_info for member, its_info in asked}
+
+
+def _add_slots(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
+    cluster.change = change_status(reply)
+    slots = {member["node"]: member for member in reply["members"]}
+    for member in cluster.members:
+        if member.name in slots:
+            known = slots[member.name]
+            member.weight, member.slots, member.slots_planned = known["weight"], known["slots"], known["slots_planned"]
+            member.datacenter = known.get("datacenter", "")
+
+
+def change_status(reply: dict[str, Any]) -> ChangeStatus | None:
+    if not reply["changing"]:
+        return None
+    names = ("joining", "leaving", "removed", "weights", "moves", "moves_left")
+    return ChangeStatus(
+        **{name: reply[name] for name in names},
+        planning=bool(reply["planning"]),
+        slot_bytes=reply.get("slot_bytes", 0.0),
+    )
+
+
+def _member_status(node: NodeClient, known: dict[str, str], line: str) -> tuple[MemberStatus, dict[str, str]]:
+    """Of a line of CLUSTER NODES: id, host:port@peer-port, …, link state, slots. `known`: the INFO of the node that gave it."""
+    fields = line.split(" ")
+    own_address, _, peer_port = fields[1].partition("@")
+    id_ = fields[0][:NODE_ID_DIGITS]
+    address = known.get(f"address_{id_}", own_address)
+    member = MemberStatus(id_, address, own_address, int(peer_port), fields[7] == "connected")
+    member.name = known.get(f"member_{member.id}", "")
+    member.gossip = known.get(f"state_{member.id}", "")
+    member.lost = member.name in known.get("lost_members", "").split(",")
+    host, _, port = own_address.rpartition(":")
+    try:
+        info = NodeClient(host, int(port), node.credentials).info()
+    except UnreachableError:
+        return member, {}
+    except NodeError as error:
+        member.refusal = error.reason
+        return member, {}
+    member.answers, member.version = True, _version(info)
+    member.id, member.name, member.epoch = info["node_id"], info["node"], int(info["epoch"])
+    member.members_up, member.clients = int(info["members_up"]), int(info["connected_clients"])
+    member.commands, member.uptime_s = int(info["total_commands_processed"]), int(info["uptime_in_seconds"])
+    member.cut_off = info.get("cut_off") == "1"
+    member.filling = info.get("filling") == "1"
+    member.fill_percent = int(info.get("fill_percent", "100"))
+    member.reap_waiting = int(info.get("reap_waiting", "0"))
+    member.reap_waits_for = info.get("reap_waits_for", "")
+    member.hints_waiting = int(info["hints_waiting"]) + int(info.get("late_writes_waiting", "0"))
+    prefix = "condition_"
+    member.conditions = {name.removeprefix(prefix): text for name, text in info.items() if name.startswith(prefix)}
+    return member, info
+
+
+def _version(info: dict[str, str]) -> str:
+    """Two releases call themselves 0.1.0, and need different upgrades. Only the later one knows data centres."""
+    version = info["ringwise_version"]
+    if version == "0.1.0":
+        return f"{version}+{'10cd5ed' if 'datacenter' in info else '0f4377a'}"
+    return version
+
+
+def _attention(cluster: ClusterStatus) -> list[str]:
+    lines = []
+    if not cluster.members:
+        lines.append("the node is in no cluster yet")
+    elif len(cluster.members) < cluster.replicas:
+        lines.append(f"under-replicated: {len(cluster.members)} of {cluster.replicas} copies, for want of members")
+    for member in cluster.members:
+        name = member.name or member.address
+        if not member.answers and member.lost:
+            lines.append(f"{name} was given up for lost: start it on an empty directory, with --join, and it is filled")
+        elif "max number of clients" in member.refusal:
+            lines.append(
+                f"{name} refuses more clients: let some close idle connections, or start it with a higher 'ulimit -n'"
+            )
+        elif member.refusal:
+            lines.append(
+                f"{name} refuses to tell its state: {member.refusal}; has it the same credentials as the others?"
+            )
+        elif not member.answers:
+            lines.append(f"{name} does not answer: start it again, or look into its log")
+        elif member.cut_off:
+            lines.append(f"{name} is cut off by 'ringwise dev partition'; join it again: ringwise dev heal")
+        elif not member.linked:
+            lines.append(f"{name} answers clients, but the node asked has no link to it")
+        elif member.gossip in ("dead", "left"):  # a suspect clears itself, or is dead, within seconds
+            lines.append(f"{name} answers clients, but gossip calls it {member.gossip}: do its datagrams get through?")
+        elif member.epoch != cluster.epoch and cluster.change is None:  # a change has many epochs
+            lines.append(f"{name} has epoch {member.epoch} of the topology, not {cluster.epoch}")
+        if member.answers and member.lost:
+            lines.append(f"{name} was given up for lost, and is up: an empty node with its name would take its place")
+        lines += [f"{name}: {text}" for text in member.conditions.values()]
+    reached = {member.datacenter for member in cluster.members if member.linked}
+    for name in sorted({member.datacenter for member in cluster.members} - reached - {""}):
+        lines.append(
+            f"data centre {name} cannot be reached, so hints and deleted keys pile up; "
+            f"if it is lost for good: ringwise remove --datacenter {name}"
+        )
+    short, copies = cluster.under_replicated_slots, cluster.replicas
+    if cluster.formed and short and any(member.filling or not member.answers for member in cluster.members):
+        lines.append(f"{short:,} slots are under-replicated: fewer than {copies} copies of each are whole and up")
+    return lines
+
+
+def state_of(member: MemberStatus) -> str:
+    if not member.answers:
+        return "refuses" if member.refusal else "down"
+    if member.cut_off:
+        return "cut off"
+    if member.filling:
+        return f"filling {member.fill_percent}%"
+    if not member.weight:
+        return "leaving"
+    return "up" if member.linked else "no link"
