@@ -17,11 +17,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
+from importlib.util import find_spec
 from itertools import chain
-from typing import TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
 import msgspec
-from immutables import Map
 from msgspec import structs
 from xxhash import xxh3_64_intdigest
 
@@ -53,6 +53,11 @@ from ringwise.core.data.record import (
     is_row,
 )
 from ringwise.core.data.sorted_index import ScoredMember, SortedIndex
+
+if TYPE_CHECKING or find_spec("immutables") is None:
+    from ringwise.core.data.shared_map import SharedMap as Map
+else:
+    from immutables import Map
 
 INDEX_FROM_BYTES_DEFAULT = 4096  # with fewer bytes, a look at all members is faster than an index
 INDEX_FROM_BYTES = INDEX_FROM_BYTES_DEFAULT  # the simulator and the tests change it
@@ -112,14 +117,14 @@ class IndexedCollection(Indexed):
 
     content_type: str  # of its members or entries
     kind: Kind | None  # of a hash or a sorted set
-    rows: Map[bytes, tuple[Sibling, ...]]  # the versions of each member or field
+    rows: Map[tuple[Sibling, ...]]  # the versions of each member or field
     others: tuple[Sibling, ...]  # the versions that belong to none
     totals: Totals
     progress: Progress
     world: int
     partial: int
     # Fields that do not exist, but of which a removal has left versions: the greatest stamp of these.
-    removed: Map[bytes, int]
+    removed: Map[int]
     sorted_index: SortedIndex | None
     steps: Steps
     question: bytes = b""  # of a reader with this state that asks about all members (core/data/collection_sync.py)
@@ -213,7 +218,7 @@ class IndexedCollection(Indexed):
         """Whether a field has an entry and nothing else, as most have."""
         return len(versions) == 1 and versions[0].content_type == self.content_type
 
-    def update_removed(self, removed: Map[bytes, int], changed: Mapping[bytes, tuple[Sibling, ...]]) -> None:
+    def update_removed(self, removed: Map[int], changed: Mapping[bytes, tuple[Sibling, ...]]) -> None:
         """Sets `removed` from that of an earlier state, and the versions of the fields that have changed since."""
         for name, versions in changed.items():
             if versions and not self._is_simple(versions) and self.kind and not Field(self.kind, versions, 0).exists:
@@ -292,7 +297,7 @@ def index_state(state: Record, missing: Iterable[Dot] = ()) -> IndexedCollection
 
 def _create(
     content_type: str,
-    rows: Map[bytes, tuple[Sibling, ...]],
+    rows: Map[tuple[Sibling, ...]],
     others: tuple[Sibling, ...],
     totals: Totals,
     progress: Progress,
