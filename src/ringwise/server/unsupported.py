@@ -30,7 +30,7 @@ def _groups(reason: str, *groups: str) -> dict[str, str]:
 
 
 NEVER: dict[str, str] = {
-    **_groups(_ORDER, "list", "stream"),
+    **_groups(_ORDER, "stream"),
     **dict.fromkeys(("blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin"), _BLOCKING),
     **_groups(_SUBSCRIBERS, "pubsub"),
     "monitor": "shows the commands of all clients, which no single node sees",
@@ -39,6 +39,7 @@ NEVER: dict[str, str] = {
     **dict.fromkeys(("sort", "sort_ro"), _SORT),
     **dict.fromkeys(("pfdebug", "pfselftest"), "tests the HyperLogLogs of Redis itself"),
     "lcs": "compares two values; read both, and compare them in the client",
+    **dict.fromkeys(("lmove", "lmpop", "rpoplpush"), _ORDER),
     "zmpop": "takes members from the first key that has some; use ZPOPMIN or ZPOPMAX on one key",
     **_groups(_GEO, "geo"),
     **dict.fromkeys(("failover", "psync", "replconf", "replicaof", "slaveof", "sync"), _REPLICATION),

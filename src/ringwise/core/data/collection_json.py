@@ -20,8 +20,9 @@ from ringwise.core.data.record import Sibling
 SET_TYPE = "application/vnd.ringwise.set+json"
 HASH_TYPE = "application/vnd.ringwise.hash+json"
 SORTED_TYPE = "application/vnd.ringwise.sorted-set+json"
+LIST_TYPE = "application/vnd.ringwise.list+json"
 ESTIMATE_TYPE = "application/vnd.ringwise.hyperloglog"
-COLLECTION_TYPES = (SET_TYPE, HASH_TYPE, SORTED_TYPE)
+COLLECTION_TYPES = (SET_TYPE, HASH_TYPE, SORTED_TYPE, LIST_TYPE)
 
 
 def as_json(collection: Sibling, siblings: Sequence[Sibling], wall_ms: int) -> Sibling:
@@ -53,7 +54,12 @@ def _sorted_set(siblings: Sequence[Sibling], wall_ms: int) -> tuple[str, bytes]:
     )
 
 
-_ENCODERS = {sets.MEMBER: _set, maps.HASH.entry: _hash, maps.SORTED.entry: _sorted_set}
+def _list(siblings: Sequence[Sibling], wall_ms: int) -> tuple[str, bytes]:
+    by_position = maps.Fields(maps.LIST, siblings, wall_ms).values()
+    return LIST_TYPE, msgspec.json.encode([_text(element) for _, element in sorted(by_position.items())])
+
+
+_ENCODERS = {sets.MEMBER: _set, maps.HASH.entry: _hash, maps.SORTED.entry: _sorted_set, maps.LIST.entry: _list}
 
 
 def _text(value: bytes) -> str | dict[str, bytes]:

@@ -52,7 +52,7 @@ from ringwise.core.data.record import (
     dots_in,
     is_row,
 )
-from ringwise.core.data.sorted_index import ScoredMember, SortedIndex
+from ringwise.core.data.sorted_index import Ordered, SortedIndex
 
 if TYPE_CHECKING or find_spec("immutables") is None:
     from ringwise.core.data.shared_map import SharedMap as Map
@@ -113,7 +113,7 @@ def _cut_of(contribution: Sibling) -> int | None:
 
 
 class IndexedCollection(Indexed):
-    """One state of a set, a hash or a sorted set."""
+    """One state of a set, a hash, a sorted set or a list."""
 
     content_type: str  # of its members or entries
     kind: Kind | None  # of a hash or a sorted set
@@ -191,23 +191,25 @@ class IndexedCollection(Indexed):
             _encoded[checksum] = record
         return record
 
-    def in_order(self) -> Sequence[ScoredMember]:
-        """(score, member) of a sorted set, not to be kept (core/data/sorted_index.py)."""
+    def in_order(self) -> Sequence[Ordered]:
+        """The members of a sorted set or a list, not to be kept (core/data/sorted_index.py)."""
         self.sort_members()
         assert self.sorted_index is not None
-        members: Sequence[ScoredMember] = self.sorted_index.members()
+        members: Sequence[Ordered] = self.sorted_index.members()
         return members
 
     def sort_members(self) -> None:
-        """Makes the index of a sorted set. With 100,000 members this takes a quarter of a second. So the worker that loads such
+        """Makes their index. With 100,000 members this takes a quarter of a second. So the worker that loads such
         a set does it, and others get their index when they are made, or while they are small."""
-        if self.kind is maps.SORTED and self.sorted_index is None:
-            self.sorted_index = SortedIndex.of(chain.from_iterable(self._scored(*row) for row in self.rows.items()))
+        if self.sorted_index is None and (self.kind is maps.SORTED or self.kind is maps.LIST):
+            self.sorted_index = SortedIndex.of(chain.from_iterable(self._ordered(*row) for row in self.rows.items()))
 
-    def _scored(self, name: bytes, versions: tuple[Sibling, ...]) -> list[ScoredMember]:
-        """A member and its score; nothing if it does not exist."""
+    def _ordered(self, name: bytes, versions: tuple[Sibling, ...]) -> list[Ordered]:
+        """A member as the index has it; nothing if it does not exist."""
         if not versions:
             return []
+        if self.kind is maps.LIST:
+            return [maps.placed(name, versions)]
         if self._is_simple(versions):
             return [(maps.score_in(versions[0]), name)]
         assert self.kind is not None
@@ -402,8 +404,8 @@ def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
     joined.update_removed(state.removed, changed)
     joined.sorted_index = None
     if state.sorted_index is not None:
-        removed = [each for name in changed for each in state._scored(name, state.rows.get(name, ()))]
-        added = [each for row in changed.items() for each in state._scored(*row)]
+        removed = [each for name in changed for each in state._ordered(name, state.rows.get(name, ()))]
+        added = [each for row in changed.items() for each in state._ordered(*row)]
         joined.sorted_index = state.sorted_index.changed(removed, added)
     elif len(rows) >= ORDERED_FROM:
         joined.sort_members()

@@ -33,6 +33,7 @@ from ringwise.core.data import counter as counters
 from ringwise.core.data.counter import EXPIRY, Number, age_key, amount_in, collection_expiry, cut_in, is_value, text_of
 from ringwise.core.data.or_set import MARK, MEMBER, Members, Rows, cut_of_mark, expired_stamp, obsolete_registers
 from ringwise.core.data.record import Sibling
+from ringwise.core.data.sorted_index import Ordered
 
 
 class Kind(msgspec.Struct, frozen=True):
@@ -47,9 +48,10 @@ class Kind(msgspec.Struct, frozen=True):
 
 HASH = Kind("hash", "\0h", "\0hc", "\0hg", "hash")
 SORTED = Kind("zset", "\0z", "\0zc", "\0zg", "sorted set")
-KINDS = {kind.entry: kind for kind in (HASH, SORTED)}
+LIST = Kind("list", "\0l", "\0lc", "\0lg", "list")  # it has only entries (or_list.py)
+KINDS = {kind.entry: kind for kind in (HASH, SORTED, LIST)}
 # By the content type of a collection: the content types in its record, if the key has nothing of another type.
-ROLES = {kind.entry: frozenset([kind.entry, kind.contribution, kind.removal, MARK, EXPIRY]) for kind in (HASH, SORTED)}
+ROLES = {kind.entry: frozenset([kind.entry, kind.contribution, kind.removal, MARK, EXPIRY]) for kind in KINDS.values()}
 ROLES[MEMBER] = frozenset([MEMBER, MARK, EXPIRY])
 
 _LENGTH_BYTES = 4
@@ -58,6 +60,7 @@ _double, _length = Struct(">d"), Struct(">I")
 
 V = TypeVar("V")
 Payload: TypeAlias = bytes  # of a hash: the value; of a sorted set: the score, as eight bytes
+Placed: TypeAlias = tuple[bytes, Sibling]  # of a list: a position, and the entry that it shows
 
 
 def pack_field(field: bytes, rest: bytes = b"") -> bytes:
@@ -92,6 +95,10 @@ def score_from(payload: Payload) -> float:
 def score_in(entry: Sibling) -> float:
     """The score in an entry of a sorted set."""
     return score_from(entry.value[-_double.size :])
+
+
+def placed(position: bytes, entries: Sequence[Sibling]) -> Placed:
+    return position, entries[0] if len(entries) == 1 else max(entries, key=age_key)
 
 
 class Field:
@@ -190,8 +197,8 @@ class FieldRows(Rows, Protocol):
         """Fields that do not exist, but of which a removal has left versions, with the greatest stamp of these."""
         ...
 
-    def in_order(self) -> Sequence[tuple[float, bytes]]:
-        """Of a sorted set: (score, member)."""
+    def in_order(self) -> Sequence[Ordered]:
+        """Of a sorted set or a list."""
         ...
 
 
@@ -312,8 +319,8 @@ class Fields(Members):
         return field.score if field.exists else None
 
     @property
-    def in_order(self) -> Sequence[tuple[float, bytes]] | None:
-        """Of a sorted set: (score, member), not to be kept (core/data/sorted_index.py); None if it has no index."""
+    def in_order(self) -> Sequence[Ordered] | None:
+        """Of a sorted set or a list, not to be kept (core/data/sorted_index.py); None if it has no index."""
         return self._rows.in_order() if self._rows is not None else None
 
     def values(self) -> Mapping[bytes, bytes]:
@@ -372,8 +379,10 @@ class LazyMapping(Mapping[bytes, V]):
 
 
 def as_text(kind: Kind, version: Sibling) -> bytes:
-    """A version as `ringwise explain` shows it: `field = value`, or `field: amount`."""
+    """A version as `ringwise explain` shows it: `field = value`, `field: amount`, or an element."""
     name, rest = unpack_field(version.value)
+    if kind is LIST:
+        return rest[1:]
     if version.content_type == kind.removal:
         return name
     is_entry = version.content_type == kind.entry

@@ -18,10 +18,12 @@ from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context, DotSet
 from ringwise.core.data.counter import CONTRIBUTION, is_value
 from ringwise.core.data.hyperloglog import ESTIMATE
-from ringwise.core.data.or_map import HASH, SORTED
+from ringwise.core.data.or_list import elements
+from ringwise.core.data.or_map import HASH, LIST, SORTED
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.versions import Write, unseen
 from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.lists import list_store
 from ringwise.core.operations.maps import store_all
 from ringwise.core.operations.sets import set_store
 from ringwise.core.operations.strings import delete
@@ -35,6 +37,8 @@ def copied_values(record: bytes, version: Sibling, wall_ms: int) -> list[bytes]:
         return sorted(versions.members(record, wall_ms) or ())
     if version.content_type == HASH.entry:
         return [part for pair in sorted((versions.fields(record, wall_ms) or {}).items()) for part in pair]
+    if version.content_type == LIST.entry:
+        return list(elements(record, wall_ms) or ())
     if version.content_type == SORTED.entry:
         scores = sorted((versions.scores(record, wall_ms) or {}).items())
         return [part for name, score in scores for part in (name, maps.score_bytes(score))]
@@ -53,6 +57,8 @@ def place(
         delete(draft)
     elif role == sets.MEMBER:
         set_store(draft, bytes_max, *values)
+    elif role == LIST.entry:
+        list_store(draft, bytes_max, values)
     elif role in maps.KINDS:
         store_all(draft, maps.KINDS[role], bytes_max, *values)
     else:

@@ -28,9 +28,10 @@ NX, XX, GT, LT = 1, 2, 4, 8  # conditions of SET, EXPIRE and ZADD
 
 
 class Sum(Protocol):
-    """Successive increments, which become one version (counters.py, B5)."""
+    """Successive increments, or pushes and pops, which become one change (counters.py, lists.py, B5)."""
 
-    number: Number
+    @property
+    def number(self) -> Number: ...
 
     def write(self, draft: Draft) -> None: ...
 

@@ -131,6 +131,11 @@ def score_pop(draft: Draft, count: int, highest: bool) -> Ranked:
     return chosen
 
 
+def score_take(draft: Draft, count: int, highest: bool) -> Ranked:
+    """The same for ZMPOP and the blocking pops, as an operation that replies (core/operations/table.py)."""
+    return score_pop(draft, count, highest)
+
+
 def score_remove_range(draft: Draft, by: bytes, start: bytes, stop: bytes) -> int:
     fields = _fields(SORTED, draft)
     return _remove(draft, fields, [member for _, member in Range(by, start, stop).of(ranked(fields.scores()))])

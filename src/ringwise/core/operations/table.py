@@ -8,9 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import TypeAlias
 
+from msgspec import msgpack
+
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, Refused
-from ringwise.core.operations import conditional, copy, counters, expiry, hyperloglogs, late, maps, sets, strings
+from ringwise.core.operations import conditional, copy, counters, expiry, hyperloglogs, late, lists, maps, sets, strings
 from ringwise.core.operations.draft import Draft
 from ringwise.core.status_conditions import Conditions
 
@@ -29,6 +31,13 @@ def name_of(operation: Callable[..., object]) -> str:
     return operation.__name__.removesuffix("_")
 
 
+_REPLYING: Sequence[Callable[..., object]] = (
+    *(lists.list_push, lists.list_pop, lists.list_trim, lists.list_set, lists.list_insert, lists.list_remove),
+    *(lists.list_peek, lists.list_put, lists.list_drop, maps.score_take),
+)
+REPLYING = {
+    name_of(each) for each in _REPLYING
+}  # their sink gets the packed result, and not two records that may be large
 _ALL: Sequence[Callable[..., object]] = (
     *(read, late.merge_late, late.drop_removed, expiry.expire, copy.place, copy.forget, hyperloglogs.estimate_add),
     *(strings.put, strings.put_unless_seen, strings.put_if_current, strings.set_, strings.append, strings.set_range),
@@ -37,6 +46,7 @@ _ALL: Sequence[Callable[..., object]] = (
     *(conditional.increment_present, copy.move_out, sets.set_add, sets.set_remove, sets.set_pop, sets.set_store),
     *(maps.hash_set, maps.hash_increment, maps.hash_remove),
     *(maps.score_set, maps.score_increment, maps.score_remove, maps.score_pop, maps.score_remove_range),
+    *_REPLYING,
 )
 OPERATIONS = {name_of(each): each for each in _ALL}
 _NAMES_AT = {  # the arguments that are members or fields
@@ -83,6 +93,8 @@ class Step:
         operation = OPERATIONS[self.name]
         is_late = self.name == MERGE_LATE
         result = operation(draft, *self._arguments) if is_late else draft.apply(operation, *self._arguments)
+        if self.name in REPLYING:
+            return msgpack.encode(result)
         self.outcome = draft.record, result
         return None
 

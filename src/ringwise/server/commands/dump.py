@@ -5,6 +5,7 @@ from __future__ import annotations
 from ringwise.core.data import versions
 from ringwise.core.data.hyperloglog import ESTIMATE
 from ringwise.core.data.indexed_collection import as_indexed
+from ringwise.core.data.or_list import elements
 from ringwise.core.data.record import Sibling
 from ringwise.server.commands.string_parts import type_of
 from ringwise.server.function import Key
@@ -18,7 +19,7 @@ def rw_dump(view: View, key: Key) -> Value:
     """Replies with the context, the visible version if the key exists, and its older siblings.
 
     A version is [type, value, expiry in wall ms or 0, content type, flags]. The value of a collection is a list as in the reply
-    of its scan command. For an indexed collection it is null, and the client reads the members in pages.
+    of its scan command, or of LRANGE. For an indexed collection it is null, and the client reads the members in pages.
     """
     record, bucket, wall_ms = view.read(key), view.bucket, view.wall_ms
     reply: list[Value] = [versions.context_of(record).token(bucket.context_key(key))]
@@ -47,6 +48,8 @@ def _visible(version: Sibling, record: bytes, wall_ms: int) -> Value:
 def _members(kind: str, record: bytes, wall_ms: int) -> list[Value]:
     if kind == "set":
         return list(versions.members(record, wall_ms) or ())
+    if kind == "list":
+        return list(elements(record, wall_ms) or ())
     if kind == "hash":
         return [part for pair in (versions.fields(record, wall_ms) or {}).items() for part in pair]
     return [part for name, score in (versions.scores(record, wall_ms) or {}).items() for part in (name, repr(score))]
