@@ -27,6 +27,7 @@ from ringwise.core.errors import (
     QuorumNotReached,
     Refused,
     UnknownOutcome,
+    VotersDown,
 )
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
@@ -212,7 +213,7 @@ def test_a_changed_bucket_is_answered_though_a_member_does_not_learn_of_it() -> 
     [
         (ProposalFailed("why", unknown=True), UnknownOutcome, "why"),
         (ProposalFailed("why", refused=True), Refused, "why"),
-        (ProposalFailed("why", answered=1), QuorumNotReached, "1 of 2"),
+        (ProposalFailed("why", answered=1), VotersDown, "1 of the voters up, 2 needed"),
     ],
 )
 def test_every_request_reports_a_failure_of_paxos(result: ProposalFailed, failure: type[Failure], text: str) -> None:
@@ -225,7 +226,7 @@ def test_every_request_reports_a_failure_of_paxos(result: ProposalFailed, failur
     assert [type(answer) for answer in answers] == [failure] * 2
     assert all(text in str(answer) for answer in answers)
     first.flush(answers.append)
-    assert type(answers[2]) is (FlushNotAgreed if failure is QuorumNotReached else failure)
+    assert type(answers[2]) is (FlushNotAgreed if failure is VotersDown else failure)
 
 
 def test_a_node_in_no_cluster_changes_nothing() -> None:

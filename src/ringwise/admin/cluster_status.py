@@ -89,6 +89,7 @@ class ClusterStatus:
     members: list[MemberStatus]
     attention: list[str]
     change: ChangeStatus | None = None  # None if the members stay as they are
+    needs_recovery: bool = False  # the members that are down cannot be replaced one by one (T8)
 
 
 def cluster_status(node: NodeClient) -> ClusterStatus:
@@ -122,6 +123,7 @@ def survey(node: NodeClient) -> tuple[ClusterStatus, dict[str, dict[str, str]]]:
 
 def _add_slots(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
     cluster.change = change_status(reply)
+    cluster.needs_recovery = bool(reply.get("needs_recovery"))
     slots = {member["node"]: member for member in reply["members"]}
     for member in cluster.members:
         if member.name in slots:
@@ -187,7 +189,10 @@ def _attention(cluster: ClusterStatus) -> list[str]:
     if not cluster.members:
         lines.append("the node is in no cluster yet")
     elif len(cluster.members) < cluster.replicas:
-        lines.append(f"under-replicated: {len(cluster.members)} of {cluster.replicas} copies, for want of members")
+        lines.append(
+            f"under-replicated: {len(cluster.members)} of {cluster.replicas} copies, for want of members: "
+            "start more nodes with --join"
+        )
     for member in cluster.members:
         name = member.name or member.address
         if not member.answers and member.lost:
@@ -201,7 +206,8 @@ def _attention(cluster: ClusterStatus) -> list[str]:
                 f"{name} refuses to tell its state: {member.refusal}; has it the same credentials as the others?"
             )
         elif not member.answers:
-            lines.append(f"{name} does not answer: start it again, or look into its log")
+            lost = "" if cluster.needs_recovery else f"; if it is lost for good: ringwise replace {name}"
+            lines.append(f"{name} does not answer: start it again, or look into its log{lost}")
         elif member.cut_off:
             lines.append(f"{name} is cut off by 'ringwise dev partition'; join it again: ringwise dev heal")
         elif not member.linked:
@@ -213,6 +219,11 @@ def _attention(cluster: ClusterStatus) -> list[str]:
         if member.answers and member.lost:
             lines.append(f"{name} was given up for lost, and is up: an empty node with its name would take its place")
         lines += [f"{name}: {text}" for text in member.conditions.values()]
+    silent = [member.name for member in cluster.members if not (member.answers or member.refusal)]
+    if cluster.needs_recovery and silent:
+        lines.append(
+            f"{', '.join(silent)} cannot be replaced while so many are down; if lost for good: ringwise recover"
+        )
     reached = {member.datacenter for member in cluster.members if member.linked}
     for name in sorted({member.datacenter for member in cluster.members} - reached - {""}):
         lines.append(

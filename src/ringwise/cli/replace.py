@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from ringwise.admin.node_client import NodeClient
+from ringwise.admin.node_client import DECISION_TIMEOUT_S, NodeClient
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
 from ringwise.cli.output import print_json
@@ -19,7 +19,7 @@ def replace(old: str, node: NodeClient, as_json: bool) -> None:
 
     OLD must be down. What was acknowledged by fewer than a majority may be lost with it.
     """
-    reply = node.json("RW.REPLACE", old)
+    reply = node.json("RW.REPLACE", old, timeout_s=DECISION_TIMEOUT_S)
     if as_json:
         print_json(reply)
         return

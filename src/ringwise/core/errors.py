@@ -11,6 +11,8 @@ Only peers, disks and clients cause these errors. Mistakes in the program are as
 
 from collections.abc import Iterable
 
+RECOVER = "start the members that are down; if they are lost for good: ringwise recover"
+
 
 class Failure(Exception):
     """An operation has no result. `str(failure)` is the message, and `reply()` the whole error line."""
@@ -67,6 +69,13 @@ class FlushNotAgreed(QuorumNotReached):
             f"no majority agreed in time, nothing was flushed ({acknowledged} of the voters up, {needed} needed); "
             "try again when most nodes are up"
         )
+
+
+class VotersDown(QuorumNotReached):
+    """Too few voters could be reached to decide a change of the members or buckets (T3)."""
+
+    def _text(self, needed: int, acknowledged: int) -> str:
+        return f"no majority agreed, nothing was changed ({acknowledged} of the voters up, {needed} needed); {RECOVER}"
 
 
 def _or_less(needed: int) -> str:

@@ -214,6 +214,7 @@ class Node:
         self.set_pace = requests.set_pace
         self.remove = requests.remove
         self.remove_datacenters = requests.remove_datacenters
+        self.recover = requests.recover
         self.abort = requests.abort
         self.is_up = peers.is_up
         self.compute = store.compute
@@ -405,6 +406,8 @@ class Node:
             return "it runs an older version of ringwise, which cannot read the topology any more: upgrade it"
         self.topology.formats[hello.node] = hello.format
         self.paxos.observe_epoch(hello.node, hello.epoch, self.now.now_ms)
+        if hello.node in self.topology.members:
+            self._forming.observe_epoch(hello.epoch)
         with suppress(StampTooFar):
             self.clock.observe(hello.stamp, self.now.wall_ms)
         return None

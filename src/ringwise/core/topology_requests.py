@@ -22,9 +22,18 @@ from ringwise.core.cluster.copies import label_of
 from ringwise.core.cluster.document import Document, Member
 from ringwise.core.cluster.document_changes import ChangeRefused, flush
 from ringwise.core.cluster.paxos import Change, Paxos, ProposalFailed
-from ringwise.core.cluster.slot_moves import abort, declare_lost, remove, remove_datacenters, set_pace, set_weight
+from ringwise.core.cluster.slot_moves import (
+    abort,
+    declare_lost,
+    recover,
+    remove,
+    remove_datacenters,
+    set_pace,
+    set_weight,
+)
 from ringwise.core.consistency import EACH, MAJORITY
 from ringwise.core.errors import (
+    Busy,
     Failure,
     FlushNotAgreed,
     NotReady,
@@ -32,6 +41,7 @@ from ringwise.core.errors import (
     QuorumNotReached,
     Refused,
     UnknownOutcome,
+    VotersDown,
 )
 from ringwise.core.peers.topology_sync import ask_for_epochs
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
@@ -121,7 +131,7 @@ class TopologyRequests(NodeProtocol):
         elif self._peers.is_up(member.id):
             done(Refused(f"{name} is up; only a member whose data are lost is replaced: stop it first"))
         else:
-            self._propose(
+            self._change_members(
                 lambda newest: declare_lost(newest, name, member.id),
                 lambda decided: done(LostMember(member, decided.epoch)),
                 done,
@@ -129,7 +139,7 @@ class TopologyRequests(NodeProtocol):
 
     def set_weight(self, name: str, weight: float, done: Callable[[Document | Failure], None]) -> None:
         """Gives a member another weight. With 0, it hands its data over and leaves (T4)."""
-        self._propose(lambda newest: set_weight(newest, name, weight), done, done)
+        self._change_members(lambda newest: set_weight(newest, name, weight), done, done)
 
     def set_pace(self, keys_per_s: int, done: Callable[[Document | Failure], None]) -> None:
         """Limits how fast nodes copy slots. 0: as their settings say."""
@@ -142,7 +152,7 @@ class TopologyRequests(NodeProtocol):
         elif self._peers.is_up(member.id):
             done(Refused(f"{name} is up: it hands its data over if it leaves, so use 'leave'"))
         else:
-            self._propose(lambda newest: remove(newest, name, member.id), done, done)
+            self._change_members(lambda newest: remove(newest, name, member.id), done, done)
 
     def _member(self, name: str) -> Member | Failure:
         members = {member.name: member for member in self._topology.members.values()}
@@ -167,7 +177,7 @@ class TopologyRequests(NodeProtocol):
             done(Refused(f"there is no such data centre; the members are in {labels}"))
         elif up := [member.name for member in removed if self._peers.is_up(member.id)]:
             done(Refused(f"{', '.join(up)} is up; only a data centre that is down for good is removed"))
-        elif sum(map(self._peers.is_up, document.voters)) >= document.majority():
+        elif self._paxos.voters_up >= document.majority():
             self._propose(change, done, done)
         elif 2 * sum(map(self._peers.is_up, self._topology.members)) <= len(members) - len(removed):
             text = "this node reaches no majority of the members that would be left: start them, or ask another one"
@@ -175,14 +185,41 @@ class TopologyRequests(NodeProtocol):
         elif not force:
             done(Refused("too few voters are up to agree; if the data centre is stopped for good, use --force"))
         else:
-            try:
-                imposed = self._paxos.impose(change, self._now.now_ms)
-            except ChangeRefused as refusal:
-                done(Refused(refusal.reason))
-                return
-            late = partial(done, UnknownOutcome(1, 0, "some members have not heard of it yet"))
-            deadline_ms = self._now.now_ms + self._config.flush_timeout_ms
-            self._pending.append(_Pending(imposed.epoch, deadline_ms, self._known_to_all, partial(done, imposed), late))
+            self._impose(change, done)
+
+    def recover(self, names: Collection[str], done: Callable[[Document | Failure], None]) -> None:
+        """Goes on without the members that are down, however many they are (T8). `names` must be exactly these."""
+        document = self._topology.document
+        down = {member.name: node for node, member in self._topology.members.items() if not self._peers.is_up(node)}
+        change = partial(recover, lost=set(down.values()))
+        if document is None:
+            done(NotReady())
+        elif down.keys() != set(names):
+            done(Refused(f"the members that are down are others now ({', '.join(down) or 'none'}): try again"))
+        elif self._paxos.voters_up >= document.majority():
+            self._propose(change, done, done)
+        else:
+            self._impose(change, done)
+
+    def _impose(self, change: Change, done: Callable[[Document | Failure], None]) -> None:
+        try:
+            imposed = self._paxos.impose(change, self._now.now_ms)
+        except ChangeRefused as refusal:
+            done(Busy(refusal.reason) if refusal.again else Refused(refusal.reason))
+            return
+        late = partial(done, UnknownOutcome(1, 0, "some members have not heard of it yet"))
+        deadline_ms = self._now.now_ms + self._config.flush_timeout_ms
+        self._pending.append(_Pending(imposed.epoch, deadline_ms, self._known_to_all, partial(done, imposed), late))
+
+    def _change_members(
+        self, change: Change, decided: Callable[[Document], None], failed: Callable[[Failure], None]
+    ) -> None:
+        """Without a majority, any other advice would lead nowhere. So that is said first, and at once."""
+        document = self._topology.document
+        if document is not None and self._paxos.voters_up < document.majority():
+            failed(VotersDown(document.majority(), self._paxos.voters_up))
+        else:
+            self._propose(change, decided, failed)
 
     def abort(self, done: Callable[[Document | Failure], None]) -> None:
         """Takes back the change of members that is under way."""
@@ -193,7 +230,7 @@ class TopologyRequests(NodeProtocol):
         change: Change,
         decided: Callable[[Document], None],
         failed: Callable[[Failure], None],
-        not_agreed: type[QuorumNotReached] = QuorumNotReached,
+        not_agreed: type[QuorumNotReached] = VotersDown,
         deadline_ms: float | None = None,
     ) -> None:
         """Proposes a change, and calls `decided` or `failed` once."""

@@ -16,7 +16,7 @@ from ringwise.runtime.settings import MEBIBYTE, StartError
 from ringwise.storage.disk import SLOW_SYNC_S, OsDisk
 from ringwise.storage.engine import Worker
 from ringwise.storage.engines import BTREE_DIRECTORY, LSM_DIRECTORY
-from ringwise.storage.errors import DataLost, EngineDamaged
+from ringwise.storage.errors import DataLost, EngineDamaged, LogDamaged, LogMissing
 from ringwise.storage.identity import summary_of
 from ringwise.storage.store_log import ROOM_BYTES
 
@@ -44,9 +44,12 @@ def start_error(error: Exception, directory: Path, name: str) -> StartError:
     if not isinstance(error, DataLost | TopologyDamaged | PaxosStateDamaged):
         return StartError(f"{error}: check the disk of {directory}" if isinstance(error, OSError) else str(error))
     name = name or summary_of(directory).name or "NAME"
+    is_log = isinstance(error, LogMissing | LogDamaged)
+    last = f"go on without the last writes: ringwise recover --data-dir {directory}" if is_log else "restore a backup"
     return StartError(
         f"{error}: bring it back to {directory}, or have {name} filled from the other nodes' copies: ask one of them "
-        f"for 'ringwise replace {name}', then start {name} on an empty directory with --join"
+        f"for 'ringwise replace {name}', then start {name} on an empty directory with --join. "
+        f"If no other node has its keys, {last}"
     )
 
 

@@ -109,7 +109,7 @@ def _check_node(disk: OsDisk, progress: Progress) -> list[Finding]:
             finding.text = f"{verification.records + in_journal:,} are intact"
             findings += [Finding("records", damage, remedy) for damage in verification.damage]
 
-        with _checking(findings, "commit log", remedy) as finding:
+        with _checking(findings, "commit log", remedy if engine is None else _go_on(remedy, disk.path)) as finding:
             if engine is None:
                 raise DataLost("it cannot be checked, because only the engines know where it has to begin")
             log = read_log(disk, segments_of(disk), engine.position, decode_chunk, repair=False)[0]
@@ -120,6 +120,10 @@ def _check_node(disk: OsDisk, progress: Progress) -> list[Finding]:
             if log.torn_bytes:
                 finding.text += f"; the next start cuts off a torn end of {log.torn_bytes:,} bytes, as after a crash"
     return findings
+
+
+def _go_on(replace: str, directory: Path) -> str:
+    return f"{replace}, or go on without the last writes: ringwise recover --data-dir {directory}"
 
 
 def _replace(name: str) -> str:

@@ -244,6 +244,15 @@ def check_segments(disk: Disk) -> None:
         raise LogMissing(f"commit log file {_name_of(previous)} is missing, and with it the last writes")
 
 
+def cut_at_gap(disk: Disk, flushed: int) -> None:
+    """Gives up all entries behind the first gap, even synced ones, and leaves files that `check_segments` accepts (T8)."""
+    names = segments_of(disk)
+    read_log(disk, names, flushed, lambda _: None, repair=True, gives_up=True)
+    last = _number_of(names[-1]) if names else 0
+    for number in (last + 1, last + 2):
+        disk.open_append(_name_of(number)).close()
+
+
 def _name_of(number: int) -> str:
     return f"commit-{number:010d}.log"
 
@@ -253,7 +262,13 @@ def _number_of(name: str) -> int:
 
 
 def read_log(
-    disk: Disk, names: list[str], flushed: int, replay: Callable[[bytes], object], *, repair: bool
+    disk: Disk,
+    names: list[str],
+    flushed: int,
+    replay: Callable[[bytes], object],
+    *,
+    repair: bool,
+    gives_up: bool = False,
 ) -> tuple[Recovery, list[tuple[str, int]]]:
     """Replay the log, and with `repair` cut off a torn end. Returns also the remaining segments, as (name, first position)."""
     sizes: dict[str, int] = {}
@@ -271,7 +286,7 @@ def read_log(
             if gap is None and entry.position > flushed and entry.position != max(end, flushed):
                 gap = (name, valid_sizes.get(name, 0), max(end, flushed))
             if gap is not None:
-                if entry.synced > gap[2]:
+                if entry.synced > gap[2] and not gives_up:
                     raise LogDamaged(*gap)
                 continue
             if entry.end > flushed:

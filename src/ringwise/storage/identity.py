@@ -127,6 +127,11 @@ class Identity:
         self.save()
         return complete
 
+    def forget_log(self) -> None:
+        """Accepts a log that is shorter than it was (T8). The next start is not proven complete."""
+        self._content.clean, self._content.durable = None, 0
+        self.save()
+
     def joined(self, cluster: bytes, name: str) -> None:
         """Bind the directory to its cluster, for good, and to its name there."""
         assert self.cluster in (b"", cluster)

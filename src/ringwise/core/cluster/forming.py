@@ -1,6 +1,7 @@
 """Forming (T3): the first write waits until the members have agreed on the owners. Before all have joined, it is refused.
 
 Operations also wait while a node that starts tries its links. Until then, it would take healthy owners for down (R2).
+And they wait while it knows that members have gone on without a vote: it may be no member any more (T8).
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from collections.abc import Callable
 
 from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import ChangeRefused, form
-from ringwise.core.cluster.paxos import Paxos, ProposalFailed
+from ringwise.core.cluster.paxos import IMPOSED_EPOCHS, Paxos, ProposalFailed
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.errors import NotReady, Overloaded
@@ -23,6 +24,7 @@ class Forming:
     def __init__(self, paxos: Paxos, topology: Topology, config: NodeConfig, now: TurnClock) -> None:
         self._topology = topology
         self._is_dialing = False
+        self._imposed_epoch = 0
         self.holds_reads = self.holds_writes = False  # they have to `wait`
         self._paxos = paxos
         self._config = config
@@ -35,6 +37,12 @@ class Forming:
         """Whether this node has still to try its links to some members."""
         self._is_dialing = is_dialing
         self.resume()
+
+    def observe_epoch(self, epoch: int) -> None:
+        """A member has the document of this epoch."""
+        if self._topology.epoch and epoch >= self._topology.epoch + IMPOSED_EPOCHS // 2:
+            self._imposed_epoch = epoch
+            self.resume()
 
     def wait(self, operation: Callable[[], None], sink: Sink, index: int) -> None:
         """Runs the operation once the document is formed, or tells the sink why it cannot be."""
@@ -50,8 +58,9 @@ class Forming:
     def resume(self) -> None:
         """Runs the waiting operations if they may, before newer ones can overtake them."""
         topology = self._topology
-        self.holds_writes = self._is_dialing if topology.formed else bool(topology.epoch)
-        self.holds_reads = self._is_dialing if topology.formed else bool(self.waiting)
+        is_unsure = self._is_dialing or topology.epoch + IMPOSED_EPOCHS // 2 <= self._imposed_epoch
+        self.holds_writes = is_unsure if topology.formed else bool(topology.epoch)
+        self.holds_reads = is_unsure if topology.formed else bool(self.waiting)
         if self.holds_writes:
             return
         waiting, self.waiting = self.waiting, []

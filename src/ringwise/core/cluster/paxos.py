@@ -47,7 +47,7 @@ from ringwise.core.cluster.paxos_messages import (
 )
 from ringwise.core.cluster.restoring import check_restoring
 from ringwise.core.cluster.topology import Topology
-from ringwise.core.errors import OlderMembers
+from ringwise.core.errors import RECOVER, OlderMembers
 from ringwise.wire.frame import MALFORMED
 
 FORMAT = 1
@@ -175,6 +175,12 @@ class Paxos:
             return self.topology.epoch >= epoch and not self.dirty
         return self._epochs.get(node, 0) >= epoch
 
+    @property
+    def voters_up(self) -> int:
+        """As this node sees it."""
+        document = self.topology.document
+        return sum(node == self.me or self._is_up(node) for node in document.voters) if document is not None else 0
+
     def create_cluster(self, member: Member, cluster: bytes, replicas: int = 3) -> None:
         """Makes document 1, with this node as its only member. `replicas` is N of the default bucket."""
         assert self.topology.document is None and member.id == self.me
@@ -189,7 +195,7 @@ class Paxos:
         self._start_proposal(now_ms)
 
     def impose(self, change: Change, now_ms: float) -> Document:
-        """Puts a change in force without a vote, because most voters are lost for good (T7). Raises ChangeRefused.
+        """Puts a change in force without a vote, because most voters are lost for good (T7, T8). Raises ChangeRefused.
 
         Its epoch is far ahead. So if lost voters come back, they take this document, whatever they have decided.
         """
@@ -201,6 +207,8 @@ class Paxos:
             raise ChangeRefused("the members that are up compare their topologies: try again", again=True)
         changed = change(msgspec.structs.replace(document, epoch=document.epoch + IMPOSED_EPOCHS))
         if changed is not None:
+            if older := self.topology.older_members(changed, changed.format):
+                raise ChangeRefused(str(OlderMembers(older)))
             self._decided(changed, now_ms)
         return changed or document
 
@@ -474,7 +482,10 @@ class Paxos:
         def answer(result: Document | ProposalFailed) -> None:
             self._joining.discard(sender)
             if isinstance(result, ProposalFailed):
-                self.outbox.append((sender, JoinRefused(result.reason, result.again)))
+                document, reason = self.topology.document, result.reason
+                if result.again and document is not None and self.voters_up < document.majority():
+                    reason = f"most voters are down, so no node can join: {RECOVER}"
+                self.outbox.append((sender, JoinRefused(reason, result.again)))
             else:
                 self.outbox.append((sender, Learn(self._document)))
 

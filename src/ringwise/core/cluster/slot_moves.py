@@ -35,6 +35,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection, Container, Hashable, Mapping, Sequence
 from functools import partial
+from itertools import cycle
 from typing import Any
 
 from msgspec import structs
@@ -138,20 +139,44 @@ def remove_datacenters(document: Document, names: Collection[str], drop: Collect
             f"bucket {', '.join(labels)} has keys without a copy in any other data centre; "
             f"to give up all keys of such buckets, add {options}"
         )
-
-    def without_them(rules: BucketRules) -> BucketRules:
-        if isinstance(rules.n, int):
-            return rules
-        left = {member.dc for member in following.members if member.weight}
-        # Nothing is left of N if the bucket was about to move to these data centres.
-        n = {name: count for name, count in rules.n.items() if name in left} or max(rules.n.values())
-        r, w = ("all" if each.isdigit() and int(each) > least_copies(n) else each for each in (rules.r, rules.w))
-        return structs.replace(rules, n=n, r=r, w=w)
-
-    return structs.replace(following, buckets=[without_them(each) for each in document.buckets if each not in dropped])
+    buckets = [_within(following, each) for each in document.buckets if each not in dropped]
+    return structs.replace(following, buckets=buckets)
 
 
-def _without_members(document: Document, removed: Sequence[Member]) -> Document:
+def recover(document: Document, lost: Collection[NodeId]) -> Document | None:
+    """Removes members that will not come back, however few are left (T8). Those that were leaving stay."""
+    removed = [member for member in document.members if member.id in lost and member.id not in document.former_ids]
+    if not removed:
+        return None
+    if not document.formed:
+        raise ChangeRefused("the cluster holds no data yet: start all nodes on empty directories")
+    gone, before = document.former_ids.union(lost), dict(document.settled)
+    members = [
+        each if each.weight or each.id in gone else structs.replace(each, weight=before.get(each.id) or 1.0)
+        for each in document.members
+    ]
+    following = _without_members(structs.replace(document, members=members), removed, shares=True)
+    heirs = cycle(each.id for each in members if each.id not in gone)
+    draft = _Draft(following, following.epoch)
+    # A slot without a copy begins empty, on one survivor. The plan gives it more owners.
+    draft.change(lambda route: Route(((next(heirs),),)) if gone.issuperset(route.lists[0]) else route)
+    buckets = [_within(following, each) for each in document.buckets]
+    return structs.replace(following, table=draft.table(members), buckets=buckets)
+
+
+def _within(document: Document, rules: BucketRules) -> BucketRules:
+    """The rules without the data centres that have no members any more."""
+    if isinstance(rules.n, int):
+        return rules
+    left = {member.dc for member in document.members if member.weight}
+    # Nothing is left of N if the bucket was about to move to these data centres.
+    n = {name: count for name, count in rules.n.items() if name in left} or max(rules.n.values())
+    r, w = ("all" if each.isdigit() and int(each) > least_copies(n) else each for each in (rules.r, rules.w))
+    return structs.replace(rules, n=n, r=r, w=w)
+
+
+def _without_members(document: Document, removed: Sequence[Member], *, shares: bool = False) -> Document:
+    """`shares`: the other owners share their records first, even if no data centre ends."""
     ids = {member.id for member in removed}
     members = [structs.replace(each, weight=0.0) if each.id in ids else each for each in document.members]
     if not any(each.weight for each in members):
@@ -166,7 +191,7 @@ def _without_members(document: Document, removed: Sequence[Member]) -> Document:
     survivors = set(document.survivors)
     ends_datacenter = not {each.dc for each in removed} <= {each.dc for each in left}
     # While N changes, the next plan may give their places to nobody. `abort` can turn a growing N into a falling one.
-    if document.waits_for_survivors or ends_datacenter or document.settled_copies:
+    if shares or document.waits_for_survivors or ends_datacenter or document.settled_copies:
         survivors.update(draft.owners_beside(ids))
     return change_members(
         document,
@@ -362,9 +387,9 @@ class _Draft:
     Slots with the same number have the same route, so most changes look at a few hundred routes, and not at each slot.
     """
 
-    def __init__(self, document: Document) -> None:
+    def __init__(self, document: Document, epoch: int = 0) -> None:
         self._before = document
-        self._epoch = document.epoch + 1
+        self._epoch = epoch or document.epoch + 1
         self._routes = list(document.routes)
         self._numbers = list(document.numbers)  # by slot
         self._changed = document.changed()

@@ -6,6 +6,7 @@ RW.MEMBERS PLAN [ADD n] [LEAVE name] [WEIGHT name w]  what a change would move; 
 RW.MEMBERS LEAVE name | REMOVE name | WEIGHT name w | ABORT
 RW.MEMBERS DATACENTERS
 RW.MEMBERS REMOVE-DATACENTERS name,… [FORCE] [DROP bucket …]
+RW.MEMBERS RECOVER name …                             goes on without the members that are down (T8)
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from ringwise.core.cluster.change_preview import Preview, count_slots, preview, 
 from ringwise.core.cluster.copies import datacenter_named, label_of
 from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import MEMBERS_MAX, ChangeRefused
+from ringwise.core.cluster.losses import needs_recovery
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.errors import Failure, Refused
 from ringwise.server.arguments import integer_of
@@ -24,7 +26,7 @@ from ringwise.server.call import Call
 from ringwise.server.commands.replace import copying
 from ringwise.server.errors import SYNTAX, CommandError, printable
 from ringwise.server.gather import when_done
-from ringwise.server.node_interface import Node, document_of
+from ringwise.server.node_interface import Node, document_of, is_up
 from ringwise.wire.replies import Value
 
 
@@ -46,6 +48,8 @@ def rw_members(call: Call) -> None:
             _change(call, partial(node.remove, printable(name)))
         case [b"REMOVE-DATACENTERS"], [labels, *options]:
             _remove_datacenters(call, labels, options)
+        case [b"RECOVER"], [_, *_] as names:
+            _change(call, partial(node.recover, list(map(printable, names))))
         case [b"WEIGHT"], [name, weight]:
             _change(call, partial(node.set_weight, printable(name), _weight_of(weight)))
         case [b"PACE"], [keys_per_s]:
@@ -106,8 +110,11 @@ def _status(node: Node) -> Value:
         }
         for member in node.topology.members.values()
     ]
+    down = {member.name: member.id for member in node.topology.members.values() if not is_up(node, member.id)}
     return {
         "epoch": document.epoch,
+        "down": [*sorted(down)],
+        "needs_recovery": int(bool(down) and needs_recovery(document, down.values())),
         "copy_keys_per_s": document.copy_keys_per_s or node.config.bootstrap_keys_per_s,
         "changing": int(bool(document.settled)),
         "joining": list(change.joining),

@@ -1,0 +1,183 @@
+"""`ringwise recover`: goes on without members that are lost for good, or without a node's commit log (T8).
+
+Both give data up. So the command says which, and asks.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from contextlib import closing
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import click
+
+from ringwise.admin.node_client import DECISION_TIMEOUT_S, CallError, NodeClient, UnreachableError
+from ringwise.cli.jobs import POLL_S, TIMEOUT_S, clients_of, document_in, patiently
+from ringwise.cli.node_options import at_node
+from ringwise.cli.options import as_json
+from ringwise.cli.output import print_json
+from ringwise.core.cluster.document import Document, Member, TopologyDamaged, TopologyTooNew
+from ringwise.core.cluster.losses import Loss, losses, needs_recovery
+from ringwise.core.cluster.paxos import PaxosStateDamaged, saved_document
+from ringwise.runtime.disk_faults import check_engine_files, start_error
+from ringwise.runtime.files import raise_file_limit
+from ringwise.storage.disk import OsDisk
+from ringwise.storage.engines import Engines
+from ringwise.storage.errors import DirectoryInUse, StorageError
+from ringwise.storage.identity import TOPOLOGY_FILE, read_identity, summary_of
+from ringwise.storage.lost_log import find_lost_log, give_up_log
+
+SETTLE_S = 30.0  # the command waits so long for the slots to settle; with much data, they go on after it
+UNDONE = "A key that was deleted meanwhile may come back, and a lock that is held may be given out again."
+
+
+@click.command()
+@click.option(
+    "--data-dir",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    help="Instead: let the stopped node of this directory go on without its lost commit log.",
+)
+@click.option("--force", is_flag=True, help="With --data-dir: also if other members could fill the node.")
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@at_node
+@as_json
+def recover(data_dir: Path | None, force: bool, yes: bool, node: NodeClient, as_json: bool) -> None:
+    """Go on without all members that are down, even if they are the majority. Says what may be lost, and asks.
+
+    The node that is asked, and the members that it reaches, become the whole cluster. The others can never come back.
+    """
+    if force and data_dir is None:
+        raise click.UsageError("--force is for --data-dir")
+    text, result = _recover_cluster(node, yes) if data_dir is None else _recover_node(data_dir, node, force, yes)
+    if as_json:
+        print_json(result)
+    else:
+        click.echo(text)
+
+
+def _recover_cluster(node: NodeClient, yes: bool) -> tuple[str, dict[str, object]]:
+    document = document_in(node.call("RW.BACKUP", "TOPOLOGY"))
+    clients = clients_of(document, node)
+    down = _status(node).get("down")
+    if down is None:
+        raise click.ClickException("this node runs an earlier version: start the survivors with this one first")
+    lost = [member for member in clients if member.name in down]
+    if not lost:
+        return "all members are up, so there is nothing to recover", {"lost": [], "epoch": document.epoch}
+    if running := [member.name for member in lost if _is_running(member, clients[member])]:
+        raise click.ClickException(
+            f"the node that was asked has no link to {', '.join(running)}, which answers clients and so is not lost: "
+            "mend the network between them, or stop it for good"
+        )
+    ids, names = [member.id for member in lost], ", ".join(down)
+    survivors = [member.name for member in clients if member not in lost]
+    lost_slots = losses(document, ids)
+    lines = [
+        f"lost for good: {names}",
+        f"the cluster from now on: {', '.join(survivors)}",
+        "",
+        f"Writes that only {names} had are lost:",
+        *(f"  {line}" for loss in lost_slots for line in _describe(loss)),
+        UNDONE,
+        f"Make sure that {names} cannot run. A lost member stops by itself only when it reaches a survivor.",
+    ]
+    if not needs_recovery(document, ids):
+        lines.append(f"Enough members are left for 'ringwise replace {down[0]}', which keeps the number of members.")
+    _confirm(lines, f"Give up {names}?", yes)
+    epoch = patiently(lambda: node.json("RW.MEMBERS", "RECOVER", *down, timeout_s=DECISION_TIMEOUT_S))["epoch"]
+    deadline_s = time.monotonic() + SETTLE_S
+    while (is_moving := _status(node)["changing"]) and time.monotonic() < deadline_s:
+        time.sleep(POLL_S)
+    seed = next(member for member in clients if member not in lost)
+    text = (
+        f"the cluster goes on with {', '.join(survivors)}"
+        + ("; slots still move: ringwise status --watch" if is_moving else "")
+        + f"\nadd nodes, on empty directories: ringwise serve --join {seed.host}:{seed.peer_port}"
+    )
+    return text, {"lost": down, "members": survivors, "epoch": epoch, "losses": [each._asdict() for each in lost_slots]}
+
+
+def _status(node: NodeClient) -> Any:
+    return node.json("RW.MEMBERS", "STATUS", timeout_s=TIMEOUT_S)
+
+
+def _recover_node(directory: Path, node: NodeClient, force: bool, yes: bool) -> tuple[str, dict[str, object]]:
+    if not (directory / TOPOLOGY_FILE).exists() and not summary_of(directory).name:
+        raise click.ClickException(f"{directory} is not the data directory of a node")
+    raise_file_limit()
+    try:
+        with closing(OsDisk(directory)) as disk:
+            identity = read_identity(disk)
+            check_engine_files(directory)
+            document = saved_document(disk.read(TOPOLOGY_FILE)) if TOPOLOGY_FILE in disk.names() else None
+            with closing(Engines(directory, read_only=True)) as engine:
+                lost = find_lost_log(disk, identity, engine)
+                if lost is None:
+                    return f"the commit log of {identity.name} is whole, so there is nothing to recover", {"lost": ""}
+                others = _other_members(document, identity.node, node, force) if document is not None else []
+                since = datetime.fromtimestamp(lost.newest_ms / 1000, UTC)
+                writes = f"its writes since {since:%Y-%m-%d %H:%M:%S} UTC" if lost.newest_ms else "all its writes"
+                lines = [lost.reason, "", f"{identity.name} loses {writes}, unless another member has them.", UNDONE]
+                if others:
+                    lines.append(f"If {', '.join(others)} can run, 'ringwise replace {identity.name}' loses less.")
+                _confirm(lines, "Go on without these writes?", yes)
+                give_up_log(disk, identity, engine)
+    except DirectoryInUse as error:
+        raise click.ClickException(f"a node runs on {directory}: stop it first") from error
+    except (StorageError, OSError, TopologyTooNew, TopologyDamaged, PaxosStateDamaged) as error:
+        raise start_error(error, directory, "") from error
+    text = f"{identity.name} can start on {directory} again"
+    if others:
+        text += "\nif other members are lost for good, run 'ringwise recover' at it then"
+    return text, {"lost": lost.reason, "node": identity.name, "newest_ms": lost.newest_ms}
+
+
+def _other_members(document: Document, me: bytes, node: NodeClient, force: bool) -> list[str]:
+    """Their names. Raises ClickException if those that run have all that the node has acknowledged at `quorum`."""
+    others = {member: client for member, client in clients_of(document, node).items() if member.id != me}
+    down = [member.id for member, client in others.items() if not _is_running(member, client)]
+    member = document.member(me)
+    is_needed = any(loss.without_copy or loss.without_majority for loss in losses(document, [me, *down]))
+    if member is not None and not (is_needed or force):
+        raise click.ClickException(
+            f"the other members have the keys of {member.name}, so nothing need be lost: ask one of them for "
+            f"'ringwise replace {member.name}', then start {member.name} on an empty directory with --join; "
+            "if they have lost writes, too, use --force"
+        )
+    return [each.name for each in others]
+
+
+def _is_running(member: Member, client: NodeClient) -> bool:
+    """Another node at its address does not count. One that does not tell who it is does."""
+    try:
+        return client.info("ringwise").get("node_id") == member.id.hex()
+    except CallError as error:
+        return not isinstance(error, UnreachableError)
+
+
+def _describe(loss: Loss) -> list[str]:
+    where = "" if loss.bucket == "0" else f" of bucket {loss.bucket}"
+    lines = []
+    if loss.without_copy:
+        lines.append(f"all keys in {loss.without_copy:,} of {loss.slots:,} slots{where}, which have no other copy")
+    if loss.without_majority:
+        lines.append(
+            f"in {loss.without_majority:,} of {loss.slots:,} slots{where}, acknowledged writes that had not reached "
+            "a survivor: the last moments, or the time in which the survivors were away"
+        )
+    return lines or [f"in the slots{where}, only writes that fewer than a majority of the owners acknowledged"]
+
+
+def _confirm(lines: list[str], question: str, yes: bool) -> None:
+    """Shows the lines on stderr, which leaves stdout to the result. Raises ClickException unless the operator agrees."""
+    click.echo("\n".join(lines), err=True)
+    if not yes:
+        click.echo(f"{question} [y/N]: ", nl=False, err=True)
+        answer = sys.stdin.readline()
+        if not (answer.endswith("\n") and sys.stdin.isatty()):
+            click.echo(err=True)
+        if answer.strip().lower() not in ("y", "yes"):
+            raise click.ClickException("nothing was changed; to go on, answer y, or give --yes")

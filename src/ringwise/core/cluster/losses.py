@@ -1,0 +1,56 @@
+"""What is lost with some members, by the table of owners (T8)."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection
+from typing import NamedTuple
+
+from ringwise.core.cluster.bucket_rules import copies_decided_by
+from ringwise.core.cluster.document import SWITCHED, Document, NodeId, PreferenceList
+from ringwise.core.cluster.ring import slots_of_bucket
+
+
+class Loss(NamedTuple):
+    """Of the slots of one bucket."""
+
+    bucket: str  # "0" stands for all buckets that have no N of their own
+    slots: int
+    without_copy: int  # no other owner has their data
+    without_majority: int  # others have, but the lost owners could acknowledge a write at `quorum` by themselves
+
+
+def losses(document: Document, lost: Collection[NodeId]) -> list[Loss]:
+    """For bucket 0, and for each bucket with slots of its own."""
+    empty = document.former_ids.union(lost, document.bootstrapping)
+    datacenter_of = {member.id: member.dc for member in document.members}
+
+    def has_majority(owners: PreferenceList) -> bool:
+        """Whether the lost ones are a majority, of all owners or in a data centre (R10)."""
+        everybody = Counter(datacenter_of[owner] for owner in owners)
+        gone = Counter(datacenter_of[owner] for owner in owners if owner in empty)
+        return any(2 * count > everybody[datacenter] for datacenter, count in gone.items())
+
+    result = []
+    for rules in document.buckets:
+        if copies_decided_by(rules.number) != rules.number:
+            continue
+        sizes = Counter(map(document.numbers.__getitem__, slots_of_bucket(rules.number)))
+        without_copy = without_majority = 0
+        for number, size in sizes.items():
+            lists, phase = document.routes[number]
+            whole = lists[: 2 if phase == SWITCHED else 1]
+            if all(map(empty.issuperset, whole)):
+                without_copy += size
+            elif all(map(has_majority, whole)):
+                without_majority += size
+        result.append(Loss(rules.label, sizes.total(), without_copy, without_majority))
+    return result
+
+
+def needs_recovery(document: Document, lost: Collection[NodeId]) -> bool:
+    """Whether these members cannot be replaced one by one: too few voters are left, or each would wait for another's data."""
+    gone = set(lost)
+    if len(set(document.voters) - gone) < document.majority():
+        return True
+    return any(len(gone.intersection(document.routes[number].lists[0])) > 1 for number in document.used_numbers)
