@@ -281,7 +281,7 @@ def _welcome(layout: Layout, running: list[tuple[NodeLayout, int]], seconds: flo
         (f"redis-benchmark{shell.benchmark} -p {last} -t set,get -n 100000 -r 1000000 -P 16 -q", ""),
         (
             f"curl {shell.curl}://{HOST}:{running[0][0].http_port}/api/v1/kv/greeting",
-            "the same over HTTP; / has the page",
+            "the same over HTTP",
         ),
         (f"kill -9 {pid}", f"{victim.name} dies, the others go on"),
         (start_command(layout, victim), "and it comes back"),
@@ -293,6 +293,8 @@ def _welcome(layout: Layout, running: list[tuple[NodeLayout, int]], seconds: flo
             f"Ringwise is ready: {len(running)} nodes on this machine, started in {seconds:.1f} s",
             "",
             *(f"  {line}" for line in aligned([header, *rows])),
+            "",
+            f"The live page: {shell.curl.split()[-1]}://{HOST}:{running[0][0].http_port}/live",
             "",
             "Try, in another terminal:",
             "",

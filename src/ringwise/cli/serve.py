@@ -248,6 +248,7 @@ def serve(
         sys.exit(asyncio.run(ProcessSupervisor(processes, partial(command_line, ctx.command.params), values).run()))
     check_single(data_dir)
     # Imported here: what a node needs takes longer to load than the other commands take to run.
+    from ringwise.admin.overview import overview
     from ringwise.runtime.serve import run
 
     options["membership"] = options["membership"] or ("wan" if options["datacenter"] else "lan")
@@ -260,4 +261,4 @@ def serve(
         cluster_port=cluster_port,
         **{name: value for name, value in options.items() if value is not None},  # each is named as its setting
     )
-    sys.exit(run(settings))
+    sys.exit(run(settings, overview))

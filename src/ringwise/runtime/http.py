@@ -29,6 +29,7 @@ from ringwise.runtime.sockets import address_text
 from ringwise.runtime.turn import Turn
 from ringwise.server.clients import Passwords
 from ringwise.server.http.app import App, body_too_large
+from ringwise.server.http.live import Overview
 from ringwise.server.http.login import OPEN_PATHS, credentials_of, unauthorized
 from ringwise.server.http.message import RETRY_SOON_S, Answer, Refusal
 from ringwise.server.http.operations import Operations
@@ -184,6 +185,7 @@ class HttpServer:
         passwords: Passwords | None = None,
         tls: ssl.SSLContext | None = None,
         congested: Callable[[], bool] = lambda: False,
+        overview: Overview | None = None,
     ) -> None:
         self._congested = congested
         self.loop = loop
@@ -192,7 +194,10 @@ class HttpServer:
         self.limits = limits
         self.connections: set[_Connection] = set()
         self.app = App(
-            Operations(node, turn.enter_clients, loop.create_future), self._why_not, lambda: generate_latest(registry)
+            Operations(node, turn.enter_clients, loop.create_future),
+            self._why_not,
+            lambda: generate_latest(registry),
+            overview,
         )
         self.answers: Counter[int] = Counter()  # by status
         self.durations = Histogram()  # from the head of a request to the last byte of its answer

@@ -59,6 +59,7 @@ from ringwise.runtime.jobs import NodeJobs
 from ringwise.runtime.memory import tune_garbage_collector, usage
 from ringwise.runtime.merging import Merger
 from ringwise.runtime.metrics import NodeMetrics
+from ringwise.runtime.overview import Gather, Overview
 from ringwise.runtime.passwords import Passwords, peer_key
 from ringwise.runtime.peer_authentication import Authenticator, PasswordAuthenticator
 from ringwise.runtime.peers import Dialer, Peers
@@ -97,19 +98,19 @@ class Replaced(StartError):
     code = 78  # EX_CONFIG
 
 
-def run(settings: Settings) -> int:
+def run(settings: Settings, gather: Gather | None = None) -> int:
     """Runs the node until it is stopped; returns the exit code. Raises StartError if it cannot start."""
     file_limits = divide_files(raise_file_limit())
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     # If the mapped file of LMDB cannot be read, the system ends the process. The log then says where that happened.
     faulthandler.enable(all_threads=False)
     try:
-        return uvloop.run(_main(settings, file_limits))
+        return uvloop.run(_main(settings, file_limits, gather))
     except (StorageError, OSError, TopologyTooNew, TopologyDamaged, PaxosStateDamaged) as error:
         raise start_error(error, settings.data_dir, settings.name) from error
 
 
-async def _main(settings: Settings, file_limits: FileLimits) -> int:
+async def _main(settings: Settings, file_limits: FileLimits, gather: Gather | None) -> int:
     loop = asyncio.get_running_loop()
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -124,7 +125,7 @@ async def _main(settings: Settings, file_limits: FileLimits) -> int:
     settings = replace(settings, name=identity.name or settings.name)
     name = settings.name or identity.node.hex()
     log.set_up(name)
-    process = Process(loop, settings, file_limits, disk, identity, stop)
+    process = Process(loop, settings, file_limits, disk, identity, stop, gather)
     try:
         await process.start()
         tune_garbage_collector()
@@ -145,6 +146,7 @@ class Process:
         disk: OsDisk,
         identity: Identity,
         stop: asyncio.Event,
+        gather: Gather | None = None,
     ) -> None:
         """Opens the store and builds the node; raises StartError or DataLost."""
         self._loop = loop
@@ -259,7 +261,10 @@ class Process:
         self._server = server = ClientServer(loop, turn, node, clients, self._is_congested, tls)
         registry = CollectorRegistry()
         limits = replace(LIMITS, connections_max=file_limits.http)
-        self._http = http = HttpServer(loop, turn, node, registry, limits, self._passwords, tls, self._is_congested)
+        overview = Overview(loop, node, settings.tls_ca, gather) if gather is not None else None
+        self._http = http = HttpServer(
+            loop, turn, node, registry, limits, self._passwords, tls, self._is_congested, overview
+        )
         registry.register(NodeMetrics(node, store, engine, turn, server, http, settings.data_dir))
         self._huge_pages = HugePages()
 
@@ -479,6 +484,7 @@ class Process:
             disk_bytes=self._store.log_bytes + engine.table_bytes,
             evicted_keys=self._node.eviction.evicted,
             memory_buckets=[(each.rules, len(each.entries), each.size_bytes) for each in buckets],
+            durations={kind: histogram.buckets() for kind, histogram in self._server.durations.items()},
         )
 
     def _is_congested(self) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol, TypeVar
 
@@ -77,6 +77,8 @@ class Usage(NamedTuple):
     disk_bytes: int = 0  # of the commit log and the engines
     evicted_keys: int = 0
     memory_buckets: Sequence[tuple[BucketRules, int, int]] = ()  # with their keys and bytes on this node
+    # By kind of command: for each upper bound in seconds, the number of commands that took no longer.
+    durations: Mapping[str, Sequence[tuple[str, float]]] = {}
 
 
 class Client:

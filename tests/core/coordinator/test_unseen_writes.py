@@ -6,7 +6,7 @@ from tests.core.rebalancing.moves import KEY, Moves
 
 from ringwise.core.consistency import ALL, LINEARIZABLE, LOCAL_QUORUM, ONE, QUORUM
 from ringwise.core.data import versions
-from ringwise.server.commands.explain import _as_reply
+from ringwise.server.commands.explain import explanation_reply
 
 SIZE = 1 << 25
 PUT = "put", b"b", b"", 0, 0
@@ -133,7 +133,7 @@ def test_explain_shows_a_copy_whose_actors_the_register_lacks():
     scene.heal()
     near.explain(KEY, explanations.append)
     scene.run()
-    reply = _as_reply(explanations[0], near.topology, scene.wall_ms)
+    reply = explanation_reply(explanations[0], near.topology, scene.wall_ms)
     assert [copy["versions"][0]["value"] for copy in reply["owners"]] == [b"mine", b"mine", b"other"]
 
 

@@ -35,10 +35,12 @@ LOCAL_LEVELS = (LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG)
 
 def rw_explain(call: Call) -> None:
     node, key = call.node, check_key(call, call.arguments[1])
-    node.explain(key, when_done(call, lambda it: _as_reply(it, node.topology, node.now.wall_ms, node.bucket.number)))
+    node.explain(
+        key, when_done(call, lambda it: explanation_reply(it, node.topology, node.now.wall_ms, node.bucket.number))
+    )
 
 
-def _as_reply(explanation: Explanation, topology: Topology, wall_ms: int, bucket: int = 0) -> Value:
+def explanation_reply(explanation: Explanation, topology: Topology, wall_ms: int, bucket: int = 0) -> Value:
     owned = [copy.record for copy in explanation.copies if copy.state == ANSWERED]
     all_records = owned + [copy.record for copy in explanation.fallbacks if copy.record]
     merged = _merged(all_records)

@@ -369,6 +369,10 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             "cut_off_direction": clients.cut_off,
             "default_level": default_level(node).name,
             **_hot_keys(call),
+            **{
+                f"durations_{kind}": ",".join(f"{bound}={count:.0f}" for bound, count in buckets)
+                for kind, buckets in usage.durations.items()
+            },
             "hints_waiting": node.hints.waiting,
             "late_writes_waiting": len(node.late_writes.keys),
             "hints_kept": node.hints.kept,

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import TypeAlias
 
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import LOCAL
 from ringwise.core.errors import Failure
-from ringwise.server.http import batch, keys
+from ringwise.server.http import batch, keys, live
 from ringwise.server.http.bodies import Health, Ready
 from ringwise.server.http.message import (
     JSON,
@@ -55,7 +56,13 @@ class App:
     `why_not` returns why the node should get no requests now, None if it should; `metrics` returns the text for Prometheus.
     """
 
-    def __init__(self, operations: Operations, why_not: Callable[[], str | None], metrics: Callable[[], bytes]) -> None:
+    def __init__(
+        self,
+        operations: Operations,
+        why_not: Callable[[], str | None],
+        metrics: Callable[[], bytes],
+        overview: live.Overview | None = None,
+    ) -> None:
         self._operations = operations
         self._why_not = why_not
         self._metrics = metrics
@@ -68,12 +75,15 @@ class App:
             "batch_put": batch.batch_put,
             "openapi": _openapi,
             "page": _page,
+            "live": live.page,
+            "live_cluster": partial(live.cluster, overview),
+            "live_key": live.key,
             "health": _health,
             "metrics": self._show_metrics,
             "ready": self._ready,
         }
         self._served: dict[str, dict[str, tuple[Route, Handler]]] = {}  # by path and method
-        for route in ROUTES:
+        for route in (*ROUTES, *live.LIVE_ROUTES):
             methods = self._served.setdefault(route.path, {})
             for method in ("GET", "HEAD") if route.method == "GET" else (route.method,):
                 methods[method] = route, handlers[route.name]

@@ -7,9 +7,11 @@ outcome.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, TypeAlias
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from ringwise.core.consistency import Level
+from ringwise.core.coordinator.explain import Explanation
 from ringwise.core.coordinator.scan import Page
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, NoSuchBucket
@@ -21,6 +23,7 @@ from ringwise.server.node_interface import Node
 if TYPE_CHECKING:
     from asyncio import Future
 
+T = TypeVar("T")
 Outcome: TypeAlias = bytes | Failure
 
 
@@ -88,14 +91,21 @@ class Operations:
 
     async def scan(self, cursor: int, count: int, level: Level) -> Page:
         """Raises Failure."""
-        done: Future[Page | Failure] = self._future()
+        return await self._result(partial(self.node.scan, cursor, count, level))
 
-        def complete(result: Page | Failure) -> None:
+    async def explain(self, key: bytes) -> Explanation:
+        """The copy of each owner; raises Failure."""
+        return await self._result(partial(self.node.explain, key))
+
+    async def _result(self, operation: Callable[[Callable[[T | Failure], None]], object]) -> T:
+        done: Future[T | Failure] = self._future()
+
+        def complete(result: T | Failure) -> None:
             if not done.done():
                 done.set_result(result)
 
         self._enter()
-        self.node.scan(cursor, count, level, complete)
+        operation(complete)
         result = await done
         if isinstance(result, Failure):
             raise result

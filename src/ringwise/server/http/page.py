@@ -13,14 +13,19 @@ from importlib.resources import files
 PAGE = files(__package__).joinpath("page.html").read_bytes()
 
 
-def _hash(tag: bytes) -> str:
-    element = re.search(b"<%b>(.*?)</%b>" % (tag, tag), PAGE, re.DOTALL)
-    assert element is not None
-    return f"'sha256-{b64encode(sha256(element[1]).digest()).decode()}'"
+def headers_of(page: bytes) -> dict[str, str]:
+    """The headers for a page with one script and one style."""
+
+    def hash_of(tag: bytes) -> str:
+        element = re.search(b"<%b>(.*?)</%b>" % (tag, tag), page, re.DOTALL)
+        assert element is not None
+        return f"'sha256-{b64encode(sha256(element[1]).digest()).decode()}'"
+
+    return {
+        "Content-Security-Policy": "default-src 'none'; connect-src 'self'; img-src data:; base-uri 'none'; "
+        f"form-action 'none'; frame-ancestors 'none'; script-src {hash_of(b'script')}; style-src {hash_of(b'style')}",
+        "X-Content-Type-Options": "nosniff",
+    }
 
 
-HEADERS = {
-    "Content-Security-Policy": "default-src 'none'; connect-src 'self'; base-uri 'none'; form-action 'none'; "
-    f"frame-ancestors 'none'; script-src {_hash(b'script')}; style-src {_hash(b'style')}",
-    "X-Content-Type-Options": "nosniff",
-}
+HEADERS = headers_of(PAGE)

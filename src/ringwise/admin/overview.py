@@ -1,0 +1,91 @@
+"""What the live page draws of a cluster: the status, a sample of the ring, the moves of slots, counters and hot keys.
+
+A node computes it in a thread (runtime/overview.py). It asks the members as `ringwise status` does, with the viewer's password.
+"""
+
+from __future__ import annotations
+
+import ssl
+import time
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import asdict
+from pathlib import Path
+
+import msgspec
+
+from ringwise.admin.cluster_status import ClusterStatus, state_of, survey
+from ringwise.admin.hot_keys import most_used
+from ringwise.admin.node_client import Credentials, NodeClient
+from ringwise.core.cluster.document import Document, Member
+from ringwise.core.cluster.ring import SLOTS
+
+SPOKES = 128  # the slots that are drawn; all 16,384 would blur into one colour
+FLOWS_MAX = 24
+HOT_KEYS = 8
+COUNTERS = (
+    "hints_kept",
+    "hints_handed_over",
+    "hints_dropped",
+    "repair_rounds",
+    "repair_differing",
+    "repair_received",
+    "used_memory",
+    "disk_bytes",
+)
+
+
+def overview(document: Document, me: Member, password: str | None, tls_ca: Path | None) -> bytes:
+    """As JSON. Raises CallError if the node `me` does not answer, and OSError if `tls_ca` cannot be read."""
+    tls = None
+    if tls_ca is not None:
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        tls.check_hostname = False  # as among peers: the authority makes a member, whatever its address is
+        tls.load_verify_locations(tls_ca)
+    credentials = Credentials(password, tls)
+    cluster, infos = survey(NodeClient(me.host, me.cluster_port or me.port, credentials))
+    hot = most_used([member.own_address for member in cluster.members if member.answers], credentials, HOT_KEYS)
+    return msgspec.json.encode({**described(document, cluster, infos), "node": me.name, "hot": hot})
+
+
+def described(document: Document, cluster: ClusterStatus, infos: Mapping[str, Mapping[str, str]]) -> dict[str, object]:
+    """`infos`: the INFO of each member, by its id."""
+    names = {member.id: member.name for member in document.members}
+    http = {member.name: (member.host, member.http_port) for member in document.members}
+    members = [
+        {
+            **asdict(member),
+            "state": state_of(member),
+            "http": http.get(member.name),
+            "counters": {name: int(infos[member.id].get(name, 0)) for name in COUNTERS},
+            "durations": {kind: _buckets(infos[member.id].get(f"durations_{kind}", "")) for kind in ("read", "write")},
+        }
+        for member in cluster.members
+    ]
+    sample = [document.routes[number] for number in document.numbers[: SLOTS : SLOTS // SPOKES]]
+    return {
+        **asdict(cluster),
+        "time_ms": time.monotonic() * 1000,
+        "members": members,
+        "change": cluster.change and {**asdict(cluster.change), "text": str(cluster.change)},
+        "slots": SLOTS,
+        "spokes": [[[names[node] for node in owners] for owners in route.lists] for route in sample],
+        "flows": [(names[giver], names[taker], count) for (giver, taker), count in _flows(document)],
+    }
+
+
+def _buckets(text: str) -> list[tuple[str, int]]:
+    """For each upper bound in seconds, the number of commands up to it."""
+    return [(bound, int(count)) for bound, _, count in (each.partition("=") for each in text.split(",") if each)]
+
+
+def _flows(document: Document) -> list[tuple[tuple[bytes, bytes], int]]:
+    """The pairs of members between which most slots have still to move, with their number."""
+    flows: Counter[tuple[bytes, bytes]] = Counter()
+    for number, count in document.route_sizes.items() if document.table.routes else ():
+        lists = document.routes[number].lists
+        now, planned = lists[0], lists[-1]
+        givers = [node for node in now if node not in planned] or now  # a new copy takes none away
+        for giver, taker in zip(givers, (node for node in planned if node not in now), strict=False):
+            flows[giver, taker] += count
+    return flows.most_common(FLOWS_MAX)

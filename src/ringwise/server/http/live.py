@@ -1,0 +1,70 @@
+"""The live page at GET /live, and the two requests that feed it. They are the page's own, and no part of the API."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from importlib.resources import files
+from typing import TypeAlias
+
+from ringwise.server.commands.explain import explanation_reply
+from ringwise.server.http.login import credentials_of
+from ringwise.server.http.message import PAGE_TYPE, Answer, Refusal, Request, json_answer
+from ringwise.server.http.operations import Operations
+from ringwise.server.http.page import headers_of
+from ringwise.server.http.parse import checked_key, text_of
+from ringwise.server.http.routes import Route
+
+# Returns the state of the whole cluster as JSON, given the viewer's password; raises Refusal.
+Overview: TypeAlias = Callable[[str | None], Awaitable[bytes]]
+
+LIVE_ROUTES = (
+    Route("live", "GET", "/live", "The live page", {}),
+    Route("live_cluster", "GET", "/live/cluster", "The state of the cluster", {}),
+    Route("live_key", "GET", "/live/key", "Each copy of a key, as RW.EXPLAIN", {}, parameters=("key", "bucket")),
+)
+
+
+def _source(*names: str) -> bytes:
+    return b"".join(files(__package__).joinpath("live_page").joinpath(name).read_bytes() for name in names)
+
+
+PAGE = (
+    _source("index.html")
+    .replace(b"<style></style>", b"<style>%b</style>" % _source("style.css"))
+    .replace(
+        b"<script></script>",
+        b"<script>%b</script>" % _source("elements.js", "ring.js", "plots.js", "inspector.js", "cluster.js"),
+    )
+)
+HEADERS = headers_of(PAGE)
+
+
+async def page(_operations: Operations, _request: Request) -> Answer:
+    return Answer(200, PAGE, PAGE_TYPE, dict(HEADERS))
+
+
+async def cluster(overview: Overview | None, _operations: Operations, request: Request) -> Answer:
+    if overview is None:
+        raise Refusal(404, "no_such_path", "only a node of 'ringwise serve' asks the other members")
+    login = credentials_of(request.headers)
+    return Answer(200, await overview(login and login[1].decode("utf-8", "surrogateescape")))
+
+
+async def key(operations: Operations, request: Request) -> Answer:
+    """Unlike a read, it repairs nothing."""
+    operations = operations.for_request(text_of(request, "bucket", ""))
+    node = operations.node
+    explanation = await operations.explain(checked_key(request.query.get("key", b""), node.config))
+    return json_answer(_as_json(explanation_reply(explanation, node.topology, node.now.wall_ms, node.bucket.number)))
+
+
+def _as_json(reply: object) -> object:
+    """Bytes that are no text become {"base64": …}, as in the output of `ringwise explain --json`."""
+    if isinstance(reply, dict):
+        return {name: _as_json(item) for name, item in reply.items()}
+    if isinstance(reply, list):
+        return list(map(_as_json, reply))
+    try:
+        return reply.decode() if isinstance(reply, bytes) else reply
+    except UnicodeDecodeError:
+        return {"base64": reply}

@@ -1,0 +1,111 @@
+// Asks the node for the state of the cluster again and again, and shows it.
+
+const PAUSE_MS = 1500;
+const byName = (one, other) => one.localeCompare(other, "en", {numeric: true});
+let memberRates = new Map();
+
+function showCluster(cluster) {
+  for (const member of cluster.members) member.name ||= member.id;
+  cluster.members.sort((one, other) => byName(one.datacenter, other.datacenter) || byName(one.name, other.name));
+  if (ring.cluster && cluster.time_ms > ring.cluster.time_ms) memberRates = addSample(ring.cluster, cluster);
+  ring.cluster = cluster;
+  const datacenters = new Set(cluster.members.map(member => member.datacenter)).size;
+  const versions = [...new Set(cluster.members.map(member => member.version).filter(Boolean))];
+  if (cluster.attention.length) showVerdict("bad", "Needs attention");
+  else showVerdict(cluster.change ? "warn" : "good", cluster.change ? "Slots are moving" : "All is well");
+  show("summary", [
+    plural(cluster.members.length, "node") + (datacenters > 1 ? ` in ${datacenters} data centres` : ""),
+    `${plural(cluster.replicas, "copy", "copies")} of each key`, `version ${versions.join(" and ")}`, `seen from ${cluster.node}`,
+  ].join(" · "));
+  byId("attention").hidden = !cluster.attention.length;
+  show("remedies", ...cluster.attention.map(line => html("li", {}, line)));
+  showChange(cluster.change);
+  showMembers(cluster, datacenters > 1);
+  showBackground(cluster);
+  drawRing();
+  drawPlots();
+}
+
+function showVerdict(tone, text) {
+  byId("verdict").className = `pill ${tone}`;
+  show("verdict", text);
+  document.title = `Ringwise: ${text}`;
+}
+
+function showChange(change) {
+  byId("change").hidden = !change;
+  if (!change) return;
+  show("change-text", change.text);
+  byId("change-progress").value = change.planning || !change.moves ? 0 : 1 - change.moves_left / change.moves;
+}
+
+// Those that are not simply up come first, so that they are in sight among a hundred.
+function showMembers(cluster, hasDatacenters) {
+  const percent = slots => `${rounded(100 * slots / cluster.slots)}%`;
+  const most = Math.max(1, ...cluster.members.map(member => member.slots));
+  const members = [...cluster.members].sort((one, other) => (one.state === "up") - (other.state === "up"));
+  show("members", ...members.map(member => {
+    const cell = (text, classes = "number wide") => html("td", {class: classes}, member.answers ? text : "–");
+    const tone = isAway(member) ? "bad" : member.state === "up" ? "good" : "warn";
+    const moves = cluster.change && percent(member.slots_planned) !== percent(member.slots);
+    return html(
+      "tr", {"data-member": member.name},
+      html("td", {title: member.address}, ...named(member.name), html("span", {class: "quiet"}, hasDatacenters ? ` ${member.datacenter}` : "")),
+      html("td", {}, html("span", {class: `pill ${tone}`}, member.state)),
+      html("td", {title: plural(member.slots, "slot")},
+        html("span", {...coloured(member.name, "share"), "--share": `${100 * member.slots / most}%`}),
+        percent(member.slots) + (moves ? ` → ${percent(member.slots_planned)}` : "")),
+      cell(count(memberRates.get(member.id) ?? 0), "number"),
+      cell(count(member.clients)), cell(size(member.counters.used_memory)), cell(size(member.counters.disk_bytes)),
+    );
+  }));
+}
+
+function showBackground({members, hot, under_replicated_slots}) {
+  const total = name => count(sum(members.map(member => member[name] ?? member.counters[name])));
+  const list = (id, rows) => show(id, ...rows.flatMap(([name, value]) => [html("dt", {}, name), html("dd", {}, value)]));
+  list("hints", [
+    ["Waiting now", total("hints_waiting")], ["Handed over", total("hints_handed_over")],
+    ["Dropped, and left to repair", total("hints_dropped")], ["Slots that lack a copy now", count(under_replicated_slots)],
+  ]);
+  list("repair", [
+    ["Rounds", total("repair_rounds")], ["Keys that differed", total("repair_differing")],
+    ["Keys repaired", total("repair_received")], ["Tombstones that wait", total("reap_waiting")],
+  ]);
+  list("hot", hot.length ? hot.map(hotKeyRow) : [["No key is in use.", ""]]);
+}
+
+function hotKeyRow({bucket, key, kind, per_second}) {
+  const onclick = () => {
+    byId("key").value = readable(key);
+    byId("bucket").value = bucket;
+    inspect(key, bucket);
+    byId("inspector").scrollIntoView({block: "nearest"});
+  };
+  const name = (bucket === "0" ? "" : `${bucket} / `) + readable(key).slice(0, 80);
+  return [html("button", {class: "key", onclick}, name), `${rounded(per_second)} ${kind}/s`];
+}
+
+function showLoss(error) {
+  const {node = "This node", members = []} = ring.cluster ?? {};
+  const others = members.filter(member => member.answers && member.http && member.name !== node).slice(0, 3);
+  showVerdict("bad", "No news");
+  show("lost", `${node} does not tell the state of the cluster (${error.message}). The page keeps asking.`,
+    others.length ? " Or open it at:" : "", ...others.map(({name, http: [host, port]}) =>
+      html("a", {href: `${location.protocol}//${host.includes(":") ? `[${host}]` : host}:${port}/live`}, name)));
+}
+
+async function follow() {
+  let cluster = null;
+  try {
+    cluster = await ask("/live/cluster");
+  } catch (error) {
+    showLoss(error);
+  }
+  setTimeout(() => requestAnimationFrame(follow), PAUSE_MS); // a hidden tab gets no frames, so it asks nothing
+  byId("lost").hidden = cluster !== null;
+  document.querySelector("main").classList.toggle("stale", cluster === null);
+  if (cluster) showCluster(cluster);
+}
+
+follow();

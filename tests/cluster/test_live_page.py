@@ -1,0 +1,194 @@
+"""The live page in a browser. Screenshots stay in the directory of each test: name it with pytest's --basetemp."""
+
+import itertools
+import json
+import secrets
+import shutil
+import ssl
+import threading
+import time
+from base64 import b64encode
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.error import HTTPError
+from urllib.request import Request, urlopen
+
+import pytest
+
+from ringwise.admin.cluster_status import ClusterStatus, MemberStatus
+from ringwise.admin.overview import described
+from ringwise.core.cluster.change_preview import count_slots
+from ringwise.core.cluster.document import Member
+from ringwise.core.cluster.document_changes import first_document, with_planned_table
+from ringwise.server.http import live
+
+from .browser import Browser
+from .conftest import Cluster
+
+pytestmark = pytest.mark.long
+
+HTML = '<img src=x onerror="window.ran=1"><b>'
+
+
+@pytest.fixture(scope="module")
+def chromium():
+    if shutil.which("chromium") is None:
+        pytest.skip("not on this machine: chromium")
+    browser = Browser()
+    yield browser
+    browser.close()
+
+
+@pytest.fixture
+def browser(chromium):
+    yield chromium
+    chromium.open("about:blank")
+    errors, chromium.errors = chromium.errors, []
+    assert not errors
+
+
+@contextmanager
+def in_thread(work):
+    stop = threading.Event()
+    thread = threading.Thread(target=work, args=(stop,))
+    thread.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        thread.join()
+
+
+def inspect(browser, key):
+    browser.type("#key", key)
+    browser.click("#inspect button")
+
+
+def conflict(cluster, key, *values):
+    """Two writers that have read the same version."""
+    with cluster.client(1) as first, cluster.client(3) as second:
+        first.set(key, "")
+        context = json.loads(cluster.command("explain", key, "--json", "--port", str(cluster.port)))["context"]
+        for client, value in zip((first, second), values, strict=True):
+            client.execute_command("RW.AT", "all", "RW.PUT", key, value, "CONTEXT", context)
+
+
+def test_the_page_follows_the_cluster(cluster, browser, tmp_path):
+    def load(stop):
+        with cluster.client(1) as client:
+            for number in itertools.takewhile(lambda _: not stop.wait(0.01), itertools.count()):
+                client.set(f"session:{number % 500}", "x", ex=600)
+                client.get(("config:flags", "user:17", "config:flags", "cart:ada")[number % 4])
+                client.get("config:flags")
+
+    browser.open(f"http://127.0.0.1:{cluster.port + 1000}/live")
+    browser.wait_for("#verdict", "All is well")
+    assert browser.texts("#ring .node text") == ["n1", "n2", "n3"]
+
+    with in_thread(load), cluster.client(1) as client:
+        browser.wait_for("#hot", "config:flags")
+        conflict(cluster, HTML, HTML, "plain")
+        inspect(browser, HTML)
+        browser.wait_for("#key-message", f"{HTML} lies in slot")
+        assert sorted(browser.texts("#siblings .value")) == [HTML, "plain"]
+        assert browser.run("document.images.length === 0 && window.ran === undefined")
+        older = browser.texts("#siblings .value")[1]
+        browser.click("#siblings .box:last-child button")
+        browser.wait_for("#key-message", "It has one value")
+        assert client.get(HTML) == older
+
+        conflict(cluster, "cart:ada", "milk, eggs", "milk, bread")
+        inspect(browser, "cart:ada")
+        browser.wait_for("#key-message", "It has 2 siblings")
+        assert len(browser.texts("#copies .box")) == 3
+        browser.wait_for("#rates-legend", "reads")
+        browser.run("new Promise(done => setInterval(() => samples.length > 12 && done(), 200))")
+        assert browser.run("samples.some(sample => sample.read > sample.write && sample.write > 0 && sample.p99 > 0)")
+        browser.screenshots(tmp_path / "conflict")
+        browser.type("#merged", "milk, eggs, bread")
+        browser.click("#merge button")
+        browser.wait_for("#key-message", "It has one value")
+        assert client.get("cart:ada") == "milk, eggs, bread"
+        assert not browser.texts("#conflict")
+
+        cluster.kill(2)
+        browser.wait_for('#members [data-member="n2"]', "down", patience_s=10)
+        assert browser.texts("#ring .node.away text") == ["n2"]
+        assert any("n2 does not answer" in line for line in browser.texts("#remedies li"))
+        browser.screenshots(tmp_path / "down")
+
+    cluster.command("dev", "start", "2")
+    browser.wait_for("#verdict", "All is well")
+    cluster.command("pace", "20", "--port", str(cluster.port))
+    cluster.command("dev", "add")
+    browser.wait_for("#change", "n4 joins")
+    browser.wait_for("#ring .flow")
+    assert browser.texts("#ring .moving")
+    browser.screenshots(tmp_path / "join")
+    cluster.command("pace", "100000", "--port", str(cluster.port))
+    browser.wait_for("#verdict", "All is well")
+    assert all("75%" in row for row in browser.texts("#members tr"))
+    assert browser.texts("#ring .node text") == ["n1", "n2", "n3", "n4"]
+
+
+def test_a_hundred_nodes_fit_on_the_page(browser, tmp_path):
+    """The planner computes the topology; no node runs."""
+    members = [
+        Member(f"n{n}", n.to_bytes(6), f"10.0.0.{n}", 9379, 7379, 8379, dc=("east", "west")[n > 50])
+        for n in range(1, 101)
+    ]
+    document = with_planned_table(first_document(b"c" * 16, members[0]), members)
+    slots, _ = count_slots(document)
+    states = [
+        MemberStatus(
+            each.name, each.host, each.host, 9379, True, answers=each.name != "n37", name=each.name,
+            datacenter=each.dc, slots=slots[each.id], version="0.3.0",
+        )
+        for each in members
+    ]  # fmt: skip
+    status = ClusterStatus("c", 1, True, 6, 0, slots[members[36].id], states, ["n37 does not answer"])
+    overview = {**described(document, status, {each.id: {} for each in states}), "node": "n1", "hot": []}
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            is_page = self.path == "/live"
+            self.send_response(200)
+            for name, value in (live.HEADERS | {"Content-Type": "text/html"}).items() if is_page else ():
+                self.send_header(name, value)
+            self.end_headers()
+            self.wfile.write(live.PAGE if is_page else json.dumps({**overview, "time_ms": time.time() * 1000}).encode())
+
+    def serve(stop):
+        while not stop.is_set():
+            server.handle_request()
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        server.timeout = 0.1
+        with in_thread(serve):
+            browser.open(f"http://127.0.0.1:{server.server_port}/live")
+            browser.wait_for("#summary", "100 nodes in 2 data centres")
+            assert len(browser.texts("#ring .node")) == 100
+            assert browser.texts("#members tr")[0].startswith("n37")
+            browser.screenshots(tmp_path / "hundred")
+            browser.open("about:blank")
+
+
+def test_the_page_needs_the_password_and_asks_the_members_by_tls(tmp_path):
+    password = secrets.token_hex()
+    (tmp_path / "password").write_text(password)
+    tls = ("--tls-cert", "certs/node.pem", "--tls-key", "certs/node-key.pem", "--tls-ca", "certs/ca.pem")
+    cluster = Cluster(tmp_path, "--password-file", "password", *tls, nodes=2)
+    cluster.command("certs", "certs")
+    context = ssl.create_default_context(cafile=tmp_path / "certs" / "ca.pem")
+    url = f"https://127.0.0.1:{cluster.port + 1000}"
+    try:
+        cluster.start()
+        for route in live.LIVE_ROUTES:
+            with pytest.raises(HTTPError, match="401") as refused:
+                urlopen(url + route.path, context=context)
+            refused.value.close()
+        login = {"Authorization": "Basic " + b64encode(f"default:{password}".encode()).decode()}
+        with urlopen(Request(url + "/live/cluster", headers=login), context=context) as answer:
+            assert [member["answers"] for member in json.load(answer)["members"]] == [True, True]
+    finally:
+        cluster.abandon()
