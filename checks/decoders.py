@@ -46,6 +46,7 @@ from ringwise.core.data.or_map import entry_of, score_bytes
 from ringwise.core.data.record import Delta, Record, Sibling
 from ringwise.core.data.sorted_ranges import score_of
 from ringwise.core.errors import BadContext, NotANumber, RecordDamaged, UnknownLevel
+from ringwise.core.glob import matcher
 from ringwise.core.gossip import packets
 from ringwise.core.peers import messages
 from ringwise.core.repair.hash_responder import unpack_slots
@@ -54,7 +55,6 @@ from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.peer_authentication import NotAMember, PasswordAuthenticator
 from ringwise.runtime.settings import StartError
 from ringwise.server.commands.table import TABLE, forwarded_commands
-from ringwise.server.glob import matcher
 from ringwise.server.http import login, parse, values
 from ringwise.server.http.message import JSON, Refusal, Request
 from ringwise.server.steps import Commands
@@ -640,7 +640,7 @@ def score() -> Decoder:
     return Decoder([b"-1.5e3", b"0x1.8p1", b"+inf"], lambda data: _present(score_of(data) is not None), (Dropped,))
 
 
-@covers("server/glob.py")
+@covers("core/glob.py")
 def key_pattern() -> Decoder:
     return Decoder([b"user:*:[a-f]?", b"*a*a*[^\\]x]\\*b"], lambda data: matcher(data)(b"a" * 200), cost=10)
 

@@ -36,6 +36,7 @@ CORE = [
     "rebalancing",
     "coordinator",
     "tombstones",
+    "pubsub",
 ]
 ABOVE_THE_PACKAGES = {"node", "topology_requests", "turn_end"}
 

@@ -22,7 +22,7 @@ from ringwise.client.pipeline import batches
 from ringwise.client.results import Written
 from ringwise.client.routing import Routing, parse_address
 from ringwise.core import errors as served
-from ringwise.server.glob import matcher
+from ringwise.core.glob import matcher
 from ringwise.wire.replies import encode
 from ringwise.wire.resp import RequestParser
 

@@ -14,8 +14,8 @@ from tests.server.redis_client import Client
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.errors import QuorumNotReached
+from ringwise.core.glob import PATTERN_BYTES_MAX
 from ringwise.server.commands.keyspace import SCAN_MS
-from ringwise.server.glob import PATTERN_BYTES_MAX
 
 KEYS = [b"user:%d" % n for n in range(40)] + [b"cart:%d" % n for n in range(20)]
 

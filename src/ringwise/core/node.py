@@ -54,6 +54,7 @@ from ringwise.core.peers.clock_skew import STEP_MS, ClockSkew
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Hello, Message, NodeId
 from ringwise.core.peers.requests import Peers
+from ringwise.core.pubsub.broker import Broker
 from ringwise.core.rebalancing.given_up_slots import GivenUpSlots
 from ringwise.core.rebalancing.scheduler import Rebalancing
 from ringwise.core.rebalancing.surplus_copies import SurplusCopies
@@ -188,6 +189,9 @@ class Node:
         self._tombstones = LocalTombstones(shared, self._barrier, registers)
         self.tombstones = TombstoneCollector(shared, self._tombstones, self._barrier, chance)
 
+        self.pubsub = Broker(peers, topology, self.now, config, started_ms)
+        self.publish, self.receivers = self.pubsub.publish, self.pubsub.receivers
+
         self._requests = requests = TopologyRequests(shared, paxos)
         self._turn_end = TurnEnd(
             shared,
@@ -238,6 +242,7 @@ class Node:
             messages.Quiesce: self._tombstones.answer_quiesce,
             messages.DropTombstones: self._tombstones.answer_drop,
             messages.Time: self._skew.receive,
+            messages.FeedFrame: self.pubsub.receive,
             messages.Gossip: self._receive_gossip,
             Hello: self._receive_hello,
             **dict.fromkeys(get_args(PaxosMessage), self._receive_vote),
@@ -299,6 +304,7 @@ class Node:
             self._skew.was_set()
         if idle_ms > self.config.request_timeout_ms / 2:
             self.forward_receiver.paused()
+            self.pubsub.paused()
         self.clock.advance(now.wall_ms)
 
     def advance(self, past_ms: float) -> None:
@@ -323,6 +329,8 @@ class Node:
         self._barrier.end_turn()
         self._tombstones.end_turn()
         self.store.end_turn()
+        if self.pubsub.due:
+            self.pubsub.end_turn()
         self.peers.flush()
         if self.dirty:
             dirty = self.dirty.copy()
@@ -367,6 +375,7 @@ class Node:
         self.rebalancing.tick()
         self.surplus_copies.tick()
         self.tombstones.tick()
+        self.pubsub.tick()
         if alarms["dot_collision"]:
             self.conditions.set(
                 "dot_collisions",

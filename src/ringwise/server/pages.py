@@ -13,9 +13,9 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 
 from xxhash import xxh3_64_intdigest
 
+from ringwise.core.glob import PATTERN_BYTES_MAX, Matches, matcher
 from ringwise.server.arguments import integer_of
 from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.glob import PATTERN_BYTES_MAX, Matches, matcher
 from ringwise.wire.replies import Value
 
 SCAN_COUNT = 10

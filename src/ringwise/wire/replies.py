@@ -97,6 +97,11 @@ def integer(number: int) -> bytes:
     return b":%d\r\n" % number
 
 
+def push(parts: list[bytes], protocol: int) -> bytes:
+    """What a subscriber gets, from its encoded parts."""
+    return b"%b%d\r\n%b" % (b">" if protocol == 3 else b"*", len(parts), b"".join(parts))
+
+
 def error(text: str) -> bytes:
     """An error reply: a code word, then the message. It has one line, so line ends become spaces."""
     return b"-%b\r\n" % text.replace("\r", " ").replace("\n", " ").encode("utf-8", "backslashreplace")

@@ -264,6 +264,32 @@ class Time(msgspec.Struct, array_like=True, frozen=True, tag=23):
     slow_clocks: list[tuple[int, int]] = []  # as in `TurnClock`
 
 
+class Published(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    channel: bytes
+    payload: bytes
+    sharded: bool
+    at_ms: float  # the monotonic clock of the publisher's node
+
+
+class FeedBatch(msgspec.Struct, array_like=True, frozen=True):
+    number: int  # within the session
+    asked: int  # how often the sender has asked for all changes so far
+    answered: int  # the question of the receiver whose answer this batch completes, or 0
+    changes: dict[bytes, int]  # by topic: how many subscribers the sender has
+    messages: list[Published]
+
+
+class FeedFrame(msgspec.Struct, array_like=True, frozen=True, tag=50):
+    """Subscriptions and messages, and the acknowledgement of those of the receiver (core/pubsub/feed.py)."""
+
+    session: int
+    run: int  # when the sender started
+    to_run: int  # when the receiver started; 0 if the sender has not heard it in this session
+    received: int  # so many batches
+    sent_ms: float  # the monotonic clock of the sender
+    batch: FeedBatch | None
+
+
 class CheckTombstones(_Request, frozen=True, tag=15):
     """Asks an owner which of these tombstones it has on disk in the same state, or has no record for (V8)."""
 
@@ -410,6 +436,7 @@ Message: TypeAlias = (
     | DropTombstones
     | Gossip
     | Time
+    | FeedFrame
     | WriteReply
     | ReadReply
     | FetchReply

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ringwise.server.glob import PATTERN_BYTES_MAX, matcher
+from ringwise.core.glob import PATTERN_BYTES_MAX, matcher
 
 
 def redis_matches(pattern: bytes, text: bytes) -> bool:

@@ -1,0 +1,228 @@
+"""Publish and subscribe on one node (R12): its subscribers, and a feed for each other member (feed.py).
+
+Invariants
+* A change of subscriptions is confirmed when every peer has acknowledged it, but for those that are dead or silent.
+* A message is queued for each peer that has a subscriber of it, or whose subscriptions are not known just now.
+* Until a client subscribes or publishes somewhere, there are no feeds, and nothing is sent.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
+from math import inf
+from typing import Protocol
+
+from ringwise.core.cluster.topology import Topology
+from ringwise.core.config import NodeConfig
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import FeedFrame, NodeId, Published, encode
+from ringwise.core.peers.requests import Peers
+from ringwise.core.pubsub.feed import Feed
+from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL, Subscriptions
+from ringwise.core.turn_clock import TurnClock
+from ringwise.wire.replies import bulk, push
+
+FORMAT_PUBSUB = 11  # of the topology: all members know the frames of a feed (T6)
+_KINDS = {CHANNEL: b"message", PATTERN: b"pmessage", SHARD_CHANNEL: b"smessage"}
+
+
+class Subscriber(Protocol):
+    protocol: int
+
+    def push(self, message: bytes) -> None:
+        """Takes an encoded message. Changes no subscription before it returns."""
+
+
+class Broker:
+    def __init__(self, peers: Peers, topology: Topology, now: TurnClock, config: NodeConfig, started_ms: int) -> None:
+        self.subscriptions = Subscriptions()
+        self.due: dict[Feed, None] = {}  # feeds that may have something to send at the end of this turn
+        self._peers, self._topology, self._now, self._config = peers, topology, now, config
+        self._run = started_ms or 1
+        self._subscribers: dict[bytes, dict[Subscriber, float]] = {}  # by topic, each with the time since when
+        self._own: dict[bytes, int] = {}  # their numbers
+        self._version = 0  # counts the changes of these
+        self._feeds: dict[NodeId, Feed] = {}
+        self._unknown: dict[Feed, None] = {}
+        self._congested: dict[Feed, None] = {}
+        self._epoch = 0  # of the document whose members have feeds
+        self._confirmations: deque[tuple[int, Callable[[None], None]]] = deque()  # by version
+        self._publishers: list[Callable[[None], None]] = []  # that wait for congested feeds
+
+    # -- subscribers
+
+    def subscribe(self, subscriber: Subscriber, topic: bytes) -> None:
+        self._subscribers.setdefault(topic, {}).setdefault(subscriber, self._now.now_ms)
+        self._announce(topic)
+
+    def unsubscribe(self, subscriber: Subscriber, topic: bytes) -> None:
+        """Of a topic that it has subscribed to."""
+        del self._subscribers[topic][subscriber]
+        self._announce(topic)
+
+    def _announce(self, topic: bytes) -> None:
+        count = self._own[topic] = len(self._subscribers[topic])
+        if not count:
+            del self._own[topic], self._subscribers[topic]
+        self.subscriptions.set(topic, self._peers.me, count)
+        self._version += 1
+        self._update_feeds()
+        for feed in self._feeds.values():
+            feed.change(topic, count)
+            self.due[feed] = None
+
+    def confirm(self, done: Callable[[None], None]) -> None:
+        """Calls `done`, now or later, when the other nodes know this node's subscriptions as they are now."""
+        if self._confirmations or not self._is_acknowledged(self._version):
+            self._confirmations.append((self._version, done))
+        else:
+            done(None)
+
+    def _is_acknowledged(self, version: int) -> bool:
+        dead = self._peers.dead
+        return all(feed.version >= version or feed.is_silent or feed.peer in dead for feed in self._feeds.values())
+
+    # -- publishers
+
+    def publish(self, channel: bytes, message: bytes, sharded: bool = False) -> int:
+        """Sends a message to its subscribers on all nodes. Returns how many are known."""
+        if self._epoch != self._topology.epoch:
+            self._update_feeds()
+        counts, feeds, receivers = self.subscriptions.counts, self._unknown.copy(), 0
+        for topic in self.subscriptions.matching(channel, sharded):
+            receivers += self.total(counts[topic])
+            for node in counts[topic]:
+                if node == self._peers.me:
+                    self.deliver(topic, channel, message)
+                else:
+                    feeds[self._feeds[node]] = None
+        if feeds:
+            published = Published(channel, message, sharded, self._now.now_ms)
+            for feed in feeds:
+                feed.add(published)
+                if feed.is_congested:
+                    self._congested[feed] = None
+            self.due |= feeds
+        return receivers
+
+    def receivers(self, channel: bytes, sharded: bool = False) -> int:
+        """What `publish` would return."""
+        counts = self.subscriptions.counts
+        return sum(self.total(counts[topic]) for topic in self.subscriptions.matching(channel, sharded))
+
+    def total(self, counts: Mapping[NodeId, int]) -> int:
+        """The subscribers on all nodes that are not dead."""
+        dead = self._peers.dead
+        return sum(count for node, count in counts.items() if node not in dead) if dead else sum(counts.values())
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether a peer takes messages more slowly than they are published."""
+        return bool(self._congested)
+
+    def after_congestion(self, done: Callable[[None], None]) -> None:
+        self._publishers.append(done)
+
+    @property
+    def dropped(self) -> int:
+        """Messages that were given up for a member that could not be reached, whether it had subscribers or not."""
+        return sum(feed.dropped for feed in self._feeds.values())
+
+    def deliver(self, topic: bytes, channel: bytes, message: bytes, published_ms: float = inf) -> None:
+        """Hands a message to this node's subscribers of a topic, but not to those that came after `published_ms`."""
+        parts = [_KINDS[topic[:1]], *([topic[1:]] if topic.startswith(PATTERN) else []), channel, message]
+        encoded: dict[int, bytes] = {}
+        for subscriber, since_ms in self._subscribers.get(topic, {}).items():
+            if since_ms <= published_ms:
+                if subscriber.protocol not in encoded:
+                    encoded[subscriber.protocol] = push(list(map(bulk, parts)), subscriber.protocol)
+                subscriber.push(encoded[subscriber.protocol])
+
+    # -- peers
+
+    def receive(self, link: Link, frame: FeedFrame) -> None:
+        """The sender may be a member that this node has not heard of yet."""
+        if link.peer not in self._topology.former:
+            feed = self._feed(link.peer)
+            feed.link = link
+            feed.receive(frame, self._deliver_from_peer)
+            self._note([feed])
+            self._release()
+
+    def _deliver_from_peer(self, message: Published, waited_ms: float) -> None:
+        # The times are those of turns, and of two clocks. So the message may be younger than it seems.
+        published_ms = self._now.now_ms - waited_ms + self._config.request_timeout_ms
+        for topic in self.subscriptions.matching(message.channel, message.sharded):
+            if topic in self._subscribers:
+                self.deliver(topic, message.channel, message.payload, published_ms)
+
+    def paused(self) -> None:
+        """This node has not run for a while."""
+        for feed in self._feeds.values():
+            feed.resume()
+        self._note(self._feeds.values())
+
+    def tick(self) -> None:
+        if not self._feeds and not self._epoch:
+            return
+        self._update_feeds()
+        timeout_ms = self._config.request_timeout_ms * self._now.slowness
+        for peer, feed in self._feeds.items():
+            if feed.was_up != self._peers.is_up(peer):
+                feed.was_up = not feed.was_up
+                feed.doubt()
+            if feed.tick(timeout_ms):
+                self._note([feed])
+        self._release()
+
+    def end_turn(self) -> None:
+        due, self.due = self.due, {}
+        for feed in due:
+            feed.make_batches(self._version)
+            link = next(
+                (each for each in (self._peers.links.get(feed.peer), feed.link) if each and each.connected()), None
+            )
+            if link is not None and link.ready():
+                for frame in feed.frames():
+                    self._peers.post(link, encode(frame))
+
+    def _note(self, feeds: Iterable[Feed]) -> None:
+        """Something has happened to these feeds."""
+        for feed in feeds:
+            self.due[feed] = None
+            if feed.is_known:
+                self._unknown.pop(feed, None)
+            else:
+                self._unknown[feed] = None
+
+    def _release(self) -> None:
+        """Answers the clients that need not wait any longer."""
+        while self._confirmations and self._is_acknowledged(self._confirmations[0][0]):
+            self._confirmations.popleft()[1](None)
+        if self._congested:
+            self._congested = {feed: None for feed in self._congested if feed.is_congested}
+        if self._publishers and not self._congested:
+            publishers, self._publishers = self._publishers, []
+            for done in publishers:
+                done(None)
+
+    def _feed(self, peer: NodeId) -> Feed:
+        if peer not in self._feeds:
+            self._feeds[peer] = Feed(peer, self._run, self._now, self.subscriptions, self._own)
+            self._note([self._feeds[peer]])
+        return self._feeds[peer]
+
+    def _update_feeds(self) -> None:
+        topology = self._topology
+        if self._epoch == topology.epoch or topology.format < FORMAT_PUBSUB:
+            return
+        self._epoch = topology.epoch
+        for peer in topology.members:
+            if peer != self._peers.me:
+                self._feed(peer)
+        for peer in [peer for peer in self._feeds if peer in topology.former]:
+            feed = self._feeds.pop(peer)
+            self.subscriptions.forget(peer)
+            for feeds in (self.due, self._unknown, self._congested):
+                feeds.pop(feed, None)
