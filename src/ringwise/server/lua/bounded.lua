@@ -1,0 +1,98 @@
+-- Functions of Lua's libraries that could run for seconds, during which the hook does not. These do large work in parts.
+
+local guard, host = require "guard", require "host"
+local concat, insert, remove, sort, rep = table.concat, table.insert, table.remove, table.sort, string.rep
+local behind, integer = guard.behind, guard.integer
+local rawget, rawset, select, type, unpack = rawget, rawset, select, type, unpack
+
+local ELEMENTS_AT_ONCE = 2000
+local SHIFT_MAX = 100000 -- a table with a few elements may have a length of billions
+local RESULTS_MAX = 8000 -- as in Lua
+local bounded = {}
+
+local function length(table, name)
+  if type(table) ~= "table" then guard.bad_argument(1, name, "table expected, got " .. type(table)) end
+  return #table
+end
+
+-- Lua's own check overflows (CVE-2025-46817).
+function bounded.unpack(table, first, last)
+  local count = length(table, "unpack")
+  first, last = first == nil and 1 or integer(first, 2, "unpack"), last == nil and count or integer(last, 3, "unpack")
+  if first > last then return end
+  if not (last - first < RESULTS_MAX and first > -2 ^ 31 and last < 2 ^ 31) then error("too many results to unpack") end
+  return unpack(table, first, last)
+end
+
+function bounded.concat(table, separator, first, last)
+  local count = length(table, "concat")
+  first, last = first == nil and 1 or integer(first, 3, "concat"), last == nil and count or integer(last, 4, "concat")
+  if first > last then return "" end
+  if not (first > -2 ^ 31 and last < 2 ^ 31) then error("invalid value (nil) in table for 'concat'") end
+  if last - first < ELEMENTS_AT_ONCE then return concat(table, separator, first, last) end
+  local parts = {}
+  for start = first, last, ELEMENTS_AT_ONCE do
+    parts[#parts + 1] = concat(table, separator, start, math.min(start + ELEMENTS_AT_ONCE - 1, last))
+  end
+  return concat(parts, separator)
+end
+
+function bounded.insert(table, ...)
+  if behind[table] then guard.refuse_change() end
+  if select("#", ...) ~= 2 then return insert(table, ...) end
+  local position, value = ...
+  local last = length(table, "insert")
+  position = integer(position, 2, "insert")
+  if last - position < SHIFT_MAX and position < 2 ^ 31 then return insert(table, position, value) end
+  for at = last, position, -1 do rawset(table, at + 1, rawget(table, at)) end
+  rawset(table, position, value)
+end
+
+function bounded.remove(table, position)
+  if position == nil then return remove(table) end
+  local last = length(table, "remove")
+  position = integer(position, 2, "remove")
+  if not (position >= 1 and position <= last) then return end
+  if last - position < SHIFT_MAX then return remove(table, position) end
+  local value = rawget(table, position)
+  for at = position, last do rawset(table, at, rawget(table, at + 1)) end
+  return value
+end
+
+local function less(a, b) return a < b end
+
+function bounded.sort(table, order)
+  return sort(table, order == nil and less or order)
+end
+
+function bounded.rep(text, count)
+  text, count = guard.string(text, 1, "rep"), integer(count, 2, "rep")
+  if text == "" or not (count >= 1) then return "" end
+  if #text * count > host.MEMORY_BYTES_MAX then guard.stop("memory") end
+  if #text * count <= 4096 or count == 1 then return rep(text, count) end
+  local half = bounded.rep(text, count / 2)
+  return count % 2 == 1 and half .. half .. text or half .. half
+end
+
+-- These read each argument as a number, and the same large string may be all of them.
+local function with_few_bytes(original, count_max)
+  return function(...)
+    local count = select("#", ...)
+    if count > 2 then
+      if count > count_max then error("too many arguments") end
+      local arguments, bytes = { ... }, 0
+      for at = 1, count do
+        if type(arguments[at]) == "string" then bytes = bytes + #arguments[at] end
+      end
+      if bytes > host.MEMORY_BYTES_MAX / 2 then guard.stop("memory") end
+    end
+    return original(...)
+  end
+end
+
+bounded.char = with_few_bytes(string.char, RESULTS_MAX)
+bounded.format = with_few_bytes(string.format, 500)
+bounded.max = with_few_bytes(math.max, RESULTS_MAX)
+bounded.min = with_few_bytes(math.min, RESULTS_MAX)
+
+return bounded

@@ -1,0 +1,121 @@
+-- Between replies in the Redis protocol and values of Lua, by the rules of Redis.
+
+local guard, host, bounded = require "guard", require "host", require "bounded"
+local byte, find, format, sub = string.byte, string.find, string.format, string.sub
+local next, rawget, tonumber, type = next, rawget, tonumber, type
+local gsub = require("patterns").gsub
+
+local BULK, INTEGER, SIMPLE, ERROR, ARRAY, NULL, MAP, SET, DOUBLE, BOOLEAN, VERBATIM = byte("$:+-*_%~,#=", 1, -1)
+local resp = {}
+
+-- Returns the value that begins at a position, and the position after it.
+local function decode(reply, at)
+  local kind, last = byte(reply, at), find(reply, "\r", at, true)
+  local line = sub(reply, at + 1, last - 1)
+  at = last + 2
+  if kind == BULK then
+    if line == "-1" then return false, at end
+    last = at + line
+    return sub(reply, at, last - 1), last + 2
+  elseif kind == INTEGER then
+    return tonumber(line), at
+  elseif kind == SIMPLE then
+    return { ok = line }, at
+  elseif kind == ERROR then
+    return { err = line }, at
+  elseif kind == ARRAY then
+    if line == "-1" then return false, at end
+    local array = {}
+    for index = 1, tonumber(line) do array[index], at = decode(reply, at) end
+    return array, at
+  elseif kind == MAP or kind == SET then
+    local entries, key, value = {}, nil, true
+    for _ = 1, tonumber(line) do
+      key, at = decode(reply, at)
+      if kind == MAP then value, at = decode(reply, at) end
+      entries[key] = value
+    end
+    return { [kind == MAP and "map" or "set"] = entries }, at
+  elseif kind == NULL then
+    return nil, at
+  elseif kind == DOUBLE then
+    return { double = tonumber(line) }, at
+  elseif kind == BOOLEAN then
+    return line == "t", at
+  elseif kind == VERBATIM then
+    return { verbatim_string = { format = sub(reply, at, at + 2), string = sub(reply, at + 4, at + line - 1) } }, at + line + 2
+  end
+  return { big_number = line }, at
+end
+resp.decode = decode
+
+local function one_line(text)
+  return (gsub(text, "[\r\n]", " "))
+end
+
+function resp.error(text)
+  return "-" .. one_line(text) .. "\r\n"
+end
+
+local function bulk(text)
+  return "$" .. #text .. "\r\n" .. text .. "\r\n"
+end
+
+local function field(table, name, kind)
+  local value = rawget(table, name)
+  return type(value) == kind and value
+end
+
+-- The reply for a table that stands for no collection.
+local function single(table, is_resp3)
+  local value = field(table, "err", "string")
+  if value then return resp.error(value) end
+  value = field(table, "ok", "string")
+  if value then return "+" .. one_line(value) .. "\r\n" end
+  value = field(table, "double", "number")
+  if value then
+    value = value == 0 and tostring(value) or guard.received(host.double(value))
+    return is_resp3 and "," .. value .. "\r\n" or bulk(value)
+  end
+  value = field(table, "big_number", "string")
+  if value then return is_resp3 and "(" .. one_line(value) .. "\r\n" or bulk(one_line(value)) end
+  value = field(table, "verbatim_string", "table")
+  local kind, text = value and field(value, "format", "string"), value and field(value, "string", "string")
+  if kind and text then
+    return is_resp3 and "=" .. #text + 4 .. "\r\n" .. sub(kind .. "   ", 1, 3) .. ":" .. text .. "\r\n" or bulk(text)
+  end
+end
+
+-- `protocol` is that of the client, and `own_protocol` that of `redis.setresp`.
+local function encode(value, protocol, own_protocol, depth)
+  local kind, is_resp3 = type(value), protocol == 3
+  if kind == "number" then return format(":%d\r\n", value) end
+  if kind == "string" then return bulk(value) end
+  if kind == "boolean" and own_protocol == 3 then
+    return is_resp3 and (value and "#t\r\n" or "#f\r\n") or (value and ":1\r\n" or ":0\r\n")
+  end
+  if kind ~= "table" then return value == true and ":1\r\n" or is_resp3 and "_\r\n" or "$-1\r\n" end
+  local reply = single(value, is_resp3)
+  if reply then return reply end
+
+  depth = (depth or 0) + 1
+  if depth > host.REPLY_DEPTH_MAX then guard.stop("depth") end
+  local parts, count = { "" }, 0
+  local map, set = field(value, "map", "table"), field(value, "set", "table")
+  if map or set then
+    for key, item in next, map or set do
+      count = count + 1
+      parts[count + 1] = encode(key, protocol, own_protocol, depth) .. (map and encode(item, protocol, own_protocol, depth) or "")
+    end
+  else
+    for index, item in ipairs(value) do
+      count, parts[index + 1] = index, encode(item, protocol, own_protocol, depth)
+    end
+  end
+  local mark = is_resp3 and (map and "%" or set and "~") or "*"
+  parts[1] = format("%s%d\r\n", mark, map and not is_resp3 and 2 * count or count)
+  return bounded.concat(parts)
+end
+resp.encode = encode
+
+return resp

@@ -1,0 +1,56 @@
+"""Interrupts a running Lua thread every few milliseconds, so that its hook can look at the clock.
+
+A hook that counts instructions would not do: one instruction may copy or compare megabytes, and a hook on every instruction makes
+all scripts many times slower. So the hook is off, and another thread turns it on, as the `lua` program does at Ctrl-C.
+`lua_sethook` is made for that. lupa does not offer it, so it is called in lupa's library.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import threading
+import time
+
+from lupa import lua51  # type: ignore[import-untyped]
+
+TICK_S = 0.01
+_AT_CALLS_AND_INSTRUCTIONS = 1 | 8  # LUA_MASKCALL | LUA_MASKCOUNT
+
+_library = ctypes.PyDLL(lua51.__file__)
+_library.lua_gethook.argtypes, _library.lua_gethook.restype = [ctypes.c_void_p], ctypes.c_void_p
+_library.lua_sethook.argtypes = [ctypes.c_void_p, ctypes.c_void_p, ctypes.c_int, ctypes.c_int]
+
+
+class Ticker:
+    """Its thread sleeps while no script runs."""
+
+    def __init__(self) -> None:
+        self.running = False
+        self._thread = self._hook = 0  # addresses
+        self._lock = threading.Lock()  # held while they are used, since Lua may be about to free them
+        self._wanted = threading.Event()
+        threading.Thread(target=self._tick, name="lua-ticker", daemon=True).start()
+
+    def watch(self, thread: int) -> None:
+        """Takes the address of a Lua thread with a hook. The thread before may be freed afterwards."""
+        with self._lock:
+            self._thread, self._hook = thread, _library.lua_gethook(thread)
+        self.turn_hook_off()
+
+    def start(self) -> None:
+        """Until `running` is reset. HOT"""
+        self.running = True
+        if not self._wanted.is_set():
+            self._wanted.set()
+
+    def turn_hook_off(self) -> None:
+        _library.lua_sethook(self._thread, None, 0, 0)
+
+    def _tick(self) -> None:
+        while self._wanted.wait():
+            time.sleep(TICK_S)
+            self._wanted.clear()  # before `running` is read, or a script that starts now would be missed
+            if self.running:
+                self._wanted.set()
+                with self._lock:
+                    _library.lua_sethook(self._thread, self._hook, _AT_CALLS_AND_INSTRUCTIONS, 1)
