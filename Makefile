@@ -15,7 +15,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help setup up check test long lint test-programs test-bytecode bench cost chaos grow hostile sim spread mutants clean
+.PHONY: help docs setup up check test long lint test-programs test-bytecode bench cost chaos grow hostile sim spread mutants clean
 
 help:
 	@echo "make up       set-up, then a three-node cluster on this machine"
@@ -29,6 +29,7 @@ help:
 	@echo "make grow     what clients notice while members join, leave and lose a disk (about four minutes)"
 	@echo "make hostile  what clients see while others do their worst (about fifteen minutes)"
 	@echo "make mutants  whether the tests notice small mistakes in the files that keep data (hours; goes on where it stopped)"
+	@echo "make docs     writes the pages of commands, options and metrics from the code"
 	@echo "make spread   how evenly keys are placed  make lint            lint and types alone"
 
 setup: $(VENV)/.setup
@@ -97,6 +98,9 @@ hostile: $(VENV)/.test
 
 sim: setup
 	$(BIN)/python -m ringwise.sim --seeds $(SEEDS) $(if $(RESUME),--resume $(RESUME))
+
+docs: setup
+	$(BIN)/python -m scripts.generate_reference
 
 spread: setup
 	$(BIN)/python bench/spread.py

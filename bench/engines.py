@@ -1,4 +1,4 @@
-"""Figures for docs/operate/storage.md: `python -m bench.engines [bloom] [stalls] [start] [sizes] [reads] [space] [--scale 0.1]`.
+"""The engines, measured: `python -m bench.engines [bloom] [stalls] [start] [sizes] [reads] [space] [--scale 0.1]`.
 
 bloom    false positives of the Bloom filters, and the block reads that they save
 stalls   p99.9 of writes at a fixed rate, through flushes and compactions and without them

@@ -23,8 +23,8 @@ tests:
       - {series: 'ringwise_event_loop_lag_seconds_bucket{job="ringwise",instance="n1:8379",le="+Inf"}', values: '0+6000x600'}
       - {series: 'ringwise_disk_free_bytes{job="ringwise",instance="n1:8379"}', values: '50e9+0x600'}
       - {series: 'ringwise_disk_size_bytes{job="ringwise",instance="n1:8379"}', values: '100e9+0x600'}
-      - {series: 'process_open_fds{job="ringwise",instance="n1:8379"}', values: '200+0x600'}
-      - {series: 'process_max_fds{job="ringwise",instance="n1:8379"}', values: '1024+0x600'}
+      - {series: 'ringwise_connections{job="ringwise",instance="n1:8379",protocol="redis"}', values: '200+0x600'}
+      - {series: 'ringwise_connections_max{job="ringwise",instance="n1:8379",protocol="redis"}', values: '10000+0x600'}
       - {series: 'process_start_time_seconds{job="ringwise",instance="n1:8379"}', values: '1e9+0x600'}
       - {series: 'ringwise_flush_pressure_ratio{job="ringwise",instance="n1:8379"}', values: '1.1+0x600'}
       - {series: 'ringwise_hints{job="ringwise",instance="n1:8379"}', values: '1000+0x600'}
@@ -139,11 +139,11 @@ tests:
         eval_time: 6m
         exp_samples:
           - {labels: '{alertname="RingwiseDiskFull"}', value: 1}
-  - name: RingwiseFilesExhausted
+  - name: RingwiseConnectionsNearLimit
     interval: 1m
     input_series:
-      - {series: 'process_open_fds{job="ringwise",instance="n1:8379"}', values: '900+0x600'}
-      - {series: 'process_max_fds{job="ringwise",instance="n1:8379"}', values: '1024+0x600'}
+      - {series: 'ringwise_connections{job="ringwise",instance="n1:8379",protocol="redis"}', values: '9000+0x600'}
+      - {series: 'ringwise_connections_max{job="ringwise",instance="n1:8379",protocol="redis"}', values: '10000+0x600'}
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 4m
@@ -151,7 +151,7 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 6m
         exp_samples:
-          - {labels: '{alertname="RingwiseFilesExhausted"}', value: 1}
+          - {labels: '{alertname="RingwiseConnectionsNearLimit"}', value: 1}
   - name: RingwiseFlushesBehind
     interval: 1m
     input_series:

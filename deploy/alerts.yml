@@ -1,5 +1,5 @@
-# Alerts for Ringwise, one for each kind of thing that needs a person. `description` says what to do; docs/reference/metrics.md has all of
-# them in one table. They expect that Prometheus scrapes the nodes under the job name "ringwise".
+# Alerts for Ringwise, one for each kind of thing that needs a person. `description` says what to do.
+# They expect that Prometheus scrapes the nodes under the job name "ringwise".
 # Checked by: promtool test rules deploy/alerts.test.yml
 groups:
   - name: ringwise
@@ -83,15 +83,16 @@ groups:
             Less than a tenth of the disk is free. A node that cannot write refuses all writes, and compaction needs room to give space
             back. Make room, or enlarge the disk.
 
-      - alert: RingwiseFilesExhausted
-        expr: process_open_fds{job="ringwise"} > 0.8 * process_max_fds{job="ringwise"}
+      - alert: RingwiseConnectionsNearLimit
+        expr: ringwise_connections > 0.8 * ringwise_connections_max
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value }} files and connections open"
+          summary: "{{ $labels.instance }} has {{ $value }} connections of {{ $labels.protocol }} clients"
           description: >-
-            More than four fifths of the files that the process may open are in use, nearly always by client connections. Raise the limit
-            (`ulimit -n`, or LimitNOFILE of systemd) and restart the node, or let clients share connections.
+            The node has more than four fifths of the connections that it takes, and will refuse further ones. Let clients share
+            connections, or spread them over more nodes. If `ulimit -n` (LimitNOFILE of systemd) is below 13,000, raise it and restart
+            the node.
 
       - alert: RingwiseFlushesBehind
         expr: ringwise_flush_pressure_ratio > 1.5
@@ -139,8 +140,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot merge the siblings of some keys"
           description: >-
-            The merge function of a bucket fails, so its readers get all siblings. `merge_last_failure` of `INFO ringwise` has the last
-            error. Mend the function and restart the node.
+            The merge function of a bucket fails, so its readers get all siblings. `ringwise status` shows the last error.
+            Mend the function and restart the node.
 
       - alert: RingwiseDotCollision
         expr: ringwise_dot_collisions_total > 0

@@ -12,9 +12,8 @@ import pytest
 ROOT = Path(__file__).parent.parent
 PAGE = (ROOT / "docs" / "internals" / "traps.md").read_text()
 # The rows of all tables of traps, without their heads.
-TABLES = PAGE.partition("## Do the tests notice small mistakes?")[0]
 ROWS = [
-    line.split(" | ") for line in TABLES.splitlines() if line.startswith("| ") and line[:6] not in ("| trap", "| --- ")
+    line.split(" | ") for line in PAGE.splitlines() if line.startswith("| ") and line[:6] not in ("| trap", "| --- ")
 ]
 NODE_ID = re.compile(r"`(tests/[\w/]+\.py)::(\w+)`")
 FAULT = re.compile(r"fault `(\w+)`")

@@ -19,7 +19,7 @@ from .conftest import free_base
         ("docs/start/first-hour.md", 26),
         ("docs/operate/resize.md", 8),
         ("docs/use/locks.md", 11),
-        ("docs/internals/pictures.md", 30),
+        ("docs/internals/pictures.md", 25),
     ],
 )
 def test_everything_goes_as_the_page_says(page: str, commands: int, tmp_path: Path) -> None:

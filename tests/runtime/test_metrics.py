@@ -2,30 +2,19 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import re
-import secrets
 import shutil
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-import uvloop
 import yaml  # type: ignore[import-untyped]
+from harness.scrape import scrape
 from prometheus_client.metrics_core import Metric
 from prometheus_client.parser import text_string_to_metric_families
-from tests.cluster.conftest import free_base
-from tests.server.fake import request
-
-from ringwise.runtime.files import divide_files
-from ringwise.runtime.serve import Process
-from ringwise.runtime.settings import Settings
-from ringwise.server.hot_keys import Use
-from ringwise.storage.disk import OsDisk
-from ringwise.storage.identity import open_identity
+from scripts.generate_reference import metrics_page
 
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy"
@@ -36,41 +25,7 @@ needs_promtool = pytest.mark.skipif(PROMTOOL is None, reason="needs promtool, of
 @pytest.fixture(scope="module")
 def scraped(tmp_path_factory: pytest.TempPathFactory) -> str:
     """The metrics after some commands, one of them wrong, and with a hot key and two conditions."""
-    return uvloop.run(_scrape(tmp_path_factory.mktemp("node")))
-
-
-async def _scrape(directory: Path) -> str:
-    base = free_base(1)
-    settings = Settings(
-        directory, "n1", port=base, http_port=base + 1000, peer_port=base + 2000, cluster_port=base + 3000, replicas=1
-    )
-    disk = OsDisk(directory)
-    identity = open_identity(disk, settings.name, secrets.token_bytes)
-    process = Process(asyncio.get_running_loop(), settings, divide_files(1024), disk, identity, asyncio.Event())
-    try:
-        await process.start()
-        reader, writer = await asyncio.open_connection("127.0.0.1", base)
-        commands = [["GET", "k"]] * 12 + [["HSET", "h", "f", "v"], ["INCR", "k"], ["NONE"], ["SET", "k", "v"]]
-        for command in commands:
-            writer.write(request(*command))
-            await reader.readline()
-        process._server.clients.hot_keys.add(Use("0", b"k", False), 100_000, process._node.wall_ms)
-        process._node.conditions.set("log_failed", "the commit log cannot be written", "make room", severe=True)
-        process._node.conditions.set("clock_ahead", "the clock is ahead", "set it")
-        writer.close()
-        reader, writer = await asyncio.open_connection("127.0.0.1", base + 1000)
-        writer.write(b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n")
-        while await reader.readline() != b"\r\n":
-            pass
-        await reader.readline()
-        writer.write(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
-        head, _, body = (await reader.read()).partition(b"\r\n\r\n")
-        writer.close()
-    finally:
-        assert await process.stop() == 0
-    assert head.startswith(b"HTTP/1.1 200 ")
-    assert b"Content-Type: text/plain; version=0.0.4" in head
-    return body.decode()
+    return scrape(tmp_path_factory.mktemp("node"))
 
 
 @pytest.fixture(scope="module")
@@ -140,25 +95,8 @@ def test_every_expression_of_the_dashboard_is_promql(tmp_path: Path) -> None:
     _promtool("check", "rules", str(file))
 
 
-def test_the_page_has_every_metric_and_every_alert(families: dict[str, Metric]) -> None:
-    page = (ROOT / "docs" / "reference" / "metrics.md").read_text()
-    rows = [*_metric_rows(families), *_alert_rows()]
-    missing = [row for row in rows if row not in page.splitlines()]
-    assert not missing, "docs/reference/metrics.md lacks these rows:\n" + "\n".join(missing)
-    documented = set(re.findall(r"^\| `?((?:ringwise_|process_|Ringwise)\w+)", page, re.MULTILINE))
-    assert documented == {row.split("|")[1].strip(" `") for row in rows}, "it has other rows, too"
-
-
-def _metric_rows(families: dict[str, Metric]) -> Iterator[str]:
-    for family in families.values():
-        name = family.name + ("_total" if family.type == "counter" else "")
-        labels = sorted({label for sample in family.samples for label in sample.labels if label != "le"})
-        yield f"| `{name}` | {family.type} | {', '.join(labels)} | {family.documentation} |"
-
-
-def _alert_rows() -> Iterator[str]:
-    for rule in _rules():
-        yield f"| {rule['alert']} | {rule['labels']['severity']} | {rule['annotations']['description']} |"
+def test_the_page_is_what_a_node_serves(scraped: str) -> None:
+    assert (ROOT / "docs" / "reference" / "metrics.md").read_text() == metrics_page(scraped), "run: make docs"
 
 
 def _rules() -> list[dict[str, Any]]:

@@ -22,7 +22,7 @@ from ringwise.core.cluster.ring import SLOTS
 
 SPOKES = 128  # the slots that are drawn; all 16,384 would blur into one colour
 FLOWS_MAX = 24
-HOT_KEYS = 8
+HOT_KEYS = 5
 COUNTERS = (
     "hints_kept",
     "hints_handed_over",
@@ -65,7 +65,7 @@ def described(document: Document, cluster: ClusterStatus, infos: Mapping[str, Ma
     sample = [document.routes[number] for number in document.numbers[: SLOTS : SLOTS // SPOKES]]
     return {
         **asdict(cluster),
-        "time_ms": time.monotonic() * 1000,
+        "time_ms": time.time() * 1000,
         "members": members,
         "change": cluster.change and {**asdict(cluster.change), "text": str(cluster.change)},
         "slots": SLOTS,

@@ -2,7 +2,7 @@
 
 They are read from the counters of the node when Prometheus asks, so requests pay nothing for them. Names follow Prometheus's
 conventions: base units, and `_total` for counters. Each value of a label is a time series. So no label has values that users
-choose, except for a few hot keys. docs/reference/metrics.md has the same texts.
+choose, except for a few hot keys. docs/reference/metrics.md is generated from the texts.
 """
 
 from __future__ import annotations
@@ -60,6 +60,7 @@ TEXTS = {
     "ringwise_http_requests_total": "HTTP requests that were answered, by status.",
     "ringwise_http_request_duration_seconds": "How long HTTP requests took, from their head to the last byte of the answer.",
     "ringwise_connections": "Open client connections, by protocol.",
+    "ringwise_connections_max": "How many connections the node takes, by protocol.",
     "ringwise_connections_accepted_total": "Connections of Redis clients that were accepted.",
     "ringwise_turn_duration_seconds": (
         "How long each turn of the event loop took. Requests that arrive meanwhile wait for its end."
@@ -186,6 +187,9 @@ class NodeMetrics(Collector):
                 ("status",), {str(status): count for status, count in http.answers.items()}
             ),
             "ringwise_connections": By(("protocol",), {"redis": len(clients.sessions), "http": len(http.connections)}),
+            "ringwise_connections_max": By(
+                ("protocol",), {"redis": clients.connections_max, "http": http.limits.connections_max}
+            ),
             "ringwise_connections_accepted_total": clients.connections_total,
         }
 

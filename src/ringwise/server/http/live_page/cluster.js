@@ -2,12 +2,17 @@
 
 const PAUSE_MS = 1500;
 const byName = (one, other) => one.localeCompare(other, "en", {numeric: true});
+const WINDOW = 4; // overviews that a rate spans: nodes time only one command in 16, so a shorter one would jitter
+const recent = [];
 let memberRates = new Map();
 
 function showCluster(cluster) {
   for (const member of cluster.members) member.name ||= member.id;
   cluster.members.sort((one, other) => byName(one.datacenter, other.datacenter) || byName(one.name, other.name));
-  if (ring.cluster && cluster.time_ms > ring.cluster.time_ms) memberRates = addSample(ring.cluster, cluster);
+  if (cluster.time_ms !== ring.cluster?.time_ms) {
+    if (recent.length) memberRates = addSample(recent[0], cluster);
+    if (recent.push(cluster) > WINDOW) recent.shift();
+  }
   ring.cluster = cluster;
   const datacenters = new Set(cluster.members.map(member => member.datacenter)).size;
   const versions = [...new Set(cluster.members.map(member => member.version).filter(Boolean))];

@@ -34,7 +34,7 @@ function size(bytes) {
 // A member keeps its colour when others come and go. The golden angle keeps n1, n2, n3 … far apart.
 function coloured(name, classes = "") {
   const number = Number(name.match(/\d{1,6}$/)?.[0] ?? [...name].reduce((hash, each) => (hash * 31 + each.charCodeAt(0)) % 997, 0));
-  return {class: `member ${classes}`, "--hue": Math.round(120 + number * 137.5) % 360};
+  return {class: `member ${classes}`, "--hue": Math.round(155 + number * 137.5) % 360};
 }
 const named = name => [html("span", coloured(name, "swatch")), html("b", {}, name)];
 

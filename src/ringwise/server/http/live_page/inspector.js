@@ -31,6 +31,7 @@ async function inspect(key, bucket, news = "") {
     message = [
       html("code", {}, readable(key)), ` lies in slot ${explained.slot}. `,
       !hasAnswer ? "No owner answers." : values > 1 ? `It has ${values} siblings.` : values ? "It has one value." : "It has no value.",
+      ` These were its copies at ${new Date().toLocaleTimeString("en-GB")}.`,
       explained.clock ? " A clock counts the writes that a copy has seen, by the node that took them." : "",
     ];
   } catch (error) {

@@ -31,7 +31,7 @@ function drawRing() {
       d: `M${seat(giver)}Q${seat(giver).map((each, axis) => (each + seat(taker)[axis]) / 5)} ${seat(taker)}`,
     })),
     ...(key ? keyMarker(cluster, key, key.owners.filter(owner => turns.has(owner.node)).map(owner => seat(owner.node))) : []),
-    ...cluster.members.map(member => {
+    ...[...cluster.members].sort((one, other) => isAway(one) - isAway(other)).map(member => {
       const [cx, cy] = seat(member.name), away = isAway(member);
       return svg(
         "g", {...coloured(member.name, away ? "node away" : "node"), "data-member": member.name},

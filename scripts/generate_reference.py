@@ -1,0 +1,122 @@
+"""Writes the pages of docs/reference/ that follow from the code: commands.md, cli.md and metrics.md. Run it with `make docs`."""
+
+import re
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import click
+from harness.scrape import scrape
+from prometheus_client.parser import text_string_to_metric_families
+
+from ringwise.cli import COMMANDS, cli
+from ringwise.server.reference import reference
+
+FOLDER = Path(__file__).parent.parent / "docs" / "reference"
+SHARED = ("host", "port", "password_file", "tls_ca")  # of the commands that ask a node
+
+CLI_HEAD = """# The command line
+
+`make docs` writes this page from `--help`. In a git clone, type `.venv/bin/ringwise`.
+
+## What all commands share
+
+A command asks one node, and any will do: `--host` and `--port`, by default 127.0.0.1:7379. A [secured](../operate/security.md)
+one needs `--password-file` and `--tls-ca`. The variables `RINGWISE_HOST`, `RINGWISE_PORT`, `RINGWISE_PASSWORD_FILE` (or
+`RINGWISE_PASSWORD`) and `RINGWISE_TLS_CA` do the same. `--json` prints [output for programs](json.md).
+
+An error is one line on stderr, which says what to do.
+
+| exit code | meaning |
+| --- | --- |
+| 0 | all is well |
+| 1 | an error, such as no node at this address, or too few owners |
+| 2 | wrong usage |
+| 3 | `get`: there is no such key. `status`: something needs attention. `check`: damage. `import`: keys left out, or a warning |
+| 4 | `get`: the key has siblings. `import`: keys differ |
+| 78 | `serve`: this node was replaced or removed |
+| 130 | Ctrl-C |
+"""
+
+METRICS_HEAD = """# Metrics
+
+`make docs` writes this page from a node's `/metrics`. [Watch a cluster](../operate/monitor.md) sets up Prometheus and the alerts.
+
+Names with `_total` are counters, which start at 0 with the node. Labels name no keys or buckets, except for five hot keys.
+
+| metric | meaning |
+| --- | --- |
+"""
+
+
+def cli_page() -> str:
+    root = click.Context(cli, info_name="ringwise")
+    described: set[str] = set()
+    lines = [line for name in COMMANDS for line in _command(root, name, name, described)]
+    return "\n".join([CLI_HEAD, *lines])
+
+
+def _command(parent: click.Context, name: str, path: str, described: set[str]) -> Iterator[str]:
+    """`described` has the rows so far. An option that repeats one is only named."""
+    command = parent.command.get_command(parent, name)
+    context = click.Context(command, parent, name)
+    arguments = [each.make_metavar(context) for each in command.params if isinstance(each, click.Argument)]
+    yield f"{'#' * (2 + path.count(' '))} {path}\n"
+    if arguments:
+        yield f"`ringwise {path} {' '.join(arguments)}`\n"
+    for paragraph in (command.help or "").strip().split("\n\n"):
+        yield (_verbatim(paragraph) if "\b" in paragraph else _text(paragraph)) + "\n"
+    asks_a_node = any(each.name == "password" for each in command.params)
+    rows, repeated = [], []
+    for option in command.params:
+        if not isinstance(option, click.Option) or option.hidden or option.name == "as_json":
+            continue
+        if asks_a_node and option.name in SHARED:
+            continue
+        names = " / ".join(f"`{each}`" for each in (*option.opts, *option.secondary_opts))
+        choices = ", ".join(option.type.choices) if isinstance(option.type, click.Choice) else ""
+        value = f" {option.metavar or choices}".rstrip().replace("|", ", ")
+        default = option.get_help_extra(context).get("default", "").strip("()")
+        meaning = _text(option.help or "").replace("|", "\\|") + (f" Default: {default}." if default else "")
+        row = f"| {names}{value} | {meaning} |"
+        if row in described:
+            repeated.append(names)
+        else:
+            described.add(row)
+            rows.append(row)
+    if rows:
+        yield "\n".join(["| option | meaning |", "| --- | --- |", *rows, ""])
+    if repeated:
+        yield f"As above: {', '.join(repeated)}.\n"
+    for inner in command.list_commands(context) if isinstance(command, click.Group) else ():
+        yield from _command(context, inner, f"{path} {inner}", described)
+
+
+def _text(text: str) -> str:
+    text = re.sub(r"\[default: (.*)\]", r"Default: \1.", text)
+    return re.sub(r"<(?=\w)", "&lt;", " ".join(text.split()))
+
+
+def _verbatim(paragraph: str) -> str:
+    return "\n".join(["```", *(line.strip() for line in paragraph.splitlines() if "\b" not in line), "```"])
+
+
+def metrics_page(scraped: str) -> str:
+    rows = []
+    for family in text_string_to_metric_families(scraped):
+        name = family.name + ("_total" if family.type == "counter" else "")
+        labels = sorted({label for sample in family.samples for label in sample.labels if label != "le"})
+        name += "{" + ",".join(labels) + "}" if labels else ""
+        rows.append(f"| `{name}` | {'Histogram. ' * (family.type == 'histogram')}{family.documentation} |\n")
+    return METRICS_HEAD + "".join(rows)
+
+
+def main() -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        scraped = scrape(Path(directory))
+    for name, text in (("commands", reference()), ("cli", cli_page()), ("metrics", metrics_page(scraped))):
+        (FOLDER / f"{name}.md").write_text(text)
+
+
+if __name__ == "__main__":
+    main()
