@@ -32,6 +32,8 @@ from ringwise.core.gossip.packets import State
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import Step, step_of
+from ringwise.core.peers.requests import Peers
+from ringwise.core.pubsub.broker import Broker
 from ringwise.core.repair.bootstrap import Donor
 from ringwise.core.repair.tally import RepairTally
 from ringwise.core.sink import Sink
@@ -195,6 +197,10 @@ class FakeNode:
         self.repair: Any = FakeRepair()
         self.liveness: Any = FakeLiveness()
         self.exclusions: Any = SimpleNamespace(enter=lambda _key, _level, _bucket, start: start(lambda: None))
+        peers = Peers(self.id, self.config)
+        peers.set_dead(member.id for member in (*MEMBERS, FOURTH) if member.id != self.id)  # so nothing waits for them
+        self.pubsub = Broker(peers, self.topology, self.now, self.config, 1)
+        self.publish, self.receivers = self.pubsub.publish, self.pubsub.receivers
         self.linked_since = {member.id: 1_700_000_000_000 + i for i, member in enumerate(MEMBERS) if i != me}
         self.log: list[tuple[str, bytes, str]] = []  # operation, key, level
         self.fail: dict[bytes, Failure] = {}  # by key
@@ -411,6 +417,7 @@ class Connection:
         self.output = b""
         self.writes = 0
         self.is_closed = False
+        self.unsent_bytes = 0
         self.reading = True
         self._later: list[Callable[[], None]] = []
         self.session = kind(
@@ -424,6 +431,7 @@ class Connection:
             clients=clients or Clients(port=7379, process_id=1, started_ms=node.now.wall_ms),
             address="127.0.0.1:50000",
             local_address="127.0.0.1:7379",
+            unsent_bytes=lambda: self.unsent_bytes,
         )
 
     def _write(self, data: bytes) -> None:

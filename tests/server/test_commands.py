@@ -375,6 +375,6 @@ class TestTable:
         for command in TABLE.commands.values():
             names = [[command.name], *([command.name, sub.name] for sub in command.subcommands)]
             for name in names:
-                for count in range(6 - len(name)):
+                for count in range(2 if command.name.endswith("subscribe") else 6 - len(name)):  # a reply a channel
                     reply = Client()("", *name, *["1"] * count)
                     assert reply is not False, (name, count)

@@ -39,6 +39,7 @@ from ringwise.server.node_interface import Node
 from ringwise.server.session import Session
 
 WRITE_BUFFER_BYTES_MAX = 4 * 1024 * 1024  # with more unsent bytes, a connection is not read; a few large values fit
+SEND_BYTES = 1024 * 1024  # of unsent bytes are joined for one send: a subscriber may be far behind
 FREE_SHARE = 0.1  # of the connections; with so many free again, the condition `clients_refused` is cleared
 # The first size is enough for most pipelines. A connection that fills its reads gets larger ones.
 READ_BYTES_MIN = 16 * 1024
@@ -89,6 +90,7 @@ class Connection:
             address=address,
             local_address=address_text(sock.getsockname()),
             abort=self.end,
+            unsent_bytes=lambda: self._write_buffer_bytes,
         )
         self._update_events()
 
@@ -170,8 +172,11 @@ class Connection:
     def on_writable(self) -> None:
         if self._socket is None or not self._write_buffer:
             return
-        data = b"".join(self._write_buffer)
-        self._write_buffer.clear()
+        parts, size = [], 0
+        while self._write_buffer and size < SEND_BYTES:
+            parts.append(self._write_buffer.popleft())
+            size += len(parts[-1])
+        data = b"".join(parts)
         try:
             sent = self._send(data)
         except (BlockingIOError, InterruptedError):
@@ -181,8 +186,8 @@ class Connection:
             return
         self._write_buffer_bytes -= sent
         if sent < len(data):
-            self._write_buffer.append(data[sent:])
-        elif self._closing:
+            self._write_buffer.appendleft(data[sent:])
+        elif self._closing and not self._write_buffer:
             self.end()
             return
         self._update_events()

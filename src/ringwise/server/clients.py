@@ -9,6 +9,7 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from ringwise.core.cluster.document import BucketRules, Document
 from ringwise.core.consistency import Level
+from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from ringwise.server.cluster_map import ClusterMap, view_of
 from ringwise.server.command_queue import CommandQueue, Watch
 from ringwise.server.errors import printable
@@ -116,12 +117,14 @@ class Client:
         self.written: deque[bytes] = deque(maxlen=WRITTEN_MAX + 2)
         self.updating: set[bytes] = set()  # B2: keys whose commands wait for an unfinished one; b"": all commands wait
         self.library: dict[str, str] = {}
+        self.topics: dict[bytes, dict[bytes, None]] = {}  # by kind: the names that it has subscribed to, if any
         self._later = later
         self._abort = abort
         self.reset()
 
     def reset(self) -> None:
-        """As a new connection: undoes AUTH, HELLO, SELECT, CLIENT SETNAME and RW.CONSISTENCY."""
+        """As a new connection: undoes AUTH, HELLO, SELECT, CLIENT SETNAME, SUBSCRIBE and RW.CONSISTENCY."""
+        self.unsubscribe_all()
         self.authenticated = self.clients.passwords is None
         if not self.authenticated:
             self.clients.unauthenticated[self.id] = self
@@ -143,8 +146,38 @@ class Client:
         """As CLIENT SETINFO gave it; empty if the client has not said."""
         return self.library.get("lib-name", "")
 
+    @property
+    def mode(self) -> str:
+        """What HELLO and INFO say. Some libraries choose their own mode by it."""
+        return "standalone" if self.clients.standalone and not self.on_cluster_port else "cluster"
+
     def flush(self) -> None:
         raise NotImplementedError
+
+    def push(self, message: bytes) -> None:
+        raise NotImplementedError
+
+    def subscribe(self, kind: bytes, name: bytes) -> None:
+        if not self.gone and name not in self.topics.get(kind, ()):  # a MULTI may outlive its connection
+            self.topics.setdefault(kind, {})[name] = None
+            self.is_listening = self.protocol == 2
+            self.node.pubsub.subscribe(self, kind + name)
+
+    def unsubscribe(self, kind: bytes, name: bytes) -> None:
+        if name in self.topics.get(kind, ()):
+            del self.topics[kind][name]
+            if not self.topics[kind]:
+                del self.topics[kind]
+            self.is_listening = self.protocol == 2 and bool(self.topics)
+            self.node.pubsub.unsubscribe(self, kind + name)
+
+    def unsubscribe_all(self) -> None:
+        for kind, names in list(self.topics.items()):
+            for name in list(names):
+                self.unsubscribe(kind, name)
+
+    def subscriptions_of(self, kind: bytes) -> int:
+        return len(self.topics.get(kind, ()))
 
     def authenticate(self) -> None:
         """The client has sent the right password."""
@@ -154,6 +187,7 @@ class Client:
     def set_protocol(self, protocol: int) -> None:
         self.protocol = protocol
         self.null = NULL[protocol]
+        self.is_listening = protocol == 2 and bool(self.topics)  # then it may send only a few commands
 
     def set_level(self, level: Level) -> None:
         self._own_level = level
@@ -229,10 +263,11 @@ class Client:
             "name": self.name.decode("ascii", "replace"),
             "age": max(0, now_ms - self.connected_ms) // 1000,
             "idle": max(0, now_ms - self.last_active_ms) // 1000,
-            "flags": "N",
+            "flags": "P" if self.topics else "N",
             "db": self.node.bucket.label if self.node.bucket.rules.is_numbered else self.node.bucket.number,
-            "sub": 0,
-            "psub": 0,
+            "sub": self.subscriptions_of(CHANNEL),
+            "psub": self.subscriptions_of(PATTERN),
+            "ssub": self.subscriptions_of(SHARD_CHANNEL),
             "multi": -1 if self.queue is None else len(self.queue.commands),
             "cmd": printable(self.last_command.lower()) or "NULL",
             "user": "default",
@@ -263,6 +298,7 @@ class Clients:
     save: Callable[[Callable[[BaseException | None], None]], None] = lambda done: done(OSError("it has no files"))
     report: Callable[[Exception, str], None] = _raise  # logs a mistake of the program, with the address of the client
     multi: bool = True  # whether MULTI is served
+    standalone: bool = False  # whether the ordinary port says that it is a single server
     debug: bool = False  # whether DEBUG is served
     passwords: Passwords | None = None  # None: clients need none
     jobs: Jobs | None = None  # None in the simulator
@@ -274,6 +310,7 @@ class Clients:
     counted_from: tuple[int, int] = (0, 0)
     connections_total: int = 0
     commands_total: int = 0
+    slow_subscribers: int = 0  # that were disconnected (session.py)
     looked_up_total: int = 0  # of them, those that went through the command table: all but plain GET and SET
     # Commands that the table has run, by their group.
     families: defaultdict[str, int] = field(default_factory=lambda: defaultdict(int))

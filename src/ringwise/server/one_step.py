@@ -49,7 +49,7 @@ class OneStep:
         if self._count > COMMANDS_MAX or self._arguments > ARGUMENTS_MAX or self._bytes > BYTES_MAX:
             return False
         if function is None:
-            is_about_keys = keys or (table.is_barrier(line) and command.name != "wait")
+            is_about_keys = keys or (table.is_barrier(line) and command.name != "wait" and command.group != "pubsub")
             return not is_about_keys and command.name not in _CHANGE_THE_MEANING
         try:
             self._lines[position] = function.resolve(self._call.client, line) if function.resolve else line

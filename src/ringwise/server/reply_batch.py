@@ -15,6 +15,7 @@ class ReplyBatch(Sink):
     """One slot for each request; the client's `flush` at the end of the turn sends those that are filled in."""
 
     __slots__ = ("client", "replies")
+    is_asked_for = True
 
     def __init__(self, client: Client, count: int) -> None:
         self.client = client
@@ -58,3 +59,14 @@ class ReplyBatch(Sink):
         if not client.is_dirty:
             client.is_dirty = True
             client.node.dirty.append(client)
+
+
+class Pushes(ReplyBatch):
+    """Messages for a subscriber, at their place among its replies."""
+
+    __slots__ = ("bytes",)
+    is_asked_for = False
+
+    def __init__(self, client: Client) -> None:
+        super().__init__(client, 0)
+        self.bytes = 0

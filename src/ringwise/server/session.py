@@ -10,7 +10,7 @@ with at most an expiry, creates no object for an operation: the batch is the sin
 In four cases a connection waits. What the client sends next then stays in the backlog, and its socket is not read:
 * B1: a write of a key with an unanswered read of this connection, which the write could overtake by way of a third node;
 * B2: a command on a key with an unfinished multi-phase operation (DEL, SET ... GET) of this connection;
-* a barrier: WAIT and commands that change the form of replies (HELLO, RESET) wait until everything before is answered;
+* a barrier: WAIT, PUBLISH and commands that change the form of replies (HELLO, RESET) wait until everything before is answered;
 * the window: it limits how many operations are unanswered at once; and none begins while the client does not read.
 Each wait ends with a reply, so `flush` resumes the backlog; it does so through `later`, in a turn of its own.
 """
@@ -20,11 +20,12 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from ringwise.server.call import CommandTable
+from ringwise.server.call import Command, CommandTable
 from ringwise.server.clients import Client, Clients
 from ringwise.server.command_queue import CommandQueue
+from ringwise.server.errors import printable
 from ringwise.server.node_interface import Node
-from ringwise.server.reply_batch import ReplyBatch
+from ringwise.server.reply_batch import Pushes, ReplyBatch
 from ringwise.server.transaction import queue_up
 from ringwise.wire.replies import error
 from ringwise.wire.resp import Limits, Request, RequestParser
@@ -45,6 +46,12 @@ WINDOW_UNAUTHENTICATED = -1
 UNAUTHENTICATED_BYTES_MAX = 64 * 1024
 ARGUMENT_SHOWN = 256  # bytes, of the first argument of the last command: longer ones would fill the memory
 NOAUTH = error("NOAUTH Authentication required.")
+# Of messages that a subscriber has not read; then it is disconnected. Redis has the same limit.
+UNREAD_BYTES_MAX = 32 * 1024 * 1024
+# In RESP2, a subscriber could not tell the replies of other commands from messages.
+_WHILE_LISTENING = frozenset(
+    ("subscribe", "psubscribe", "ssubscribe", "unsubscribe", "punsubscribe", "sunsubscribe", "ping", "quit", "reset")
+)
 _GET, _SET = frozenset((b"GET", b"get")), frozenset((b"SET", b"set"))
 _OPTION_UNITS_MS = {b"EX": 1000, b"ex": 1000, b"PX": 1, b"px": 1}
 _COMMAND_UNITS_MS = {b"SETEX": 1000, b"setex": 1000, b"PSETEX": 1, b"psetex": 1}
@@ -63,13 +70,21 @@ def _expiring_set(arguments: Request, wall_ms: int) -> tuple[bytes, bytes, bytes
     return name, key, value, -1
 
 
+def _not_while_listening(command: Command, arguments: Request) -> bytes:
+    name = (
+        f"{command.name}|{printable(arguments[1].lower())}" if command.subcommands and arguments[1:] else command.name
+    )
+    allowed = "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET"
+    return error(f"ERR Can't execute '{name}': only {allowed} are allowed in this context")
+
+
 class Session(Client):
     """One client connection.
 
     `write` and `close` act on the connection: close after everything written is sent, `abort` at once. `later` runs a callback as
     an input of a coming turn, which tells the node the time before and ends afterwards. The shell calls `receive`, `flush`
     (through the node's `dirty`), `pause_writing` and `resume_writing` as the client reads too slowly and catches up, and
-    `closed`.
+    `closed`. `unsent_bytes` tells how much of what was written still waits for the client.
     """
 
     def __init__(
@@ -86,6 +101,7 @@ class Session(Client):
         address: str = "",
         local_address: str = "",
         abort: Callable[[], None] | None = None,
+        unsent_bytes: Callable[[], int] = lambda: 0,
     ) -> None:
         super().__init__(node, clients, address, local_address, later, abort or close)
         config = node.config
@@ -95,6 +111,9 @@ class Session(Client):
         self._parser = RequestParser(Limits(bulk_bytes_max=config.value_bytes_max + VALUE_SLACK_BYTES))
         self._write = write
         self._close = close
+        self._unsent_bytes = unsent_bytes
+        self._pushes: Pushes | None = None  # the newest
+        self._pushes_room = 0  # bytes that it may have
         self._pause_reading = pause_reading
         self._resume_reading = resume_reading
         self._batches: deque[ReplyBatch] = deque()
@@ -125,6 +144,26 @@ class Session(Client):
         """The reply slots of the last batch, None for what is unanswered; empty if there is nothing to answer."""
         return self._batches[-1].replies if self._batches else []
 
+    def push(self, message: bytes) -> None:
+        """A message follows the replies to all commands that have begun, such as the confirmation of its subscription."""
+        if self.closing:
+            return
+        batches, pushes = self._batches, self._pushes
+        if pushes is None or not batches or batches[-1] is not pushes:
+            waiting = sum(each.bytes for each in batches if isinstance(each, Pushes)) if batches else 0
+            self._pushes_room = UNREAD_BYTES_MAX - self._unsent_bytes() - waiting
+            pushes = self._pushes = Pushes(self)
+            batches.append(pushes)
+            if not self.is_dirty:
+                self.is_dirty = True
+                self.node.dirty.append(self)
+        pushes.replies.append(message)
+        pushes.bytes += len(message)
+        if pushes.bytes > self._pushes_room:
+            pushes.replies.clear()
+            self.clients.slow_subscribers += 1
+            self.kill()
+
     # What the shell calls.
 
     def receive(self, data: bytes) -> None:
@@ -143,7 +182,7 @@ class Session(Client):
             self._drain()
         elif requests:
             self._run(requests)
-            if self.queue is not None:
+            if self.queue is not None or self.is_listening:
                 self._drain()
         if self._parser.error or self._backlog:
             self._update_reading()
@@ -156,7 +195,7 @@ class Session(Client):
         batches = self._batches
         if len(batches) == 1 and None not in batches[0].replies:
             self._reading.clear()
-            self._open = 0
+            self._open, self._pushes = 0, None
             data = b"".join(batches.pop().replies)  # type: ignore[arg-type]
         else:
             data = self._ready_prefix()
@@ -181,7 +220,8 @@ class Session(Client):
                 break
             parts.append(b"".join(replies))  # type: ignore[arg-type]
             batches.popleft()
-            self._open -= len(replies)
+            if batch.is_asked_for:
+                self._open -= len(replies)
             batch.replies = []  # for `_reading`
         if not batches:
             self._reading.clear()
@@ -200,6 +240,7 @@ class Session(Client):
     def closed(self) -> None:
         """The connection is closed. The node finishes the operations that are under way, without a reply."""
         self.clients.remove(self)
+        self.unsubscribe_all()
         self.node.bucket.watchers.discard(self._update_level)
         self._batches.clear()
         self._backlog.clear()
@@ -215,6 +256,9 @@ class Session(Client):
         self._open += len(requests)
         if self.queue is not None:
             self._run_queued(self.queue, requests, batch)
+            return
+        if self.is_listening:
+            self._run_listening(requests, batch)
             return
         index = 0
         for arguments in requests:
@@ -249,7 +293,8 @@ class Session(Client):
     def _look_up(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
         """Runs a command by the table, unless it has to wait. Returns whether the next one may run. HOT"""
         arguments, table = requests[index], self._table
-        if (index or self._batches[0] is not batch) and table.is_barrier(arguments):
+        is_barrier = (index or self._batches[0] is not batch) and table.is_barrier(arguments)
+        if is_barrier and not self._is_answered_before(requests, batch, index):
             return self._put_back(requests, batch, index)
         if table.only_reads(arguments):
             for key in table.keys_of(arguments):
@@ -259,10 +304,39 @@ class Session(Client):
         self.clients.looked_up_total += 1
         table.run(self, arguments, self.level, batch, index)
         if index + 1 < len(requests) and (
-            self.updating or self.closing or not self.authenticated or self.queue is not None
+            self.updating
+            or self.closing
+            or not self.authenticated
+            or self.queue is not None
+            or (self.topics and (self.is_listening or self._batches[-1] is not batch))  # it has got its own message
         ):
             return self._put_back(requests, batch, index + 1)
         return True
+
+    def _is_answered_before(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
+        """Whether all earlier commands are answered. Within a batch, that is known only behind another barrier."""
+        if index:
+            return batch.replies[index - 1] is not None and self._table.is_barrier(requests[index - 1])
+        return not any(None in each.replies for each in self._batches if each is not batch)
+
+    def _run_listening(self, requests: list[Request], batch: ReplyBatch) -> None:
+        """For a subscriber in RESP2."""
+        for index, arguments in enumerate(requests):
+            command = self._table.find(arguments[0])
+            if command is not None and command.name == "reset" and not self._is_answered_before(requests, batch, index):
+                self._put_back(requests, batch, index)
+                break
+            self.clients.commands_total += 1
+            self.clients.looked_up_total += 1
+            self.last_command, self.last_argument = arguments[0], b""
+            if command is None or command.name in _WHILE_LISTENING or not command.accepts(len(arguments)):
+                self._table.run(self, arguments, self.level, batch, index)
+            else:
+                batch.fill(index, _not_while_listening(command, arguments))
+            if self.closing or not self.is_listening:
+                self._put_back(requests, batch, index + 1)
+                break
+        self.last_active_ms = self.node.now.wall_ms
 
     def _run_queued(self, queue: CommandQueue, requests: list[Request], batch: ReplyBatch) -> None:
         """Between MULTI and EXEC."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from ringwise import __version__
 from ringwise.server.arguments import integer_of, option_pairs
@@ -25,7 +25,10 @@ NAME_BYTES_MAX = 256
 def ping(call: Call) -> None:
     if len(call.arguments) > 2:
         raise CommandError(wrong_arity("ping"))
-    call.answer(call.arguments[1] if len(call.arguments) == 2 else Simple("PONG"))
+    if call.client.is_listening:
+        call.answer([b"pong", b"".join(call.arguments[1:])])
+    else:
+        call.answer(call.arguments[1] if len(call.arguments) == 2 else Simple("PONG"))
 
 
 def echo(call: Call) -> None:
@@ -102,7 +105,7 @@ def hello(call: Call) -> None:
                 "version": REDIS_VERSION,
                 "proto": protocol,
                 "id": client.id,
-                "mode": "cluster",
+                "mode": client.mode,
                 "role": "master",
                 "modules": [],
                 "ringwise": __version__,
@@ -161,17 +164,16 @@ def client_list(call: Call) -> None:
         case [b"ID", _, *_]:
             matching = [integer_of(text, "ERR Invalid client ID") for text in options[1:]]
         case [b"TYPE", _]:
-            matching = list(sessions) if _is_normal(options[1]) else []
+            matching = [each.id for each in _of_type(sessions.values(), options[1])]
         case _:
             raise CommandError(SYNTAX)
     call.answer(Verbatim("".join(sessions[number].describe() for number in matching if number in sessions)))
 
 
-def _is_normal(kind: bytes) -> bool:
-    """Whether it is the type of client that all have here."""
+def _of_type(clients: Iterable[Client], kind: bytes) -> list[Client]:
     if kind.lower() not in (b"normal", b"master", b"replica", b"slave", b"pubsub"):
         raise CommandError(f"ERR Unknown client type '{printable(kind)}'")
-    return kind.lower() == b"normal"
+    return [each for each in clients if kind.lower() == (b"pubsub" if each.topics else b"normal")]
 
 
 def client_kill(call: Call) -> None:
@@ -206,7 +208,7 @@ def _filtered(call: Call) -> list[Client]:
             case b"LADDR":
                 matching = [each for each in matching if each.local_address == text.decode("latin-1")]
             case b"TYPE":
-                matching = matching if _is_normal(text) else []
+                matching = _of_type(matching, text)
             case b"USER":
                 if text != b"default":
                     raise CommandError(f"ERR No such user '{printable(text)}'")

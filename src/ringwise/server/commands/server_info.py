@@ -12,10 +12,12 @@ from ringwise.core.cluster.copies import label_of
 from ringwise.core.cluster.document import NUMBERED_BUCKETS
 from ringwise.core.data.record import alarms
 from ringwise.core.errors import Failure
+from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from ringwise.server.arguments import integer_of
 from ringwise.server.call import Call, Command
 from ringwise.server.commands.connection import REDIS_VERSION
 from ringwise.server.commands.members import moves_made
+from ringwise.server.commands.pubsub import count_in_use
 from ringwise.server.commands.replace import under_replicated
 from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity
 from ringwise.server.hot_keys import NAMED_MAX
@@ -312,7 +314,7 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
     return {
         "server": {
             "redis_version": REDIS_VERSION,
-            "redis_mode": "cluster",
+            "redis_mode": call.client.mode,
             "ringwise_version": __version__,
             "process_id": clients.process_id,
             "run_id": node.id.hex().ljust(40, "0"),
@@ -350,6 +352,11 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
         },
         "stats": {
             "evicted_keys": usage.evicted_keys,
+            "pubsub_channels": count_in_use(call, CHANNEL),
+            "pubsub_patterns": count_in_use(call, PATTERN),
+            "pubsubshard_channels": count_in_use(call, SHARD_CHANNEL),
+            "pubsub_messages_dropped": node.pubsub.dropped,
+            "client_output_buffer_limit_disconnections": clients.slow_subscribers,
             "total_connections_received": clients.connections_total - clients.counted_from[0],
             "total_commands_processed": clients.commands_total - clients.counted_from[1],
         },

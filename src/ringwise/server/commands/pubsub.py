@@ -1,0 +1,131 @@
+"""Publish and subscribe (R12). Channels belong to the cluster, not to a bucket or a slot: any node serves any of them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from ringwise.core.cluster.document import NodeId
+from ringwise.core.config import NodeConfig
+from ringwise.core.errors import NotReady, ValueTooLong
+from ringwise.core.glob import PATTERN_BYTES_MAX, matcher
+from ringwise.core.pubsub.broker import FORMAT_PUBSUB
+from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
+from ringwise.server.call import Call
+from ringwise.server.clients import Client
+from ringwise.server.errors import CommandError, printable
+from ringwise.wire.replies import Value, bulk, integer, push
+from ringwise.wire.resp import Request
+
+SUBSCRIPTIONS_MAX = 100_000  # of a connection; they end in one turn, and every node keeps them
+NOT_YET = "ERR publish and subscribe are served when all members have been upgraded"
+_KINDS = {b"p": PATTERN, b"s": SHARD_CHANNEL, b"": CHANNEL}  # by what stands before SUBSCRIBE or UNSUBSCRIBE
+
+
+def subscribe(call: Call) -> None:
+    """SUBSCRIBE, PSUBSCRIBE and SSUBSCRIBE."""
+    client, command = call.client, call.arguments[0].lower()
+    kind = _KINDS[command.removesuffix(b"subscribe")]
+    names = [_checked_name(name) for name in call.arguments[1:]]
+    _check_member(call)
+    if sum(map(len, client.topics.values())) + len(names) > SUBSCRIPTIONS_MAX:
+        raise CommandError(f"ERR a connection has at most {SUBSCRIPTIONS_MAX} subscriptions")
+    replies = []
+    for name in names:
+        client.subscribe(kind, name)
+        replies.append(_confirmation(client, command, kind, name))
+    _confirm(call, replies)
+
+
+def unsubscribe(call: Call) -> None:
+    """UNSUBSCRIBE, PUNSUBSCRIBE and SUNSUBSCRIBE: of the names, or of all of this kind."""
+    client, command = call.client, call.arguments[0].lower()
+    kind = _KINDS[command.removesuffix(b"unsubscribe")]
+    replies = []
+    for name in call.arguments[1:] or list(client.topics.get(kind, ())):
+        client.unsubscribe(kind, name)
+        replies.append(_confirmation(client, command, kind, name))
+    _confirm(call, replies or [_confirmation(client, command, kind, None)])
+
+
+def _confirmation(client: Client, command: bytes, kind: bytes, name: bytes | None) -> bytes:
+    kinds = (SHARD_CHANNEL,) if kind == SHARD_CHANNEL else (CHANNEL, PATTERN)
+    count = sum(map(client.subscriptions_of, kinds))
+    return push([bulk(command), client.null if name is None else bulk(name), integer(count)], client.protocol)
+
+
+def _confirm(call: Call, replies: list[bytes]) -> None:
+    call.node.pubsub.confirm(call.client.guarded(lambda _: call.reply(b"".join(replies))))
+
+
+def publish(call: Call) -> None:
+    """PUBLISH and SPUBLISH."""
+    channel, message, sharded = checked(call.node.config, call.arguments)
+    _check_member(call)
+    broker = call.node.pubsub
+    reply = integer(broker.publish(channel, message, sharded))
+    if broker.is_congested:
+        call.hold_back_others()
+        broker.after_congestion(call.client.guarded(lambda _: call.reply(reply)))
+    else:
+        call.reply(reply)
+
+
+def checked(config: NodeConfig, arguments: Request) -> tuple[bytes, bytes, bool]:
+    """The channel and the message of PUBLISH or SPUBLISH, and whether it is the latter. Raises a Failure."""
+    command, channel, message = arguments
+    if len(message) > config.value_bytes_max:
+        raise ValueTooLong(len(message), config.value_bytes_max)
+    return _checked_name(channel), message, command.lower() == b"spublish"
+
+
+def _checked_name(name: bytes) -> bytes:
+    if len(name) > PATTERN_BYTES_MAX:
+        raise CommandError(f"ERR a channel or a pattern has at most {PATTERN_BYTES_MAX} bytes")
+    return name
+
+
+def _check_member(call: Call) -> None:
+    topology = call.node.topology
+    if call.node.id not in topology.members:
+        raise NotReady
+    if topology.format < FORMAT_PUBSUB:
+        raise CommandError(NOT_YET)
+
+
+def channels(call: Call) -> None:
+    """PUBSUB CHANNELS and SHARDCHANNELS [pattern]"""
+    if len(call.arguments) > 3:
+        subcommand = printable(call.arguments[1])
+        raise CommandError(f"ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try PUBSUB HELP.")
+    matches = matcher(_checked_name(call.arguments[2]) if call.arguments[2:] else b"*")
+    call.answer([name for name in _in_use(call, _kind_asked(call)) if matches(name)])
+
+
+def numsub(call: Call) -> None:
+    """PUBSUB NUMSUB and SHARDNUMSUB [channel …]"""
+    counts, kind = call.node.pubsub.subscriptions.counts, _kind_asked(call)
+    reply: list[Value] = []
+    for name in call.arguments[2:]:
+        reply += (name, _count(call, counts.get(kind + name, {})))
+    call.answer(reply)
+
+
+def numpat(call: Call) -> None:
+    call.answer(count_in_use(call, PATTERN))
+
+
+def count_in_use(call: Call, kind: bytes) -> int:
+    return sum(1 for _ in _in_use(call, kind))
+
+
+def _kind_asked(call: Call) -> bytes:
+    return SHARD_CHANNEL if call.arguments[1].lower().startswith(b"shard") else CHANNEL
+
+
+def _in_use(call: Call, kind: bytes) -> Iterator[bytes]:
+    return (name for name, counts in call.node.pubsub.subscriptions.of_kind(kind) if _count(call, counts))
+
+
+def _count(call: Call, counts: Mapping[NodeId, int]) -> int:
+    """On the cluster port only those of this node, as in Redis Cluster: its clients add up the replies."""
+    return counts.get(call.node.id, 0) if call.client.on_cluster_port else call.node.pubsub.total(counts)
