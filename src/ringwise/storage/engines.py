@@ -203,7 +203,7 @@ class _Writer:
 
     def add(self, records: Sequence[tuple[bytes, bytes]]) -> None:
         self._engines.lsm.sizes.note(records)
-        run = [pair for pair in records if _is_for_btree(pair[0])]
+        run = [pair for pair in records if is_btree_row(pair[0][2:])]
         if run:
             self._runs.append(run)
             records = [pair for pair in records if not _is_for_btree(pair[0])]

@@ -26,7 +26,7 @@ from ringwise.storage.errors import FlushFailed
 RUN_RECORDS = 128  # of 2 to 3 µs each, so that a slice of a millisecond ends in time
 RUN_BYTES = 256 * 1024  # of large records there are fewer
 ENCODED_ON_LOOP = 64 * 1024  # bytes: a millisecond or two; larger collections go to the worker
-EMPTY_SLOTS_AT_ONCE = 64
+SLOTS_AT_ONCE = 512  # however few records they have
 
 _EMPTY: dict[bytes, bytes] = {}
 
@@ -100,14 +100,9 @@ class Flush:
 
     def _write(self) -> Iterator[None]:
         self._writer = writer = self._engine.flush()
-        for slot, table in enumerate(self._tables):
-            if table:
-                for pairs in _sorted_pairs(slot, table):
-                    if pairs:
-                        self._stamp = max(self._stamp, max(max_stamp(record) for _, record in pairs))
-                    yield from self._add(writer, pairs)
-            elif not slot % EMPTY_SLOTS_AT_ONCE:
-                yield
+        for pairs in _sorted_runs(self._tables):
+            self._stamp = max([self._stamp, *[max_stamp(record) for _, record in pairs if record]])
+            yield from self._add(writer, pairs)
         self._writing = False
         self._worker.submit(lambda: writer.finish(self._position, self._stamp), self._finished)
 
@@ -148,24 +143,37 @@ class Flush:
         self._on_flushed(None)
 
     def _move(self) -> Iterator[None]:
-        tables = self._tables
+        tables, moved = self._tables, 0
         for slot, table in enumerate(tables):
-            if table:
-                records = iter(table.items())
-                while run := list(islice(records, RUN_RECORDS)):
-                    self._cache.insert_flushed(slot, run)
+            records = iter(table.items())
+            for _ in range(0, len(table), RUN_RECORDS):
+                if moved >= RUN_RECORDS:
+                    moved = 0
                     yield
-                tables[slot] = _EMPTY
-            elif not slot % EMPTY_SLOTS_AT_ONCE:
+                self._cache.insert_flushed(slot, islice(records, RUN_RECORDS))
+                moved += len(table)
+            tables[slot] = _EMPTY
+            if not slot % SLOTS_AT_ONCE:
                 yield
         tables.clear()
 
 
-def _sorted_pairs(slot: int, table: dict[bytes, bytes]) -> Iterator[Pairs]:
-    """(storage key, record) of a slot in ascending order, in short runs. Empty runs only divide the work into steps."""
-    if len(table) <= RUN_RECORDS:
-        yield sorted([(storage_key(slot, rkey), record) for rkey, record in table.items()])
-        return
+def _sorted_runs(tables: list[dict[bytes, bytes]]) -> Iterator[Pairs]:
+    """(storage key, record) in ascending order, in short runs. Empty runs only divide the work into steps."""
+    run: Pairs = []
+    for slot, table in enumerate(tables):
+        if len(run) + len(table) > RUN_RECORDS or not slot % SLOTS_AT_ONCE:
+            yield sorted(run)
+            run = []
+        if len(table) > RUN_RECORDS:
+            yield from _runs_of_large_slot(slot, table)
+        else:
+            for rkey, record in table.items():
+                run.append((storage_key(slot, rkey), record))
+    yield sorted(run)
+
+
+def _runs_of_large_slot(slot: int, table: dict[bytes, bytes]) -> Iterator[Pairs]:
     runs: list[Pairs] = []
     records = iter(table.items())
     while run := [(storage_key(slot, rkey), record) for rkey, record in islice(records, RUN_RECORDS)]:
