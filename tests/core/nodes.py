@@ -82,6 +82,13 @@ class DictStore:
         self.records[rkey] = record
         self.written += bool(record)
 
+    def peek_many(self, slots, rkeys):
+        return list(map(self.find, slots, rkeys))
+
+    def remove_many(self, slots, rkeys, present):
+        for slot, rkey, record in zip(slots, rkeys, present, strict=True):
+            self.put(slot, rkey, record[:8], b"")
+
     def replace_many(
         self, slots: Sequence[int], rkeys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
     ) -> list[int]:

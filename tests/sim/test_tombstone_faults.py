@@ -11,12 +11,11 @@ import pytest
 from tests.sim.planted import Fault, Patch, expect_caught, planting_test
 
 from ringwise.core.cluster.ring import SLOTS, slot_of
-from ringwise.core.data import versions
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import key_of
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.tombstones.collector import Candidates, TombstoneCollector
-from ringwise.core.tombstones.local_tombstones import DeadRecord, LocalTombstones, Lookup
+from ringwise.core.tombstones.local_tombstones import DeadRecord, LocalTombstones
 from ringwise.sim.network import Quality
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import Simulation, run
@@ -82,8 +81,8 @@ def dropped_when_a_majority_agrees(patch: Patch) -> None:
 def any_record_counts_as_the_tombstone(patch: Patch) -> None:
     """An owner agrees, although it has another record."""
 
-    def agree(self: LocalTombstones, records: Sequence[DeadRecord], then: Callable[[list[int]], None]) -> None:
-        check(self, records, lambda _: then(list(range(len(records)))))
+    def agree(self: LocalTombstones, records: Sequence[DeadRecord], then: Callable[[list[int]], None], floor=0) -> None:
+        check(self, records, lambda _: then(list(range(len(records)))), floor)
 
     check = LocalTombstones.check
     patch.setattr(LocalTombstones, "check", agree)
@@ -92,15 +91,12 @@ def any_record_counts_as_the_tombstone(patch: Patch) -> None:
 def dropped_although_written_again(patch: Patch) -> None:
     """An owner does not compare the checksum again when it drops the record."""
 
-    def drop(self: LocalTombstones, stamp: int, then: Callable[[], None], lookup: Lookup) -> None:
-        records = lookup.records = list(lookup.records)
-        for position, dead in enumerate(records):
-            record = self._store.find(slot_of(key_of(dead.rkey)), dead.rkey)
-            if record and dead.member is None:
-                records[position] = dead._replace(digest=record[:8])
-                lookup.same = [*lookup.same, position]
-        lookup.same = sorted(set(lookup.same))
-        real(self, stamp, then, lookup)
+    def drop(self: LocalTombstones, records: Sequence[DeadRecord], stamp: int, then: Callable[[], None]) -> None:
+        def as_it_is_now(rkey, digest, member):
+            record = self._store.find(slot_of(key_of(rkey)), rkey)
+            return rkey, record[:8] if record and member is None else digest, member
+
+        real(self, [as_it_is_now(*dead) for dead in records], stamp, then)
 
     real = LocalTombstones._drop
     patch.setattr(LocalTombstones, "_drop", drop)
@@ -108,7 +104,7 @@ def dropped_although_written_again(patch: Patch) -> None:
 
 def living_record_taken_for_dead(patch: Patch) -> None:
     """Values that expire later count as expired."""
-    patch.setattr(LocalTombstones, "is_dead", lambda self, record: versions.is_dead(record, self._now.wall_ms + 10**12))
+    patch.setattr(LocalTombstones, "_dead_since_ms", property(lambda self: self._now.wall_ms + 10**12))
 
 
 def actors_of_dropped_records_used_again(patch: Patch) -> None:

@@ -76,6 +76,13 @@ class WitnessedStore(Store):
         self.witness.record_stored(self.name, rkey, record)
         super().put(slot, rkey, base, record)
 
+    def remove_many(self, slots: Sequence[int], rkeys: Sequence[bytes], present: Sequence[bytes]) -> None:
+        for slot, rkey, old in zip(slots, rkeys, present, strict=True):
+            if self.owns(slot):
+                self.witness.record_dropped(rkey, old, self.wall_ms())
+            self.witness.record_stored(self.name, rkey, b"")
+        super().remove_many(slots, rkeys, present)
+
     def replace_many(
         self, slots: Sequence[int], rkeys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
     ) -> list[int]:

@@ -38,6 +38,11 @@ class RecordCache:
             shard.move_to_end(rkey)
         return record
 
+    def peek_many(self, slots: Iterable[int], rkeys: Iterable[bytes]) -> list[bytes | None]:
+        """As `get`, for background work: it does not keep a record from being evicted."""
+        shards = self._shards
+        return [shards[slot % SHARDS].get(rkey) for slot, rkey in zip(slots, rkeys, strict=True)]
+
     def insert(self, slot: int, rkey: bytes, record: bytes) -> None:
         """The newest record always stays, whatever its size, because operations wait for it."""
         shard = self._shards[slot % SHARDS]
@@ -63,11 +68,15 @@ class RecordCache:
     def insert_flushed(self, slot: int, records: Iterable[tuple[bytes, bytes]]) -> None:
         """Records of one slot, which the engine has now. Removed ones (b"") leave the cache, because the engine knows of them.
         So do the entries of `memory` buckets, which are in memory already."""
+        shard = self._shards[slot % SHARDS]
         for rkey, record in records:
+            if rkey in shard:
+                self._remove(shard, rkey)
             if record and (not is_memory_row(rkey) or is_register(record)):
-                self.insert(slot, rkey, record)
-            else:
-                self._remove(self._shards[slot % SHARDS], rkey)
+                shard[rkey] = record
+                self.bytes += len(rkey) + memory_size_of(record) + ENTRY_BYTES
+                if self.bytes > self._bytes_max:
+                    self._evict(shard)
 
     def drop(self, is_void: Callable[[bytes], bool]) -> Iterator[None]:
         """Remove the entries with void row keys, one shard in each step. This is no eviction."""

@@ -35,7 +35,7 @@ def whole_if_small(record: bytes | None) -> bytes:
 
 
 def search(
-    find: Callable[[int, bytes], bytes | None],
+    find: Callable[[Sequence[int], Sequence[bytes]], list[bytes | None]],
     engine: Engine,
     worker: Worker,
     select: Select,
@@ -49,9 +49,8 @@ def search(
         return
     selected: list[tuple[bytes, bytes]] = []
     cold: list[tuple[int, bytes]] = []
-    for position, rkey in names:
-        slot = position >> POSITION_BITS
-        record = find(slot, rkey)
+    slots, rkeys = [position >> POSITION_BITS for position, _ in names], [rkey for _, rkey in names]
+    for slot, rkey, record in zip(slots, rkeys, find(slots, rkeys), strict=True):
         if record is None:
             cold.append((slot, rkey))
         elif part := select(record):

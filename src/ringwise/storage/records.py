@@ -98,6 +98,31 @@ class Records:
         if self._memory_buckets and (bucket := self._memory_buckets.get(rkey[:BUCKET_BYTES])):
             bucket.put(slot, rkey, record)
 
+    def peek_many(self, slots: Sequence[int], rkeys: Sequence[bytes]) -> list[bytes | None]:
+        """`find` for background work on many keys: it keeps none from being evicted, and reads no B-tree. HOT"""
+        tables = self.tables
+        if self._frozen or self._memory_buckets or not self._has_older:
+            return list(map(self._peek, slots, rkeys))
+        records = self._cache.peek_many(slots, rkeys)
+        records = [tables[slot].get(rkey, older) for slot, rkey, older in zip(slots, rkeys, records, strict=True)]
+        for at in range(len(records)) if None in records else ():
+            if records[at] is None:
+                records[at] = self._find_older(slots[at], rkeys[at])
+        return records
+
+    def remove_many(self, slots: Sequence[int], rkeys: Sequence[bytes], present: Sequence[bytes]) -> None:
+        """`put` of no record in the place of each `present` one. The rows are of one incarnation. HOT"""
+        tables, nothing = self.tables, [b""] * len(rkeys)
+        for slot, rkey in zip(slots, rkeys, strict=True):
+            tables[slot][rkey] = b""
+        self._written_slots += slots
+        self._written_rkeys += rkeys
+        self._written_bases += [record[:CHECKSUM_BYTES] for record in present]
+        self._written_records += nothing
+        self._removed += len(rkeys)
+        self._removed_bytes += sum(map(len, rkeys)) + sum(map(size_of, present))
+        self.memory.put_many(slots, rkeys, nothing)
+
     def replace_many(
         self, slots: Sequence[int], rkeys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
     ) -> list[int]:
@@ -178,7 +203,7 @@ class Records:
 
     def cached(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
         """The same for the `memory` buckets alone."""
-        search_page = partial(search, self._peek, self._engine, self._worker, checksum_if(bool), then)
+        search_page = partial(search, self.peek_many, self._engine, self._worker, checksum_if(bool), then)
         return self._walks.rows(set(self._memory_buckets), start, end, limit, wanted, search_page, removed=False)
 
     def search(
@@ -199,7 +224,7 @@ class Records:
 
     def _search(self, start: int, end: int, limit: int, wanted: bytes, select: Select, then: DigestsCallback) -> bool:
         live = (self._live or frozenset()) - {HINTS.prefix}
-        search_page = partial(search, self._peek, self._engine, self._worker, select, then)
+        search_page = partial(search, self.peek_many, self._engine, self._worker, select, then)
         return self._walks.rows(live, start, end, limit, wanted, search_page, removed=False)
 
     def set_memory_buckets(self, rules: Mapping[bytes, BucketRules], fresh: Collection[bytes]) -> None:

@@ -131,15 +131,16 @@ class Walks:
         rows: Rows = []
         count = 0
         for slot in _occupied(layers, *slots_of_range(walk.start, end), walk.wanted):
-            tables = [layer[slot] for layer in layers]
-            if any(len(table) > LARGE for table in tables):
+            records = newest = layers[0][slot]
+            frozen = layers[1][slot] if len(layers) > 1 else {}
+            if len(newest) > LARGE or len(frozen) > LARGE:
                 if slot == first:
-                    return self._in_large_slot(walk, slot, tables)
-                return cut(rows, slot << POSITION_BITS, walk.limit)  # a large slot begins a page of its own
-            records = tables[0] if len(tables) == 1 else {**tables[1], **tables[0]}
-            rkeys = records if walk.removed else [rkey for rkey in records if records[rkey]]
-            if rkeys:
-                rows += _select(rkeys, walk, slot)
+                    return self._in_large_slot(walk, slot, [layer[slot] for layer in layers])
+                end = slot << POSITION_BITS  # a large slot begins a page of its own
+                break
+            if frozen:
+                records = frozen | newest
+            rows += _select(records if walk.removed else compress(records, records.values()), walk, slot)
             count += len(records)
             if len(rows) >= walk.limit or count >= PAGE_ROWS_MAX:
                 end = min(end, (slot + 1) << POSITION_BITS)
@@ -162,12 +163,15 @@ class Walks:
     def _without_removed(self, walk: _Walk, rows: Rows) -> Rows:
         if walk.removed:
             return rows
-        layers = self._layers()
+        newest, *frozen = self._layers()
         present: Rows = []
-        for position, rkey in rows:
-            slot = position >> POSITION_BITS
-            if next((layer[slot][rkey] for layer in layers if rkey in layer[slot]), True):
-                present.append((position, rkey))
+        for row in rows:
+            slot, rkey = row[0] >> POSITION_BITS, row[1]
+            record = newest[slot].get(rkey)
+            if record is None and frozen:
+                record = frozen[0][slot].get(rkey)
+            if record != b"":
+                present.append(row)
         return present
 
     def _update_indexes(self, slot: int) -> bool:
@@ -264,8 +268,13 @@ class _Index:
 def _select(rkeys: Iterable[bytes], walk: _Walk, slot: int) -> Rows:
     """The rows of a slot that the walk lists."""
     live, start, end = walk.live, walk.start, walk.end
-    rows = [(position_of(slot, key_of(rkey)), rkey) for rkey in rkeys if rkey[:BUCKET_BYTES] in live]
-    return sorted(row for row in rows if start <= row[0] < end)
+    rows = [
+        (position, rkey)
+        for rkey in rkeys
+        if rkey[:BUCKET_BYTES] in live and start <= (position := position_of(slot, key_of(rkey))) < end
+    ]
+    rows.sort()
+    return rows
 
 
 def _occupied(layers: Sequence[list[Table]], first: int, last: int, wanted: bytes) -> Iterator[int]:

@@ -28,7 +28,6 @@ from ringwise.core.operations.draft import NX
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import AcceptStates, Answer, Forward, Message, Question
-from ringwise.core.tombstones.local_tombstones import DeadRecord
 
 
 def state(heard: Heard, index: int) -> bytes | None:
@@ -337,7 +336,7 @@ def test_a_write_survives_the_collection_of_a_deleted_linearizable_key(rounds: i
         for node in cluster.nodes:
             node.clock.last = stamp  # they are quiescent
         for node in owners:
-            node.tombstones._local.drop([DeadRecord(rkey, digest)], stamp, lambda: None)
+            node.tombstones._local.drop([(rkey, digest, None)], stamp, lambda: None)
             cluster.step(node)
     second.put(b"k", b"new", QUORUM, heard, 2)
     for _ in range(200):
@@ -405,7 +404,7 @@ def test_a_late_accept_brings_a_dropped_key_back_only_without_the_floor(forgets_
     rkey = first.bucket.row_key(KEY)
     for _ in range(2):  # the state, and then the record
         cluster.pass_time(10)
-        dead = DeadRecord(rkey, cluster.stores[0].records[rkey][:8])
+        dead = rkey, cluster.stores[0].records[rkey][:8], None
         for node in cluster.nodes:
             node.tombstones._local.drop([dead], node.clock.last, lambda: None)
             cluster.step(node)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from itertools import pairwise
 
@@ -35,7 +34,6 @@ from ringwise.core.errors import Failure
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import encode
-from ringwise.core.replica.store_interface import DigestsCallback
 from ringwise.core.tombstones import collector as tombstones
 from ringwise.core.tombstones.collector import Step
 from ringwise.core.topology_requests import LostMember
@@ -435,34 +433,37 @@ def test_a_flush_ends_the_collection_of_old_records() -> None:
     until(cluster, lambda: not any(store.records.get(fresh) for store in cluster.stores))
 
 
-@pytest.mark.parametrize(("took_ms", "pause_ms"), [(0.0, 0.0), (2.0, 18.0), (5.0, 30.0)])
-def test_the_search_pauses_after_pages_from_the_disk(
-    took_ms: float, pause_ms: float, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A worker that reads from the disk has the interpreter lock. Pages from memory need no pause if there is much to collect."""
+@pytest.mark.parametrize(
+    ("dead", "is_busy", "pause_ms"), [(0, False, 100), (8, False, 20), (8, True, 93), (96, True, 25), (128, True, 0)]
+)
+def test_dead_records_pay_for_the_search(dead, is_busy, pause_ms, monkeypatch):
+    monkeypatch.setattr(tombstones, "KEYS_PER_S", 1_000_000)
     cluster = cluster_of()
-    node, store = cluster.nodes[0], cluster.stores[0]
-    asked: list[float] = []
-    answers: list[tuple[float, Callable[[], None]]] = []
+    node, asked = cluster.nodes[0], []
 
-    def search(start: int, _end: int, _limit: int, _wanted: object, _accepts: object, then: DigestsCallback) -> bool:
+    def search(start, _end, _limit, _wanted, _accepts, then):
         asked.append(cluster.now_ms)
-        page = [(LIVE.row_key(b"%d" % number), bytes(8)) for number in range(tombstones.MANY)]
-        answers.append((cluster.now_ms + took_ms, partial(then, page, start + 1)))
-        if not took_ms:
-            answers.pop()[1]()
+        then([(LIVE.row_key(b"%d:%d" % (start, number)), bytes(8)) for number in range(dead)], start + 1)
         return True
 
-    monkeypatch.setattr(store, "search", search)
+    monkeypatch.setattr(node.store, "search", search)
     monkeypatch.setattr(node.tombstones, "_begin", lambda: None)
-    for _ in range(400):
-        cluster.pass_time(1.0)
-        for at_ms, then in answers[:]:
-            if cluster.now_ms >= at_ms:
-                answers.remove((at_ms, then))
-                then()
-    pauses = [later - earlier for earlier, later in pairwise(asked[5:])]
-    assert pauses and all(pause_ms <= pause <= pause_ms + 2.0 for pause in pauses)
+    while len(asked) < 4:
+        node._shared.requests += is_busy
+        cluster.pass_time(2.0)
+    assert all(pause_ms <= later - earlier <= pause_ms + 2 for earlier, later in pairwise(asked))
+
+
+def test_a_node_with_long_turns_collects_as_fast_as_it_writes():
+    """It stores 1,500 writes between two ticks, and is the first owner of a third of them."""
+    cluster = cluster_of()
+    collector = expired(cluster, 20_000)
+    for _ in range(20_000 // 500 + 35):  # the last round takes some ticks more
+        cluster.stores[0].written += 1_500
+        for store in cluster.stores:
+            store.sync()
+        cluster.pass_time(100)
+    assert collector.collected == 20_000
 
 
 def test_many_tombstones_are_collected_in_few_rounds() -> None:
@@ -498,7 +499,7 @@ def expired(cluster, count):
     return node.tombstones
 
 
-@pytest.mark.parametrize(("writes_per_s", "least", "most"), [(0, 100, 1_000), (2_000, 3_000, 3_000)])
+@pytest.mark.parametrize(("writes_per_s", "least", "most"), [(0, 100, 1_100), (2_000, 3_000, 3_000)])
 def test_writes_pay_for_the_collection(writes_per_s, least, most, monkeypatch):
     monkeypatch.setattr(tombstones, "KEYS_PER_S", 100)
     cluster = cluster_of()

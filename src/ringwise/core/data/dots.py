@@ -71,10 +71,13 @@ class DotSource:
         """
         if type(record) is bytes and self.prefix not in record:  # as in most records
             return
-        for actor in versions.seen_dots(record).last_counters(self.prefix):
-            epoch = _epoch_of(actor)
-            self.retired.extend(bytes(max(0, (epoch >> 3) + 1 - len(self.retired))))
-            self.retired[epoch >> 3] |= 1 << (epoch & 7)
+        state = as_indexed(record) or records.unpack(record)
+        for actor, _ in (*(state.vector if isinstance(state, Record) else state.vector.items()), *state.cloud):
+            if actor.startswith(self.prefix):
+                epoch = _epoch_of(actor)
+                if epoch >> 3 >= len(self.retired):
+                    self.retired.extend(bytes((epoch >> 3) + 1 - len(self.retired)))
+                self.retired[epoch >> 3] |= 1 << (epoch & 7)
 
     def may_use(self, actor: bytes) -> bool:
         """Whether this node may issue further dots of the actor."""

@@ -425,27 +425,29 @@ def with_agreed_expiry(record: bytes, until_ms: int) -> bytes:
 def is_dead(record: bytes, wall_ms: int) -> bool:
     """Whether a record has shown nothing since `wall_ms`, and will never show anything: it is deleted or has expired (V8).
 
-    False if it remembers increments of a session, which would count again without it (V9).
+    False if it remembers increments of a session, which would count again without it (V9). HOT
     """
-    if is_register(record):
-        record = records.state_in_register(record) or record
-    if has_no_expiry(record):
+    if not record or (form := record[FORM_AT]) == PLAIN:
         return False
-    indexed = as_indexed(record)
-    if indexed is not None and _visible_collection(indexed, wall_ms) is not None:
+    if form == GENERAL:
+        state = records.unpack_general(record[COUNT_AT:])
+    elif form == REGISTER and (inner := records.state_in_register(record)):
+        return is_dead(inner, wall_ms)
+    elif (indexed := as_indexed(record)) is not None and _visible_collection(indexed, wall_ms) is not None:
         return False
-    state = records.unpack(record)
-    if state.world or any(is_session(actor) for actor, _ in state.vector):
-        return False
+    else:
+        state = records.unpack(record)
     siblings = state.siblings
-    if len(siblings) == 1 and is_value(siblings[0]):  # the usual case, in some microseconds instead of forty
-        return siblings[0].stamp < stamp_at(wall_ms) and not is_live(siblings[0], wall_ms)
-    return max_stamp(record) < stamp_at(wall_ms) and not _visible_siblings(siblings, wall_ms)
+    if len(siblings) == 1 and not (only := siblings[0]).content_type:  # as a SET with an expiry or a DEL leaves it
+        has_ended = (only.tombstone or 0 < only.expiry_ms <= wall_ms) and only.stamp < stamp_at(wall_ms)
+    else:
+        has_ended = max_stamp(record) < stamp_at(wall_ms) and not _visible_siblings(siblings, wall_ms)
+    return has_ended and not (state.world or (state.vector and is_session(state.vector[-1][0])))  # they sort last
 
 
 def removed_members(record: bytes, wall_ms: int) -> list[bytes]:
     """The members that do not exist, but of which a removal before `wall_ms` has left versions (core/data/or_map.py)."""
-    if has_no_expiry(record):  # a plain value
+    if not record or record[FORM_AT] < ROWS:
         return []
     if type(record) is bytes and not any(kind.removal.encode() in record for kind in maps.KINDS.values()):
         return []
@@ -589,6 +591,8 @@ def max_stamp(record: bytes) -> int:
         return 0
     if record[FORM_AT] == PLAIN:
         return int.from_bytes(record[STAMP_AT:DOT_AT], "big")
+    if record[FORM_AT] == GENERAL and len(siblings := records.unpack(record).siblings) == 1:
+        return siblings[0].stamp
     if is_register(record):
         return max_stamp(records.state_in_register(record))
     indexed = as_indexed(record)

@@ -3,11 +3,13 @@ anything is sent."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
+from itertools import groupby
 
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.record import size_of
-from ringwise.core.peers.messages import Chunk, Row, encode_rows
+from ringwise.core.data.record import CHECKSUM_BYTES, size_of
+from ringwise.core.peers.messages import Chunk, Row, encode_chunk, encode_rows
 from ringwise.core.replica.store_interface import LogFailed, Store
 
 CHUNK_ROWS_MAX, ROW_BYTES_MAX = 256, 16 * 1024  # a larger record begins a chunk
@@ -50,6 +52,14 @@ class Journal:
             rows = zip(chunk.slots, chunk.rkeys, chunk.bases, chunk.records, strict=True)
             self.entries.append([row for position, row in enumerate(rows) if position not in left])
         return others
+
+    def remove(self, rows: Sequence[tuple[int, bytes, bytes]]) -> None:
+        """Removes records: (slot, row key, present record). HOT"""
+        for _, of_bucket in groupby(rows, lambda row: row[1][:BUCKET_BYTES]):
+            slots, rkeys, present = zip(*of_bucket, strict=True)
+            self._store.remove_many(slots, rkeys, present)
+            bases = [record[:CHECKSUM_BYTES] for record in present]
+            self.entries.append(encode_chunk(slots, rkeys, bases, [b""] * len(rkeys)))
 
     def commit(self) -> None:
         """One append. If it fails, the store says so, and the operations that rely on it are refused."""

@@ -63,6 +63,12 @@ class Store(Protocol):
         `base`: the checksum of the record that it replaces, or None if that one could not be read.
         """
 
+    def peek_many(self, slots: Sequence[int], rkeys: Sequence[bytes]) -> list[bytes | None]:
+        """`find` for background work on many keys, which does not count as a use of them."""
+
+    def remove_many(self, slots: Sequence[int], rkeys: Sequence[bytes], present: Sequence[bytes]) -> None:
+        """`put` of no record in the place of each `present` one, for rows of one incarnation."""
+
     def replace_many(
         self, slots: Sequence[int], rkeys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
     ) -> list[int]:

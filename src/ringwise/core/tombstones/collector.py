@@ -15,8 +15,12 @@ space, and `status` names the member.
 A key that is written meanwhile is no longer the same, and stays. If a lost frame leaves the record on one owner, repair brings it
 back to the others, and it is collected again.
 
-Writes pay for the collection: each one allows one more record, and an idle node collects KEYS_PER_S. So the collection keeps up
-with keys that expire as fast as they are written, and a million that expire at one moment do not crowd out the clients.
+Writes pay for the collection: each one allows one more record, and makes the next page and the next frames larger. An idle node
+collects KEYS_PER_S. So the collection keeps up with keys that expire as fast as they are written, and a million that expire at
+one moment do not crowd out the clients.
+
+Dead records pay for the search: each one that is found allows a look at ROWS_PER_DEAD more. So the search costs little for each
+key, and however fast keys expire, at most half of those that it meets are dead.
 
 Each record is checked by itself, because the Merkle trees of a slot that is written all the time are never equal. The stamp needs
 no disk: a frame from before it can only come on a connection from before a restart.
@@ -30,7 +34,7 @@ from enum import Enum
 from functools import partial
 from operator import and_
 
-from ringwise.core.cluster.ring import POSITIONS_END, slot_of_row
+from ringwise.core.cluster.ring import POSITIONS_END
 from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import (
@@ -48,22 +52,23 @@ from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.tombstones.local_tombstones import DeadRecord, LocalTombstones
 from ringwise.core.tombstones.quiescence import QuiescenceBarrier
 
-PAGE_NAMES = 256  # a millisecond of the event loop
-CALM_PAGE_MS = 100.0  # between two pages: 2,500 names a second, one or two percent of a core
-# If there is much to collect, the pause is so many times as long as the last page took. A worker that reads a page from the disk
-# has the interpreter lock, for which every system call of the event loop has to wait.
-HASTE_PAUSES = 8
-HASTE_PAGE_MS = 25.0  # the longest such pause: keys that expire for hours must not pile up
-MANY = 8  # dead records in a page: then the next one comes in haste
-MANY_IN_ALL = 1_000  # in the last pass: then the next one begins at once, and all of its pages come in haste
-BEHIND = PAGE_NAMES // 4  # dead records in a page: then the next one comes at once
+PAGE_NAMES = 256  # of a page, and of a frame to an owner: a millisecond or two of the event loop
+PAGE_NAMES_MAX = 2_048
+NAMES_PER_WRITE = 3  # more in both, for each write since the last tick: a round has four steps, and waits between them
+CALM_PAGE_MS = 100.0  # for a page without dead records: 2,500 names a second, one or two percent of a core
+# Or so many times as long as the page took. A worker that reads it from the disk has the interpreter lock, for which every system
+# call of the event loop has to wait.
+CALM_PAUSES = 20
+CALM_PAGE_MS_MAX = 1_000.0
+ROWS_PER_DEAD = 2
+MANY = 8  # dead records in a page: then a node without requests hastens
+HASTE_PAGE_MS = 20.0
+MANY_IN_ALL = 1_000  # in the last pass: then the next one begins at once
 PAGES_AT_ONCE = 2  # in a tick
 KEYS_PER_S = 2_500  # some percent of a core on each owner
 SAVED_S = 4  # an idle node saves up for so long
-ROUND_KEYS = 40_000  # a round takes some seconds however small it is, because it waits for the disks twice
+ROUND_KEYS = 100_000  # a round takes some seconds however small it is, because it waits for the disks twice
 ROUND_WAIT_MS = 1_000.0  # for more records, after the first
-# An owner gets one frame in a tick. So a busy node, whose ticks are late, collects more slowly, and its turns stay short.
-FRAME_KEYS = 200  # two or three milliseconds
 DROPS_IN_FLIGHT = 2  # frames to one owner; checks have no such limit, because their answers wait for a sync
 STEP_MS = 500.0  # the frames of a step are spread over so long, and a few over less
 DEADLINES = 10  # request timeouts that a step of a round may take after its last frame
@@ -113,11 +118,13 @@ class TombstoneCollector(NodeProtocol):
         self._dead_before = 0  # in the last pass
         self._position = 0
         self._searching = False
-        self._asked_page_ms = 0.0
         self._next_page_ms = 0.0
+        self._is_behind = False  # the last page has paid for the next one
         self._pages_left = 0  # in this tick
         self._allowed = 0.0  # records that it may still find
-        self._allowed_at = 0.0, 0  # the time, and the writes of the store
+        self._allowed_at = 0.0, 0, 0  # the time, the writes of the store, and the requests
+        self._portion = PAGE_NAMES  # names in a page or a frame, in this tick
+        self._is_idle = True  # no request has come since the last tick
         self._next = Candidates(0)  # for the next round
         self._first_ms = 0.0  # when the first of them was found
         self._not_before_ms = 0.0  # for the next round
@@ -168,10 +175,13 @@ class TombstoneCollector(NodeProtocol):
     # -- the search
 
     def _allow(self) -> None:
-        then_ms, written = self._allowed_at
-        self._allowed_at = self._now.now_ms, self._store.written
-        more = (self._now.now_ms - then_ms) * KEYS_PER_S / 1000 + self._store.written - written
+        then_ms, written, requests = self._allowed_at
+        self._allowed_at = self._now.now_ms, self._store.written, self._shared.requests
+        writes = max(0, self._store.written - written)
+        more = (self._now.now_ms - then_ms) * KEYS_PER_S / 1000 + writes
         self._allowed = min(SAVED_S * KEYS_PER_S, self._allowed + more)
+        self._portion = min(PAGE_NAMES_MAX, PAGE_NAMES + NAMES_PER_WRITE * writes)
+        self._is_idle = requests == self._shared.requests
         self._pages_left = PAGES_AT_ONCE
 
     def _search(self) -> None:
@@ -182,11 +192,10 @@ class TombstoneCollector(NodeProtocol):
             return
         self._searching = True
         self._pages_left -= 1
-        self._asked_page_ms = now_ms
-        then = partial(self._add_page, self._topology.epoch)
-        if not self._store.search(
-            self._position, POSITIONS_END, PAGE_NAMES, self._own_slots(), self._local.has_dead, then
-        ):
+        # Only a search that is behind needs large pages.
+        limit = self._portion if self._is_behind else PAGE_NAMES
+        then = partial(self._add_page, self._topology.epoch, limit, now_ms)
+        if not self._local.search(self._position, limit, self._own_slots(), then):
             self._searching = False
             self._next_page_ms = now_ms + CALM_PAGE_MS
 
@@ -200,34 +209,36 @@ class TombstoneCollector(NodeProtocol):
             self._slots = topology.epoch, bytes(map(and_, first, still))
         return self._slots[1]
 
-    def _add_page(self, epoch: int, page: list[tuple[bytes, bytes]] | None, end: int) -> None:
+    def _add_page(
+        self, epoch: int, limit: int, asked_ms: float, page: list[tuple[bytes, bytes]] | None, end: int
+    ) -> None:
         self._searching = False
         now_ms = self._now.now_ms
-        many = len(page or ()) >= MANY or self._dead_before >= MANY_IN_ALL
-        took_ms = now_ms - self._asked_page_ms  # nothing, as long as all keys are in memory
-        haste_ms = min(HASTE_PAGE_MS, HASTE_PAUSES * took_ms)
-        self._next_page_ms = now_ms + (haste_ms if many and not self.waits_for else CALM_PAGE_MS)
         if epoch != self._topology.epoch:
             return
         if page is None:  # a damaged place, which the next read repairs: the search goes on behind it
             end = (self._position >> POSITION_BITS) + 1 << POSITION_BITS
         found, before = self._next, len(self._next.records)
-        for rkey, digest in page or ():
-            slot = slot_of_row(rkey)
-            for record in self._local.dead_in(slot, rkey) or [DeadRecord(rkey, digest)]:
-                self._dead += 1
-                is_new = record not in self._candidates.records and record not in found.records
-                if is_new and len(found.records) < ROUND_KEYS:
-                    found.add(record, self._topology.owners[slot])
+        owners, in_round = self._topology.owners, self._candidates.records
+        for slot, record in self._local.dead_in(page or ()):
+            self._dead += 1
+            if record not in in_round and record not in found.records and len(found.records) < ROUND_KEYS:
+                found.add(record, owners[slot])
         if not before:
             self._first_ms = now_ms
         added = len(found.records) - before
         self._allowed -= added
+        paid = 0 if self.waits_for else added
+        unpaid = max(0, limit - ROWS_PER_DEAD * paid) / limit
+        pause_ms = unpaid * min(
+            CALM_PAGE_MS_MAX, max(CALM_PAGE_MS * limit / PAGE_NAMES, CALM_PAUSES * (now_ms - asked_ms))
+        )
+        self._is_behind = not unpaid
+        self._next_page_ms = now_ms + (min(pause_ms, HASTE_PAGE_MS) if self._is_idle and paid >= MANY else pause_ms)
         self._position = end
         if end >= POSITIONS_END:
             self._end_pass()
-        elif added >= BEHIND and not self.waits_for:
-            self._next_page_ms = now_ms
+        else:
             self._search()
 
     def _end_pass(self) -> None:
@@ -278,13 +289,14 @@ class TombstoneCollector(NodeProtocol):
         if self._step is Step.DROP and sum(asked == owner for asked, _ in self._asked) >= DROPS_IN_FLIGHT:
             return []
         self._sent_ms = self._now.now_ms
-        self._to_send[owner] = end = sent + FRAME_KEYS
+        self._to_send[owner] = end = sent + self._portion
         if end >= len(records):
             del self._to_send[owner]
         return [record for record in records[sent:end] if record in self._candidates.records]
 
     def _send(self, owner: NodeId) -> None:
-        """Asks an owner about the next records: a frame for a peer, a call for this node."""
+        """Asks an owner about the next records: a frame for a peer, a call for this node. Once in a tick, so that turns stay
+        short."""
         link = self._peers.links.get(owner)
         if owner not in self._to_send or (owner != self._peers.me and (link is None or not link.ready())):
             return
@@ -301,9 +313,9 @@ class TombstoneCollector(NodeProtocol):
             else:
                 self._local.drop(records, self._stamp, partial(self._dropped, owner, request_id))
             return
-        rkeys, digests = [record.rkey for record in records], b"".join(record.digest for record in records)
-        members = [record.member for record in records]
-        if not any(member is not None for member in members):
+        rkeys, digests = [rkey for rkey, _, _ in records], b"".join([digest for _, digest, _ in records])
+        members = [member for _, _, member in records]
+        if members.count(None) == len(members):
             members = []
         if self._step is Step.CHECK:
             frame = encode(CheckTombstones(request_id, epoch, rkeys, digests, members, floor))

@@ -11,16 +11,18 @@ connections.
 
 from __future__ import annotations
 
+from binascii import crc_hqx
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import NamedTuple
+from typing import TypeAlias, TypeVar
 
-from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.cluster.ring import HASHTAG, OWN_NUMBERS, POSITIONS_END, SLOTS, slot_of_row
 from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.data import versions
-from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
+from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, KEY_AT, key_of
+from ringwise.core.data.record import FORM_AT, REGISTER, ROWS
 from ringwise.core.data.register import has_base, has_promise_after, is_register, without_state
 from ringwise.core.errors import Failure
 from ringwise.core.operations.table import DROP_REMOVED, Step
@@ -37,6 +39,7 @@ from ringwise.core.peers.messages import (
     encode,
 )
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.replica.store_interface import DigestsCallback
 from ringwise.core.sink import NULL_SINK
 from ringwise.core.tombstones.quiescence import QuiescenceBarrier
 
@@ -44,17 +47,15 @@ MEMBERS_AT_ONCE = 1_000  # of one collection, in one round
 QUESTIONS_MAX = 1_000  # that wait for the disk, with a few hundred records each
 
 
-class DeadRecord(NamedTuple):
-    """A record without a visible value; or, with a `member`, the rest of a removed member in a collection that is alive."""
-
-    rkey: bytes
-    digest: bytes
-    member: bytes | None = None
+# Row key and digest of a record without a visible value, and None; or of the rest of a removed member in a collection that is
+# alive, and the name of the member.
+DeadRecord: TypeAlias = tuple[bytes, bytes, bytes | None]
+T = TypeVar("T", DeadRecord, tuple[bytes, bytes])
 
 
 @dataclass(eq=False, slots=True)
 class Lookup:
-    """Dead records that are looked up on this node, one by one."""
+    """Dead records that are looked up on this node."""
 
     records: Sequence[DeadRecord]
     then: Callable[[Lookup], None]
@@ -62,12 +63,12 @@ class Lookup:
     same: list[int] = field(default_factory=list)  # positions of the records that this node has, too
     absent: list[int] = field(default_factory=list)
     log_position: int = -1  # up to which the log has what was found; -1: not known before the end of the turn
-    finished: int = 0
+    parts: int = 1  # that are not finished: the records in memory, and each other one
 
-    def finish_one(self, _error: Failure | None = None) -> None:
-        """One more was looked up, or could not be read: then it is neither the same nor absent."""
-        self.finished += 1
-        if self.finished == len(self.records):
+    def finish_part(self, _error: Failure | None = None) -> None:
+        """A record that could not be read is neither the same nor absent."""
+        self.parts -= 1
+        if not self.parts:
             self.then(self)
 
 
@@ -84,61 +85,79 @@ class LocalTombstones(NodeProtocol):
     def _dead_since_ms(self) -> int:
         return self._now.wall_ms - self._config.collect_after_ms
 
-    def is_dead(self, record: bytes) -> bool:
-        """Whether a record has had no visible value for long enough."""
-        lag_ms = self._now.lag_ms(0) if is_register(record) else 0  # R7: a lock has to end on the slowest clock
-        return versions.is_dead(record, self._dead_since_ms - lag_ms)
+    def _judge(self, *, or_members: bool = False) -> Callable[[bytes], bool]:
+        """Tells whether a record has had no visible value for long enough, or has the rest of a removed member."""
+        since_ms, lag_ms = self._dead_since_ms, self._now.lag_ms(0)
 
-    def has_dead(self, record: bytes) -> bool:
-        """Whether a record is dead, or has the rest of a removed member. HOT: called for every record of the node"""
-        return self.is_dead(record) or bool(versions.removed_members(record, self._dead_since_ms))
+        def is_dead(record: bytes) -> bool:
+            """HOT: called for every record of the node"""
+            if not record or record[FORM_AT] < ROWS:
+                return versions.is_dead(record, since_ms)
+            if versions.is_dead(
+                record, since_ms - lag_ms * is_register(record)
+            ):  # R7: a lock ends on the slowest clock
+                return True
+            return or_members and bool(versions.removed_members(record, since_ms))
 
-    def dead_in(self, slot: int, rkey: bytes) -> list[DeadRecord]:
-        """What can be collected of a record in memory: the record, or the rests of its removed members."""
-        record = self._store.find(slot, rkey)
-        if not record:
-            return []
-        if self.is_dead(record):
-            return [DeadRecord(rkey, record[:DIGEST_BYTES])]
-        names = versions.removed_members(record, self._dead_since_ms)[:MEMBERS_AT_ONCE]
-        return [DeadRecord(rkey, versions.digest_of_member(record, name), name) for name in names]
+        return is_dead
+
+    def search(self, start: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
+        """Lists the records of a page that have something to collect, as `Store.search`."""
+        return self._store.search(start, POSITIONS_END, limit, wanted, self._judge(or_members=True), then)
+
+    def dead_in(self, page: Sequence[tuple[bytes, bytes]]) -> Iterator[tuple[int, DeadRecord]]:
+        """What can be collected of the records that a search has found, with its slot: a record, or the rests of its members."""
+        for (rkey, digest), slot, record in self._find(page):
+            is_alive = record and record[FORM_AT] >= ROWS and not self._judge()(record)
+            if record and is_alive and (names := versions.removed_members(record, self._dead_since_ms)):
+                for name in names[:MEMBERS_AT_ONCE]:
+                    yield slot, (rkey, versions.digest_of_member(record, name), name)
+            else:
+                yield slot, (rkey, digest, None)
+
+    def _find(self, named: Sequence[T]) -> Iterator[tuple[T, int, bytes | None]]:
+        """Each with its slot, and with its record if that is in memory. HOT: `slot_of_row` is written out for most keys."""
+        rkeys = [each[0] for each in named]
+        slots = [
+            slot_of_row(rkey) if HASHTAG in rkey or rkey[0] >= OWN_NUMBERS >> 8 else crc_hqx(rkey[KEY_AT:], 0) % SLOTS
+            for rkey in rkeys
+        ]
+        return zip(named, slots, self._store.peek_many(slots, rkeys), strict=True)
 
     # -- checking
 
     def check(self, records: Sequence[DeadRecord], then: Callable[[list[int]], None], floor: int = 0) -> None:
-        """When it is on the disk, `then` gets the positions of the records that this node has in the same form, or not at all."""
+        """When it is on the disk, `then` gets the positions of the records that this node has in the same form, or not at all.
+
+        `floor` is set in the second check, when all owners have agreed that they are dead.
+        """
         if floor and self._observe(floor):
             self._clock.floor = max(self._clock.floor, floor)
-        self._look_up(Lookup(records, lambda lookup: self._unsynced.append((lookup, then))))
+        lookup = Lookup(records, lambda lookup: self._unsynced.append((lookup, then)), confirmed=bool(floor))
+        self._look_up(lookup, range(len(records)))
 
-    def _look_up(self, lookup: Lookup) -> None:
-        for position in range(len(lookup.records)):
-            self._look_at(lookup, position)
-
-    def _look_at(self, lookup: Lookup, position: int) -> None:
-        rkey, digest, member = lookup.records[position]
-        slot = slot_of_row(rkey)
-        if rkey[:BUCKET_BYTES] not in self._live:  # flushed: neither the same nor absent
-            lookup.finish_one()
-            return
-        record = self._store.find(slot, rkey)
-        if record is None:
-            self._loader.load(slot, rkey, partial(self._look_at, lookup, position), lookup.finish_one)
-            return
-        if member is None:
-            local_digest, is_dead = record[:DIGEST_BYTES], lookup.confirmed or self.is_dead(record)
-        else:
-            local_digest = versions.digest_of_member(record, member)
-            is_dead = lookup.confirmed or versions.is_removed(record, member, self._dead_since_ms)
-        if is_dead and member is None and has_base(record):
-            # V10: once some owners had dropped a fast state, it would not count, and the value in its base would be back.
-            if self._topology.owners[slot][0] == self._peers.me:
-                self._registers.settle(rkey)
-        elif not local_digest:
-            lookup.absent.append(position)
-        elif local_digest == digest and is_dead:
-            lookup.same.append(position)
-        lookup.finish_one()
+    def _look_up(self, lookup: Lookup, positions: Sequence[int]) -> None:
+        """HOT"""
+        confirmed, live, is_dead = lookup.confirmed, self._live, self._judge()
+        found = self._find([lookup.records[position] for position in positions])
+        for position, ((rkey, digest, member), slot, record) in zip(positions, found, strict=True):
+            if rkey[:BUCKET_BYTES] not in live:  # flushed: neither the same nor absent
+                continue
+            if record is None:
+                lookup.parts += 1
+                self._loader.load(slot, rkey, partial(self._look_up, lookup, [position]), lookup.finish_part)
+            elif not (local := record[:DIGEST_BYTES] if member is None else versions.digest_of_member(record, member)):
+                lookup.absent.append(position)
+            elif member is not None:
+                if local == digest and (confirmed or versions.is_removed(record, member, self._dead_since_ms)):
+                    lookup.same.append(position)
+            elif record[FORM_AT] == REGISTER and has_base(record):
+                # V10: once some owners had dropped a fast state, it would not count, and the value in its base would be back.
+                if self._topology.owners[slot][0] == self._peers.me and is_dead(record):
+                    self._registers.settle(rkey)
+            elif local == digest and (confirmed or is_dead(record)):
+                lookup.same.append(position)
+        lookup.finish_part()
 
     def end_turn(self) -> None:
         """The turn is in the log: answers the checks whose records are on the disk."""
@@ -157,46 +176,52 @@ class LocalTombstones(NodeProtocol):
 
     def drop(self, records: Sequence[DeadRecord], stamp: int, then: Callable[[], None]) -> None:
         """Drops the records that are still the same, and calls `then` in the turn in which the last one is dropped."""
-        if not self._observe(
-            stamp
-        ):  # V7: the clocks were set back during the round. The next one finds the records again
+        if self._observe(stamp):
+            self._clock.floor = max(self._clock.floor, stamp)
+            self._drop(records, stamp, then)
+        else:  # V7: the clocks were set back during the round. The next one finds the records again
             then()
-            return
-        self._clock.floor = max(self._clock.floor, stamp)
-        self._look_up(Lookup(records, partial(self._drop, stamp, then), confirmed=True))
 
-    def _drop(self, stamp: int, then: Callable[[], None], lookup: Lookup) -> None:
-        if self._shared.keeps_records:  # S8: the first owner keeps them, too, and finds them again
+    def _drop(self, records: Sequence[DeadRecord], stamp: int, then: Callable[[], None]) -> None:
+        if (
+            self._shared.keeps_records or self._store.failed
+        ):  # S8: the first owner keeps them, too, and finds them again
             then()
             return
         cold: list[DeadRecord] = []
         members: dict[bytes, list[bytes]] = {}
-        for dead in map(lookup.records.__getitem__, lookup.same):
-            rkey, digest, member = dead
-            slot = slot_of_row(rkey)
-            record = self._store.find(slot, rkey)
-            if record is None:  # it has left the memory, while others were loaded
-                cold.append(dead)
+        live, gone = self._live, []
+        for (rkey, digest, member), slot, record in self._find(records):
+            if rkey[:BUCKET_BYTES] not in live:
+                continue
+            if record is None:
+                cold.append((rkey, digest, member))
             elif member is not None:
                 if versions.digest_of_member(record, member) == digest:
                     members.setdefault(rkey, []).append(member)
-            elif has_promise_after(record, stamp):
-                continue  # V10: a proposer goes on from this record, and the promise must not be forgotten
-            elif record[:DIGEST_BYTES] == digest and not self._store.failed:
-                self._dots.retire(record)
-                left = without_state(record) if is_register(record) else b""
-                self._journal.store(slot, rkey, digest, left)
-        for rkey, names in members.items() if not self._store.failed else ():
+            elif record[:DIGEST_BYTES] == digest:
+                if record[FORM_AT] != REGISTER:
+                    self._dots.retire(record)
+                    gone.append((slot, rkey, record))
+                elif not (has_base(record) or has_promise_after(record, stamp)):  # V10: a proposer may go on from it
+                    self._dots.retire(record)
+                    self._journal.store(slot, rkey, digest, without_state(record))
+        self._journal.remove(gone)
+        for rkey, names in members.items():
             slot = slot_of_row(rkey)
             record = self._store.find(slot, rkey)
-            assert record is not None
+            if not record:  # it was dropped as a whole
+                continue
             if is_register(record):
                 self._drop_from_register(slot, rkey, record, names)
                 continue
             left, base = versions.without_members(record, names), record[:DIGEST_BYTES]
             self._journal.store(slot, rkey, base, left)
-        if cold and not self._store.failed:
-            self._look_up(Lookup(cold, partial(self._drop, stamp, then), confirmed=True))
+        if cold:
+            loaded = Lookup(
+                cold, lambda found: self._drop([cold[at] for at in found.same], stamp, then), confirmed=True
+            )
+            self._look_up(loaded, range(len(cold)))
         else:
             then()
 
@@ -247,7 +272,7 @@ class LocalTombstones(NodeProtocol):
 
 def _records_in(message: CheckTombstones | DropTombstones) -> list[DeadRecord]:
     digests = [message.digests[at : at + DIGEST_BYTES] for at in range(0, len(message.digests), DIGEST_BYTES)]
-    return [*map(DeadRecord, message.rkeys, digests, message.members or [None] * len(digests))]
+    return [*zip(message.rkeys, digests, message.members or [None] * len(digests), strict=True)]
 
 
 def _is_whole(message: CheckTombstones | DropTombstones) -> bool:
