@@ -1,10 +1,16 @@
 """Sessions that expire after a minute, for half an hour at half of capacity: memory, disk and p99 must stay flat.
 
-    python -m checks.soak [--minutes 30] [--rate 5000] [--expiry 60] [-- OPTIONS OF THE NODES]
+    python -m checks.soak [--minutes 30] [--rate 5000] [--expiry 60] [--share 0.12] [-- OPTIONS OF THE NODES]
 
 A third of the requests make a new session, and the others read one that is at most half as old as the expiry. The load is an open
 loop (bench/openloop.py). Flat means that the last quarter of the run stays within `GROWTH_MAX` of the quarter before; steady
 growth from nothing would show as 1.33. Exits with 1 if it does not, or if a request fails.
+
+The capacity is what another cluster serves for good, when it also flushes and collects what it has written. That takes
+`CAPACITY_SECONDS` to find, and is far less than the best rate of a few seconds.
+
+With `--share`, each node gets that share of a core, no less and no more, and the capacity is measured under this cap. So the
+result holds on a machine that has other work, or fewer cores than nodes. It needs root.
 """
 
 import argparse
@@ -19,13 +25,17 @@ from pathlib import Path
 from statistics import median
 
 from bench.openloop import LANES_PER_NODE, Load, best_rate, watch
+from bench.refill import info
 from harness import report, servers
 from harness.latency import Histogram
-from harness.servers import BenchmarkError
+from harness.servers import BenchmarkError, System
+from harness.shares import capped
 
 GROWTH_MAX = {"memory": 1.1, "disk": 1.15, "p99": 1.5}  # peaks of the first two; the median of p99, which is noisy
+CAPACITY_SECONDS = 90  # of which the second half counts
 LANES = LANES_PER_NODE * servers.NODES
 VALUE_BYTES = 100
+PERIOD_MS = 20  # of the cap: short, so that a node is slow, and does not stand still
 
 
 class Sessions:
@@ -71,15 +81,39 @@ def growth(lines: Sequence[Line]) -> dict[str, float]:
     }
 
 
-def soak(minutes: float, rate: float | None, expiry: int, options: Sequence[str]) -> None:
+def cluster(stack: ExitStack, share: float, options: Sequence[str]) -> tuple[System, Path]:
+    directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-soak-")))
+    system = servers.ringwise(stack, directory / "cluster", "quorum", more=options)
+    for pid in system.pids if share else ():
+        stack.enter_context(capped([pid], share, PERIOD_MS))
+    return system, directory
+
+
+def capacity(share: float, options: Sequence[str]) -> float:
+    """Answers a second, to more requests than are served. The sessions expire at once, so a read that finds none counts, too."""
+    with ExitStack() as stack:
+        system, _ = cluster(stack, share, options)
+        best = best_rate(system, partial(Sessions, 60))
+        load, answers = Load(Sessions(1, best), best, CAPACITY_SECONDS, persists=True), list[int]()
+        watch(load, system.ports, lambda _: answers.append(load.answered - load.failures + load.errors["None"]))
+    half = CAPACITY_SECONDS // 2
+    lasting = (answers[-1] - answers[-1 - half]) / half
+    print(f"capacity: {lasting:,.0f} requests a second; {best:,.0f} for a few seconds", flush=True)
+    return lasting
+
+
+def collected(system: System) -> int:
+    return sum(int(info(port)["reaped"]) for port in system.ports)
+
+
+def soak(minutes: float, rate: float | None, expiry: int, share: float, options: Sequence[str]) -> None:
     seconds = max(4, round(minutes * 60))
     line_seconds = min(60, seconds // 4)
     lines: list[Line] = []
     sizes: list[tuple[float, float]] = []
+    rate = rate or round(capacity(share, options) / 2)
     with ExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-soak-")))
-        system = servers.ringwise(stack, directory / "cluster", "quorum", more=options)
-        rate = rate or round(best_rate(system, partial(Sessions, expiry)) / 2)
+        system, directory = cluster(stack, share, options)
         load = Load(Sessions(expiry, rate), rate, seconds)
         load.behind_max = rate * expiry / 2  # later reads would find their sessions expired
 
@@ -92,9 +126,12 @@ def soak(minutes: float, rate: float | None, expiry: int, options: Sequence[str]
             lines.append(line)
             sizes.clear()
             served = f"{latencies.total() / line_seconds:9,.0f} {latencies.percentile_ms(50):7.1f} {line.p99:7.1f}"
-            print(f"{second / 60:6.1f} {served} {line.memory:9,.0f} {line.disk:7,.0f} {load.failures:6}", flush=True)
+            waiting = max(0, (second - expiry) * rate / 3 - collected(system))
+            held = f"{line.memory:9,.0f} {line.disk:7,.0f} {waiting:11,.0f}"
+            print(f"{second / 60:6.1f} {served} {held} {load.failures:6}", flush=True)
 
-        print(f"{rate:,.0f} requests a second\nminute  served/s  p50 ms  p99 ms memory MB disk MB failed", flush=True)
+        print(f"{rate:,.0f} requests a second" + (f"; each node has {share:.0%} of a core" if share else ""))
+        print("minute  served/s  p50 ms  p99 ms memory MB disk MB uncollected failed", flush=True)
         watch(load, system.ports, look)
     found = growth(lines)
     rows = [[name, f"{found[name]:.2f}", f"{most:.2f}"] for name, most in GROWTH_MAX.items()]
@@ -108,8 +145,9 @@ def soak(minutes: float, rate: float | None, expiry: int, options: Sequence[str]
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m checks.soak", description=__doc__.partition("\n")[0])
     parser.add_argument("--minutes", type=float, default=30.0)
-    parser.add_argument("--rate", type=float, help="requests a second (default: half of the best rate, measured first)")
+    parser.add_argument("--rate", type=float, help="requests a second (default: half of the capacity, measured first)")
     parser.add_argument("--expiry", type=int, default=60, help="of a session, in seconds")
+    parser.add_argument("--share", type=float, default=0.0, help="of a core for each node (default: no cap)")
     parser.add_argument("options", nargs="*", help="of `ringwise dev`, after --")
     return servers.run_to_the_end(partial(soak, **vars(parser.parse_args())))
 

@@ -9,11 +9,15 @@ from pathlib import Path
 from harness.servers import BenchmarkError
 
 ROOT = Path("/sys/fs/cgroup")
+PRECEDENCE = 50  # times the weight of an ordinary group
 
 
 @contextmanager
 def capped(pids: Sequence[int], share: float, period_ms: int = 100) -> Iterator[None]:
-    """These processes together run for `share` of each period, and stand still for the rest of it."""
+    """These processes together run for `share` of each period, and stand still for the rest of it.
+
+    Up to their share they come before other processes, so that they really get it on a machine that has more to do.
+    """
     is_first_version = (ROOT / "cpu" / "cpu.cfs_quota_us").exists()
     parent = ROOT / "cpu" if is_first_version else ROOT
     period_us, quota_us = period_ms * 1000, round(share * period_ms * 1000)
@@ -26,7 +30,9 @@ def capped(pids: Sequence[int], share: float, period_ms: int = 100) -> Iterator[
         if is_first_version:
             (group / "cpu.cfs_period_us").write_text(str(period_us))
             (group / "cpu.cfs_quota_us").write_text(str(quota_us))
+            (group / "cpu.shares").write_text(str(PRECEDENCE * 1024))
         else:
+            (group / "cpu.weight").write_text(str(PRECEDENCE * 100))
             (group / "cpu.max").write_text(f"{quota_us} {period_us}")
         for pid in pids:
             members.write_text(str(pid))
