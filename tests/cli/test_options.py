@@ -26,7 +26,7 @@ def served(monkeypatch: pytest.MonkeyPatch) -> list[Settings]:
     """What `ringwise serve` would have run with."""
     runs: list[Settings] = []
 
-    def run(settings: Settings) -> int:
+    def run(settings: Settings, _gather: object) -> int:
         runs.append(settings)
         return 0
 
@@ -58,7 +58,7 @@ def test_the_command_line_wins_over_the_file(served: list[Settings], tmp_path: P
     (settings,) = served
     assert (settings.name, settings.data_dir, settings.sync) == ("n7", Path("/srv/ringwise"), "batch")
     assert settings.membership == "wan"
-    assert (settings.port, settings.join) == (7001, ("10.0.0.1", 9379))
+    assert (settings.port, settings.join) == (7001, (("10.0.0.1", 9379),))
 
 
 @pytest.mark.parametrize(
@@ -110,6 +110,11 @@ def test_processes_get_ports_and_directories_of_their_own(monkeypatch: pytest.Mo
     assert "--port 7379 --http-port 8379 --peer-port 9380 --cluster-port 10380" in second
     assert "--cache-mb 51" in second and "--expect 2" in second and "--processes" not in second
 
+    mapped = ["--host", "::", "--advertise", "[fd00::1]:19379", "--advertise-clients", "db:17379"]
+    serve("--config", str(config), "--data-dir", str(tmp_path), *mapped, code=3)
+    second = " ".join(started.pop()._nodes[2].arguments)
+    assert "--advertise [fd00::1]:19380 --advertise-clients db:17379 --join [::1]:9379" in second
+
     serve("--processes", "auto", "--data-dir", str(tmp_path), code=3)
     assert len(started[1]._nodes) == usable_cores()
     assert "neither a number" in serve("--processes", "0", code=2)
@@ -118,7 +123,55 @@ def test_processes_get_ports_and_directories_of_their_own(monkeypatch: pytest.Mo
 
 def test_addresses_may_be_ipv6(served: list[Settings]) -> None:
     serve("--join", "[::1]:9379")
-    assert served[0].join == ("::1", 9379)
+    serve("--advertise", "fd00::1", "--advertise-clients", "[fd00::2]:7000")
+    assert served[0].join == (("::1", 9379),)
+    assert (served[1].advertise, served[1].advertise_clients) == (("fd00::1", None), ("fd00::2", 7000))
+
+
+def test_seeds_may_be_repeated_or_listed(served: list[Settings], tmp_path: Path, monkeypatch) -> None:
+    (tmp_path / "node.toml").write_text('join = ["a:1", "b:2"]')
+    serve("--join", "a:1", "--join", "b:2,a:1")
+    serve("--config", str(tmp_path / "node.toml"))
+    monkeypatch.setenv("RINGWISE_SERVE_JOIN", "a:1, b:2")
+    serve()
+    assert [settings.join for settings in served] == [(("a", 1), ("b", 2))] * 3
+
+
+def test_variables_stand_between_the_file_and_the_command_line(served: list[Settings], tmp_path, monkeypatch) -> None:
+    (tmp_path / "node.toml").write_text("expect = 2\nreplicas = 2\nweight = 2")
+    variables = {
+        "CONFIG": tmp_path / "node.toml",
+        "EXPECT": 5,
+        "REPLICAS": 5,
+        "MULTI": "false",
+        "INSECURE": 1,
+        "PROT": 1,
+    }
+    for name, value in variables.items():
+        monkeypatch.setenv(f"RINGWISE_SERVE_{name}", str(value))
+    assert "RINGWISE_SERVE_PROT names no option" in serve("--expect", "7")
+    (settings,) = served
+    assert (settings.expect, settings.replicas, settings.weight, settings.multi, settings.insecure) == (
+        7,
+        5,
+        2,
+        False,
+        True,
+    )
+
+
+def test_variables_of_clients_and_of_kubernetes_do_not_move_a_node(served: list[Settings], monkeypatch) -> None:
+    serve()
+    for name, value in {"PORT": "7400", "HOST": "db", "PASSWORD_FILE": "x", "SERVE_PORT": "tcp://10.96.0.7:1"}.items():
+        monkeypatch.setenv(f"RINGWISE_{name}", value)
+    serve()
+    assert served[0] == served[1]
+
+
+@pytest.mark.parametrize(("value", "port"), [("7400", 7400), ("tcp://10.96.0.7:7400", 7379)])
+def test_a_client_ignores_the_port_that_kubernetes_exports(monkeypatch, value: str, port: int) -> None:
+    monkeypatch.setenv("RINGWISE_PORT", value)
+    assert cli.get_command(None, "status").make_context("status", []).params["port"] == port
 
 
 @pytest.mark.parametrize("name", ["", "two words", "two\nlines", "n" * 65])

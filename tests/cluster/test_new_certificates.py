@@ -10,7 +10,7 @@ from tests.runtime.renewal import files_of, renew_with_rsa, trust
 
 from .conftest import free_base, until
 
-IMPATIENT = "import ringwise.runtime.serve as s, ringwise.cli as c; s.CERTIFICATE_CHECK_S = 0.1; c.main()"
+IMPATIENT = "import ringwise.runtime.credentials as s, ringwise.cli as c; s.CERTIFICATE_CHECK_S = 0.1; c.main()"
 
 
 def test_running_nodes_follow_their_certificate_files(tmp_path, monkeypatch):

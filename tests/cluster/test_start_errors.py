@@ -138,14 +138,6 @@ def test_a_name_that_is_taken(tmp_path: Path, alone: Served) -> None:
     assert "the name n1 belongs to another data directory" in line
 
 
-def test_joining_nobody_ends_after_a_while(tmp_path: Path) -> None:
-    base = free_base()
-    line = serve(tmp_path, "--name", "n2", "--join", f"127.0.0.1:{base}")
-    assert f"cannot join the cluster at 127.0.0.1:{base}" in line and "refused" in line
-    # It is still nobody's: it founds nothing by itself, and may join later.
-    assert json.loads((tmp_path / "data" / "n2" / "identity").read_text())["cluster"] == ""
-
-
 def test_the_first_write_waits_for_the_members_that_are_expected(tmp_path: Path) -> None:
     """Or an eager client would form a cluster of one, which nobody could join any more (T3)."""
     first = Served(tmp_path, free_base(), "--expect", "2")

@@ -62,6 +62,17 @@ def test_each_line_of_the_file_is_valid_as_a_password_or_a_hash() -> None:
     assert replies[-1] == WRONG
 
 
+def test_a_check_that_was_under_way_does_not_keep_a_password_that_is_gone() -> None:
+    passwords, worker = make_passwords(HASHER.hash("old"))
+    replies: list[str] = []
+    passwords.check(b"default", b"old", "10.0.0.1:1", replies.append)
+    worker.submit(lambda: passwords.set_hashes(["new"]), lambda _: passwords.set_digests(["new"]))
+    for password in (b"new", b"old"):
+        passwords.check(b"default", password, "10.0.0.1:1", replies.append)
+        worker.work()
+    assert replies == ["", "", WRONG]
+
+
 def test_a_stranger_that_guesses_leaves_room_for_others() -> None:
     passwords, worker = make_passwords(HASHER.hash("secret"))
     replies: list[str] = []

@@ -60,7 +60,7 @@ class FakeNode(IdleNode):
         return listed | self.moved_to
 
     def check_hello(self, hello: Hello) -> str | None:
-        return None if hello.cluster in (self.cluster, b"") else "another cluster"
+        return None if not self.cluster or hello.cluster in (self.cluster, b"") else "another cluster"
 
     def set_dialing(self, is_dialing): ...
     def link_up(self, link: Link) -> None:
@@ -194,8 +194,8 @@ def test_a_link_that_connects_after_the_timeout_is_not_used(monkeypatch: pytest.
     """On a busy machine the dialling task may learn of its link too late. The node must not use a closed one."""
     connect, dials = Dialer._connect, list[PeerLink]()
 
-    async def late(self: Dialer) -> PeerLink:
-        dials.append(await connect(self))
+    async def late(self: Dialer, address) -> PeerLink:
+        dials.append(await connect(self, address))
         if len(dials) == 1:
             await asyncio.Event().wait()
         return dials[-1]
@@ -244,7 +244,7 @@ def test_the_link_to_the_address_of_join_becomes_that_of_the_member_there() -> N
         documents = pair.first.topology
         pair.first.topology = Topology()
         pair.a.update_dialers()
-        pair.a.dial_seed(("127.0.0.1", pair.second.member.peer_port))
+        pair.a.dial_seeds([("127.0.0.1", pair.second.member.peer_port)])
         await until(lambda: pair.first.ups == 1)
         pair.first.topology = documents
         pair.a.update_dialers()
@@ -254,12 +254,49 @@ def test_the_link_to_the_address_of_join_becomes_that_of_the_member_there() -> N
     with_pair(scenario)
 
 
+def test_seeds_may_be_this_node_or_one_node_twice() -> None:
+    async def scenario(pair: Pair) -> None:
+        pair.first.topology = Topology()
+        own, other = (("127.0.0.1", node.member.peer_port) for node in (pair.first, pair.second))
+        pair.a.dial_seeds([own, other, other])
+        await until(lambda: [seed.found for seed in pair.a.seeds] == [pair.first.id, pair.second.id, pair.second.id])
+        assert [link.peer for link in pair.first.links] == [pair.second.id]
+        assert not any(seed.failure for seed in pair.a.seeds) and not pair.first.conditions.all()
+        await pair.b.close()
+        await until(lambda: [seed.found for seed in pair.a.seeds] == [pair.first.id, b"", b""])
+
+    with_pair(scenario)
+
+
+def test_an_empty_node_dials_the_member_that_misses_it() -> None:
+    async def scenario(pair: Pair) -> None:
+        pair.second.topology, pair.second.cluster, pair.second.id = Topology(), b"", bytes([3] * 6)
+        pair.a.update_dialers()
+        await until(lambda: [caller.found for caller in pair.b.callers()] == [pair.first.id])
+        assert pair.first.ups == 0
+
+    with_pair(scenario)
+
+
+def test_members_that_have_swapped_addresses_find_each_other() -> None:
+    async def scenario(pair: Pair) -> None:
+        own, other = (("127.0.0.1", node.member.peer_port) for node in (pair.first, pair.second))
+        pair.first.moved_to[pair.second.id], pair.second.moved_to[pair.first.id] = own, other
+        pair.a.dial_seeds([own, other])
+        pair.a.update_dialers()
+        pair.b.update_dialers()
+        await until(lambda: pair.first.ups == 1 and pair.second.ups == 1)
+        assert not pair.first.conditions.all() and not pair.second.conditions.all()
+
+    with_pair(scenario)
+
+
 def test_the_address_of_join_gives_no_second_link_to_a_member() -> None:
     """A node uses the newest link, and would have none when the second dialer ends."""
 
     async def scenario(pair: Pair) -> None:
         pair.a.update_dialers()
-        pair.a.dial_seed(("127.0.0.1", pair.second.member.peer_port))
+        pair.a.dial_seeds([("127.0.0.1", pair.second.member.peer_port)])
         await until(lambda: pair.first.ups > 0)
         for _ in range(100):
             await asyncio.sleep(0)

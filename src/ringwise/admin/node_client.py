@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import ssl
 import time
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeAlias
 
@@ -55,6 +56,8 @@ class Credentials(NamedTuple):
 
     password: str | None = None
     tls: ssl.SSLContext | None = None
+    # For a caller on the inner side of a port mapping: by an address that clients are told, the one to dial.
+    inner: Mapping[tuple[str, int], tuple[str, int]] = {}
 
 
 @dataclass(frozen=True)
@@ -69,10 +72,11 @@ class NodeClient:
         `timeout_s` is the longest silence, not the time for all: a large value on a slow line takes long.
         """
         address = f"{self.host}:{self.port}"
-        password, tls = self.credentials
+        password, tls, inner = self.credentials
+        target = inner.get((self.host, self.port), (self.host, self.port))
         sent = False
         try:
-            connection = _Connection.open((self.host, self.port), time.monotonic() + timeout_s, tls)
+            connection = _Connection.open(target, time.monotonic() + timeout_s, tls)
             with contextlib.closing(connection):
                 connection.timeout_s = timeout_s
                 # A command is not sent before the node has accepted the password and the bucket.

@@ -42,8 +42,10 @@ def overview(document: Document, me: Member, password: str | None, tls_ca: Path 
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         tls.check_hostname = False  # as among peers: the authority makes a member, whatever its address is
         tls.load_verify_locations(tls_ca)
-    credentials = Credentials(password, tls)
-    cluster, infos = survey(NodeClient(me.host, me.cluster_port or me.port, credentials))
+    mapped = [member for member in document.members if member.inner_port]
+    inner = {(each.public_host, each.cluster_port): (each.host, each.inner_port) for each in mapped}
+    credentials = Credentials(password, tls, inner)
+    cluster, infos = survey(NodeClient(me.public_host, me.cluster_port or me.port, credentials))
     hot = most_used([member.own_address for member in cluster.members if member.answers], credentials, HOT_KEYS)
     return msgspec.json.encode({**described(document, cluster, infos), "node": me.name, "hot": hot})
 
@@ -51,7 +53,7 @@ def overview(document: Document, me: Member, password: str | None, tls_ca: Path 
 def described(document: Document, cluster: ClusterStatus, infos: Mapping[str, Mapping[str, str]]) -> dict[str, object]:
     """`infos`: the INFO of each member, by its id."""
     names = {member.id: member.name for member in document.members}
-    http = {member.name: (member.host, member.http_port) for member in document.members}
+    http = {member.name: (member.public_host, member.http_port) for member in document.members}
     members = [
         {
             **asdict(member),

@@ -29,6 +29,7 @@ _DIRECTORY = click.option(
 
 # Options that the supervisor sets for each node (supervisor.py), or that matter on several machines only.
 _OF_ONE_NODE = {
+    *("advertise", "advertise_clients", "advertise_http_port", "advertise_cluster_port", "process_count"),
     *("config", "data_dir", "name", "host", "port", "http_port", "peer_port", "cluster_port", "join", "expect"),
     *("weight", "rack", "datacenter", "wan_port_offset", "processes", "own_http_port", "stop_with_stdin"),
 }

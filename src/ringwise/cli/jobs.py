@@ -57,7 +57,7 @@ def clients_of(document: Document, node: NodeClient) -> dict[Member, NodeClient]
     """A client for each member, at a port that it shares with no other one."""
     former = {each.id for each in document.former}
     members = sorted((each for each in document.members if each.id not in former), key=lambda each: each.name)
-    return {each: NodeClient(each.host, each.cluster_port or each.port, node.credentials) for each in members}
+    return {each: NodeClient(each.public_host, each.cluster_port or each.port, node.credentials) for each in members}
 
 
 def patiently(request: Callable[[], T]) -> T:

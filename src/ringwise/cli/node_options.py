@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 
 from ringwise.admin.node_client import Credentials, NodeClient
-from ringwise.cli.options import FILE
+from ringwise.cli.options import FILE, PortOption
 from ringwise.runtime.settings import CLIENT_PORT, HASH_PREFIX, StartError, password_lines
 
 
@@ -55,6 +55,7 @@ def at_node(command: Callable[..., object]) -> Callable[..., object]:
         click.option("--password", envvar="RINGWISE_PASSWORD", hidden=True),
         click.option(
             "--port",
+            cls=PortOption,
             type=click.IntRange(1, 65535),
             default=CLIENT_PORT,
             show_default=True,

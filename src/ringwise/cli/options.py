@@ -22,6 +22,14 @@ in_bucket = click.option(
 )
 
 
+class PortOption(click.Option):
+    """Ignores a variable such as RINGWISE_PORT=tcp://10.96.0.7:7379, which Kubernetes sets for a service of that name."""
+
+    def resolve_envvar_value(self, ctx: click.Context) -> str | None:
+        value = super().resolve_envvar_value(ctx)
+        return None if value is not None and "://" in value else value
+
+
 FILE = click.Path(dir_okay=False, path_type=Path)
 
 
@@ -32,6 +40,8 @@ def command_line(options: Iterable[click.Parameter], values: Mapping[str, object
         value = values.get(str(option.name))
         if isinstance(value, bool):
             words += option.opts[:1] if value else option.secondary_opts[:1]
+        elif isinstance(value, tuple):  # an option that may be repeated
+            words += [word for each in value for word in (option.opts[0], str(each))]
         elif value is not None:
             words += [option.opts[0], str(value)]
     return words

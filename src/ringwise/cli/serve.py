@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import re
 import sys
 import tomllib
@@ -13,7 +14,7 @@ from typing import Any
 import click
 
 from ringwise.admin.supervision.processes import PROCESSES_MAX, ProcessSupervisor, check_single, usable_cores
-from ringwise.cli.options import command_line, protecting
+from ringwise.cli.options import PortOption, command_line, protecting
 from ringwise.core.cluster.document_changes import WEIGHT_MAX
 from ringwise.runtime.settings import (
     CLIENT_PORT,
@@ -22,6 +23,7 @@ from ringwise.runtime.settings import (
     MEMBERSHIPS,
     PEER_PORT,
     SYNC_MODES,
+    VARIABLE_PREFIX,
     Settings,
     StartError,
     default_cache_mb,
@@ -29,11 +31,33 @@ from ringwise.runtime.settings import (
 )
 
 
+def _host_and_any_port(text: str) -> tuple[str, int | None]:
+    """Of HOST or HOST:PORT. An IPv6 address with a port stands in brackets."""
+    host, colon, port = text.rpartition(":")
+    has_port = bool(colon) and (":" not in host or host.endswith("]"))
+    host = (host if has_port else text).strip("[]")
+    if not re.fullmatch(r"[^\s/,]+", host) or (has_port and not (port.isdecimal() and 0 < int(port) < 65536)):
+        raise click.BadParameter(f"{text!r} is neither HOST nor HOST:PORT")
+    return host, int(port) if has_port else None
+
+
 def _host_port(text: str) -> tuple[str, int]:
     host, _, port = text.rpartition(":")
-    if not host or not port.isdigit() or not 0 < int(port) < 65536:
+    if not host or not port.isdecimal() or not 0 < int(port) < 65536:
         raise click.BadParameter(f"{text!r} is not HOST:PORT")
     return host.strip("[]"), int(port)
+
+
+def _seeds(_ctx: click.Context, _param: click.Parameter, texts: tuple[str, ...]) -> tuple[tuple[str, int], ...]:
+    seeds = (_host_port(word) for text in texts for word in text.replace(",", " ").split())
+    return tuple(dict.fromkeys(seeds))
+
+
+def _warn_of_unknown_variables(command: click.Command) -> None:
+    known = {f"{VARIABLE_PREFIX}_{option.name}".upper() for option in command.params}
+    for name in sorted(os.environ.keys() - known):
+        if name.startswith(f"{VARIABLE_PREFIX}_"):
+            click.echo(f"warning: the variable {name} names no option of 'ringwise serve', and is ignored", err=True)
 
 
 def _member_name(text: str) -> str:
@@ -65,6 +89,8 @@ def _read_config(ctx: click.Context, param: click.Parameter, path: Path | None) 
     unknown = sorted(values.keys() - known)
     if unknown:
         raise click.BadParameter(f"{path}: unknown key {unknown[0]!r}", ctx, param)
+    if not isinstance(values.get("join", []), list):
+        values["join"] = [values["join"]]
     ctx.default_map = values
     return path
 
@@ -72,7 +98,7 @@ def _read_config(ctx: click.Context, param: click.Parameter, path: Path | None) 
 PORT = click.IntRange(1, 65535)
 
 
-@click.command()
+@click.command(context_settings={"auto_envvar_prefix": VARIABLE_PREFIX})
 @click.option(
     "--config",
     type=click.Path(dir_okay=False, path_type=Path),
@@ -92,8 +118,13 @@ PORT = click.IntRange(1, 65535)
     metavar="NAME",
     help="Name of this member, kept when its directory is replaced.  [default: the next free one: n1, n2, n3 …]",
 )
-@click.option("--host", default="127.0.0.1", show_default=True, help="Address to listen on, and that others reach.")
-@click.option("--port", type=PORT, default=CLIENT_PORT, show_default=True, help="Redis protocol.")
+@click.option(
+    "--host",
+    default="127.0.0.1",
+    show_default=True,
+    help="Address or name to listen on. 0.0.0.0 means all IPv4 addresses, and :: all IPv6 addresses.",
+)
+@click.option("--port", cls=PortOption, type=PORT, default=CLIENT_PORT, show_default=True, help="Redis protocol.")
 @click.option("--http-port", type=PORT, default=HTTP_PORT, show_default=True, help="HTTP.")
 @click.option("--peer-port", type=PORT, default=PEER_PORT, show_default=True, help="Other nodes.")
 @click.option(
@@ -103,7 +134,38 @@ PORT = click.IntRange(1, 65535)
     help="Redis protocol for clients in cluster mode, which ask every node and add up.",
 )
 @click.option(
-    "--join", type=_host_port, metavar="HOST:PORT", help="Join the cluster of the node with this peer address."
+    "--advertise",
+    type=_host_and_any_port,
+    metavar="HOST[:PORT]",
+    show_default="--host; behind a wildcard, the address from which this machine reaches a seed, or that of its name",
+    help="Where other nodes reach the peer port.",
+)
+@click.option(
+    "--advertise-clients",
+    type=_host_and_any_port,
+    metavar="HOST[:PORT]",
+    show_default="the host of --advertise, and --port",
+    help="Where clients reach --port, if they come through a port mapping.",
+)
+@click.option(
+    "--advertise-http-port",
+    type=PORT,
+    show_default="moved as far as --advertise-clients moves --port",
+    help="Where clients reach --http-port.",
+)
+@click.option(
+    "--advertise-cluster-port",
+    type=PORT,
+    show_default="moved in the same way",
+    help="Where clients reach --cluster-port.",
+)
+@click.option(
+    "--join",
+    multiple=True,
+    callback=_seeds,
+    metavar="HOST:PORT,…",
+    help="The seeds: peer addresses of nodes, which may include this one. An empty node waits until one admits it. "
+    "If all seeds are empty, they found one cluster, once --expect nodes with the same seeds are up.",
 )
 @click.option(
     "--processes",
@@ -215,6 +277,7 @@ PORT = click.IntRange(1, 65535)
 )
 @click.option("--debug-commands", is_flag=True, help="Serve DEBUG SLEEP, for tests of clients.")
 @click.option("--own-http-port", type=PORT, hidden=True)
+@click.option("--process-count", type=click.IntRange(1), hidden=True)
 @click.option("--wan-port-offset", type=PORT, hidden=True)
 @click.option("--stop-with-stdin", is_flag=True, hidden=True)
 @click.pass_context
@@ -232,9 +295,13 @@ def serve(
 ) -> None:
     """Run one node, or one for each core.
 
-    On an empty directory it founds a cluster of its own, or, with --join, becomes a member of another. A directory that
-    belongs to a cluster already goes on there, under the name that it has.
+    On an empty directory it founds a cluster of its own, or, with --join, finds its cluster. A directory that belongs to a
+    cluster already goes on there, under the name that it has. SIGHUP reads passwords and certificates again.
+
+    Each option can be a variable: --data-dir is RINGWISE_SERVE_DATA_DIR. The command line wins over variables, and these
+    win over --config.
     """
+    _warn_of_unknown_variables(ctx.command)
     cluster_port = cluster_port or port + CLUSTER_PORT - CLIENT_PORT
     if cluster_port > 65535:
         raise StartError(f"there is no port {cluster_port} for clients in cluster mode: choose one with --cluster-port")

@@ -19,7 +19,7 @@ from ringwise.runtime.datagram_encryption import OVERHEAD_BYTES, DatagramCipher
 from ringwise.runtime.turn import Turn
 
 READS_MAX = 64  # in one event; the other datagrams wait in the socket's buffer, while requests get their turn
-LOOKUP_VALID_S = 30.0  # members may move to another address
+LOOKUP_VALID_S = 5.0  # a member may come back under its name at another address, as a pod does
 HOSTS_MAX = 2_048  # twice the greatest number of members
 
 

@@ -51,17 +51,26 @@ class Passwords:
         self._wrong_passwords = log.LimitedWarning("wrong_password")
         self._worker = worker
         self._digest_key = secrets.token_bytes(32)
-        self._hashes = [line if line.startswith(HASH_PREFIX) else HASHER.hash(line) for line in lines]
-        self._right_digests = [self._digest(line.encode()) for line in lines if not line.startswith(HASH_PREFIX)]
-        try:
-            for hash_ in self._hashes:
-                HASHER.check_needs_rehash(hash_)
-        except InvalidHashError as error:
-            raise StartError("a line of --password-file begins like an argon2 hash, but is none") from error
+        self.set_hashes(lines)
+        self.set_digests(lines)
         # The callbacks of each check, by digest: a thousand clients that reconnect at once need one check.
         self._checks: dict[bytes, list[Callable[[str], None]]] = {}
         self._checks_of_host: Counter[str] = Counter()
         self._closed = False
+
+    def set_hashes(self, lines: list[str]) -> None:
+        """The first half of a change of the passwords; raises StartError. It is slow, so call it in the thread."""
+        hashes = [line if line.startswith(HASH_PREFIX) else HASHER.hash(line) for line in lines]
+        try:
+            for hash_ in hashes:
+                HASHER.check_needs_rehash(hash_)
+        except InvalidHashError as error:
+            raise StartError("a line of --password-file begins like an argon2 hash, but is none") from error
+        self._hashes = hashes
+
+    def set_digests(self, lines: list[str]) -> None:
+        """The second half, on the event loop. The checks against the earlier hashes have ended by then, and are forgotten."""
+        self._right_digests = [self._digest(line.encode()) for line in lines if not line.startswith(HASH_PREFIX)]
 
     def check(self, user: bytes, password: bytes, address: str, done: Callable[[str], None]) -> None:
         """Calls `done` with the error reply, or with "" if user and password are right: now, or in a later turn.

@@ -9,7 +9,9 @@ answer, and becomes a condition for the operator. Then each end sends a Hello. A
 
 A link is closed if its Hello is late, or shows another member or another cluster than expected. The address is dialled again
 after a pause. The pause grows, and is random, so that many nodes do not dial at one moment. A Hello from a member ends the
-pause, because a node that dials is up.
+pause, because a node that dials is up. It also tells where that member is now, so members may swap their addresses.
+
+The seeds (`--join`) are dialled, too. If the node there is this one, or has another link, the dialer only notes who it is.
 
 The send buffer of a link is limited (B3). When it is full, `flush` refuses frames, and their requests count as unanswered.
 """
@@ -21,7 +23,7 @@ import errno
 import os
 import random
 import socket
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Protocol, cast
 
@@ -46,6 +48,9 @@ PAUSE_MIN_S = 0.05
 PAUSE_MAX_S = 1.0
 SILENCE_MS_MAX = 10_000  # without acknowledgements, before TCP ends a connection; requests miss their deadlines earlier
 STRANGER_SHOWN_S = 600  # how long the last stranger that was refused stays a condition
+CALLER_S = 10.0  # for so long after its last Hello, a member that has dialled this empty node is remembered
+CALLERS_MAX = 3
+FOREIGN_PAUSE_S = 60.0  # a member dials a seed that belongs to another cluster so seldom
 FULL_S = 2.0  # a buffer that is full for so long has more than a burst
 
 Address = tuple[str, int]
@@ -78,6 +83,7 @@ class PeerLink(asyncio.Protocol):
         self.hello: Hello | None = None  # of the peer
         self.closed = asyncio.Event()
         self.close_reason = ""
+        self.is_probe = False  # it was closed after the Hello, which is all that was needed
         self.has_gap = False  # a partition has dropped frames, so the rest of the stream is useless
         self._peers = peers
         self._dialer = dialer
@@ -164,7 +170,7 @@ class PeerLink(asyncio.Protocol):
             for message in messages:
                 if self.hello is not None:
                     node.receive(self, message)
-                else:
+                elif not self.close_reason:
                     self._receive_hello(message)
         except Exception as error:
             # A message that this version cannot handle must not stop every node that gets it.
@@ -225,10 +231,19 @@ class PeerLink(asyncio.Protocol):
             return
         peers, dialer = self._peers, self._dialer
         reason = peers.node.check_hello(hello)
-        if reason is None and dialer is not None and dialer.expected not in (None, hello.node):
-            reason = f"another node answers there: {hello.name} {hello.node.hex()}"
-        if reason is None and hello.node == peers.node.id:
-            reason = "that is this node itself"
+        if reason is None:
+            peers.heard(hello, is_incoming=dialer is None)
+            if dialer is not None and dialer.expected is None:
+                dialer.note(hello.node)
+                self.is_probe = not peers.needs_link(hello)
+            elif dialer is not None and dialer.expected != hello.node:
+                reason = f"another node answers there: {hello.name} {hello.node.hex()}"
+            else:
+                self.is_probe = hello.node == peers.node.id
+        if self.is_probe:
+            self.close_reason = "it has told who it is"
+            self.abort()
+            return
         if reason is not None:
             self._close(reason)
             if dialer is not None:
@@ -241,11 +256,9 @@ class PeerLink(asyncio.Protocol):
         self._hello_timer.cancel()
         if dialer is not None:
             dialer.link_up()
-            log.info("link_up", peer=hello.name, address=f"{hello.host}:{hello.peer_port}")
+            log.info("link_up", peer=hello.name, address=address_text((hello.host, hello.peer_port)))
             peers.node.link_up(self)
             peers.check_tried()
-        else:
-            peers.dial_now(hello.node)
 
     def _report_full(self) -> None:
         name = self._name()
@@ -276,13 +289,15 @@ class Dialer:
 
     def __init__(self, peers: Peers, address: Address, expected: NodeId | None, rng: random.Random) -> None:
         self.address = address
-        self.expected = expected  # None: any node, at the address of --join
+        self.expected = expected  # None: any node, at a seed
+        self.found: NodeId = b""  # the node that answers at a seed, as far as this one knows
         self.failure = ""  # the last one; it is logged once, however often it repeats
         self.refusal = ""  # why this node has refused the node at that address
         self._peers = peers
         self._rng = rng
         self._pause_s = PAUSE_MIN_S
         self._wake = asyncio.Event()
+        self._detour: Address | None = None  # for the next attempt
         self._link: PeerLink | None = None
         self._newest_link: PeerLink | None = None  # may be connected before `_connect` returns it as `_link`
         self._task = peers.loop.create_task(self._run())
@@ -292,19 +307,27 @@ class Dialer:
         self._pause_s = PAUSE_MIN_S
         self.failure = ""
         self._peers.clear_refused(self)
-        self._peers.drop_seed(self)
+
+    def note(self, node: NodeId) -> None:
+        """This node answers at the seed."""
+        self.found = node
+        self.failure = self.refusal = ""
 
     def peer(self) -> NodeId:
         """The node at the other end, or b"" without a link."""
         link = self._newest_link
         return link.peer if link is not None and link.ready() else b""
 
-    def dial_now(self) -> None:
+    def dial_now(self, detour: Address | None = None) -> None:
+        """Ends the pause. With `detour`, the next attempt goes there, if there is no link."""
+        if not self.peer():
+            self._detour = detour
         self._wake.set()
 
     def fail(self, reason: str) -> None:
+        self.found = b""
         if reason != self.failure:
-            self.failure = reason
+            self.failure, self.refusal = reason, ""
             self._peers.check_tried()
             self._peers.clear_refused(self)
             log.warning("peer_unreachable", address=address_text(self.address), reason=reason)
@@ -331,31 +354,42 @@ class Dialer:
 
     async def _run(self) -> None:
         while True:
-            try:
-                async with asyncio.timeout(DIAL_TIMEOUT_S):
-                    self._link = await self._connect()
-                await self._link.closed.wait()
-                if self._link.hello is None:
-                    self.fail(self._link.close_reason or "closed before its Hello; does it want credentials?")
-            except OSError as error:  # or TimeoutError, which is a subclass
-                self._end_unreturned()
-                self.fail(error.strerror or "no answer")
-            except ValueError as error:  # gossip has brought an impossible host
-                self.fail(str(error))
+            address, self._detour = self._detour or self.address, None
+            if self.expected is not None or not self._peers.is_settled(self.found):
+                await self._keep_link(address)
             self._wake.clear()
             pause_s = self._pause_s * self._rng.uniform(0.5, 1.0)
             self._pause_s = min(PAUSE_MAX_S, self._pause_s * 2)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(pause_s):
-                    await self._wake.wait()
+            if self.expected is None and self.refusal and self._peers.is_member:
+                pause_s = FOREIGN_PAUSE_S
+            if self._detour in (None, address):
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(pause_s):
+                        await self._wake.wait()
 
-    async def _connect(self) -> PeerLink:
+    async def _keep_link(self, address: Address) -> None:
+        """Dials, and waits until the link ends."""
+        try:
+            async with asyncio.timeout(DIAL_TIMEOUT_S):
+                self._link = await self._connect(address)
+            await self._link.closed.wait()
+            if self._link.hello is not None:
+                self.found = b""
+            elif not self._link.is_probe:
+                self.fail(self._link.close_reason or "closed before its Hello; does it want credentials?")
+        except OSError as error:  # or TimeoutError, which is a subclass
+            self._end_unreturned()
+            self.fail(error.strerror or "no answer")
+        except ValueError as error:  # gossip has brought an impossible host
+            self.fail(str(error))
+
+    async def _connect(self, address: Address) -> PeerLink:
         if self._peers.partition:
             raise ConnectionError(errno.ENETUNREACH, "cut off by 'ringwise dev partition'")
-        loop, name = self._peers.loop, unix_socket_name(*self.address)
+        loop, name = self._peers.loop, unix_socket_name(*address)
         sock = connect_unix_socket(name) if name is not None else None
         if sock is None:
-            return (await loop.create_connection(self._make_link, *self.address))[1]
+            return (await loop.create_connection(self._make_link, *address))[1]
         # If the connection ends at once, uvloop closes the file but leaves the socket object open. The object would later
         # close the same file number again, which may belong to a client by then. So it is detached.
         try:
@@ -400,7 +434,10 @@ class Peers:
         self._stranger_timer: asyncio.TimerHandle | None = None
         self._rng = rng
         self._dialers: dict[NodeId, Dialer] = {}
-        self._seed: Dialer | None = None  # for the address of --join
+        self.seeds: list[Dialer] = []  # for the addresses of --join
+        self._callers: dict[
+            Address, tuple[Dialer, float]
+        ] = {}  # of an empty node, each with the time of its last Hello
         self._refused_dialer: Dialer | None = None  # that of the condition `member_refused`
         self._stopping: set[asyncio.Task[None]] = set()
         self._servers: list[asyncio.AbstractServer] = []
@@ -416,10 +453,44 @@ class Peers:
         if name is not None:
             self._servers.append(await self.loop.create_unix_server(lambda: PeerLink(self, None), name, backlog=128))
 
-    def dial_seed(self, address: Address) -> Dialer:
-        """Dials the address of --join, where any member may be."""
-        self._seed = Dialer(self, address, None, self._rng)
-        return self._seed
+    @property
+    def is_member(self) -> bool:
+        return self.node.topology.document is not None
+
+    def dial_seeds(self, addresses: Iterable[Address]) -> None:
+        """Dials the addresses of --join, where any node may be."""
+        self.seeds = [Dialer(self, address, None, self._rng) for address in addresses]
+
+    def callers(self) -> list[Dialer]:
+        """For the members of a cluster that have lately dialled this node, which is empty (core/cluster/joining.py)."""
+        for address, (dialer, heard_s) in list(self._callers.items()):
+            if self.is_member or self.loop.time() - heard_s > CALLER_S:
+                del self._callers[address]
+                self._drop(dialer)
+        return [dialer for dialer, _ in self._callers.values()]
+
+    def heard(self, hello: Hello, *, is_incoming: bool) -> None:
+        """A node is up, at the address in its Hello."""
+        dialer = self._dialers.get(hello.node)
+        address = hello.host, hello.peer_port + self._port_offset(hello.node)
+        if dialer is not None:
+            dialer.dial_now(address if address != dialer.address else None)
+        elif is_incoming and not self.is_member and not self._closed:
+            if hello.cluster and address in self._callers:
+                self._callers[address] = self._callers[address][0], self.loop.time()
+            elif hello.cluster and len(self._callers) < CALLERS_MAX:
+                self._callers[address] = Dialer(self, address, None, self._rng), self.loop.time()
+
+    def needs_link(self, hello: Hello) -> bool:
+        """Whether a link to the node at a seed is of use. A node must not have two, because it would use only the newer one."""
+        if hello.node == self.node.id or hello.node in self._dialers or (self.is_member and not hello.cluster):
+            return False
+        return all(dialer.peer() != hello.node for dialer in self._open_dialers())
+
+    def is_settled(self, found: NodeId) -> bool:
+        """Whether a member can learn nothing at a seed where it has found this node."""
+        dialer = self._dialers.get(found)
+        return self.is_member and (found == self.node.id or (dialer is not None and bool(dialer.peer())))
 
     def update_dialers(self) -> None:
         """Dials the members of the topology at their present addresses. Called when either has changed, which may still happen
@@ -433,12 +504,15 @@ class Peers:
         for node, dialer in list(self._dialers.items()):
             if addresses.get(node) != dialer.address:
                 self._drop(self._dialers.pop(node))
-        seed = self._seed
-        if seed is not None and document.member(self.node.id) is not None:
+        self.callers()
+        for index, seed in enumerate(self.seeds):
             peer = seed.peer()
-            if peer not in self._dialers and addresses.get(peer) == seed.address:
-                seed.expected, self._seed = peer, None
-                self._dialers[peer] = seed
+            if peer in addresses:  # its link becomes that of the member, or makes room for it
+                if addresses[peer] == seed.address:
+                    seed.expected, self._dialers[peer] = peer, seed
+                else:
+                    self._drop(seed)
+                self.seeds[index] = Dialer(self, seed.address, None, self._rng)
         for node, address in sorted(addresses.items()):
             if node not in self._dialers:
                 self._dialers[node] = Dialer(self, address, node, self._rng)
@@ -458,18 +532,11 @@ class Peers:
             self.turn.enter()
             self.node.set_dialing(False)
 
-    def dial_now(self, node: NodeId) -> None:
-        """Ends the pause before a member is dialled again."""
-        dialer = self._dialers.get(node)
-        if dialer is not None:
-            dialer.dial_now()
-
-    def drop_seed(self, dialer: Dialer) -> None:
-        """Stops dialling the address of --join, if `dialer` has a link to a member. Not before: if all members have moved, only a
-        node at that address can tell where they are."""
-        if self._seed not in (None, dialer) and dialer in self._dialers.values():
-            seed, self._seed = self._seed, None
-            self._drop(seed)
+    def distrust(self) -> None:
+        """A credential is gone, so all peers have to prove themselves again."""
+        assert self.cipher is not None
+        self.cipher.renew()
+        self._abort_links()
 
     def hello(self) -> bytes:
         """The first frame of a link."""
@@ -492,6 +559,8 @@ class Peers:
         """A node that this one has dialled was refused."""
         dialer.fail(reason)
         dialer.refusal = reason
+        if dialer.expected is None:  # a seed need not be a member
+            return
         self._refused_dialer = dialer
         self.node.conditions.set(
             "member_refused",
@@ -540,12 +609,16 @@ class Peers:
         for timer in (self._silence_timer, self._stranger_timer, self._dialing_timer):
             if timer is not None:
                 timer.cancel()
-        dialers = [*self._dialers.values(), *([self._seed] if self._seed is not None else [])]
+        dialers = [*self._dialers.values(), *self._open_dialers()]
         self._dialers.clear()
         for dialer in dialers:
             dialer.stop()
         await asyncio.gather(*(dialer.stopped() for dialer in dialers))
         self._abort_links()
+
+    def _open_dialers(self) -> list[Dialer]:
+        """Those that take any node."""
+        return [*self.seeds, *(dialer for dialer, _ in self._callers.values())]
 
     def _abort_links(self) -> None:
         for link in list(self.links):

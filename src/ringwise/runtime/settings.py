@@ -1,4 +1,4 @@
-"""The settings of a node. Each is an option of `ringwise serve`, and a key of its TOML file."""
+"""The settings of a node. Each is an option of `ringwise serve`, a key of its TOML file, and a variable."""
 
 from __future__ import annotations
 
@@ -15,6 +15,8 @@ MEBIBYTE = 1024 * 1024
 PASSWORDS_MAX = 8  # lines of a password file; a wrong password is compared with each
 PASSWORD_BYTES_MAX = 1024
 HASH_PREFIX = "$argon2"  # such a line is the hash of a password
+
+VARIABLE_PREFIX = "RINGWISE_SERVE"  # RINGWISE_PORT and its kin belong to the commands that ask a node
 
 CLIENT_PORT = 7379
 HTTP_PORT = 8379
@@ -37,7 +39,11 @@ class Settings:
     http_port: int = HTTP_PORT
     peer_port: int = PEER_PORT
     cluster_port: int = CLUSTER_PORT
-    join: tuple[str, int] | None = None
+    advertise: tuple[str, int | None] | None = None  # host and peer port, as the other nodes reach them
+    advertise_clients: tuple[str, int | None] | None = None  # host and port, as clients reach them
+    advertise_http_port: int | None = None
+    advertise_cluster_port: int | None = None
+    join: tuple[tuple[str, int], ...] = ()  # the seeds
     password_file: Path | None = None
     tls_cert: Path | None = None
     tls_key: Path | None = None
@@ -65,6 +71,7 @@ class Settings:
     stop_with_stdin: bool = False  # the node ends with its stdin, so that it does not outlive its supervisor
     # With `--processes`: this node shares `port` and `http_port` with others of its host, and this HTTP port is its own.
     own_http_port: int | None = None
+    process_count: int = 1  # with `--processes`: for how many nodes this one votes when a cluster is founded
 
     @property
     def shares_ports(self) -> bool:

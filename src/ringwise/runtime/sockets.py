@@ -7,6 +7,7 @@ different network name spaces do not find each other there, and use TCP.
 
 from __future__ import annotations
 
+import errno
 import socket
 import sys
 from collections.abc import Iterable
@@ -41,8 +42,8 @@ def keep_alive(sock: socket.socket, idle_s: int, interval_s: int) -> None:
 
 
 def address_text(address: tuple[str, int] | tuple[str, int, int, int]) -> str:
-    """Host and port, as in 127.0.0.1:7379."""
-    return f"{address[0]}:{address[1]}"
+    """Host and port, as in 127.0.0.1:7379 or [::1]:7379."""
+    return f"[{address[0]}]:{address[1]}" if ":" in address[0] else f"{address[0]}:{address[1]}"
 
 
 def unix_socket_name(host: str, port: int) -> str | None:
@@ -68,7 +69,10 @@ def connect_unix_socket(name: str) -> socket.socket | None:
 
 def check_ports(host: str, ports: Iterable[tuple[str, int, socket.SocketKind]]) -> None:
     """Raises StartError if one of the ports, each with its option and kind, is in use."""
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    try:
+        family = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)[0][0]
+    except (OSError, ValueError) as error:
+        raise StartError(f"cannot listen on --host {host}: {getattr(error, 'strerror', error)}") from error
     for option, port, kind in ports:
         with socket.socket(family, kind) as sock:
             try:
@@ -79,6 +83,9 @@ def check_ports(host: str, ports: Iterable[tuple[str, int, socket.SocketKind]]) 
                     sock.listen(1)
             except OSError as error:
                 purpose = " for datagrams" if kind == socket.SOCK_DGRAM else ""
+                remedy = f"choose another --{option}"
+                if error.errno == errno.EADDRNOTAVAIL:
+                    remedy = f"if others reach this machine there, say --host 0.0.0.0 --advertise {host}"
                 raise StartError(
-                    f"cannot listen on {host}:{port}{purpose}: {error.strerror}; choose another --{option}"
+                    f"cannot listen on {address_text((host, port))}{purpose}: {error.strerror}; {remedy}"
                 ) from error

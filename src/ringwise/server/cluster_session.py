@@ -146,4 +146,4 @@ class ClusterSession(Session):
             # If the target was a replica of the slot, redis-py takes the former primary for a replica, and does not scan it.
             # That must not happen to the lister. Slot 0 has no replicas in any map (commands/cluster.py).
             slot = 0
-        return error(f"MOVED {slot} {target.host}:{port}")
+        return error(f"MOVED {slot} {target.public_host}:{port}")

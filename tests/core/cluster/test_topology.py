@@ -132,9 +132,22 @@ def test_a_member_that_has_forgotten_its_name_keeps_it() -> None:
         assert names(moved) == ["n1", "n2", "n3"] and moved.members[1].host == "10.9.9.9"
 
 
-def test_a_node_without_a_name_takes_no_address_of_a_member_while_forming() -> None:
-    with pytest.raises(ChangeRefused, match=r"is the address of member n2; .* --name n2"):
-        join(cluster(3), msgspec.structs.replace(nameless(2), id=b"newnew"))
+def test_a_node_without_a_name_takes_the_place_at_its_address_while_forming() -> None:
+    after = joined(cluster(3), msgspec.structs.replace(nameless(2), id=b"newnew"))
+    assert names(after) == ["n1", "n2", "n3"] and after.members[1].id == b"newnew"
+
+
+def test_members_may_swap_their_addresses() -> None:
+    for document in (cluster(3), formed(3)):
+        for number, other in ((1, 2), (2, 1)):
+            document = joined(document, msgspec.structs.replace(member(number), host=member(other).host))
+        assert [each.host for each in document.members] == [member(number).host for number in (2, 1, 3)]
+
+
+def test_a_host_for_clients_waits_until_all_members_can_store_it() -> None:
+    mapped = msgspec.structs.replace(member(2), client_host="db.example")
+    assert join(msgspec.structs.replace(formed(3), format=10), mapped) is None
+    assert [each.public_host for each in joined(formed(3), mapped).members[:2]] == [member(1).host, "db.example"]
 
 
 def test_voters_are_odd_in_number_at_most_seven_and_stay() -> None:

@@ -7,6 +7,7 @@
 
 * A process that ends is started again, after a pause that grows. A member that has left or was removed is not.
 * If a process cannot start and no other one runs, the supervisor ends with the same exit code, as a single node would.
+* SIGHUP is passed on to all processes.
 * At the next start, the directory of a former member is renamed, and a new member gets its number.
 """
 
@@ -57,6 +58,10 @@ def check_single(directory: Path) -> None:
         raise StartError(f"{directory} was made with --processes: use this option again")
 
 
+def _text(host: str, port: int | None) -> str:
+    return address_text((host, port)) if port else host
+
+
 class MemberProcess(ChildProcess):
     """One of the processes, on a directory of its own."""
 
@@ -95,6 +100,7 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
         self._claim_directory("serve")
         self._add_processes()
         self._handle_signals()
+        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self._reload)
         stopping = asyncio.create_task(self._stop_on_signal())
         try:
             codes = await asyncio.gather(*map(self._keep_running, self._nodes.values()))
@@ -129,19 +135,39 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
             }
             ports += own.values()
             directory = self._directory / f"p{number}"
-            self._nodes[number] = MemberProcess(directory, self._arguments(directory, join, own))
+            arguments = self._arguments(directory, join, {**own, **self._advertised(number - 1)})
+            self._nodes[number] = MemberProcess(directory, arguments)
             if len(self._nodes) == 1:
-                join = self._values["host"], own["peer_port"]
+                join = (self._first_address(own["peer_port"]),)
         if len(set(ports)) < len(ports) or max(ports) > 65535:
             raise StartError(f"the ports of {self._count} processes must differ: {', '.join(map(str, sorted(ports)))}")
 
-    def _arguments(self, directory: Path, join: tuple[str, int] | None, own: dict[str, int]) -> list[str]:
+    def _advertised(self, offset: int) -> dict[str, Any]:
+        """The advertised ports count up, as the ports of the processes do."""
+        peers, clients, cluster_port = (self._values[f"advertise{each}"] for each in ("", "_clients", "_cluster_port"))
+        return {
+            "advertise": peers and _text(peers[0], peers[1] and peers[1] + offset),
+            "advertise_clients": clients and _text(*clients),
+            "advertise_cluster_port": cluster_port and cluster_port + offset,
+        }
+
+    def _first_address(self, peer_port: int) -> tuple[str, int]:
+        """Where the other processes reach the first one."""
+        host = self._values["host"]
+        return {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host), peer_port
+
+    def _reload(self) -> None:
+        for process in self._nodes.values():
+            process.kill(signal.SIGHUP)
+
+    def _arguments(self, directory: Path, join: tuple[tuple[str, int], ...], own: dict[str, Any]) -> list[str]:
         values = {
             **self._values,
             **own,
             **{name: -(-self._values[name] // self._count) for name in SHARED_OUT},
             "data_dir": directory,
-            "join": address_text(join) if join is not None else None,
+            "join": tuple(map(address_text, join)),
+            "process_count": self._count,
             "expect": max(self._values["expect"], self._count),
             "processes": None,
         }

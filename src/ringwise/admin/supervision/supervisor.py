@@ -13,6 +13,7 @@ import asyncio
 import contextlib
 import fcntl
 import json
+import os
 import signal
 import socket
 import sys
@@ -24,9 +25,9 @@ from typing import IO, Generic, TypeVar
 from ringwise.admin.node_client import CallError, Credentials, NodeClient
 from ringwise.admin.supervision.dev_layout import DIRECTORY, HOST, WAN_PORT_OFFSET, Layout, NodeLayout
 from ringwise.admin.supervision.dev_wan import Wan
-from ringwise.runtime.settings import CLIENT_PORT, StartError
+from ringwise.runtime.settings import CLIENT_PORT, VARIABLE_PREFIX, StartError
 
-# A node with a gigabyte of log to replay takes most of this.
+# For each three nodes that start together. A node with a gigabyte of log to replay takes most of this.
 READY_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 20.0
 HEAL_TIMEOUT_S = 5.0  # several of a dialer's longest pauses
@@ -59,6 +60,8 @@ class ChildProcess:
             "serve",
             *self.arguments,
             "--stop-with-stdin",
+            # The arguments say everything.
+            env={name: value for name, value in os.environ.items() if not name.startswith(f"{VARIABLE_PREFIX}_")},
             stdin=asyncio.subprocess.PIPE,
             stdout=log,
             stderr=log,
@@ -83,9 +86,9 @@ class ChildProcess:
             self.kill()
             await process.wait()
 
-    def kill(self) -> None:
+    def kill(self, number: signal.Signals = signal.SIGKILL) -> None:
         if self._process is not None and self._process.returncode is None:
-            self._process.kill()
+            self._process.send_signal(number)
 
 
 class NodeProcess(ChildProcess):
@@ -280,7 +283,8 @@ class DevSupervisor(Supervisor[NodeProcess]):
 
     async def _until_ready(self, nodes: list[NodeProcess], *, all_needed: bool = True) -> None:
         """Waits until the nodes are ready. One that ends raises StartError, or, unless all are needed, is left out."""
-        deadline = time.monotonic() + READY_TIMEOUT_S
+        timeout_s = READY_TIMEOUT_S * max(1, len(nodes) / 3)
+        deadline = time.monotonic() + timeout_s
         waiting = list(nodes)
         while waiting and not self._stop.is_set():
             ended = [node for node in nodes if node.pid is None]
@@ -289,12 +293,14 @@ class DevSupervisor(Supervisor[NodeProcess]):
             waiting = [node for node in waiting if node not in ended]  # its watcher says why
             if time.monotonic() > deadline:
                 names = ", ".join(node.layout.name for node in waiting)
-                raise StartError(f"{names} not ready after {READY_TIMEOUT_S:.0f} s; see {waiting[0].layout.log}")
+                raise StartError(f"{names} not ready after {timeout_s:.0f} s; see {waiting[0].layout.log}")
             # A node is ready with links to all running nodes: others may have been killed, and stay down.
             running = sum(node.pid is not None for node in self._nodes.values())
-            answers = await asyncio.gather(*(asyncio.to_thread(node.ready, running) for node in waiting))
-            waiting = [node for node, ready in zip(waiting, answers, strict=True) if not ready]
-            if waiting:
+            # One after another, because the questions take processor time from nodes that are starting.
+            is_ready = bool(waiting) and await asyncio.to_thread(waiting[0].ready, running)
+            if is_ready:
+                waiting.pop(0)
+            else:
                 await asyncio.sleep(POLL_S)
 
     async def _listen(self) -> asyncio.Server:

@@ -13,7 +13,6 @@ from ringwise.admin.transfer.entry import TransferError, Words
 from ringwise.client.backends.blocking import Connection
 from ringwise.client.commands import pack
 from ringwise.client.routing import Address
-from ringwise.runtime.sockets import address_text
 
 CONNECT_TIMEOUT_S = 10.0
 TIMEOUT_S = 60.0
@@ -38,7 +37,7 @@ class RedisServer:
 
     def __init__(self, address: Address, login: Login) -> None:
         self.address = address
-        self.name = address_text(address)
+        self.name = f"{address[0]}:{address[1]}"  # journals of earlier runs have it in this form
         self.is_open = True
         self._bucket = "0"
         try:

@@ -34,6 +34,7 @@ PreferenceList = tuple[NodeId, ...]  # the owners of a slot
 FORMAT_BEFORE = 10  # of the oldest version that runs beside this one. Stored documents may be older (T6)
 FORMAT_LATE_WRITES = 11  # registers merge ordinary states (V10), and a DEL that finds nothing leaves a tombstone (V5)
 FORMAT_STEPS = 11  # owners reserve keys, and run the commands of clients as steps (R11)
+FORMAT_CLIENT_HOST = 11  # a member may have another host for clients than for peers
 FORMAT = 11  # the newest that this version can read
 NODE_ID_BYTES = 6
 PLANNED, COPYING, SWITCHED = range(3)  # the phases of a move (slot_moves.py)
@@ -67,6 +68,13 @@ class Member(msgspec.Struct, array_like=True, frozen=True):
     rack: str = ""
     dc: str = ""  # its data centre (copies.py)
     cluster_port: int = 0  # for clients in cluster mode; 0: they use `port`
+    client_host: str = ""  # where clients reach its three ports, if not at `host`
+    inner_port: int = 0  # its cluster port at `host`, if clients come through a port mapping
+
+    @property
+    def public_host(self) -> str:
+        """The host that clients are told."""
+        return self.client_host or self.host
 
 
 class BucketRules(msgspec.Struct, array_like=True, frozen=True):

@@ -19,6 +19,7 @@ from ringwise.core.cluster.copies import label_of
 from ringwise.core.cluster.document import (
     FORMAT,
     FORMAT_BEFORE,
+    FORMAT_CLIENT_HOST,
     FORMAT_STEPS,
     NODE_ID_BYTES,
     BucketRules,
@@ -74,6 +75,8 @@ def join(document: Document, member: Member) -> Document | None:
     """
     member = _with_name(document, member)
     _check(member)
+    if document.format < FORMAT_CLIENT_HOST:
+        member = msgspec.structs.replace(member, client_host="", inner_port=0)
     for former in document.former:
         if former.id == member.id:
             raise ChangeRefused(f"{former.story}; start it on an empty directory")
@@ -84,7 +87,8 @@ def join(document: Document, member: Member) -> Document | None:
         raise ChangeRefused(f"this data directory is member {present.name}; it cannot come back as {member.name}")
     members = list(document.members)
     for other in members:
-        if other.id != member.id and other.name != member.name and _address(other) == _address(member):
+        # A member may take the address of another one, which then has moved, too, and will say so.
+        if present is None and other.name != member.name and _address(other) == _address(member):
             raise ChangeRefused(
                 f"{member.host}:{member.peer_port} is the address of member {other.name}; "
                 f"if the directory of {other.name} is lost, start this one with --name {other.name}"
@@ -217,14 +221,14 @@ def choose_voters(members: Sequence[Member], voters: Sequence[NodeId]) -> list[N
 
 
 def _with_name(document: Document, member: Member) -> Member:
-    """Names a member that has no name: as the document calls its id, or as a member whose place it can take in a formed cluster
+    """Names a member that has no name: as the document calls its id, or as a member whose place it can take
     (the one at its address first, then a lost one), or else the first of n1, n2, n3 … that is free."""
     if member.name:
         return member
     members = document.members
     places = [
         *(other for other in members if other.id == member.id),
-        *(other for other in members if document.formed and _address(other) == _address(member)),
+        *(other for other in members if _address(other) == _address(member)),
         *(other for other in members if other.id in document.lost and other.dc == member.dc),
     ]
     names = {other.name for other in members}

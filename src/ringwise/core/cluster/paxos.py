@@ -24,13 +24,15 @@ Invariants
 """
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 import msgspec
 from xxhash import xxh3_64_digest
 
 from ringwise.core.cluster.document import BucketRules, Document, Member, NodeId, TopologyTooNew, epoch_of
 from ringwise.core.cluster.document_changes import ChangeRefused, first_document, join, raise_format
+from ringwise.core.cluster.joining import Joining
 from ringwise.core.cluster.paxos_messages import (
     Accept,
     Accepted,
@@ -144,6 +146,7 @@ class Paxos:
         self.dirty = False
         self.outbox: list[tuple[NodeId, PaxosMessage]] = []
         self.refused: JoinRefused | None = None  # the last answer to this node's own Join
+        self.joining = Joining(me)  # until this node has a document
         self._is_up = is_up
         self._rng = rng
         self._document = b""  # the present document, encoded
@@ -181,10 +184,17 @@ class Paxos:
         document = self.topology.document
         return sum(node == self.me or self._is_up(node) for node in document.voters) if document is not None else 0
 
-    def create_cluster(self, member: Member, cluster: bytes, replicas: int = 3) -> None:
-        """Makes document 1, with this node as its only member. `replicas` is N of the default bucket."""
+    def create_cluster(self, member: Member, cluster: bytes, replicas: int = 3, others: Sequence[Member] = ()) -> None:
+        """Makes the first document. `replicas` is N of the default bucket.
+
+        It has up to two of the `others`, so that the cluster can go on if the founder is lost. The rest join as usual.
+        """
         assert self.topology.document is None and member.id == self.me
-        self._install(first_document(cluster, member, [BucketRules(n=replicas)]))
+        document = first_document(cluster, member, [BucketRules(n=replicas)])
+        for other in others[:2]:
+            with suppress(ChangeRefused):  # it asks again, and is then told why
+                document = join(document, other) or document
+        self._install(document)
 
     def propose(self, change: Change, done: Done, now_ms: float, deadline_ms: float | None = None) -> None:
         """Proposes a change. Calls `done` once: with a document that contains it or, by the deadline, with the failure."""
@@ -244,12 +254,15 @@ class Paxos:
     def receive(self, sender: NodeId, message: PaxosMessage, now_ms: float) -> None:
         self._count_own_votes(now_ms)
         match message:
+            case Join() if self.topology.document is None and sender == message.member.id:
+                self.joining.count(message, now_ms)
             case Join():
                 self._admit(sender, message.member, now_ms)
             case JoinRefused():
                 self.refused = message
             case Learn():
-                self._learn(sender, message, now_ms)
+                if self.topology.document is not None or self.joining.trusts(sender):
+                    self._learn(sender, message, now_ms)
             case EpochReport():
                 if message.ask and message.epoch == self.topology.epoch:
                     self.outbox.append((sender, EpochReport(self.topology.epoch, False)))

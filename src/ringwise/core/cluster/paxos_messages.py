@@ -49,7 +49,11 @@ class EpochReport(msgspec.Struct, array_like=True, frozen=True, tag=38):
 
 
 class Join(msgspec.Struct, array_like=True, frozen=True, tag=39):
+    """An empty node asks to be admitted. If the receiver is empty too, this is a vote (joining.py)."""
+
     member: Member
+    view: list[NodeId] = []  # the nodes at all its seeds, sorted; empty while one is silent
+    nodes: int = 1  # the sender, and the processes of its host that will join through it
 
 
 class JoinRefused(msgspec.Struct, array_like=True, frozen=True, tag=40):

@@ -49,7 +49,9 @@ def slots(call: Call, cluster: ClusterMap) -> Value:
     """
 
     def describe(member: NodeId, port: int) -> Value:
-        return Encoded(encode([cluster.members[member].host, port, member_name(member), []], call.client.protocol))
+        return Encoded(
+            encode([cluster.members[member].public_host, port, member_name(member), []], call.client.protocol)
+        )
 
     seen: set[NodeId] = set()
     described = {member: describe(member, cluster.port(member)) for member in cluster.members}
@@ -93,8 +95,8 @@ def _shard_node(node: Node, owner: NodeId, port: int, first: bool) -> Value:
     return {
         "id": member_name(owner),
         "port": port,
-        "ip": member.host,
-        "endpoint": member.host,
+        "ip": member.public_host,
+        "endpoint": member.public_host,
         "role": "master" if first else "replica",
         "replication-offset": 0,
         "health": "online" if is_up(node, owner) else "failed",
@@ -144,7 +146,7 @@ def _failing(node: Node, member: NodeId) -> str:
 def _node_line(node: Node, member: Member, port: int, bounds: list[str]) -> str:
     flags = "myself,master" if member.id == node.id else "master" + _failing(node, member.id)
     state = "connected" if is_up(node, member.id) else "disconnected"
-    address = f"{member.host}:{port}@{member.peer_port}"
+    address = f"{member.public_host}:{port}@{member.peer_port}"
     return " ".join([member_name(member.id), address, flags, "- 0 0", str(node.topology.epoch), state, *bounds])
 
 

@@ -64,7 +64,7 @@ def _addresses(node: Node) -> list[list[Value]]:
     """Those of the members, by data centre. Clients try them in this order, so the data centre of this node comes first."""
     addresses: dict[str, list[Value]] = {node.topology.datacenter: []}
     for member in node.topology.members.values():
-        addresses.setdefault(member.dc, []).append(f"{member.host}:{member.port}")
+        addresses.setdefault(member.dc, []).append(f"{member.public_host}:{member.port}")
     return list(addresses.values())
 
 
@@ -102,7 +102,7 @@ def _status(node: Node) -> Value:
     members: list[Value] = [
         {
             "node": member.name,
-            "address": f"{member.host}:{member.port}",
+            "address": f"{member.public_host}:{member.port}",
             "datacenter": label_of(member.dc),
             "weight": member.weight,
             "slots": slots[member.id],

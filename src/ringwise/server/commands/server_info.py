@@ -421,7 +421,7 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             **{f"gossip_{name}": value for name, value in node.liveness.counters().items()},
             **{f"repair_{name}": value for name, value in node.repair.tally.as_dict().items()},
             **{f"member_{member.id.hex()}": member.name for member in members},
-            **{f"address_{member.id.hex()}": f"{member.host}:{member.port}" for member in members},
+            **{f"address_{member.id.hex()}": f"{member.public_host}:{member.port}" for member in members},
             **{f"state_{member.id.hex()}": node.liveness.state(member.id).name.lower() for member in members},
             **{f"incarnation_{member.id.hex()}": node.liveness.incarnation(member.id) for member in members},
         },

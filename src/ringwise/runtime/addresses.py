@@ -1,0 +1,134 @@
+"""The addresses on which a node listens, and those that it tells to its peers and clients."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import socket
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import count
+
+from ringwise.core.cluster.copies import datacenter_named
+from ringwise.core.cluster.document import Member, NodeId
+from ringwise.core.gossip.packets import HOST_BYTES_MAX
+from ringwise.runtime import log
+from ringwise.runtime.settings import Settings, StartError
+from ringwise.runtime.sockets import check_ports
+
+ROUTE_PAUSE_S = 0.5
+
+
+def check_addresses(settings: Settings) -> None:
+    """Raises StartError if a host is invalid or a port is in use, before the start changes anything."""
+    told = {"advertise": settings.advertise, "advertise-clients": settings.advertise_clients}
+    for option, host in {"host": settings.host, **{option: each[0] for option, each in told.items() if each}}.items():
+        if len(host) > HOST_BYTES_MAX or not host.isascii():  # gossip sends it to the other members
+            raise StartError(f"--{option} {host[:80]!r} is no address, nor a name in ASCII")
+        if option in told and is_wildcard(host):
+            raise StartError(f"--{option} {host} is no address that others could reach; to listen there, say --host")
+    _check_protection(settings)
+    ports = [
+        ("peer-port", settings.peer_port, socket.SOCK_STREAM),
+        ("peer-port", settings.peer_port, socket.SOCK_DGRAM),
+        ("http-port", settings.own_http_port or settings.http_port, socket.SOCK_STREAM),
+        ("cluster-port", settings.cluster_port, socket.SOCK_STREAM),
+    ]
+    if not settings.shares_ports:  # otherwise, the supervisor has checked it
+        ports.insert(0, ("port", settings.port, socket.SOCK_STREAM))
+    check_ports(settings.host, ports)
+
+
+def is_wildcard(host: str) -> bool:
+    """Whether a listener on this host gets the connections to all addresses of the machine."""
+    try:
+        return ipaddress.ip_address(host).is_unspecified
+    except ValueError:
+        return False
+
+
+async def wait_for_own_host(settings: Settings, stop: asyncio.Event) -> str | None:
+    """That of `own_host`, as soon as there is one. None if `stop` is set before."""
+    for attempt in count():
+        host = await asyncio.to_thread(own_host, settings)
+        if host is not None or stop.is_set():
+            break
+        if not attempt:
+            log.warning("waiting", reason="no seed has an address with a route yet, which would tell this node its own")
+        await asyncio.sleep(ROUTE_PAUSE_S)
+    return host
+
+
+def own_host(settings: Settings) -> str | None:
+    """The host at which peers reach this node. It may ask the name service, and so block.
+
+    Behind a wildcard, that is the address from which this machine reaches a seed, or else that of the machine's name. None if
+    there are seeds, but no route to any yet.
+    """
+    if settings.advertise is not None:
+        return settings.advertise[0]
+    if not is_wildcard(settings.host):
+        return settings.host
+    family = socket.AF_INET6 if ":" in settings.host else socket.AF_INET
+    sources = [source for seed in settings.join for source in _sources(seed, family)]
+    if settings.join and not sources:
+        return None
+    name = socket.gethostname()
+    named = list(_sources((name, settings.peer_port), family))
+    outer = [source for source in (*sources, *named) if not _is_loopback(source)]
+    # Debian gives the machine's own name a loopback address, but other machines may know better.
+    return [*outer, *([name] if named else []), "::1" if family == socket.AF_INET6 else "127.0.0.1"][0]
+
+
+def member_of(settings: Settings, node: NodeId, host: str) -> Member:
+    """This node as the others are to know it. `host` is that of `own_host`. Raises StartError."""
+    client_host, port = settings.advertise_clients or ("", None)
+    shift = (port or settings.port) - settings.port
+    http_port = settings.advertise_http_port or settings.http_port + shift
+    cluster_port = settings.advertise_cluster_port or settings.cluster_port + shift
+    for option, each in (("http", http_port), ("cluster", cluster_port)):
+        if not 0 < each < 65536:
+            raise StartError(f"there is no port {each} to advertise: choose one with --advertise-{option}-port")
+    return Member(
+        settings.name,
+        node,
+        host,
+        (settings.advertise and settings.advertise[1]) or settings.peer_port,
+        settings.port + shift,
+        http_port,
+        settings.weight,
+        settings.rack,
+        datacenter_named(settings.datacenter),
+        cluster_port,
+        client_host,
+        settings.cluster_port if client_host or cluster_port != settings.cluster_port else 0,
+    )
+
+
+def _sources(address: tuple[str, int], family: socket.AddressFamily) -> Iterator[str]:
+    """The addresses from which this machine would send to that one. To connect a datagram socket sends nothing."""
+    with suppress(OSError, ValueError):  # the name is unknown
+        for *_, target in socket.getaddrinfo(*address, family, socket.SOCK_DGRAM):
+            with socket.socket(family, socket.SOCK_DGRAM) as sock, suppress(OSError):  # there is no route
+                sock.connect(target)
+                yield sock.getsockname()[0]
+
+
+def _is_loopback(address: str) -> bool:
+    return ipaddress.ip_address(address.partition("%")[0]).is_loopback
+
+
+def _check_protection(settings: Settings) -> None:
+    """Raises StartError if a node without a password would be open to other machines."""
+    if settings.password_file is not None or settings.insecure:
+        return
+    try:
+        addresses = {str(result[4][0]) for result in socket.getaddrinfo(settings.host, None)}
+    except (OSError, ValueError):
+        return  # `check_ports` fails with the reason
+    if not all(map(_is_loopback, addresses)):
+        raise StartError(
+            f"--host {settings.host} can be reached from other machines, and anybody there could read, write and delete: "
+            "set a password with --password-file FILE, and TLS with --tls-cert, --tls-key and --tls-ca "
+            "(docs/operate/security.md); or, on a network where everybody is trusted, say --insecure"
+        )

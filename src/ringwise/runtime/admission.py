@@ -1,0 +1,148 @@
+"""How the node of this process becomes a member, and keeps its address in the topology (T3).
+
+* A node with an empty directory and without `--join` founds a cluster.
+* With `--join` it waits for as long as it takes, and says why. `core/cluster/joining.py` decides whom it asks, and whether it is
+  the founder. Only a refusal that no other try could mend ends it.
+* A member goes on in its cluster. It needs the seeds only to find members that have moved.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+
+from ringwise.core.cluster.document import Document
+from ringwise.core.cluster.document_changes import ChangeRefused, join
+from ringwise.core.cluster.paxos import ProposalFailed
+from ringwise.core.node import Node
+from ringwise.runtime import log, systemd
+from ringwise.runtime.peers import Peers
+from ringwise.runtime.settings import Settings, StartError
+from ringwise.runtime.sockets import address_text
+from ringwise.runtime.turn import Turn
+
+POLL_S = 0.05
+QUIET_S = 1.0  # a wait is reported when it has lasted so long, and its reason at most so often
+ADDRESS_PAUSE_MS = 1_000.0  # before this node proposes its new address again
+
+
+class Admission:
+    """The way of one node into its cluster. It ends early when `stop` is set."""
+
+    def __init__(self, node: Node, peers: Peers, turn: Turn, settings: Settings, stop: asyncio.Event) -> None:
+        self.dials_members = node.topology.document is None  # a member first checks its seeds
+        self._node = node
+        self._peers = peers
+        self._turn = turn
+        self._settings = settings
+        self._stop = stop
+        self._format = 0  # of the document in which the address was last checked; 0: not yet a member
+
+    async def run(self) -> None:
+        """Returns when the node is a member; raises StartError."""
+        node, settings = self._node, self._settings
+        self._peers.dial_seeds(settings.join)
+        if node.topology.document is not None:
+            await self._check_seeds()
+        elif settings.join:
+            await self._join()
+        else:
+            self._turn.enter()
+            node.paxos.create_cluster(node.member, secrets.token_bytes(16), settings.replicas)
+        document = node.topology.document
+        if document is None or node.replaced is not None:
+            return
+        self._turn.enter()
+        try:
+            self._update_address(document)
+        except ChangeRefused as refusal:
+            raise StartError(refusal.reason) from refusal
+        self.dials_members = True
+        self._peers.update_dialers()
+        await self._turn.ended()
+
+    def apply_topology(self, document: Document) -> None:
+        """A newer format may have room for more of the address (T6)."""
+        if 0 < self._format < document.format and self._node.member.inner_port:
+            self._format = document.format
+            self._node.after(0, self._propose_address)
+
+    async def _join(self) -> None:
+        node, paxos, peers, settings = self._node, self._node.paxos, self._peers, self._settings
+        loop, reason = asyncio.get_running_loop(), ""
+        report_s = loop.time() + QUIET_S
+        while not self._stop.is_set() and node.topology.document is None:
+            self._check_refusals()
+            if paxos.refused is not None and not paxos.refused.again:
+                raise StartError(f"the cluster at {self._seeds_text()} refuses this node: {paxos.refused.reason}")
+            self._turn.enter()
+            now_ms = node.now.now_ms
+            paxos.joining.observe(
+                [seed.found for seed in peers.seeds], [each.found for each in peers.callers()], now_ms
+            )
+            others = paxos.joining.founders(settings.expect, settings.process_count, now_ms)
+            if others is not None:
+                paxos.create_cluster(node.member, secrets.token_bytes(16), settings.replicas, others)
+                log.info("founded", members=len(node.topology.members))
+                break
+            paxos.outbox += paxos.joining.requests(node.member, settings.process_count, now_ms)
+            if loop.time() >= report_s and reason != (reason := self._why_waiting()):
+                report_s = loop.time() + QUIET_S
+                log.warning("waiting", reason=reason)
+                systemd.notify(f"waiting: {reason}")
+            await asyncio.sleep(POLL_S)
+
+    def _why_waiting(self) -> str:
+        refused, seeds, callers = self._node.paxos.refused, self._peers.seeds, self._peers.callers()
+        if refused is not None:
+            return f"the cluster does not admit this node yet: {refused.reason}"
+        if silent := [
+            f"{address_text(seed.address)} ({seed.failure or 'no answer'})" for seed in seeds if not seed.found
+        ]:
+            return f"no seed has admitted this node, and a new cluster needs all seeds: {', '.join(silent)}"
+        if callers:
+            return (
+                f"a cluster exists, with a member at {address_text(callers[0].address)}; it has not admitted this node"
+            )
+        return (
+            f"no seed has admitted this node, and a new cluster needs {self._settings.expect} empty nodes (--expect) "
+            f"that all have the seeds {self._seeds_text()}"
+        )
+
+    async def _check_seeds(self) -> None:
+        """Raises StartError if this node is a member already, and --join names another cluster."""
+        while not self._stop.is_set():
+            others = [seed for seed in self._peers.seeds if seed.found != self._node.id]
+            if any(seed.found or (seed.failure and not seed.refusal) for seed in others):
+                return
+            if all(seed.refusal for seed in others):
+                self._check_refusals()
+                return
+            await asyncio.sleep(0.01)
+
+    def _check_refusals(self) -> None:
+        """Raises StartError if all other seeds belong to another cluster, for example."""
+        others = [seed for seed in self._peers.seeds if seed.found != self._node.id]
+        if others and all(seed.refusal for seed in others):
+            address, refusal = address_text(others[0].address), others[0].refusal
+            raise StartError(f"{self._settings.data_dir} cannot join {address}: {refusal}")
+
+    def _seeds_text(self) -> str:
+        return ", ".join(map(address_text, self._settings.join))
+
+    def _update_address(self, document: Document) -> None:
+        """Proposes a topology with the address of this node, if the document has another. Raises ChangeRefused."""
+        self._format = document.format
+        if join(document, self._node.member) is not None:
+            self._propose_address()
+
+    def _propose_address(self) -> None:
+        node = self._node
+        node.paxos.propose(lambda document: join(document, node.member), self._finish_address, node.now.now_ms)
+
+    def _finish_address(self, result: Document | ProposalFailed) -> None:
+        if isinstance(result, ProposalFailed):
+            log.warning("address_not_decided", reason=result.reason)
+            self._node.after(ADDRESS_PAUSE_MS, self._propose_address)  # most other members may still be down
+        else:
+            log.info("address_decided", epoch=result.epoch)

@@ -1,0 +1,108 @@
+"""The passwords and certificates of a node, and their renewal while it runs.
+
+SIGHUP reads all files again. Certificates are also looked at every minute. If a file is unusable, what was read last stays in
+use, and the operator gets a condition. Clients that are logged in stay so. If a password or an authority is gone, all peers have
+to prove themselves again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+
+from ringwise.core.status_conditions import Conditions
+from ringwise.runtime import log
+from ringwise.runtime.passwords import Passwords, peer_key
+from ringwise.runtime.peer_authentication import Authenticator, PasswordAuthenticator
+from ringwise.runtime.peers import Peers
+from ringwise.runtime.settings import Settings, StartError, password_lines
+from ringwise.runtime.tls import Certificates
+from ringwise.runtime.worker import ThreadWorker
+
+CERTIFICATE_CHECK_S = 60.0
+
+
+class Credentials:
+    """What clients and peers have to show, and what this node shows."""
+
+    def __init__(self, settings: Settings, host: str, make_worker: Callable[[], ThreadWorker]) -> None:
+        """Reads the files; raises StartError. `host` is the one that clients are told."""
+        self._password_file = file = settings.password_file
+        self._certificates = certificates = _certificates(settings, host)
+        self.tls = certificates.clients if certificates is not None else None
+        lines = password_lines(file) if file is not None else []
+        self._worker = make_worker()
+        self.passwords = Passwords(lines, self._worker) if lines else None
+        self._peer_keys = self._keys_of(lines)
+
+    @property
+    def authenticator(self) -> Callable[[bool], Authenticator] | None:
+        """Makes the authenticator of a peer link, which gets whether this node dials. None without credentials."""
+        if self._certificates is not None:
+            return self._certificates.authenticator
+        return (lambda dials: PasswordAuthenticator(self._peer_keys, dials=dials)) if self._peer_keys else None
+
+    def watch(self, peers: Peers, conditions: Conditions) -> None:
+        """Looks at the certificates now, and then every minute."""
+        if self._certificates is not None:
+            self._refresh_certificates(peers, conditions)
+            asyncio.get_running_loop().call_later(CERTIFICATE_CHECK_S, self.watch, peers, conditions)
+
+    def reload(self, peers: Peers, conditions: Conditions) -> None:
+        """Reads all files again."""
+        log.info("reloading")
+        self._refresh_certificates(peers, conditions)
+        if self.passwords is not None:
+            self._worker.submit(self._read_passwords, partial(self._use_passwords, peers, conditions))
+
+    async def close(self) -> None:
+        await (self.passwords or self._worker).close()
+
+    def _refresh_certificates(self, peers: Peers, conditions: Conditions) -> None:
+        if self._certificates is not None and self._certificates.refresh(conditions):
+            log.info("authority_removed", action="all peers have to prove themselves again")
+            peers.distrust()
+
+    def _keys_of(self, lines: list[str]) -> list[bytes]:
+        """With TLS, peers prove themselves by their certificates."""
+        return [peer_key(line) for line in lines] if self._certificates is None else []
+
+    def _read_passwords(self) -> tuple[list[str], list[bytes]]:
+        """The lines and their keys for peers. Runs in the thread of the password checks; raises StartError."""
+        assert self._password_file is not None and self.passwords is not None
+        lines = password_lines(self._password_file)
+        self.passwords.set_hashes(lines)
+        return lines, self._keys_of(lines)
+
+    def _use_passwords(
+        self, peers: Peers, conditions: Conditions, result: tuple[list[str], list[bytes]] | BaseException
+    ) -> None:
+        if isinstance(result, StartError):
+            message = f"{result}; the earlier passwords stay in use"
+            conditions.set("passwords_unusable", message, "mend the file, and send the node SIGHUP again")
+            return
+        if isinstance(result, BaseException):
+            raise result
+        assert self.passwords is not None
+        before, (lines, self._peer_keys) = self._peer_keys, result
+        self.passwords.set_digests(lines)
+        conditions.clear("passwords_unusable")
+        log.info("passwords_reloaded", count=len(lines))
+        if not {*before} <= {*self._peer_keys}:
+            log.info("password_removed", action="all peers have to prove themselves again")
+            peers.distrust()
+
+
+def _certificates(settings: Settings, host: str) -> Certificates | None:
+    """None without TLS; raises StartError if a file is missing or unusable."""
+    certificate, key, authority = settings.tls_cert, settings.tls_key, settings.tls_ca
+    if certificate is None and key is None and authority is None:
+        return None
+    if certificate is None or key is None or authority is None:
+        raise StartError(
+            "TLS needs all of --tls-cert, --tls-key and --tls-ca; 'ringwise certs DIR' makes them for a trial"
+        )
+    certificates = Certificates(certificate, key, authority)
+    certificates.check_name(host)
+    return certificates

@@ -1,0 +1,51 @@
+"""What a node tells its peers and its clients."""
+
+from pathlib import Path
+
+import pytest
+
+from ringwise.runtime import addresses
+from ringwise.runtime.addresses import check_addresses, member_of, own_host
+from ringwise.runtime.settings import Settings, StartError
+
+
+def settings(**options):
+    return Settings(Path("data"), **options)
+
+
+@pytest.mark.parametrize(
+    ("seeds", "routes", "host"),
+    [
+        (["a", "b"], {"a": "127.0.0.1", "b": "10.0.0.5", "machine": "192.168.0.5"}, "10.0.0.5"),
+        (["a"], {"a": "127.0.0.1", "machine": "192.168.0.5"}, "192.168.0.5"),
+        (["a"], {"machine": "192.168.0.5"}, None),
+        ([], {"machine": "192.168.0.5"}, "192.168.0.5"),
+        ([], {"machine": "127.0.0.1"}, "machine"),
+        ([], {}, "127.0.0.1"),
+    ],
+)
+def test_a_wildcard_is_never_told_to_others(monkeypatch, seeds, routes, host):
+    monkeypatch.setattr(addresses.socket, "gethostname", lambda: "machine")
+    monkeypatch.setattr(addresses, "_sources", lambda address, _: [routes[address[0]]] if address[0] in routes else [])
+    assert own_host(settings(host="0.0.0.0", join=tuple((seed, 9379) for seed in seeds))) == host
+
+
+def test_a_host_that_is_named_needs_no_route():
+    assert own_host(settings(host="db1")) == "db1"
+    assert own_host(settings(host="::", advertise=("db2", 1))) == "db2"
+
+
+def test_the_other_ports_follow_a_mapped_one():
+    member = member_of(settings(advertise=("db", 1), advertise_clients=("door", 7380)), b"node-1", "db")
+    assert (member.host, member.peer_port) == ("db", 1)
+    assert (member.public_host, member.port, member.http_port, member.cluster_port) == ("door", 7380, 8380, 10380)
+    member = member_of(settings(advertise_http_port=80, advertise_cluster_port=81), b"node-1", "db")
+    assert (member.public_host, member.port, member.http_port, member.cluster_port) == ("db", 7379, 80, 81)
+    with pytest.raises(StartError, match="choose one with --advertise-cluster-port"):
+        member_of(settings(advertise_clients=("door", 64_000)), b"node-1", "db")
+
+
+@pytest.mark.parametrize("option", ["advertise", "advertise_clients"])
+def test_a_wildcard_cannot_be_advertised(option):
+    with pytest.raises(StartError, match="no address that others could reach"):
+        check_addresses(settings(**{option: ("0.0.0.0", None)}))
