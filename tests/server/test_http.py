@@ -45,6 +45,24 @@ def http() -> Http:
 # -- values
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-be"])
+def test_a_body_is_read_however_its_file_was_saved(http: Http, encoding: str) -> None:
+    assert (
+        http(
+            "PUT", KEY + "k?raw=false", '{"value": {"a": "é"}}\r\n'.encode(encoding), Content_Type="application/json"
+        ).status
+        == 200
+    )
+    assert told(http("GET", KEY + "k"))["value"] == {"a": "é"}
+
+
+def test_the_reply_to_a_get_can_be_changed_and_sent_back(http: Http) -> None:
+    http("PUT", KEY + "k", {"value": "old"})
+    assert http("PUT", KEY + "k", told(http("GET", KEY + "k")) | {"value": "new"}).status == 200
+    found = told(http("GET", KEY + "k"))
+    assert (found["value"], found["ttl"], found["content_type"]) == ("new", None, None)
+
+
 @pytest.mark.parametrize(
     ("value", "stored", "content_type"),
     [

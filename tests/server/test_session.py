@@ -257,7 +257,10 @@ def test_a_connection_that_is_gone_is_answered_nothing() -> None:
 def test_limits_are_named(name: str) -> None:
     client = Connection(FakeNode())
     assert client.run(name, "k" * 256) == b"$-1\r\n"
-    assert client.run(name, "k" * 257) == b"-ERR the key has 257 bytes, the limit is 256; use a shorter key\r\n"
+    assert (
+        client.run(name, "k" * 257)
+        == b"-ERR the key has 257 bytes, the limit is 256; use a shorter key, or raise --key-bytes-max\r\n"
+    )
     assert client.run(name, "") == b"-ERR the key is empty; a key has 1 to 256 bytes\r\n"
 
 

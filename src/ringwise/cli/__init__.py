@@ -6,6 +6,7 @@ stdout empty, so that no program reads it as a result.
 
 from __future__ import annotations
 
+import io
 import sys
 from importlib import import_module
 from keyword import iskeyword
@@ -51,6 +52,8 @@ def cli() -> None:
 
 def main() -> None:
     """The console script."""
+    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":  # the locale may lack a character
+        sys.stdout.reconfigure(errors="backslashreplace")
     try:
         code = cli.main(standalone_mode=False)
     except click.exceptions.NoArgsIsHelpError as error:
@@ -68,7 +71,9 @@ def main() -> None:
 
 
 def _fail(message: str, code: int) -> NoReturn:
-    print(f"ringwise: {' '.join(message.split())}", file=sys.stderr)
+    from ringwise.cli.output import printable
+
+    print(f"ringwise: {printable(' '.join(message.split()))}", file=sys.stderr)
     sys.exit(code)
 
 

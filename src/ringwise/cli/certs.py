@@ -9,6 +9,7 @@ from pathlib import Path
 import click
 
 from ringwise.runtime.settings import StartError
+from ringwise.runtime.text_files import NoText, text_of
 
 LOCAL = ("localhost", "127.0.0.1", "::1")
 
@@ -59,8 +60,16 @@ def password() -> None:
     """
     from ringwise.runtime.passwords import HASHER
 
-    asked = sys.stdin.isatty()
-    text = click.prompt("Password", hide_input=True, err=True) if asked else sys.stdin.readline().rstrip("\r\n")
+    try:
+        text = click.prompt("Password", hide_input=True, err=True) if sys.stdin.isatty() else _first_line()
+    except NoText as error:
+        raise StartError(f"the input {error}") from error
     if not text:
         raise StartError("no password was given")
+    if text != text.strip():
+        click.echo("warning: the password begins or ends with a space, which is a part of it", err=True)
     click.echo(HASHER.hash(text))
+
+
+def _first_line() -> str:
+    return text_of(sys.stdin.buffer.read()).partition("\n")[0]

@@ -20,16 +20,18 @@ from ringwise.admin.node_client import NodeClient, json_value
 from ringwise.admin.transfer import json_lines
 from ringwise.admin.transfer.cluster import Cluster, has_default_rules
 from ringwise.admin.transfer.entry import EXPIRY_TOLERANCE_MS, Rules, Source, TransferError, wall_ms
-from ringwise.admin.transfer.importer import Importer
+from ringwise.admin.transfer.importer import Findings, Importer
 from ringwise.admin.transfer.journal import Journal
 from ringwise.admin.transfer.redis_layout import Primary
 from ringwise.admin.transfer.redis_server import SENTINEL_PASSWORD
 from ringwise.admin.transfer.redis_source import RedisSource, milliseconds_of
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import FILE, as_json
-from ringwise.cli.output import print_json, readable
+from ringwise.cli.output import escaped_json, print_json, printable, readable
 from ringwise.core.cluster.ring import slot_of
 from ringwise.runtime.sockets import address_text
+from ringwise.runtime.text_files import lines_of
+from ringwise.storage.disk import sync_descriptor
 
 NEEDS_ATTENTION, KEYS_DIFFER = 3, 4  # exit codes
 LISTED_MAX = 10
@@ -49,13 +51,15 @@ def export(file: str, only: tuple[str, ...], level: str, node: NodeClient) -> No
     rules = cluster.buckets()
     count = 0
     with _output(file) as output, closing(_Progress()) as progress:
+        is_terminal = output.isatty()
         output.write(json_lines.BEGIN)
         for bucket in dict.fromkeys(only or rules):
             with cluster.open(bucket) as client:
                 if not bucket.isdigit() or not has_default_rules(rules[bucket]):
                     output.write(json_lines.bucket_line(bucket, rules[bucket]))
                 for entry in (entry for keys in client.pages() for entry in client.read(keys) if entry.versions):
-                    output.write(json_lines.key_line(bucket, entry))
+                    line = json_lines.key_line(bucket, entry)
+                    output.write(escaped_json(line) if is_terminal else line)
                     count += 1
                     progress.add("exporting", 1)
         output.write(json_lines.END)
@@ -79,7 +83,7 @@ def _output(file: str) -> Iterator[IO[bytes]]:
             with partial.open("wb") as output:
                 yield output
                 output.flush()
-                os.fsync(output.fileno())
+                sync_descriptor(output.fileno())
             partial.replace(path)
     except BrokenPipeError:
         raise  # as in `ringwise export | head`, which click ends without a message
@@ -120,6 +124,7 @@ def import_(
     """Copy keys from a running Redis or from a file, and compare.
 
     SOURCE is redis://[[USER]:PASSWORD@]HOST[:PORT][/DB], rediss://… for TLS, a file of `ringwise export`, or - for stdin.
+    A file may be in UTF-8 or UTF-16, and compressed with gzip.
     A node of a Redis Cluster stands for the whole cluster, and a Sentinel for its master.
     The password of Redis may also be in REDISCLI_AUTH. Run the command again to catch up with Redis.
 
@@ -129,7 +134,9 @@ def import_(
     if source_master is not None and not is_redis:
         raise click.UsageError("--source-master needs the URL of a Sentinel as SOURCE")
     cluster = Cluster(node, level)
+    listed_max = None if list_all else LISTED_MAX
     source: Source
+    expired = Findings(listed_max)
     try:
         with ExitStack() as stack:
             warnings = _clock_warnings("the node", lambda: milliseconds_of(node.call("TIME")))
@@ -145,12 +152,13 @@ def import_(
                 journal.recognize(layout.ids, map(address_text, layout.members))
                 buckets = _redis_buckets(redis, journal, may_be_empty=replace or compare_only)
             else:
-                source = file = stack.enter_context(closing(json_lines.FileSource()))
-                file.load(stack.enter_context(click.open_file(origin, "rb")))
+                source = file = stack.enter_context(closing(json_lines.FileSource(listed_max)))
+                file.load(lines_of(stack.enter_context(click.open_file(origin, "rb"))))
+                expired = file.expired
+                warnings += file.warnings()
                 journal = stack.enter_context(closing(Journal()))
                 buckets = file.buckets()
             progress = stack.enter_context(closing(_Progress(source.count())))
-            listed_max = None if list_all else LISTED_MAX
             importer = Importer(source, journal, cluster.limits, progress.add, replace=replace, listed_max=listed_max)
             warnings += _run(importer, cluster, buckets, compare_only)
             if is_redis:
@@ -161,7 +169,7 @@ def import_(
         if is_redis:
             raise TransferError(f"--journal {journal_path}: {error}; only one import can use it at a time") from error
         raise TransferError(f"the temporary copy of the input: {error}; TMPDIR chooses its directory") from error
-    _report(importer, warnings, as_json)
+    _report(importer, expired, warnings, as_json)
     return KEYS_DIFFER if importer.differing.count else NEEDS_ATTENTION if importer.left_out.count or warnings else 0
 
 
@@ -217,12 +225,14 @@ def _run(importer: Importer, cluster: Cluster, buckets: dict[str, Rules], compar
     return warnings
 
 
-def _report(importer: Importer, warnings: list[str], as_json: bool) -> None:
+def _report(importer: Importer, expired: Findings, warnings: list[str], as_json: bool) -> None:
     groups = {
         "different": importer.differing,
         "left_out": importer.left_out,
         "only_in_cluster": importer.only_in_cluster,
     }
+    if expired.count:
+        groups["expired"] = expired
     counts = {"written": importer.written, "deleted": importer.deleted, "equal": importer.equal}
     counts |= {name: findings.count for name, findings in groups.items()}
     if as_json:
@@ -236,11 +246,11 @@ def _report(importer: Importer, warnings: list[str], as_json: bool) -> None:
     for name, findings in groups.items():
         title = name.replace("_", " ")
         for bucket, key, reason in findings.listed:
-            click.echo(f"{title}: {readable(key)} (bucket {bucket}): {reason}")
+            click.echo(f"{title}: {readable(key)} (bucket {bucket}): {printable(reason)}")
         if more := findings.count - len(findings.listed):
             click.echo(f"{title}: {more:,} more; --list-all shows them")
     for warning in warnings:
-        click.echo(f"warning: {warning}")
+        click.echo(f"warning: {printable(warning)}")
     click.echo("keys: " + ", ".join(f"{count:,} {name.replace('_', ' ')}" for name, count in counts.items()))
 
 

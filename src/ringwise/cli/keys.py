@@ -1,6 +1,6 @@
 """`ringwise get|put|delete`: single keys from a shell.
 
-`get` writes the value alone to stdout, byte for byte, so it can be redirected; remarks go to stderr. Exit codes: 0 success,
+`get` writes the value alone to stdout, byte for byte unless that is a terminal; remarks go to stderr. Exit codes: 0 success,
 1 an error, 2 wrong usage, 3 no such key, 4 siblings (all are printed; `put --context` merges them).
 """
 
@@ -14,7 +14,7 @@ import click
 from ringwise.admin.node_client import NodeClient, Reply, UnreachableError, json_value
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json, in_bucket
-from ringwise.cli.output import print_json, readable
+from ringwise.cli.output import print_json, printable, readable
 from ringwise.runtime.settings import StartError
 
 NOT_FOUND = 3
@@ -38,21 +38,21 @@ def get(key: str, level: str, bucket: str, node: NodeClient, as_json: bool) -> N
     assert isinstance(siblings, list)
     if as_json:
         print_json(json_value(reply))
+    elif len(siblings) == 1 and sys.stdout.isatty():
+        click.echo(printable(_value(siblings[0]).decode("utf-8", "backslashreplace")))
     elif len(siblings) == 1:
         sys.stdout.buffer.write(_value(siblings[0]))
         sys.stdout.buffer.flush()
-        if sys.stdout.isatty():
-            click.echo()
     elif siblings:
         click.echo(f"{len(siblings)} siblings, clock {_text(reply[b'clock'])}:", err=True)
         for sibling in siblings:
             click.echo(readable(_value(sibling)))
         options = "".join(f" {option}" for option in _typed_options(host=node.host, port=node.port, bucket=bucket))
         arguments = f"{shlex.quote(key)} VALUE{options} --context {_text(reply[b'context'])}"
-        click.echo(f"merge them: ringwise put {arguments}", err=True)
+        click.echo(printable(f"merge them: ringwise put {arguments}"), err=True)
     if not siblings:
         if not as_json:
-            click.echo(f"ringwise: no such key: {key}", err=True)
+            click.echo(f"ringwise: no such key: {printable(key)}", err=True)
         sys.exit(NOT_FOUND)
     if len(siblings) > 1:
         sys.exit(SIBLINGS)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
@@ -13,9 +14,21 @@ from ringwise.admin.sizes import size_text as size_text
 if TYPE_CHECKING:
     from rich.console import Console
 
+_RAW_IN_JSON = re.compile(rb"\x7f|\xc2[\x80-\x9f]")  # control characters that the encoder does not escape
+
 
 def print_json(value: object) -> None:
-    click.echo(msgspec.json.format(msgspec.json.encode(value), indent=2))
+    click.echo(escaped_json(msgspec.json.format(msgspec.json.encode(value), indent=2)))
+
+
+def escaped_json(text: bytes) -> bytes:
+    """The same JSON without control characters, which a terminal would obey."""
+    return _RAW_IN_JSON.sub(lambda found: b"\\u%04x" % found[0][-1], text)
+
+
+def printable(text: str) -> str:
+    """Text of users for a terminal: control characters are escaped, but for line feeds and tabs."""
+    return "".join(each if each.isprintable() or each in "\n\t" else repr(each)[1:-1] for each in text)
 
 
 def readable(value: bytes) -> str:

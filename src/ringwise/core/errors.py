@@ -170,7 +170,9 @@ class OlderMembers(Refused):
 
 class KeyTooLong(Refused):
     def __init__(self, size_bytes: int, limit_bytes: int) -> None:
-        super().__init__(f"the key has {size_bytes} bytes, the limit is {limit_bytes}; use a shorter key")
+        super().__init__(
+            f"the key has {size_bytes} bytes, the limit is {limit_bytes}; use a shorter key, or raise --key-bytes-max"
+        )
 
 
 class ValueTooLong(Refused):

@@ -43,6 +43,11 @@ def divide_files(limit: int) -> FileLimits:
 def raise_file_limit() -> int:
     """Raises the limit as far as the system allows, and returns it."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != hard:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    return hard if hard != resource.RLIM_INFINITY else 1 << 20
+    wanted = hard if hard != resource.RLIM_INFINITY else 1 << 20
+    while soft != resource.RLIM_INFINITY and wanted > soft:
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+            return wanted
+        except (OSError, ValueError):  # macOS calls the hard limit infinite, and refuses more than kern.maxfilesperproc
+            wanted //= 2
+    return soft if soft != resource.RLIM_INFINITY else wanted

@@ -97,4 +97,4 @@ def _text(event: str, fields: dict[str, object]) -> str:
 
 def _value(value: object) -> str:
     text = value.hex() if isinstance(value, bytes) else str(value)
-    return repr(text) if not text or any(character.isspace() for character in text) else text
+    return repr(text) if not text or " " in text or not text.isprintable() else text

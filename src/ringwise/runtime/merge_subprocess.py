@@ -11,6 +11,7 @@ import resource
 import signal
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from importlib.metadata import entry_points
 
 import msgspec
@@ -26,7 +27,8 @@ def main() -> None:
     os.dup2(2, 1)
     requests = sys.stdin.buffer
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C in a terminal is for the node
-    resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
+    with suppress(ValueError):  # the limit is lower already, or this is macOS, where each process has more addresses
+        resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
     functions: dict[str, Callable[[list[bytes]], bytes]] = {}
     while head := requests.read(4):
         kind, name, values = msgspec.msgpack.decode(requests.read(int.from_bytes(head, "big")))

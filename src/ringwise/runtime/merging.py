@@ -11,6 +11,7 @@ deadline.
 from __future__ import annotations
 
 import select
+import selectors
 import subprocess
 import sys
 import time
@@ -89,12 +90,12 @@ def _exchange(process: subprocess.Popen[bytes], request: bytes, timeout_s: float
     deadline_s = time.monotonic() + timeout_s
     unsent = memoryview(len(request).to_bytes(4, "big") + request)
     while unsent:  # a process that does not read is late, too
-        _wait(process.stdin.fileno(), select.POLLOUT, deadline_s)
+        _wait(process.stdin.fileno(), selectors.EVENT_WRITE, deadline_s)
         unsent = unsent[process.stdin.write(unsent[: select.PIPE_BUF]) or 0 :]
     reply = bytearray()
     size = 4
     while len(reply) < size:
-        _wait(process.stdout.fileno(), select.POLLIN, deadline_s)
+        _wait(process.stdout.fileno(), selectors.EVENT_READ, deadline_s)
         data = process.stdout.read(size - len(reply))
         if not data:
             raise EOFError("it closed its output")
@@ -108,10 +109,10 @@ def _exchange(process: subprocess.Popen[bytes], request: bytes, timeout_s: float
 
 def _wait(descriptor: int, event: int, deadline_s: float) -> None:
     """Waits until the descriptor is ready, or its other end is closed; raises TimeoutError."""
-    poll = select.poll()
-    poll.register(descriptor, event)
-    if not poll.poll(max(0.0, deadline_s - time.monotonic()) * 1000):
-        raise TimeoutError
+    with selectors.DefaultSelector() as selector:  # not every Python for macOS has `poll`
+        selector.register(descriptor, event)
+        if not selector.select(deadline_s - time.monotonic()):
+            raise TimeoutError
 
 
 class Merger:

@@ -42,11 +42,11 @@ class BackgroundWork(Protocol):
 
 
 def _elapsed_ms() -> float:
-    """Monotonic time. On Linux it includes sleep of the machine, so that the wall clock does not seem to jump afterwards."""
+    """Monotonic time. It includes sleep of the machine, so that the wall clock does not seem to jump afterwards."""
     return _clock() * 1000.0
 
 
-_clock = partial(time.clock_gettime, time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic
+_clock = partial(time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))  # Linux, or macOS
 
 TICK_S = 0.010
 SLICE_PAUSE_S = 0.002

@@ -13,6 +13,7 @@ A damaged key must not look like an absent one (S4). So a key is absent only if 
 
 from __future__ import annotations
 
+import mmap
 import os
 import shutil
 import threading
@@ -45,6 +46,8 @@ TRANSACTION_ROWS = 2048  # each may change a page of 4 KiB, which stays in memor
 TRANSACTION_BYTES = 4 * 1024 * 1024
 NOW_BYTES_MAX = 16 * 1024  # of an entry that the event loop reads
 SHRINK_BYTES_MIN = 1024 * 1024  # of free pages
+MAP_BYTES = 1 << 40
+MAP_BYTES_MIN = 16 * 1024 * 1024
 
 _SMALLER = "smaller-"  # the directory in which the file is copied without its free pages
 _ROWS_END = b"\xff"  # storage keys begin with a slot below 0x8000
@@ -350,13 +353,28 @@ def decode_entry(short: bytes, value: bytes) -> tuple[bytes, bytes]:
 
 
 def _open(path: Path, read_only: bool) -> lmdb.Environment:
+    """Maps more addresses than the disk has bytes, which takes no memory. A process may have too few for that: under
+    `ulimit -v`, or on a kernel with 39 bits. Then the file gets a quarter of them, or else room to double."""
+    wanted = size = max(MAP_BYTES, 2 * shutil.disk_usage(path).total)
+    file = path / DATA_FILE
+    needed = max(MAP_BYTES_MIN, file.stat().st_size if file.exists() else 0)
+    while size > needed and not _can_map(size):
+        size //= 2
     return lmdb.open(
         str(path),
-        map_size=max(1 << 40, 2 * shutil.disk_usage(path).total),  # addresses, and no memory
+        map_size=size if size == wanted else max(needed, size // 4, min(size, 2 * needed)),
         readonly=read_only,
         lock=not read_only,
         readahead=False,  # neighbours in the file are no neighbours in time
     )
+
+
+def _can_map(size: int) -> bool:
+    try:
+        mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE, prot=0).close()
+    except (OSError, OverflowError):
+        return False
+    return True
 
 
 def _short(key: bytes) -> bytes:
@@ -367,5 +385,9 @@ def _short(key: bytes) -> bytes:
 def _writing() -> Iterator[None]:
     try:
         yield
+    except lmdb.MapFullError as error:
+        raise FlushFailed(
+            "the B-tree has used up its addresses; start the node again, with a higher 'ulimit -v'"
+        ) from error
     except lmdb.Error as error:
         raise FlushFailed(str(error)) from error

@@ -13,6 +13,7 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import math
 import os
@@ -28,7 +29,7 @@ SLOW_SYNC_S = 3.0
 
 _LOCK = "lock"
 _TEMPORARY = ".tmp"
-_PARTS_MAX = 1024  # IOV_MAX of Linux
+_PARTS_MAX = 1024  # IOV_MAX of Linux and macOS
 
 
 class File(Protocol):
@@ -77,7 +78,7 @@ class OsDisk:
     def open_append(self, name: str) -> OsFile:
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
         file = OsFile(os.open(self.path / name, flags, 0o644), self.syncs)
-        os.fsync(self._directory)
+        sync_descriptor(self._directory)
         return file
 
     def read(self, name: str) -> bytes:
@@ -97,7 +98,7 @@ class OsDisk:
         descriptor = os.open(self.path / name, os.O_WRONLY | os.O_CLOEXEC)
         try:
             os.ftruncate(descriptor, size)
-            os.fsync(descriptor)
+            sync_descriptor(descriptor)
         finally:
             os.close(descriptor)
 
@@ -108,7 +109,7 @@ class OsDisk:
             file.append([data])
             file.sync()
         temporary.rename(self.path / name)
-        os.fsync(self._directory)
+        sync_descriptor(self._directory)
 
     def fingerprint(self, name: str) -> bytes:
         """Inode and time of change. No tool can set this time, so every copy has another one, even after `cp -a`."""
@@ -126,11 +127,26 @@ class OsDisk:
         os.close(self._directory)
 
 
+def sync_descriptor(descriptor: int, *, only_data: bool = False) -> None:
+    """Makes an open file durable; with `only_data`, perhaps not its times."""
+    if hasattr(fcntl, "F_FULLFSYNC"):  # macOS, whose `fsync` leaves the data in the cache of the drive
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+            return
+        except OSError as error:
+            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):  # as network file systems answer
+                raise
+    if only_data and hasattr(os, "fdatasync"):
+        os.fdatasync(descriptor)
+    else:
+        os.fsync(descriptor)
+
+
 def sync_path(path: Path) -> None:
     """Makes a file durable, or the names in a directory."""
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        os.fsync(descriptor)
+        sync_descriptor(descriptor)
     finally:
         os.close(descriptor)
 
@@ -145,7 +161,7 @@ class SyncTimes:
     def sync(self, descriptor: int) -> None:
         self._slow_from_s[descriptor] = time.monotonic() + SLOW_SYNC_S
         try:
-            os.fdatasync(descriptor)
+            sync_descriptor(descriptor, only_data=True)
         finally:
             if time.monotonic() > self._slow_from_s.pop(descriptor):
                 self._slow_until_s = time.monotonic()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gzip
+import io
 from contextlib import closing
 
 import pytest
@@ -10,6 +12,7 @@ from hypothesis import strategies as st
 
 from ringwise.admin.transfer.entry import Entry, TransferError, Version, score_text
 from ringwise.admin.transfer.json_lines import BEGIN, END, FileSource, key_line
+from ringwise.runtime.text_files import lines_of
 
 GOOD = b'{"key":"good","value":"v"}\n'
 MEMBERS = {"set": st.just(b""), "hash": st.binary(), "zset": st.floats(allow_nan=False).map(score_text)}
@@ -38,8 +41,8 @@ def test_any_entry_comes_back(key: bytes, kind: str, data: st.DataObject) -> Non
         (GOOD, "the same key"),
         (b"{", "truncated"),
         (b"[]", "Expected `object`"),
-        pytest.param(b"[" * 100_000, "recursion", id="deep"),
-        (b'{"key":"\xff","value":""}', "utf-8"),
+        pytest.param(b"[" * 100_000, "nested too deeply", id="deep"),
+        (b'{"key":"\xff","value":""}', "save the file as UTF-8"),
         (b'{"key":"k"}', "`value`"),
         (b'{"key":"k","value":"v","ttl":1}', "unknown field `ttl`"),
         (b'{"key":{"base64":"?"},"value":"v"}', "base64"),
@@ -65,3 +68,46 @@ def test_an_export_that_is_cut_off_is_refused() -> None:
 
 def test_an_older_sibling_does_not_outlive_the_newest() -> None:
     assert entries(b'{"key":"k","value":"new","expires_at_ms":1,"siblings":[{"value":"old"}]}') == [Entry(b"k", [])]
+
+
+def loaded(data: bytes) -> list[Entry]:
+    with closing(FileSource()) as source:
+        source.load(lines_of(io.BytesIO(data)))
+        return list(source.read("0", [b"a", b"b"]))
+
+
+TEXT = '{"key":"a","value":"é\u2028"}\n{"key":"b","value":"","expires_at_ms":null,"content_type":null}'
+
+
+@pytest.mark.parametrize("packed", [bytes, gzip.compress])
+@pytest.mark.parametrize("end", ["\n", "\r\n", "\r", "\n\ufeff"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be"])
+def test_a_file_is_read_however_it_was_saved(encoding, end, packed) -> None:
+    expected = [Entry(b"a", [Version("string", "é\u2028".encode())]), Entry(b"b", [Version("string", b"")])]
+    assert loaded(packed(TEXT.replace("\n", end).encode(encoding))) == expected
+
+
+@pytest.mark.parametrize(
+    ("data", "cause"),
+    [
+        (b"\n[" + GOOD + b"]", "a JSON array.*jq"),
+        (b'{\n "key": "a",\n "value": "v"\n}', "several lines.*jq"),
+        (gzip.compress(GOOD, mtime=0)[:-5], "gzip, and damaged or cut off"),
+        (TEXT.encode("utf-16")[:-1], "UTF-16, but is damaged"),
+        (b"PK\x03\x04", "zip archive"),
+        (b"REDIS0011", "dump of Redis"),
+        (b" \n\n", "empty"),
+    ],
+)
+def test_another_kind_of_file_is_named(data, cause) -> None:
+    with pytest.raises(TransferError, match=cause):
+        loaded(data)
+
+
+def test_expired_keys_are_named_and_seconds_are_suspected() -> None:
+    with closing(FileSource()) as source:
+        source.load([GOOD, b'{"key":"old","value":"v","expires_at_ms":1700000000000}'])
+        assert source.expired.listed == [("0", b"old", "its time was over on 2023-11-14 at 22:13:20 UTC")]
+        assert not source.warnings()
+        source.load([b'{"key":"k","value":"v","expires_at_ms":4102444800}'])
+        assert source.expired.count == 2 and "1 expired key looks like seconds" in source.warnings()[0]

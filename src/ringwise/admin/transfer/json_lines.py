@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterable, Iterator
+from datetime import UTC, datetime
 from math import isinf
 from typing import Annotated, Any, Literal, TypeAlias
 
@@ -12,15 +13,18 @@ from msgspec import Meta
 
 from ringwise.admin.node_client import json_value
 from ringwise.admin.transfer.entry import PAGE_KEYS, Entry, Members, Rules, TransferError, Version, score_text, wall_ms
+from ringwise.admin.transfer.importer import Findings
 from ringwise.client.commands import FLAGS_MAX
 from ringwise.core.cluster.bucket_rules import is_name
 from ringwise.core.cluster.document import NUMBERED_BUCKETS
 from ringwise.core.data.hyperloglog import as_redis_dense
+from ringwise.runtime.text_files import NoText
 
 FORMAT = 1
 BEGIN = b'{"export":"begin","format":%d}\n' % FORMAT
 END = b'{"export":"end"}\n'
 BAD_LINES_MAX = 10  # that an error names
+_SECONDS = range(10**9, 10**11)  # Unix times from 2001 on; as milliseconds, they are before 1974
 _NUMBERED = {str(number) for number in range(NUMBERED_BUCKETS)}
 
 
@@ -37,9 +41,9 @@ _Text: TypeAlias = str | _Binary
 
 class _Sibling(_Object, kw_only=True):
     value: Any
-    expires_at_ms: Annotated[int, Meta(ge=0, le=2**63 - 1)] = 0
-    content_type: Annotated[str, Meta(pattern=r"^[ -~]{0,255}\Z")] = ""
-    flags: Annotated[int, Meta(ge=0, le=FLAGS_MAX)] = 0
+    expires_at_ms: Annotated[int, Meta(ge=0, le=2**63 - 1)] | None = None
+    content_type: Annotated[str, Meta(pattern=r"^[ -~]{0,255}\Z")] | None = None
+    flags: Annotated[int, Meta(ge=0, le=FLAGS_MAX)] | None = None
 
 
 class _KeyLine(_Sibling):
@@ -84,7 +88,9 @@ def _fields_of(version: Version) -> dict[str, object]:
 class FileSource:
     """A `Source`. It keeps the lines in a temporary SQLite file, because a pipe can be read only once."""
 
-    def __init__(self) -> None:
+    def __init__(self, listed_max: int | None = None) -> None:
+        self.expired = Findings(listed_max)
+        self._times_in_seconds = 0
         self._database = sqlite3.connect("")
         self._database.execute("CREATE TABLE lines (bucket, key, line, PRIMARY KEY (bucket, key))")
         self._buckets: dict[str, Rules] = {}
@@ -95,24 +101,42 @@ class FileSource:
 
     def load(self, lines: Iterable[bytes]) -> None:
         """Reads and checks all lines. Raises TransferError with the numbers of the first bad ones."""
+        try:
+            problems = self._load(lines)
+        except NoText as error:
+            problems = [f"the input {error}"]
+        if problems:
+            raise TransferError(f"nothing was imported: {'; '.join(problems)}")
+
+    def warnings(self) -> list[str]:
+        count = self._times_in_seconds
+        text = f"expires_at_ms of {count:,} expired {'key' if count == 1 else 'keys'} looks like seconds; multiply it by 1,000"
+        return [text] if count else []
+
+    def _load(self, lines: Iterable[bytes]) -> list[str]:
         problems: list[str] = []
-        number = 0
+        number, is_empty = 0, True
         for number, line in enumerate(lines, 1):
+            if not (line := line.strip()):
+                continue
+            if is_empty and line.startswith(b"["):
+                return ["the input is a JSON array, and not an object on each line; convert it: jq -c '.[]'"]
+            if is_empty and line == b"{":
+                return ["the input has objects of several lines, and not one on each line; convert it: jq -c ."]
+            is_empty = False
             try:
-                if line.strip():
-                    self._add(line)
+                self._add(line)
             except (ValueError, RecursionError, msgspec.DecodeError) as error:
-                problems.append(f"line {number}: {error}")
+                problems.append(f"line {number}: {_reason(error)}")
                 if len(problems) == BAD_LINES_MAX:
                     problems.append("the rest was not read")
                     break
         else:
-            if not number:  # as behind an export that could not begin
+            if is_empty:  # as behind an export that could not begin
                 problems.append("the input is empty")
             elif self._open_exports > 0:
                 problems.append(f"the export is cut off after line {number}: it lacks {END.decode().strip()}")
-        if problems:
-            raise TransferError(f"nothing was imported: {'; '.join(problems)}")
+        return problems
 
     def _add(self, line: bytes) -> None:
         match fields := msgspec.json.decode(line):
@@ -128,9 +152,16 @@ class FileSource:
             case _:
                 parsed = msgspec.convert(fields, _KeyLine)
                 self._rules_of(parsed.bucket)
-                row = (parsed.bucket, _entry_of(parsed).key, line)
+                entry = _entry_of(parsed)
+                row = (parsed.bucket, entry.key, line)
                 if not self._database.execute("INSERT OR IGNORE INTO lines VALUES (?, ?, ?)", row).rowcount:
                     raise ValueError("an earlier line has the same key")
+                if not entry.versions and (expiry_ms := parsed.expires_at_ms):
+                    moment = datetime.fromtimestamp(expiry_ms / 1000, UTC)
+                    self.expired.add(
+                        parsed.bucket, entry.key, f"its time was over on {moment:%Y-%m-%d at %H:%M:%S} UTC"
+                    )
+                    self._times_in_seconds += expiry_ms in _SECONDS
 
     def _rules_of(self, bucket: str) -> Rules:
         if bucket not in _NUMBERED and not is_name(bucket):
@@ -160,6 +191,12 @@ class FileSource:
         return [key for key in keys if not self._database.execute(query, (bucket, key)).fetchone()]
 
 
+def _reason(error: Exception) -> str:
+    if isinstance(error, RecursionError):
+        return "the JSON is nested too deeply"
+    return "it is no text in UTF-8; save the file as UTF-8" if isinstance(error, UnicodeError) else str(error)
+
+
 def _entry_of(line: _KeyLine) -> Entry:
     """The entry without expired versions. If the newest one has expired, the key is absent (V6). Raises ValueError."""
     if line.type != "string" and (line.content_type or line.flags):
@@ -171,7 +208,8 @@ def _entry_of(line: _KeyLine) -> Entry:
 
 def _version_of(kind: str, fields: _Sibling) -> Version:
     try:
-        return Version(kind, _value_of(kind, fields.value), fields.expires_at_ms, fields.content_type, fields.flags)
+        value = _value_of(kind, fields.value)
+        return Version(kind, value, fields.expires_at_ms or 0, fields.content_type or "", fields.flags or 0)
     except (ValueError, msgspec.ValidationError) as error:
         raise ValueError(f"the value is no {kind}: {error}") from error
 

@@ -40,6 +40,7 @@ IfCurrent = Annotated[
         "first know. Two such writes at the same moment may both succeed"
     ),
 ]
+Ignored = Annotated[str, _meta("Ignored, so that the reply to a GET can be changed and sent back")]
 Json = Annotated[Raw, _meta("Any JSON. A string is stored as its UTF-8 bytes, anything else as its JSON text")]
 MediaType = Annotated[str, _meta("Media type, kept beside the value", pattern=f"^[ -~]{{0,{CONTENT_TYPE_BYTES_MAX}}}$")]
 Ttl = Annotated[float, _meta("Seconds to live, for a value that expires", minimum=0.001, maximum=TTL_S_MAX)]
@@ -54,11 +55,13 @@ class Put(Struct, forbid_unknown_fields=True):
 
     value: Json | UnsetType = UNSET
     value_base64: Base64 | UnsetType = UNSET
-    ttl: Ttl | UnsetType = UNSET
+    ttl: Ttl | None | UnsetType = UNSET
     context: ContextToken | UnsetType = UNSET
-    content_type: MediaType | UnsetType = UNSET
+    content_type: MediaType | None | UnsetType = UNSET
     flags: Flags | UnsetType = UNSET
     if_current: IfCurrent = False
+    version: Ignored | UnsetType = UNSET
+    clock: Ignored | UnsetType = UNSET
 
 
 class Item(Put):

@@ -62,7 +62,7 @@ def checked_key(key: bytes, config: NodeConfig) -> bytes:
     if not key:
         raise Refusal(400, "key_empty", f"the key is empty; a key has 1 to {limit} bytes", limit=limit)
     if len(key) > limit:
-        message = f"the key has {len(key)} bytes, the limit is {limit}; use a shorter key"
+        message = f"the key has {len(key)} bytes, the limit is {limit}; use a shorter key, or raise --key-bytes-max"
         raise Refusal(400, "key_too_long", message, limit=limit)
     return key
 

@@ -11,6 +11,7 @@ content type, JSON text is stored, including the quotes of a string.
 
 from __future__ import annotations
 
+import json
 import re
 from base64 import b64decode, b64encode
 from typing import TypeVar
@@ -64,11 +65,16 @@ def get_batch(body: bytes) -> list[str | KeyBase64]:
 
 def _decoded(body: bytes, kind: type[T]) -> T:
     try:
-        body.decode("utf-8")  # the decoder does not check the parts that it skips
-        return msgspec.json.decode(body, type=kind)
+        # Editors add a byte-order mark, and PowerShell writes UTF-16. Also, msgspec does not check the parts that it skips.
+        return msgspec.json.decode(body.decode(json.detect_encoding(body)), type=kind)
     except msgspec.ValidationError as error:
         raise Refusal(400, "bad_body", f"{error}") from error
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except UnicodeDecodeError as error:
+        message = (
+            f"the body is no text in UTF-8 ({error}); to store it as it is, name its type: Content-Type: text/plain"
+        )
+        raise Refusal(400, "malformed_json", message) from error
+    except msgspec.DecodeError as error:
         raise Refusal(
             400,
             "malformed_json",
@@ -131,7 +137,7 @@ def json_write(put: Put, key: bytes, config: NodeConfig, wall_ms: int, token: st
 
 def _value(put: Put) -> tuple[bytes, str]:
     """The bytes to store and their content type."""
-    named = "" if put.content_type is UNSET else put.content_type
+    named = put.content_type or ""
     if (put.value is UNSET) == (put.value_base64 is UNSET):
         raise Refusal(400, "bad_body", 'give either "value" (any JSON) or "value_base64" (bytes)')
     if put.value_base64 is not UNSET:

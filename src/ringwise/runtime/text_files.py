@@ -1,0 +1,77 @@
+"""Files as people save them: UTF-8 in any locale, a byte-order mark or none, UTF-16 as PowerShell writes it, any line ends."""
+
+from __future__ import annotations
+
+import gzip
+import io
+import json
+import zlib
+from collections.abc import Iterator
+from typing import IO, Any
+
+BYTE_ORDER_MARK = "\ufeff"
+
+_HEAD_BYTES = 6
+_GZIP = b"\x1f\x8b"
+_OTHER_FORMATS = {
+    b"PK\x03\x04": "a zip archive; unpack it first",
+    b"BZh": "compressed with bzip2; unpack it first",
+    b"\xfd7zXZ": "compressed with xz; unpack it first",
+    b"\x28\xb5\x2f\xfd": "compressed with Zstandard; unpack it first",
+    b"REDIS0": "a dump of Redis; start a redis-server on it, and import from that",
+}
+
+
+class NoText(ValueError):
+    """The message says why, and follows the name of the file."""
+
+
+def text_of(data: bytes) -> str:
+    """The text of a small file, with its line ends as \\n. Raises NoText."""
+    encoding = json.detect_encoding(data)
+    try:
+        text = data.decode(encoding)
+    except UnicodeDecodeError as error:
+        number = error.object[: error.start].count(b"\n") + 1
+        raise NoText(f"is no text in UTF-8 (line {number}); save it as UTF-8") from error
+    return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def lines_of(stream: IO[bytes]) -> Iterator[bytes]:
+    """The lines of a file or pipe of any size, which may be compressed with gzip, in UTF-8. Raises NoText and OSError.
+
+    Bytes that are no UTF-8 stay as they are, for the caller to name their line.
+    """
+    try:
+        head = stream.read(_HEAD_BYTES)
+        if head.startswith(_GZIP):
+            stream = gzip.GzipFile(fileobj=_Rewound(head, stream))  # type: ignore[assignment]
+            head = stream.read(_HEAD_BYTES)
+        for magic, name in _OTHER_FORMATS.items():
+            if head.startswith(magic):
+                raise NoText(f"is {name}")
+        encoding = json.detect_encoding(head)
+        errors = "surrogateescape" if encoding.startswith("utf-8") else "strict"
+        with io.TextIOWrapper(io.BufferedReader(_Rewound(head, stream)), encoding, errors) as lines:
+            for line in lines:  # files that were joined have a mark each
+                yield line.removeprefix(BYTE_ORDER_MARK).encode("utf-8", "surrogateescape")
+    except (EOFError, zlib.error, gzip.BadGzipFile) as error:
+        raise NoText(f"is compressed with gzip, and damaged or cut off ({error})") from error
+    except UnicodeError as error:
+        raise NoText(f"begins like UTF-16, but is damaged or cut off ({error})") from error
+
+
+class _Rewound(io.RawIOBase):
+    """A stream from its beginning, of which `head` has been read. A pipe cannot seek."""
+
+    def __init__(self, head: bytes, rest: IO[bytes]) -> None:
+        self._head, self._rest = io.BytesIO(head), rest
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        data = self._head.read(len(buffer))
+        data += self._rest.read(len(buffer) - len(data))
+        buffer[: len(data)] = data
+        return len(data)
