@@ -56,7 +56,8 @@ def test_on_macos_the_limit_of_files_is_less_than_it_says(monkeypatch):
     ("groups", "files", "cores"),
     [
         ("0::/pod/node", {"pod/cpu.max": "250000 100000", "pod/node/cpu.max": "max 100000"}, {2.5}),
-        ("4:cpuset:/\n3:cpu,cpuacct:/a", {"cpu,cpuacct/a/cpu.cfs_quota_us": "300", "cpu,cpuacct/a/cpu.cfs_period_us": "100"}, {3}),
+        ("4:cpuset:/\n3:cpu,cpuacct:/a",
+         {"cpu,cpuacct/a/cpu.cfs_quota_us": "300", "cpu,cpuacct/a/cpu.cfs_period_us": "100"}, {3}),
         ("3:cpuacct,cpu:/docker/a\n0::/", {"cpu/cpu.cfs_quota_us": "200", "cpu/cpu.cfs_period_us": "100"}, {2}),
         ("3:cpu:/", {"cpu/cpu.cfs_quota_us": "-1", "cpu/cpu.cfs_period_us": "100"}, set()),
     ],

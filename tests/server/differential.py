@@ -14,6 +14,7 @@ import hiredis
 import pytest
 from redis.lock import Lock
 from tests.core.forms import both_forms as both_forms
+from tests.server.bit_commands import random_bit_command
 from tests.server.map_commands import random_hash_command, random_sorted_command
 
 KEYS = [b"a", b"b", b"c", b"{a}1", b"Key", b"\xff\x00"]
@@ -108,7 +109,9 @@ def random_command(rng: random.Random) -> list[bytes]:
     """Sensible more often than not."""
     key, value = rng.choice(KEYS), rng.choice(VALUES)
     number = rng.choice(NUMBERS) if rng.random() < 0.5 else FAR
-    kind = rng.randrange(45)
+    kind = rng.randrange(49)
+    if kind >= 45:
+        return random_bit_command(rng)
     if kind >= 42:
         return random_conditional_command(rng)
     if kind >= 40:

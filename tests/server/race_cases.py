@@ -29,6 +29,8 @@ DENSE = quote(hyperloglog.as_redis(hyperloglog.of_elements([b"e1"])))
 NO_UPDATES = {"mset", "setex", "psetex", "flushdb", "flushall"}  # neither reply nor result depends on a key
 CASES = {
     "append": [(TEXT, "APPEND $k $i,"), (ABSENT, "APPEND $k $i,")],
+    "bitfield": [(ABSENT, "BITFIELD $k INCRBY u8 #1 1 SET u4 0 $j")],
+    "bitop": [("SET $a v", "BITOP XOR $k $k $a", "APPEND $k $i")],
     "copy": [("SET $a v", "COPY $a $k"), ("SET $a 50", "COPY $a $k REPLACE", "INCR $k")],
     "decr": [(NUMBER, "DECR $k")],
     "decrby": [(NUMBER, "DECRBY $k $j")],
@@ -85,6 +87,7 @@ CASES = {
         (TEXT, "SET $k $i IFEQ v"),
         (EXPIRING, "SET $k $j KEEPTTL", "PERSIST $k"),
     ],
+    "setbit": [(ABSENT, "SETBIT $k $j 1"), (TEXT, "SETBIT $k 1 0")],
     "setnx": [(ABSENT, "SETNX $k $i")],
     "setrange": [(TEXT, "SETRANGE $k $j x")],
     "sinterstore": [(SETS, "SINTERSTORE $k $a $b", "SADD $k n"), (SETS, "SINTERSTORE $k $k $a", "SREM $k m$j")],

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from tests.core.forms import both_forms as both_forms
+from tests.server.bit_commands import CHANGES, random_bit_command
 from tests.server.differential import (
     KEYS,
     ON_PURPOSE,
@@ -64,10 +65,35 @@ def test_the_same_replies_as_redis(redis: Path, protocol: int, kind) -> None:
     theirs.send(hello + request("FLUSHALL"), 2)
     for _ in range(COMMANDS):
         command = random_command(rng)
+        if kind is BesideOlderOwners and command[0] in CHANGES:
+            continue
         expected = theirs.send(request(*command), 1)
         expected = b"-" + ON_PURPOSE.get(expected[1:-2], expected[1:-2]) + b"\r\n" if expected[:1] == b"-" else expected
         assert ours.run(*command) == expected, command
     theirs.close()
+
+
+def test_the_same_bits_as_redis(redis: Path, request: pytest.FixtureRequest) -> None:
+    compare_bits(redis, 50_000 if request.config.getoption("--long") else 2_000)
+
+
+def compare_bits(redis: Path, count: int) -> None:
+    rng, node = random.Random(6), FakeNode()
+    node.now.wall_ms = time.time_ns() // 1_000_000
+    ours, theirs = Connection(node), RealRedis(redis)
+    theirs.send(request("FLUSHALL"), 1)
+    many = [b"BITFIELD", b"bits", *[b"INCRBY", b"u9", b"3", b"7"] * 600]  # too many for a step of commands
+    for command in [many, *(random_bit_command(rng) for _ in range(count))]:
+        assert ours.run(*command) == theirs.send(request(*command), 1), command
+    theirs.close()
+
+
+def test_bits_within_the_limits_of_ringwise() -> None:
+    ours = Connection(FakeNode())
+    assert ours.run("SETBIT", "k", str(8 * 2**20), "1").startswith(b"-ERR the value has 1048577 bytes")
+    assert ours.run("SETBIT", "k", str(8 * 2**20 - 1), "1") == b":0\r\n"
+    assert ours.run("BITPOS", "k", "1") == b":8388607\r\n"
+    assert b"needs this version on all members" in Connection(BesideOlderOwners()).run("SETBIT", "k", "1", "1")
 
 
 def test_the_same_replies_as_redis_in_pipelines(redis: Path) -> None:

@@ -14,7 +14,6 @@ _ORDER = "needs one order of all changes; Ringwise keeps such an order only for 
 _SORT = "sorts in the node; read the members, and sort them in the client"
 _SUBSCRIBERS = "needs one place that knows all subscribers; use a message broker"
 _SCRIPTS = "needs a node that has all keys to itself; send commands, or MULTI as an ordered batch"
-_BITS = "works on single bits; read the value, compute in the client, and write it with the context of RW.GET"
 _REPLICATION = (
     "belongs to replication from a primary; here every node is a replica and `ringwise status` shows the cluster"
 )
@@ -35,7 +34,6 @@ NEVER: dict[str, str] = {
     **_groups(_SUBSCRIBERS, "pubsub"),
     "monitor": "shows the commands of all clients, which no single node sees",
     **dict.fromkeys(("eval_ro", "evalsha_ro", "fcall", "fcall_ro", "function"), _SCRIPTS),
-    **_groups(_BITS, "bitmap"),
     **dict.fromkeys(("sort", "sort_ro"), _SORT),
     **dict.fromkeys(("pfdebug", "pfselftest"), "tests the HyperLogLogs of Redis itself"),
     "lcs": "compares two values; read both, and compare them in the client",

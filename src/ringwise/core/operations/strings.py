@@ -105,8 +105,8 @@ def _current_context(draft: Draft, token: bytes) -> Context:
 
 def append(draft: Draft, suffix: bytes, bytes_max: int) -> int:
     """Returns the new length."""
-    old = _old_value(draft)
-    return _rewrite(draft, old, old.value + suffix, bytes_max)
+    old = old_value(draft)
+    return rewrite(draft, old, old.value + suffix, bytes_max)
 
 
 def set_range(draft: Draft, offset: int, part: bytes, bytes_max: int) -> int:
@@ -115,20 +115,20 @@ def set_range(draft: Draft, offset: int, part: bytes, bytes_max: int) -> int:
         return len((draft.string() or DELETE).value)
     if offset + len(part) > bytes_max:
         raise ValueTooLong(offset + len(part), bytes_max)
-    old = _old_value(draft)
-    return _rewrite(
+    old = old_value(draft)
+    return rewrite(
         draft, old, old.value[:offset].ljust(offset, b"\0") + part + old.value[offset + len(part) :], bytes_max
     )
 
 
-def _old_value(draft: Draft) -> Sibling | Write:
+def old_value(draft: Draft) -> Sibling | Write:
     old = draft.string() or Write(b"", expiry_ms=draft.default_expiry_ms)
     if old.content_type == ESTIMATE:
         raise WrongType  # its bytes are not those that a client reads
     return old
 
 
-def _rewrite(draft: Draft, old: Sibling | Write, value: bytes, bytes_max: int) -> int:
+def rewrite(draft: Draft, old: Sibling | Write, value: bytes, bytes_max: int) -> int:
     if len(value) > bytes_max:
         raise ValueTooLong(len(value), bytes_max)
     draft.write(Write(value, old.content_type, old.flags, old.expiry_ms))

@@ -12,7 +12,19 @@ from msgspec import msgpack
 
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, Refused
-from ringwise.core.operations import conditional, copy, counters, expiry, hyperloglogs, late, lists, maps, sets, strings
+from ringwise.core.operations import (
+    bits,
+    conditional,
+    copy,
+    counters,
+    expiry,
+    hyperloglogs,
+    late,
+    lists,
+    maps,
+    sets,
+    strings,
+)
 from ringwise.core.operations.draft import Draft
 from ringwise.core.status_conditions import Conditions
 
@@ -44,6 +56,7 @@ _ALL: Sequence[Callable[..., object]] = (
     *(strings.delete, strings.delete_if_current, strings.take, counters.increment, counters.increment_once),
     *(conditional.set_if, conditional.delete_if, conditional.expire_if, conditional.hash_set_new),
     *(conditional.increment_present, copy.move_out, sets.set_add, sets.set_remove, sets.set_pop, sets.set_store),
+    bits.change_bits,
     *(maps.hash_set, maps.hash_increment, maps.hash_remove),
     *(maps.score_set, maps.score_increment, maps.score_remove, maps.score_pop, maps.score_remove_range),
     *_REPLYING,

@@ -55,9 +55,9 @@ class Put(Struct, forbid_unknown_fields=True):
 
     value: Json | UnsetType = UNSET
     value_base64: Base64 | UnsetType = UNSET
-    ttl: Ttl | None | UnsetType = UNSET
+    ttl: Ttl | UnsetType | None = UNSET
     context: ContextToken | UnsetType = UNSET
-    content_type: MediaType | None | UnsetType = UNSET
+    content_type: MediaType | UnsetType | None = UNSET
     flags: Flags | UnsetType = UNSET
     if_current: IfCurrent = False
     version: Ignored | UnsetType = UNSET

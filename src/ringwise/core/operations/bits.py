@@ -1,0 +1,84 @@
+"""Whole numbers at any bit of a string: SETBIT and BITFIELD. Bit 0 is the highest bit of the first byte."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from ringwise.core.errors import ValueTooLong
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.strings import old_value, rewrite
+
+GET, SET, INCRBY = range(3)
+WRAP, SAT, FAIL = range(3)  # what happens to a number that does not fit
+
+
+class Access(NamedTuple):
+    """A read or a change of one field."""
+
+    action: int
+    is_signed: int
+    width: int  # in bits
+    offset: int  # in bits
+    number: int = 0
+    overflow: int = WRAP
+
+    @property
+    def end(self) -> int:
+        """The length of a string that has the whole field."""
+        return (self.offset + self.width + 7) // 8
+
+    def read(self, value: bytes | bytearray) -> int:
+        """Bits behind the end are 0."""
+        return self._wrapped(self._bytes_in(value) >> self._shift)
+
+    def run(self, value: bytearray) -> int | None:
+        """Returns the old number, or the new one for INCRBY; None if it has failed."""
+        old = self.read(value)
+        if self.action == GET:
+            return old
+        # Redis reads a negative number for an unsigned field as a large one.
+        wanted = old + self.number if self.action == INCRBY else self.number if self.is_signed else self.number % 2**64
+        new = self._wrapped(wanted)
+        if new != wanted and self.overflow == FAIL:
+            return None
+        if new != wanted and self.overflow == SAT:
+            new = self._least if wanted < 0 else self._least + (1 << self.width) - 1
+        flipped, start = (old ^ new) % (1 << self.width) << self._shift, self.offset // 8
+        value[start : self.end] = (self._bytes_in(value) ^ flipped).to_bytes(self.end - start)
+        return new if self.action == INCRBY else old
+
+    @property
+    def _least(self) -> int:
+        return -(1 << self.width - 1) if self.is_signed else 0
+
+    @property
+    def _shift(self) -> int:
+        return -(self.offset + self.width) % 8
+
+    def _wrapped(self, number: int) -> int:
+        return (number - self._least) % (1 << self.width) + self._least
+
+    def _bytes_in(self, value: bytes | bytearray) -> int:
+        start, end = self.offset // 8, self.end
+        return int.from_bytes(value[start:end].ljust(end - start, b"\0"))
+
+
+def numbers_of(accesses: Iterable[Access]) -> list[int]:
+    """The arguments of `change_bits`."""
+    return [number for access in accesses for number in access]
+
+
+def change_bits(draft: Draft, bytes_max: int, *numbers: int) -> Sequence[int | None]:
+    """Returns the result of each access. The string grows for each change, also for one that fails."""
+    size = len(Access._fields)
+    accesses = [Access(*numbers[at : at + size]) for at in range(0, len(numbers), size)]
+    end = max(access.end for access in accesses if access.action != GET)
+    old = old_value(draft)
+    if end > bytes_max:
+        raise ValueTooLong(end, bytes_max)
+    value = bytearray(old.value.ljust(end, b"\0"))
+    results = [access.run(value) for access in accesses]
+    if value != old.value:
+        rewrite(draft, old, bytes(value), bytes_max)
+    return results

@@ -1,0 +1,148 @@
+"""Strings as rows of bits: GETBIT, SETBIT, BITCOUNT, BITPOS, BITOP, BITFIELD. Errors come in the order of Redis 7.2."""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Sequence
+from functools import reduce
+
+from ringwise.core.cluster.document import FORMAT_STEPS
+from ringwise.core.data import versions
+from ringwise.core.operations import bits, strings
+from ringwise.core.operations.bits import Access
+from ringwise.server.arguments import integer_of
+from ringwise.server.errors import SYNTAX, CommandError
+from ringwise.server.function import Key
+from ringwise.server.run import command
+from ringwise.server.view import View
+from ringwise.wire.replies import Value
+
+OFFSET_MAX = 2**32 - 1  # as in Redis. A change is also limited by the size of a value
+_BAD_OFFSET = "ERR bit offset is not an integer or out of range"
+_BAD_TYPE = "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
+_OPERATORS = {b"AND": operator.and_, b"OR": operator.or_, b"XOR": operator.xor, b"NOT": operator.xor}
+_ACTIONS = {b"GET": (bits.GET, 2), b"SET": (bits.SET, 3), b"INCRBY": (bits.INCRBY, 3)}  # and how many words follow
+_OVERFLOWS = {b"WRAP": bits.WRAP, b"SAT": bits.SAT, b"FAIL": bits.FAIL}
+
+
+@command
+def getbit(view: View, key: Key, offset: bytes) -> Value:
+    return Access(bits.GET, 0, 1, _offset(offset)).read(view.string(key) or b"")
+
+
+@command
+def setbit(view: View, key: Key, offset: bytes, bit: bytes) -> Value:
+    access = Access(bits.SET, 0, 1, _offset(offset), integer_of(bit, "ERR bit is not an integer or out of range", 0, 1))
+    return _change(view, key, [access])[0]
+
+
+@command
+def bitfield(view: View, key: Key, *words: bytes) -> Value:
+    """BITFIELD and BITFIELD_RO."""
+    accesses = _accesses(words)
+    if all(access.action == bits.GET for access in accesses):
+        value = view.string(key) or b""
+        return [access.read(value) for access in accesses]
+    if view.name == "bitfield_ro":
+        raise CommandError("ERR BITFIELD_RO only supports the GET subcommand")
+    return list(_change(view, key, accesses))
+
+
+def _change(view: View, key: bytes, accesses: Sequence[Access]) -> Sequence[int | None]:
+    if view.node.topology.format < FORMAT_STEPS:  # an older owner does not know the operation (T6)
+        raise CommandError(f"ERR {view.name.upper()} is not served yet: it needs this version on all members")
+    return view.apply(key, bits.change_bits, view.node.config.value_bytes_max, *bits.numbers_of(accesses))
+
+
+def _accesses(words: Sequence[bytes]) -> list[Access]:
+    accesses, overflow, at = [], bits.WRAP, 0
+    while at < len(words):
+        name = words[at].upper()
+        action, count = _ACTIONS.get(name, (-1, 1))
+        given, at = words[at + 1 : at + 1 + count], at + 1 + count
+        if len(given) < count or (action < 0 and name != b"OVERFLOW"):
+            raise CommandError(SYNTAX)
+        if action < 0:
+            if (overflow := _OVERFLOWS.get(given[0].upper(), -1)) < 0:
+                raise CommandError("ERR Invalid OVERFLOW type specified")
+            continue
+        kind, place, *number = given
+        if kind[:1] not in (b"i", b"u"):
+            raise CommandError(_BAD_TYPE)
+        is_signed = int(kind[:1] == b"i")
+        width = integer_of(kind[1:], _BAD_TYPE, 1, 63 + is_signed)
+        offset = _offset(place[1:], width) if place.startswith(b"#") else _offset(place)
+        accesses.append(Access(action, is_signed, width, offset, integer_of(number[0]) if number else 0, overflow))
+    return accesses
+
+
+def _offset(text: bytes, unit: int = 1) -> int:
+    return integer_of(text, _BAD_OFFSET, 0, OFFSET_MAX // unit) * unit
+
+
+@command
+def bitcount(view: View, key: Key, *words: bytes) -> Value:
+    """BITCOUNT key [first last [BYTE | BIT]]"""
+    if (value := view.string(key)) is None:
+        return 0
+    if len(words) not in (0, 2, 3):
+        raise CommandError(SYNTAX)
+    first, last = map(integer_of, words[:2] or (b"0", b"-1"))
+    if last < first < 0:
+        return 0
+    return _bits_in(value, _range(value, first, last, _unit(words[2:]))).bit_count()
+
+
+@command
+def bitpos(view: View, key: Key, bit: int, *words: bytes) -> Value:
+    """BITPOS key bit [first [last [BYTE | BIT]]]. Without `last`, the string goes on with zeros."""
+    if bit not in (0, 1):
+        raise CommandError("ERR The bit argument must be 1 or 0.")
+    if (value := view.string(key)) is None:
+        return -bit
+    if len(words) > 3:
+        raise CommandError(SYNTAX)
+    first, unit = integer_of(words[0]) if words else 0, _unit(words[2:])
+    positions = _range(value, first, integer_of(words[1]) if words[1:] else -1, unit)
+    found = _bits_in(value, positions) ^ (0 if bit else (1 << len(positions)) - 1)
+    return positions.stop - found.bit_length() if found or (positions and not bit and not words[1:]) else -1
+
+
+def _unit(words: Sequence[bytes]) -> int:
+    """In bits."""
+    if words and words[0].upper() not in (b"BIT", b"BYTE"):
+        raise CommandError(SYNTAX)
+    return 1 if words and words[0].upper() == b"BIT" else 8
+
+
+def _range(value: bytes, first: int, last: int, unit: int) -> range:
+    """The bits from the first to the last unit, both included; negative ones count from the end."""
+    size = 8 * len(value) // unit
+    first, last = (max(0, each + size if each < 0 else each) for each in (first, last))
+    return range(first * unit, min(size, last + 1) * unit)
+
+
+def _bits_in(value: bytes, positions: range) -> int:
+    """These bits as a number."""
+    part = int.from_bytes(value[positions.start // 8 : (positions.stop + 7) // 8])
+    return part >> -positions.stop % 8 & (1 << len(positions)) - 1
+
+
+@command
+def bitop(view: View, name: bytes, target: Key, *sources: bytes) -> Value:
+    """Returns the length of the result, which is that of the longest source. The others go on with zeros."""
+    if (combine := _OPERATORS.get(name.upper())) is None:
+        raise CommandError(SYNTAX)
+    is_not = name.upper() == b"NOT"
+    if is_not and len(sources) > 1:
+        raise CommandError("ERR BITOP NOT must be called with a single source key.")
+    values = [versions.value_of(record, view.wall_ms) or b"" for record in view.read_all(sources)]
+    size = max(map(len, values))
+    if is_not:
+        values.append(b"\xff" * size)
+    if size:
+        result = reduce(combine, (int.from_bytes(value, "little") for value in values))
+        view.send(target, strings.set_, result.to_bytes(size, "little"))
+    else:
+        view.send(target, strings.delete)
+    return size
