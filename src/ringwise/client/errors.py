@@ -51,7 +51,7 @@ class InvalidRequest(Refused):
 
 
 class NotAuthenticated(InvalidRequest):
-    """The node wants a password, or does not know this one."""
+    """The node wants a password, does not know this one, or wants the admin password."""
 
 
 class NoSuchBucket(InvalidRequest):
@@ -106,6 +106,7 @@ _BY_CODE: dict[str, type[RingwiseError]] = {
     "OVERTAKEN": ContextOvertaken,
     "NOBUCKET": NoSuchBucket,
     "NOAUTH": NotAuthenticated,
+    "NOPERM": NotAuthenticated,
     "WRONGPASS": NotAuthenticated,
     "CLOCKSKEW": Refused,
     "UNKNOWN": UnknownOutcome,

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from ringwise.core.consistency import Level
 from ringwise.core.data.versions import has_no_expiry, visible_version
 from ringwise.core.errors import Failure, ValueTooLong
 from ringwise.core.sink import Sink
+from ringwise.server.admin_only import GUARDED, NOT_ADMIN, needs_admin
 from ringwise.server.clients import Client
 from ringwise.server.errors import CommandError, wrong_arity
 from ringwise.server.reply_batch import ReplyBatch
@@ -116,11 +117,20 @@ class Command:
         return arguments[first : len(arguments) + last + 1 if last < 0 else last + 1 : step]
 
 
+def _guarded(command: Command) -> Command:
+    def handler(call: Call) -> None:
+        if not call.client.is_admin and needs_admin(command.name, call.arguments):
+            raise CommandError(NOT_ADMIN)
+        command.handler(call)
+
+    return replace(command, handler=handler)
+
+
 class CommandTable:
     """Commands by name, in any letter case."""
 
     def __init__(self, commands: Iterable[Command]) -> None:
-        self.commands = {command.name: command for command in commands}
+        self.commands = {each.name: _guarded(each) if each.name in GUARDED else each for each in commands}
         # Both usual spellings need one look-up.
         self._by_bytes = {name.encode(): command for name, command in self.commands.items()}
         self._by_bytes |= {name.upper().encode(): command for name, command in self.commands.items()}

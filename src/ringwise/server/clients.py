@@ -9,6 +9,7 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from ringwise.core.cluster.document import BucketRules, Document
 from ringwise.core.consistency import Level
+from ringwise.core.errors import Failure
 from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from ringwise.server.cluster_map import ClusterMap, view_of
 from ringwise.server.command_queue import CommandQueue, Watch
@@ -23,6 +24,7 @@ T = TypeVar("T")
 # Writes that WAIT can account for; a connection that has sent more between two WAITs gets the lower bound.
 WRITTEN_MAX = 64
 
+ADMIN_USER = b"admin"  # may be named with the admin password, as may the default user
 DEFAULT_USER = b"default"  # the only one so far
 
 
@@ -56,6 +58,12 @@ class Jobs(Protocol):
 
     def back_up(self, backup: str, directory: str, *, finish: bool = True) -> Job:
         """Saves a snapshot, and verifies it. With `finish`, it counts at once. Raises Refused if the hold has ended."""
+
+    def stage(self, backup: str) -> Job:
+        """As `back_up`, but the node keeps the snapshot only for a while, for `read`. The result lists its files."""
+
+    def read(self, backup: str, name: str, offset: int, done: Callable[[bytes | Failure], None]) -> None:
+        """Reads a piece of a file of that snapshot. Without a name, it only makes the node keep it longer. Raises Refused."""
 
     def end_backup(self, backup: str, *, keep: bool) -> Job:
         """Makes the last snapshot count, or removes it. Raises Refused if it is not of this backup."""
@@ -125,7 +133,8 @@ class Client:
     def reset(self) -> None:
         """As a new connection: undoes AUTH, HELLO, SELECT, CLIENT SETNAME, SUBSCRIBE and RW.CONSISTENCY."""
         self.unsubscribe_all()
-        self.authenticated = self.clients.passwords is None
+        self.authenticated = self.clients.passwords is None or self.clients.admits_all
+        self.is_admin = self.clients.is_admin_password is None
         if not self.authenticated:
             self.clients.unauthenticated[self.id] = self
         self.node.bucket.watchers.discard(self._update_level)
@@ -301,6 +310,8 @@ class Clients:
     standalone: bool = False  # whether the ordinary port says that it is a single server
     debug: bool = False  # whether DEBUG is served
     passwords: Passwords | None = None  # None: clients need none
+    admits_all: bool = False  # `passwords` are only for admins
+    is_admin_password: Callable[[bytes], bool] | None = None  # of a right one. None: every client is an admin
     jobs: Jobs | None = None  # None in the simulator
     unauthenticated: dict[int, Client] = field(default_factory=dict)  # by connection number, the oldest first
     connections_max: int = (

@@ -62,6 +62,8 @@ def _log_in(call: Call, user: bytes, password: bytes, welcome: Callable[[], None
         if refusal:
             call.fail(CommandError(refusal))
         else:
+            is_admin = call.client.clients.is_admin_password
+            call.client.is_admin = is_admin is None or is_admin(password)
             call.client.authenticate()
             welcome()
 
