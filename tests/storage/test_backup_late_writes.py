@@ -22,7 +22,7 @@ def snapshot_of(node, path):
         verification = Verification(engine)
         list(verification.pages())
     document = node.topology.document.encode()
-    write_manifest(path, Manifest("b", node.id, document, verification.records, verification.root), None)
+    write_manifest(path, Manifest("b", node.id, document, verification.records, verification.root))
     return Snapshot(path)
 
 

@@ -2,50 +2,70 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Collection
-from contextlib import suppress
+from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import Any, BinaryIO
 
 import click
 
-from ringwise.admin.node_client import NodeClient
-from ringwise.cli.jobs import TIMEOUT_S, ask_all, clients_of, document_in, failure_text, run_jobs
+from ringwise.admin.download import Download
+from ringwise.admin.node_client import CallError, NodeClient
+from ringwise.cli.jobs import TIMEOUT_S, ask_all, clients_of, document_in, failure_text, progress, run_jobs
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
 from ringwise.cli.output import aligned, print_json, size_text
 from ringwise.core.cluster.document import Document, Member, NodeId
-from ringwise.storage.backup import slots_at_risk
+from ringwise.core.cluster.ring import SLOTS
+from ringwise.storage.backup import check_backups, slots_at_risk
+from ringwise.storage.backup_archive import end_archive
+from ringwise.storage.errors import BackupUnusable
+from ringwise.storage.snapshot_files import SnapshotFile
+
+STREAM = Path("-")
+
+Results = dict[Member, dict[str, Any]]
 
 
 @click.command()
-@click.argument("directory", metavar="DIR", type=click.Path(file_okay=False, readable=False, path_type=Path))
+@click.argument(
+    "directory", metavar="DIR", type=click.Path(file_okay=False, readable=False, allow_dash=True, path_type=Path)
+)
+@click.option("--download", is_flag=True, help="DIR is on this machine, and the nodes send their files to it.")
 @click.option("--partial", is_flag=True, help="Go on without members that are down or fail.")
 @at_node
 @as_json
-def backup(directory: Path, partial: bool, node: NodeClient, as_json: bool) -> None:
-    """Save all data. DIR is a directory on each node's machine, on the file system of its data."""
+def backup(directory: Path, download: bool, partial: bool, node: NodeClient, as_json: bool) -> None:
+    """Save all data. DIR is a directory on each node's machine, or with --download on this one.
+
+    With - as DIR, the backup goes to stdout, as a tar archive for 'ringwise restore -'.
+    """
+    stream = sys.stdout.buffer if directory == STREAM else None
+    if stream is not None and (as_json or stream.isatty()):
+        raise click.UsageError("with -, stdout gets the backup: redirect it to a file or a program, and give no --json")
     directory = directory.absolute()
     document = document_in(node.call("RW.BACKUP", "TOPOLOGY", timeout_s=TIMEOUT_S))
     clients = clients_of(document, node)
-    with suppress(OSError):  # for nodes on this machine; a node that lacks the directory says so
-        directory.mkdir()
+    if stream is None:
+        _make_directory(directory, download)
     name = datetime.now(UTC).strftime("%Y%m%d-%H%M%S.%f")[:-3]
     failures: dict[Member, str] = {}
     infos = ask_all(clients, failures, "INFO", "server")
+    is_older = any("ringwise_version:0.1.0" in info for info in infos.values())  # T6
+    if is_older and (download or stream is not None):
+        raise click.ClickException("some members are too old to send their files: upgrade them, or save on the nodes")
     # No snapshot begins before all members keep their records.
     ask_all(clients, failures, "RW.BACKUP", "HOLD", name, str(document.epoch))
-    if failures and not partial:
-        raise click.ClickException(f"{failure_text(failures)}. Nothing was saved; --partial saves the other members")
-    if any("ringwise_version:0.1.0" in info for info in infos.values()):  # T6: its snapshots count at once
-        results = run_jobs(clients, failures, "saving", "RW.BACKUP", "SNAPSHOT", name, str(directory))
+    if failures and not (partial and len(failures) < len(clients)):
+        hint = "; --partial saves the other members" if len(failures) < len(clients) else ""
+        raise click.ClickException(f"{failure_text(failures)}. Nothing was saved{hint}")
+    if download or stream is not None:
+        results = _download(clients, failures, name, directory if stream is None else stream, partial)
     else:
-        results = run_jobs(clients, failures, "saving", "RW.BACKUP", "PREPARE", name, str(directory))
-        if partial or not failures:
-            finished = run_jobs(clients, failures, "finishing", "RW.BACKUP", "FINISH", name)
-            results = {member: results[member] for member in finished}
+        results = _save_on_nodes(clients, failures, name, directory, partial, is_older)
     if failures and not (partial and results):
-        run_jobs(clients, {}, "removing", "RW.BACKUP", "DISCARD", name)  # where this fails, the next backup does it
         raise click.ClickException(f"backup {name} is not complete. {failure_text(failures)}")
     if failures:
         click.echo(f"{failure_text(failures)}. {risk_text(document, {member.id for member in results})}", err=True)
@@ -57,8 +77,83 @@ def backup(directory: Path, partial: bool, node: NodeClient, as_json: bool) -> N
         (member.name, f"{result['records']:,}", size_text(result["bytes"]), size_text(result["new_bytes"]))
         for member, result in results.items()
     ]
-    click.echo("\n".join(aligned([("node", "records", "size", "new"), *rows])))
-    click.echo(f"saved and verified: {directory / name}")
+    lines = aligned([("node", "records", "size", "new"), *rows])
+    lines.append(f"saved and verified: {directory / name if stream is None else name}")
+    click.echo("\n".join(lines), err=stream is not None)
+
+
+def _make_directory(directory: Path, is_needed: bool) -> None:
+    """Without --download it is for nodes on this machine, and a node that lacks it says so."""
+    try:
+        directory.mkdir(parents=is_needed, exist_ok=True)
+        if is_needed:
+            check_backups(directory)
+    except (OSError, BackupUnusable) as error:
+        if is_needed:
+            raise click.ClickException(str(error)) from error
+
+
+def _save_on_nodes(
+    clients: dict[Member, NodeClient],
+    failures: dict[Member, str],
+    name: str,
+    directory: Path,
+    partial: bool,
+    is_older: bool,
+) -> Results:
+    """The snapshots of older members count at once."""
+    step = "SNAPSHOT" if is_older else "PREPARE"
+    results = run_jobs(clients, failures, "saving", "RW.BACKUP", step, name, str(directory))
+    if not is_older and (partial or not failures):
+        finished = run_jobs(clients, failures, "finishing", "RW.BACKUP", "FINISH", name)
+        results = {member: results[member] for member in finished}
+    if failures and not (partial and results):
+        run_jobs(clients, {}, "removing", "RW.BACKUP", "DISCARD", name)  # where this fails, the next backup does it
+    return results
+
+
+def _download(
+    clients: dict[Member, NodeClient], failures: dict[Member, str], name: str, target: Path | BinaryIO, partial: bool
+) -> Results:
+    staged = run_jobs(clients, failures, "saving", "RW.BACKUP", "STAGE", name)
+    clients = {member: clients[member] for member in staged}
+    results: Results = {}
+    try:
+        with closing(Download(name, clients)) as download:
+            for member, result in staged.items():
+                if failures and not partial:
+                    break
+                try:
+                    results[member] = _download_member(download, member, result, target)
+                except (CallError, BackupUnusable) as error:
+                    failures[member] = error.reason if isinstance(error, CallError) else str(error)
+                    if not isinstance(target, Path):  # the stream has half a file
+                        return {}
+            if results and (partial or not failures):
+                download.finish()
+                if not isinstance(target, Path):
+                    end_archive(target)
+    except OSError as error:
+        raise click.ClickException(f"backup {name} cannot be written: {error}") from error
+    finally:
+        run_jobs(clients, {}, "removing", "RW.BACKUP", "DISCARD", name)  # where this fails, the node does it later
+    return results
+
+
+def _download_member(
+    download: Download, member: Member, result: dict[str, Any], target: Path | BinaryIO
+) -> dict[str, Any]:
+    files, new_bytes = [SnapshotFile(*each) for each in result["files"]], result["bytes"]
+    with progress(f"fetching {member.name}") as show:
+
+        def show_share(share: float) -> None:
+            show(int(share * SLOTS))
+
+        if isinstance(target, Path):
+            new_bytes = download.to_directory(member, files, target, show_share)
+        else:
+            download.to_stream(member, files, target, show_share)
+    return {"records": result["records"], "bytes": result["bytes"], "new_bytes": new_bytes}
 
 
 def risk_text(document: Document, present: Collection[NodeId]) -> str:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import math
 import secrets
+import shutil
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -26,17 +27,23 @@ from ringwise.storage.backup import (
     begin_snapshot,
     discard_snapshot,
     finish_snapshot,
+    make_durable,
     prefixes_of,
     write_manifest,
 )
 from ringwise.storage.engines import Engines
 from ringwise.storage.errors import DataLost, StorageError
+from ringwise.storage.identity import TOPOLOGY_FILE
+from ringwise.storage.snapshot_files import can_link, copy_file, describe, files_in, piece_at, pieces_of
 from ringwise.storage.store import Store
 from ringwise.storage.verification import Verification
 
 T = TypeVar("T")
 
 HOLD_S = 60.0  # for the command to reach all members. If it has died, the node deletes records again
+# In the data directory: the snapshot that is being copied elsewhere. It keeps replaced SSTables on the disk, so it does not stay.
+OUTGOING = "outgoing"
+OUTGOING_S = 600.0  # without a request for it
 # A clean stop waits for a step. Smaller steps would rewrite the SSTables at their borders again and again.
 COMPACTION_STEP_BYTES = 256 * 1024 * 1024
 PAGE_PAUSE_S = 0.004  # while a backup is verified: at most 64,000 records a second, a quarter of a core
@@ -66,6 +73,9 @@ class NodeJobs:
         self._snapshot: Path | None = None  # the last one that was begun
         self._is_verified = False
         self._finished_s = math.inf  # when that snapshot began to count
+        self._outgoing = data_dir.absolute() / OUTGOING
+        self._staged: tuple[str, dict[str, Path], asyncio.TimerHandle] | None = None  # backup, files by name, end
+        self._drop_staged()
 
     def hold(self, backup: str, document: Document) -> None:
         self._check_idle()
@@ -74,14 +84,27 @@ class NodeJobs:
         self._node.keep_records(True)
 
     def back_up(self, backup: str, directory: str, *, finish: bool = True) -> Job:
-        if self._hold is None or self._hold[0] != backup:
-            raise Refused(f"this node has restarted, has waited {HOLD_S:.0f} s, or has begun another backup: try again")
-        _, document, timer = self._hold
-        job = self._start("backup", partial(self._back_up, backup, document, Path(directory), finish))
-        timer.cancel()
-        return job
+        return self._start_held(backup, partial(self._back_up, backup, Path(directory), finish))
+
+    def stage(self, backup: str) -> Job:
+        return self._start_held(backup, partial(self._stage, backup))
+
+    def read(self, backup: str, name: str, offset: int, done: Callable[[bytes | Failure], None]) -> None:
+        if self._staged is None or self._staged[0] != backup:
+            raise Refused("this node has restarted, or has no such snapshot: try again")
+        files = self._staged[1]
+        self._keep_staged(backup, files)
+        if not name:
+            done(b"")
+        elif name not in files:
+            raise Refused("the snapshot has no such file")
+        else:
+            read = partial(piece_at, files[name], offset)
+            self._worker.submit(read, lambda piece: done(piece if isinstance(piece, bytes) else Failure(str(piece))))
 
     def end_backup(self, backup: str, *, keep: bool) -> Job:
+        if not keep and self._staged is not None and self._staged[0] == backup:
+            return self._start("removal", lambda _: self._remove_outgoing())
         self._check_idle()
         snapshot = self._snapshot
         if snapshot is None or snapshot.parent.name != backup or (keep and not self._is_verified):
@@ -103,6 +126,7 @@ class NodeJobs:
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])
+        self._drop_staged()
         await self._worker.close()
 
     def _check_idle(self) -> None:
@@ -114,6 +138,14 @@ class NodeJobs:
             self._hold[2].cancel()
         self._hold = None
         self._node.keep_records(False)
+
+    def _start_held(self, backup: str, work: Callable[[Document, Job], Awaitable[None]]) -> Job:
+        if self._hold is None or self._hold[0] != backup:
+            raise Refused(f"this node has restarted, has waited {HOLD_S:.0f} s, or has begun another backup: try again")
+        _, document, timer = self._hold
+        job = self._start("backup", partial(work, document))
+        timer.cancel()
+        return job
 
     def _start(self, kind: str, work: Callable[[Job], Awaitable[None]]) -> Job:
         self._check_idle()
@@ -134,29 +166,86 @@ class NodeJobs:
         self._task = asyncio.create_task(run())
         return job
 
-    async def _back_up(self, backup: str, document: Document, directory: Path, finish: bool, job: Job) -> None:
+    async def _back_up(self, backup: str, directory: Path, finish: bool, document: Document, job: Job) -> None:
         node = self._node
         try:
             begin = partial(begin_snapshot, directory, backup, node.name, node.id, self._data_dir)
             snapshot, previous = await self._run(begin)
             self._snapshot, self._is_verified, self._finished_s = snapshot, False, math.inf
-            await self._run(partial(self._engine.snapshot, snapshot, previous), after_flush=True)
+            if await self._run(partial(can_link, self._data_dir / TOPOLOGY_FILE, snapshot)):
+                await self._take_snapshot(document, snapshot, previous)
+            else:  # no flush waits for the copying
+                linked = await self._link_outgoing(backup, document)
+                for path in await self._run(partial(files_in, linked)):
+                    file = await self._run(partial(describe, linked, path))
+                    await self._run(partial(copy_file, file, pieces_of(path), snapshot, previous))
         finally:
             self._release()
-        if node.topology.epoch != document.epoch:
+            self._drop_staged()
+        records = await self._describe_snapshot(backup, document, snapshot, job)
+        size, new = await self._run(partial(make_durable, snapshot, previous))
+        self._is_verified = True
+        if finish:
+            await self._finish(snapshot)
+        job.result = {"records": records, "bytes": size, "new_bytes": new}
+
+    async def _stage(self, backup: str, document: Document, job: Job) -> None:
+        try:
+            snapshot = await self._link_outgoing(backup, document)
+            records = await self._describe_snapshot(backup, document, snapshot, job)
+            paths = await self._run(partial(files_in, snapshot))
+            files = [await self._run(partial(describe, snapshot, path)) for path in paths]
+        except BaseException:
+            self._release()
+            self._drop_staged()
+            raise
+        self._keep_staged(backup, {file.name: path for file, path in zip(files, paths, strict=True)})
+        job.result = {
+            "records": records,
+            "bytes": sum(each.size for each in files),
+            "files": [[*each] for each in files],
+        }
+
+    async def _link_outgoing(self, backup: str, document: Document) -> Path:
+        await self._remove_outgoing()
+        await self._run(partial(self._outgoing.mkdir, mode=0o700))
+        snapshot, _ = await self._run(partial(begin_snapshot, self._outgoing, backup, self._node.name, self._node.id))
+        await self._take_snapshot(document, snapshot, None)
+        return snapshot
+
+    async def _take_snapshot(self, document: Document, snapshot: Path, previous: Path | None) -> None:
+        await self._run(partial(self._engine.snapshot, snapshot, previous), after_flush=True)
+        self._release()
+        if self._node.topology.epoch != document.epoch:
             raise Refused("buckets, members or owners have changed during the snapshots: try again")
+
+    async def _describe_snapshot(self, backup: str, document: Document, snapshot: Path, job: Job) -> int:
+        """Verifies it, and writes its manifest. Returns the number of its records."""
         engine = await self._run(partial(Engines, snapshot, read_only=True))
         verification = Verification(engine)
         try:
             await self._read_all(job, verification, PAGE_PAUSE_S)
         finally:
             await self._run(engine.close)
-        manifest = Manifest(backup, node.id, document.encode(), verification.records, verification.root)
-        size, new = await self._run(partial(write_manifest, snapshot, manifest, previous))
-        self._is_verified = True
-        if finish:
-            await self._finish(snapshot)
-        job.result = {"records": verification.records, "bytes": size, "new_bytes": new}
+        manifest = Manifest(backup, self._node.id, document.encode(), verification.records, verification.root)
+        await self._run(partial(write_manifest, snapshot, manifest))
+        return verification.records
+
+    def _keep_staged(self, backup: str, files: dict[str, Path]) -> None:
+        if self._staged is not None:
+            self._staged[2].cancel()
+        self._staged = backup, files, asyncio.get_running_loop().call_later(OUTGOING_S, self._drop_staged)
+
+    def _drop_staged(self) -> None:
+        """The one thread of the jobs removes it, before whatever comes next. What it cannot remove fails the next backup."""
+        if self._staged is not None:
+            self._staged[2].cancel()
+        self._staged = None
+        self._worker.submit(partial(shutil.rmtree, self._outgoing, ignore_errors=True), lambda _: None)
+
+    async def _remove_outgoing(self) -> None:
+        self._drop_staged()
+        await self._run(lambda: None)
 
     async def _finish(self, snapshot: Path) -> None:
         await self._run(partial(finish_snapshot, snapshot))

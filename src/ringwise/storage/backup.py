@@ -5,7 +5,7 @@
                             n2-77c0….unfinished/    not all members have verified theirs, so it counts for nothing
 
 A snapshot shares files with the node and with other backups, by hard links. These files never change, so each backup is complete
-by itself, and any one can be removed.
+by itself, and any one can be removed. Where no link is possible, the files are copied (snapshot_files.py).
 """
 
 from __future__ import annotations
@@ -42,7 +42,8 @@ FORMAT = 1
 MANIFEST = "manifest"
 UNFINISHED = ".unfinished"
 BACKUP_NAME = re.compile(r"[0-9]{8}-[0-9]{6}\.[0-9]{3}")
-_SNAPSHOT_NAME = re.compile(r".*-[0-9a-f]{12}")
+SNAPSHOT_NAME = re.compile(r".*-[0-9a-f]{12}")
+_DOWNLOAD = "save to the machine of the command, with --download"
 
 
 class Manifest(msgspec.Struct, frozen=True):
@@ -75,7 +76,21 @@ def slots_at_risk(document: Document, present: Collection[NodeId]) -> int:
 # -- writing
 
 
-def begin_snapshot(directory: Path, backup: str, name: str, node: NodeId, data: Path) -> tuple[Path, Path | None]:
+def snapshot_name(name: str, node: NodeId) -> str:
+    return f"{re.sub(r'[^A-Za-z0-9_-]', '_', name)}-{node.hex()}"
+
+
+def check_backups(directory: Path) -> list[Path]:
+    """The backups in a directory. Raises BackupUnusable if it has anything else, and OSError."""
+    backups = sorted(entry for entry in directory.iterdir() if entry.name != "lost+found")
+    if any(entry.is_symlink() or not BACKUP_NAME.fullmatch(entry.name) for entry in backups):
+        raise BackupUnusable(f"{directory} has other files than backups: name an empty directory")
+    return backups
+
+
+def begin_snapshot(
+    directory: Path, backup: str, name: str, node: NodeId, data: Path | None = None
+) -> tuple[Path, Path | None]:
     """Creates the directory of a node's snapshot. Returns it, and the node's last finished snapshot if there is one.
 
     A client has chosen `directory`. So it must exist, and have nothing but backups. Raises BackupUnusable and OSError.
@@ -83,15 +98,10 @@ def begin_snapshot(directory: Path, backup: str, name: str, node: NodeId, data: 
     if not BACKUP_NAME.fullmatch(backup):
         raise BackupUnusable("the name of a backup is a time, such as 20261225-040618.123")
     if not (directory.is_absolute() and directory.is_dir()):
-        raise BackupUnusable(f"there is no directory {directory} on this node's machine: create it")
-    if directory.resolve().is_relative_to(data.resolve()):
-        raise BackupUnusable(f"{directory} is in the data directory: name a directory beside it")
-    backups = sorted(entry for entry in directory.iterdir() if entry.name != "lost+found")
-    if any(entry.is_symlink() or not BACKUP_NAME.fullmatch(entry.name) for entry in backups):
-        raise BackupUnusable(f"{directory} has other files than backups: name an empty directory")
-    if directory.stat().st_dev != data.stat().st_dev:
-        raise BackupUnusable(f"hard links need the file system of {data}: back up there, then copy the backup")
-    own = f"{re.sub(r'[^A-Za-z0-9_-]', '_', name)}-{node.hex()}"
+        raise BackupUnusable(f"there is no directory {directory} on this node's machine: create it, or {_DOWNLOAD}")
+    if data is not None and directory.resolve().is_relative_to(data.resolve()):
+        raise BackupUnusable(f"{directory} is in the data directory: name another directory, or {_DOWNLOAD}")
+    backups, own = check_backups(directory), snapshot_name(name, node)
     if (directory / backup / own).exists():
         raise BackupUnusable(f"there is a backup {backup} already: run the command again")
     (directory / backup).mkdir(exist_ok=True)
@@ -105,9 +115,13 @@ def begin_snapshot(directory: Path, backup: str, name: str, node: NodeId, data: 
     return snapshot, max(directory.glob(f"*/{own}"), default=None)
 
 
-def write_manifest(snapshot: Path, manifest: Manifest, previous: Path | None) -> tuple[int, int]:
-    """Makes a verified snapshot durable. Returns its bytes, and those that `previous` lacks. Raises OSError."""
+def write_manifest(snapshot: Path, manifest: Manifest) -> None:
+    """For a verified snapshot. Raises OSError."""
     (snapshot / MANIFEST).write_bytes(with_checksum(msgspec.msgpack.encode(manifest)))
+
+
+def make_durable(snapshot: Path, previous: Path | None) -> tuple[int, int]:
+    """Returns the bytes of the snapshot, and those that `previous` lacks. Raises OSError."""
     for path in (*snapshot.rglob("*"), snapshot):
         sync_path(path)
     sizes, shared = _sizes(snapshot), _sizes(previous) if previous is not None else {}
@@ -227,12 +241,12 @@ def _backups_in(path: Path) -> list[Path]:
 
 
 def _finished_in(backup: Path) -> list[Path]:
-    return sorted(entry for entry in backup.iterdir() if _SNAPSHOT_NAME.fullmatch(entry.name))
+    return sorted(entry for entry in backup.iterdir() if SNAPSHOT_NAME.fullmatch(entry.name))
 
 
 def _unfinished_in(backup: Path) -> list[Path]:
     entries = (entry for entry in backup.iterdir() if entry.suffix == UNFINISHED and not entry.is_symlink())
-    return [entry for entry in entries if _SNAPSHOT_NAME.fullmatch(entry.stem)]
+    return [entry for entry in entries if SNAPSHOT_NAME.fullmatch(entry.stem)]
 
 
 def _is_interrupted(backup: Path) -> bool:

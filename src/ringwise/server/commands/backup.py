@@ -34,6 +34,11 @@ def rw_backup(call: Call) -> None:
         case b"SNAPSHOT" | b"PREPARE" as step, [name, directory]:
             path = directory.decode("utf-8", "replace")
             call.answer(_jobs(call).back_up(_name(name), path, finish=step == b"SNAPSHOT").id)
+        case b"STAGE", [name]:
+            call.answer(_jobs(call).stage(_name(name)).id)
+        case b"READ", [name, file, offset]:
+            at = integer_of(offset, least=0)
+            _jobs(call).read(_name(name), file.decode("utf-8", "replace"), at, when_done(call, bytes))
         case b"FINISH" | b"DISCARD" as step, [name]:
             call.answer(_jobs(call).end_backup(_name(name), keep=step == b"FINISH").id)
         case _:
