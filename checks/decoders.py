@@ -55,6 +55,7 @@ from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.peer_authentication import NotAMember, PasswordAuthenticator
 from ringwise.runtime.settings import StartError
 from ringwise.server.commands.table import TABLE, forwarded_commands
+from ringwise.server.group_step import GroupCommands, Task
 from ringwise.server.http import login, parse, values
 from ringwise.server.http.message import JSON, Refusal, Request
 from ringwise.server.steps import Commands
@@ -510,12 +511,17 @@ def forwarded_step() -> Decoder:
     def decode(data: bytes) -> object:
         return forwarded_commands(None, [data]).parts()
 
-    lines = [[b"INCR", b"k"], [b"APPEND", b"k", b"more"]]
-    steps = [
-        Commands(None, TABLE, 2, 1, lines[:1]),
-        Commands(None, TABLE, 3, 1, lines, b"+watch", {b"other": b"record"}),
-    ]
+    steps = [Commands(None, TABLE, 2, 1, [b"INCR", b"k"], others) for others in (None, {b"other": b"record"})]
     return Decoder([step.arguments()[0] for step in steps], decode, IN_MESSAGE)
+
+
+@covers("server/group_step.py", "server/group_call.py")
+def forwarded_group_step() -> Decoder:
+    def decode(data: bytes) -> object:
+        return forwarded_commands(None, [data, 0]).parts()
+
+    task = Task(b"{k}a", True, 3, 1, [[b"INCR", b"{k}a"], [b"APPEND", b"{k}b", b"more"]], {b"{k}a": b"+watch"}, False)
+    return Decoder([GroupCommands(None, TABLE, task).arguments()[0]], decode, IN_MESSAGE)
 
 
 @covers("core/cluster/document.py")

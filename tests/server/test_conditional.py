@@ -159,9 +159,9 @@ def test_a_version_is_never_there_again() -> None:
     assert client("RW.CAS k v x NX").startswith("ERR syntax error")
 
 
-def test_msetnx_takes_one_key() -> None:
+def test_msetnx_takes_one_group() -> None:
     client = Client()
-    assert client("MSETNX a 1 b 2").startswith("ERR MSETNX takes one key here")
+    assert client("MSETNX a 1 b 2").startswith("CROSSSLOT MSETNX needs keys with the same")
     assert not client.node.log
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from tests.server.racing import Racing, says
 
-from ringwise.server import steps
+from ringwise.server import group_step, steps
 
 
 @pytest.fixture
@@ -74,7 +74,7 @@ def test_a_command_that_fails_undoes_no_other(ask):
 
 @pytest.mark.usefixtures("kind")
 def test_too_long_replies_undo_all(ask, monkeypatch):
-    monkeypatch.setattr(steps, "REPLIES_BYTES_MAX", 100)
+    monkeypatch.setattr(group_step, "REPLIES_BYTES_MAX", 100)
     assert ask("MULTI;" + "INCR k;" * 50 + "EXEC").startswith("-EXECABORT")
     assert ask("GET k") == "0"
 

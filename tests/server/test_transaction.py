@@ -143,7 +143,7 @@ def test_a_batch_of_25000_commands_is_run_in_parts(monkeypatch: pytest.MonkeyPat
 
 
 def test_watch_of_several_keys_is_refused() -> None:
-    assert b"takes one key" in Connection(FakeNode()).run("WATCH", "k", "other")
+    assert b"the same {hashtag}" in Connection(FakeNode()).run("WATCH", "k", "other")
 
 
 def test_commands_that_are_not_served_say_why() -> None:

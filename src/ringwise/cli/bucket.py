@@ -44,6 +44,11 @@ def _rules(command: F) -> F:
             type=click.Choice(["agreed", "ordered"]),
             help="Of an empty bucket. SET NX and its kin: agreed by Paxos, for locks; or ordered, for sessions and caches.",
         ),
+        click.option(
+            "--grouped/--no-grouped",
+            default=None,
+            help="Of an empty bucket. Transactions and scripts may use any keys; the bucket lives on N nodes only.",
+        ),
         click.option("--engine", help="Of an empty bucket: lsm, btree, or memory for a cache.  [default: lsm]"),
         click.option(
             "--ttl",
@@ -139,7 +144,8 @@ def drop(name: str, yes: bool, node: NodeClient) -> None:
 
 
 def _arguments(rules: dict[str, str | int | None]) -> list[str]:
-    return [word for name, value in rules.items() if value is not None for word in (name.upper(), str(value))]
+    words = {name: ("no", "yes")[value] if isinstance(value, bool) else value for name, value in rules.items()}
+    return [word for name, value in words.items() if value is not None for word in (name.upper(), str(value))]
 
 
 def _call(node: NodeClient, *arguments: str) -> Any:
@@ -151,7 +157,9 @@ def _print_rules(bucket: dict[str, Any], as_json: bool) -> None:
         print_json(bucket)
     else:
         _print([bucket])
-        if "conditions" in bucket:
+        if "grouped" in bucket:
+            click.echo("All keys of this bucket have the same owners, so more nodes do not make it faster.", err=True)
+        elif "conditions" in bucket:
             click.echo("In a partition, both sides may win a SET NX here. Keep locks in another bucket.", err=True)
         r, w, n = str(bucket["r"]), str(bucket["w"]), least_copies(parse_copies(str(bucket["n"])))
         if r.isdigit() and w.isdigit() and int(r) + int(w) <= n:
@@ -162,7 +170,8 @@ def _print_rules(bucket: dict[str, Any], as_json: bool) -> None:
 
 def _print(buckets: list[dict[str, Any]]) -> None:
     columns: tuple[str, ...] = COLUMNS + (MEMORY_COLUMNS if any("max_mb" in each for each in buckets) else ())
-    if any("conditions" in each for each in buckets):
-        columns, buckets = (*columns, "conditions"), [{"conditions": "agreed", **each} for each in buckets]
+    for rule, usual in (("conditions", "agreed"), ("grouped", "no")):
+        if any(rule in each for each in buckets):
+            columns, buckets = (*columns, rule), [{rule: usual, **each} for each in buckets]
     for line in aligned([columns, *([str(each.get(column, "-")) for column in columns] for each in buckets)]):
         click.echo(line)

@@ -28,6 +28,7 @@ from ringwise.core.coordinator.exclusion import Exclusions
 from ringwise.core.coordinator.explain import Explanation, Explanations
 from ringwise.core.coordinator.forward_receiver import ForwardReceiver
 from ringwise.core.coordinator.forwarding import Forwarding
+from ringwise.core.coordinator.held_keys import HeldKeys
 from ringwise.core.coordinator.key_estimate import KeyEstimate
 from ringwise.core.coordinator.late_handover import LateHandover
 from ringwise.core.coordinator.linearizable_keys import Registers
@@ -168,12 +169,13 @@ class Node:
         self.reads = reads = ReadCoordinator(shared, forming, forwarding, registers, self.fallbacks, self.catch_up)
         self.writes = WriteCoordinator(shared, forming, forwarding, registers, reads, self.hints, self.fallbacks)
         self.relays = self.writes.quorum.relays
-        self.updates = Updates(shared, forming, forwarding, registers, reads, self.writes, reservations, self.eviction)
+        self.scans = ScanCoordinator(shared, reads)
+        held = HeldKeys(shared, reads, self.writes, self.scans, self.eviction)
+        self.updates = Updates(shared, forming, forwarding, registers, held, reservations)
         self.reserving = self.updates.reserving
         self.exclusions = Exclusions(self.id, self.reserving)
         steps = partial(commands, self)
         self.forward_receiver = ForwardReceiver(shared, reads, self.writes, self.updates, registers, steps)
-        self.scans = ScanCoordinator(shared, self.reads)
         self.merging = MergeFunctions(shared, self.reads, self.writes, merger or NoMerger())
         self.key_estimate = KeyEstimate(shared)
         self._explanations = Explanations(shared, self.hints, self.fallbacks)
@@ -183,7 +185,7 @@ class Node:
         self.surplus_copies = SurplusCopies(shared, self.hints)
         self.given_up = GivenUpSlots(shared, self.hints, registers.settle)
         background: list[Background] = [self.writes.quorum, self.repair, self.hints, self.merging, self.catch_up]
-        background.append(self.surplus_copies)
+        background += [self.surplus_copies, held]
         self._barrier = QuiescenceBarrier(shared, background)
         self.rebalancing = Rebalancing(shared, paxos, self.bootstrap, self.given_up, self._barrier.ask)
         self._tombstones = LocalTombstones(shared, self._barrier, registers)
@@ -585,13 +587,14 @@ class BucketView:
             self._get(key, level, sink, index, self.bucket, about)
 
     def write(self, key: bytes, write: Write, level: Level, sink: Sink, index: int) -> None:
-        """A write with context, content type, flags or expiry. With `if_current` it is an update: the sink gets `updated`."""
+        """A write with context, content type, flags or expiry. With `if_current`, or without a context in a grouped bucket,
+        it is an update: the sink gets `updated`."""
         if self.bucket.rules.cache_ms:
             self.recent.forget(key)
         ttl_s = self.bucket.rules.ttl_s
         if ttl_s and not (write.expiry_ms or write.tombstone):
             write = structs.replace(write, expiry_ms=self._node.wall_ms + 1000 * ttl_s)
-        if write.if_current:
+        if write.if_current or (self.bucket.grouped and write.context is None):
             self.run(key, step_of(write), level, sink, index)
             return
         self._node.writes.write(key, write, level, sink, index, self.bucket)

@@ -204,7 +204,7 @@ class Client:
 
     def _update_level(self) -> None:
         """R2: the level of the connection, else that of the bucket, else that of the node."""
-        if self.node.bucket.dropped and self.node.bucket.rules.is_numbered:  # it has got slots of its own
+        if self.node.bucket.dropped:  # it may only have got other slots
             self.select(self.node.select(self.node.bucket.label) or self.node)
         self.level = self._own_level or self.node.bucket.level or default_level(self.node)
         self._note_level(self.level)

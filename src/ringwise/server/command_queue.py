@@ -12,11 +12,10 @@ BYTES_MAX = DEFAULT_LIMITS.request_bytes_max  # of memory, as for one request
 
 
 class Watch(NamedTuple):
-    """A key as it was at WATCH."""
+    """Keys of one group as they were at WATCH."""
 
     bucket: Bucket
-    key: bytes
-    fingerprint: bytes
+    fingerprints: dict[bytes, bytes]
     since_ms: float
 
 

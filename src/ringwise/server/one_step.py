@@ -1,29 +1,37 @@
-"""A transaction on one key (R11): isolated, all or nothing, and at one time. If it only reads, it is one read."""
+"""A transaction on one group of keys (R12): isolated, all or nothing, and at one time. If it only reads a key, it is one read."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
+from itertools import islice
 
-from msgspec import msgpack
-
+from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure
+from ringwise.core.operations.group import no_step
 from ringwise.server.arguments import can_be
 from ringwise.server.call import Call
 from ringwise.server.command_queue import Watch
+from ringwise.server.errors import CommandError
 from ringwise.server.function import function_of
 from ringwise.server.gather import Gather
-from ringwise.server.steps import ABSENT, ARGUMENTS_MAX, BYTES_MAX, COMMANDS_MAX, Commands, Probe, RecordView, reply_to
+from ringwise.server.group_call import GroupCall, as_script, is_one_group
+from ringwise.server.group_step import ABSENT, Result
+from ringwise.server.steps import ARGUMENTS_MAX, BYTES_MAX, COMMANDS_MAX, Probe, RecordView, reply_to
 from ringwise.wire.replies import NULL_ARRAY, error
 from ringwise.wire.resp import Request
 
 NOT_ONE_STEP = (
-    "EXECABORT Transaction discarded because after WATCH all commands must be about the watched key, at one level: at most "
-    f"{COMMANDS_MAX} with {ARGUMENTS_MAX} arguments and {BYTES_MAX} bytes, and none with a CONTEXT but without IFCURRENT"
+    f"Transaction discarded because after WATCH it must be one step: at most {COMMANDS_MAX} commands with {ARGUMENTS_MAX} "
+    f"arguments and {BYTES_MAX} bytes, at one level, none with a CONTEXT but without IFCURRENT, and all keys with one {{hashtag}}"
 )
 _CHANGE_THE_MEANING = frozenset(("select", "rw.consistency"))  # of later commands
+
+
+def not_one_step(bucket: Bucket) -> Failure:
+    return CommandError(f"EXECABORT {NOT_ONE_STEP if bucket.grouped else no_step(bucket, NOT_ONE_STEP)}")
 
 
 class OneStep:
@@ -31,13 +39,14 @@ class OneStep:
 
     def __init__(self, call: Call, watch: Watch | None) -> None:
         self._call, self._watch = call, watch
-        self._keys = {watch.key} if watch else set()
+        self._keys = dict.fromkeys(watch.fingerprints if watch else ())
+        self._probed: list[Request] = []  # all but scripts
         self._levels: dict[int, Level] = {}
         self._lines: dict[int, Request] = {}  # by position
         self._replies: dict[int, Callable[[], bytes]] = {}
         self._groups: list[str] = []
         self._count = self._arguments = self._bytes = 0
-        self._writes = False
+        self._writes = self._has_script = False
 
     def add(self, level: Level, line: Request) -> bool:
         """Takes the next command. Returns whether they can still be one step."""
@@ -55,47 +64,56 @@ class OneStep:
             self._lines[position] = function.resolve(self._call.client, line) if function.resolve else line
         except Failure as failure:
             self._replies[position] = partial(error, failure.reply())
+        else:
+            self._probed += [] if function.start is as_script else [self._lines[position]]
         self._groups.append(command.group)
-        self._keys.update(keys)
+        self._keys.update(dict.fromkeys(keys))
         self._levels[level.code] = level
         self._writes |= "write" in command.flags
-        return len(self._keys) <= 1 and len(self._levels) == 1
+        self._has_script |= function.start is as_script
+        return is_one_group(self._call.node.bucket, {*keys, *islice(self._keys, 1)}) and len(self._levels) == 1
 
     def run(self, done: Callable[[Mapping[int, Callable[[], bytes]]], None]) -> bool:
-        """Returns False if they are no step after all. Otherwise `done` gets their replies, or EXEC is answered here."""
+        """Returns False if they are no step after all. Otherwise `done` gets the replies of those that have run, or EXEC is
+        answered here."""
         call, node, watch, lines = self._call, self._call.node, self._watch, list(self._lines.values())
-        key = min(self._keys, default=b"")
-        if not can_be(call, key) or (watch.bucket is not node.bucket if watch else len(lines) < 2):
+        keys, grouped = [key for key in self._keys if can_be(call, key)], node.bucket.grouped
+        if not (keys or grouped) or (watch.bucket is not node.bucket if watch else len(lines) < 2):
             return False
-        probe = Probe(node, call.table, lines, next(iter(self._levels.values()), call.level))
-        level = probe.level or call.level
-        expected = watch.fingerprint if watch else b""
+        probe = Probe(node, call.table, self._probed, next(iter(self._levels.values()), call.level))
+        level, watched = probe.level or call.level, watch.fingerprints if watch else {}
+        if probe.conditional and not (watch and len(keys) > 1):  # only one key can be agreed on
+            level = node.bucket.conditional(level)
+
+        def count() -> None:
+            for group in self._groups:
+                call.client.clients.families[group] += 1
 
         def found(gather: Gather) -> None:
             view = RecordView(node, call.client.protocol, gather.records[0])
             for position, line in self._lines.items():
                 self._replies[position] = partial(reply_to, view, function_of(call.table, line), line)
+            count()
             done(self._replies)
 
-        def replied(gather: Gather) -> None:
-            fingerprint, replies = msgpack.decode(gather.records[0])
-            if fingerprint != expected:
+        def replied(result: Result) -> None:
+            if result.fingerprints != watched:
                 call.reply(NULL_ARRAY[call.client.protocol])
-            else:
-                done(self._replies | {at: partial(bytes, each) for at, each in zip(self._lines, replies, strict=True)})
+                return
+            count()
+            done(
+                self._replies | {at: partial(bytes, each) for at, each in zip(self._lines, result.replies, strict=True)}
+            )
 
         needs_merge = node.bucket.merge and probe.reads and not watch  # a merge function runs outside the event loop
-        if not self._writes and not watch:
-            node.get(key, level, Gather(call, 1, found), 0, about=lambda: probe.names)
-        elif node.topology.format < FORMAT_STEPS or probe.target or probe.runs_alone or needs_merge:
+        is_apart = probe.target or probe.runs_alone or needs_merge or (len(keys) > 1 and level.linearizable)
+        was_absent = any(each[:1] == ABSENT for each in watched.values())
+        if len(self._keys) == 1 and not (self._writes or self._has_script or watch or grouped):
+            node.get(keys[0], level, Gather(call, 1, found), 0, about=lambda: probe.names)
+        elif node.topology.format < FORMAT_STEPS or is_apart:
             return False
-        elif watch and expected[:1] == ABSENT and node.now.now_ms - watch.since_ms > node.config.collect_after_ms:
+        elif watch and was_absent and node.now.now_ms - watch.since_ms > node.config.collect_after_ms:
             call.reply(NULL_ARRAY[call.client.protocol])  # it may have come and gone without a trace (V8)
         else:
-            level = node.bucket.conditional(level) if probe.conditional else level
-            call.client.note_write(node, key, level)
-            step = Commands(node, call.table, call.client.protocol, node.now.wall_ms, lines, expected)
-            node.run(key, step, level, Gather(call, 1, replied), 0)
-        for group in self._groups:
-            call.client.clients.families[group] += 1
+            GroupCall(call, keys, lines, level, replied, None if watch else partial(done, {}), watched).begin()
         return True

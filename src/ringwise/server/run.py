@@ -3,6 +3,8 @@
     call ─▶ it reads ─────────▶ the node reads at the level ─▶ call again, and the read returns the records ─▶ … ─▶ reply
         └─▶ it changes a key ─▶ the whole command runs as a step (steps.py) ─▶ reply
 
+A command on several keys of one group, and any in a grouped bucket, is one step on that group (group_call.py).
+
 An `update` is known to begin with a change, so it is called only in its step.
 
 A change after a read of other keys is a step of that one operation, and then the command is called again, too. So is each change
@@ -16,6 +18,8 @@ from collections.abc import Callable, Sequence
 from functools import cache, partial
 from typing import Any, TypeAlias, TypeVar, cast
 
+from msgspec import msgpack
+
 from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.consistency import Level
 from ringwise.core.data import versions
@@ -25,13 +29,14 @@ from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, WrongType
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.table import OPERATIONS, Step, name_of
+from ringwise.core.operations.table import OPERATIONS, REPLYING, Step, name_of
 from ringwise.core.sink import Sink
 from ringwise.server.arguments import can_be
 from ringwise.server.call import Call
 from ringwise.server.errors import FailedAfterWrite, is_refusal
 from ringwise.server.function import Function
 from ringwise.server.gather import Gather, Outlines
+from ringwise.server.group_call import GroupCall, keys_of_step
 from ringwise.server.reply_cache import Decoder
 from ringwise.server.steps import ARGUMENTS_MAX, BYTES_MAX, Commands
 from ringwise.server.view import DONE, Names, Suspended, View
@@ -70,7 +75,7 @@ def _start_update(function: Function, call: Call) -> None:
     if node.topology.format < FORMAT_STEPS or len(line) > MEMBERS_AT_ONCE:
         Run(function, call)
         return
-    step = Commands(node, call.table, call.client.protocol, node.now.wall_ms, [line])
+    step = Commands(node, call.table, call.client.protocol, node.now.wall_ms, line)
     step.view.arguments = line
     step.function, step.values = function, function.parse(step.view)
     _start(call, line[1], step)
@@ -107,7 +112,10 @@ class Run(View):
         self.arguments = function.resolve(call.client, call.arguments) if function.resolve else call.arguments
         self.now_ms = node.now.wall_ms
         self._values = function.parse(self)
-        self._run()
+        if (self.bucket.grouped or call.command.keys[1] != 1) and (keys := keys_of_step(call)):
+            GroupCall(call, keys, [self.arguments], self.level, apart=self._run).begin()
+        else:
+            self._run()
 
     def _run(self) -> bytes | None:
         """Calls the command. Returns the reply if it has ended. Raises a Failure. HOT"""
@@ -208,7 +216,7 @@ class Run(View):
         """Lets the whole command run on the reserved key, if it can. HOT"""
         if self.node.topology.format < FORMAT_STEPS or len(self.arguments) > ARGUMENTS_MAX:
             return False
-        step = Commands(self.node, self._call.table, self.protocol, self.now_ms, [self.arguments], None, others)
+        step = Commands(self.node, self._call.table, self.protocol, self.now_ms, self.arguments, others)
         step.function, step.values = self._function, self._values
         self._go_on = partial(self._update(key, step, level), self._call, 0)
         return True
@@ -240,6 +248,8 @@ class Run(View):
     def _result(self, step: Step, gather: Gather, conditional: bool = False) -> object:
         """If another node has run the operation, it runs once more here, on the record that it found there."""
         before, after = gather.records[0], gather.after[0]
+        if step.name in REPLYING:
+            return msgpack.decode(before)
         if step.outcome is not None and step.outcome[0] is after:
             return step.outcome[1]
         for wall_ms in (
@@ -283,10 +293,28 @@ class Run(View):
         """As an operation, a second owner can take it up if the first one dies (R1)."""
         if outcome := self._next():
             self._changed = keys[0], outcome[0].after[0]
-            return sum(versions.visible_version(record, self.wall_ms) is not None for record in outcome[0].records)
+            return self._count_visible(outcome[0])
         self._call.begin_update(list(keys))
         self.needs_members = False
-        raise self._wait([self._update(key, Step("delete"), self.level) for key in keys])
+        if len(keys) <= ARGUMENTS_MAX:
+            raise self._wait([self._update(key, Step("delete"), self.level) for key in keys])
+
+        def delete_from(start: int, total: int, gather: Gather | None = None) -> None:
+            """In parts, because the keys of a group wait in one queue."""
+            total, self._written = total + (self._count_visible(gather) if gather else 0), start
+            if part := [self._update(key, Step("delete"), self.level) for key in keys[start : start + ARGUMENTS_MAX]]:
+                self._begin(part, partial(delete_from, start + len(part), total), failed)
+            else:
+                self._call.answer(total)
+
+        def failed(gather: Gather) -> None:
+            self._fail(self._written + len(gather.records) - len(gather.failures), len(keys), "keys", gather.worst())
+
+        self._go_on = partial(delete_from, 0, 0)
+        raise Suspended
+
+    def _count_visible(self, gather: Gather) -> int:
+        return sum(versions.visible_version(record, self.wall_ms) is not None for record in gather.records)
 
     def change_members(
         self,

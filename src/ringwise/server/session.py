@@ -106,7 +106,6 @@ class Session(Client):
         super().__init__(node, clients, address, local_address, later, abort or close)
         config = node.config
         self._table = table
-        self._key_max = config.key_bytes_max
         self._value_max = config.value_bytes_max
         self._parser = RequestParser(Limits(bulk_bytes_max=config.value_bytes_max + VALUE_SLACK_BYTES))
         self._write = write
@@ -128,6 +127,7 @@ class Session(Client):
 
     def reset(self) -> None:
         super().reset()
+        self._key_max = self.node.config.key_bytes_max  # of GET and SET on the hot path
         self._unauthenticated_bytes = 0
         self._window = WINDOW_MIN if self.authenticated else WINDOW_UNAUTHENTICATED
 
@@ -135,6 +135,10 @@ class Session(Client):
         if not self.authenticated:
             super().authenticate()
             self._window = WINDOW_MIN
+
+    def select(self, node: Node) -> None:
+        super().select(node)
+        self._key_max = 0 if self.node.bucket.grouped else node.config.key_bytes_max  # there, they take turns (R12)
 
     def busy(self) -> bool:
         """Whether anything is still unanswered."""

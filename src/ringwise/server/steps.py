@@ -1,4 +1,4 @@
-"""Commands as a step (R11): they run where their key is reserved, or in its register, at one time and with one write."""
+"""A command on one key as a step (R11): it runs where its key is reserved, or in its register. For more, see group_step.py."""
 
 from __future__ import annotations
 
@@ -7,13 +7,11 @@ from contextlib import suppress
 from typing import Any, TypeVar
 
 from msgspec import msgpack
-from xxhash import xxh3_128_digest
 
 from ringwise.core.consistency import Level
-from ringwise.core.data import versions
 from ringwise.core.data.record import encoded
 from ringwise.core.data.versions import Write
-from ringwise.core.errors import Failure, Refused
+from ringwise.core.errors import Failure
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import COMMANDS, Arguments, Step, name_of, names_in
 from ringwise.server.call import CommandTable
@@ -28,14 +26,7 @@ T = TypeVar("T")
 
 # A step holds the event loop until it ends. It goes to another node in one frame, and so do its replies.
 COMMANDS_MAX, ARGUMENTS_MAX, BYTES_MAX = 256, 2_000, 8 * 1024 * 1024
-REPLIES_BYTES_MAX = 32 * 1024 * 1024
-ABSENT = b"-"  # begins the fingerprint of a key without a record
-_FORWARDED = msgpack.Decoder(tuple[int, int, list[list[bytes]], bytes | None, dict[bytes, bytes] | None])
-
-
-class TooLong(Refused):
-    code = "EXECABORT"
-    text = f"Transaction discarded because its replies have more than {REPLIES_BYTES_MAX} bytes"
+_FORWARDED = msgpack.Decoder(tuple[int, int, list[bytes], dict[bytes, bytes] | None])
 
 
 class RecordView(View):
@@ -117,13 +108,9 @@ def reply_to(view: View, function: Function | None, line: Request, values: Seque
 
 
 class Commands(Step):
-    """One command with its reply; or, with `watch`, a transaction.
+    """One command with its reply."""
 
-    The reply to that is packed: the fingerprint of the key, and the replies of the commands. They run only if the fingerprint
-    is `watch`, or that is empty.
-    """
-
-    __slots__ = ("_lines", "_sent_ms", "_table", "_watch", "function", "values", "view")
+    __slots__ = ("_line", "_sent_ms", "_table", "function", "values", "view")
 
     def __init__(
         self,
@@ -131,53 +118,31 @@ class Commands(Step):
         table: CommandTable,
         protocol: int,
         sent_ms: int,
-        lines: list[Request],
-        watch: bytes | None = None,
+        line: Request,
         others: Mapping[bytes, bytes] | None = None,
     ) -> None:
-        self.name, self._table = COMMANDS, table
-        self._sent_ms, self._lines, self._watch = sent_ms, lines, watch
+        self.name, self._table, self._sent_ms, self._line = COMMANDS, table, sent_ms, line
         self.view = DraftView(node, protocol, sent_ms, others)
-        self.function: Function | None = None  # of one command that this node has parsed already
+        self.function: Function | None = None  # if this node has parsed the command already
         self.values: Sequence[Any] | None = None
 
     def arguments(self) -> Arguments:
         others = self.view.others and {key: encoded(record) for key, record in self.view.others.items()}
-        return (msgpack.encode((self.view.protocol, self._sent_ms, self._lines, self._watch, others)),)
+        return (msgpack.encode((self.view.protocol, self._sent_ms, self._line, others)),)
 
     @staticmethod
-    def forwarded(table: CommandTable, node: Node, arguments: Any) -> Step:
-        return Commands(node, table, *_FORWARDED.decode(arguments[0]))
+    def forwarded(table: CommandTable, node: Node, data: bytes) -> Step:
+        return Commands(node, table, *_FORWARDED.decode(data))
 
     def names(self) -> Names:
-        return Probe(self.view.node, self._table, self._lines).names if self._lines and not self._watch else None
+        return Probe(self.view.node, self._table, [self._line]).names
 
     def parts(self) -> Sequence[bytes]:
-        return [part for line in self._lines for part in line[1:]]
+        return self._line[1:]
 
     def run(self, draft: Draft) -> bytes:
-        view, lines = self.view, self._lines
+        view, line = self.view, self._line
         view.draft, view.bucket, view.wall_ms = draft, draft.bucket, draft.wall_ms
-        view.now_ms = (
-            draft.now_ms if draft.now_ms > self._sent_ms else self._sent_ms
-        )  # by neither clock does a lock end early
-        if self._watch is None:
-            return reply_to(view, self.function or function_of(self._table, lines[0]), lines[0], self.values)
-        fingerprint = _fingerprint(draft) if self._watch or not lines else b""
-        before, room, replies = draft.record, REPLIES_BYTES_MAX, []
-        try:
-            for line in lines if fingerprint == self._watch else ():
-                replies.append(reply_to(view, function_of(self._table, line), line))
-                if (room := room - len(replies[-1])) < 0:
-                    raise TooLong
-        except Exception:
-            draft.record = before
-            raise
-        return msgpack.encode((fingerprint, replies))
-
-
-def _fingerprint(draft: Draft) -> bytes:
-    """It changes with each write of the key, at its expiry, and when its bucket is emptied."""
-    if not draft.record:
-        return ABSENT + draft.bucket.row_key(b"")
-    return b"+" + xxh3_128_digest(msgpack.encode((versions.seen_dots(draft.record).lists(), draft.visible() is None)))
+        # By neither clock does a lock end early.
+        view.now_ms = draft.now_ms if draft.now_ms > self._sent_ms else self._sent_ms
+        return reply_to(view, self.function or function_of(self._table, line), line, self.values)

@@ -1,6 +1,6 @@
 """MULTI, EXEC, DISCARD and WATCH.
 
-Commands on one key are one step (one_step.py). Those on several keys are a batch in order: each runs as if it had been sent
+Commands on the keys of one group are one step (one_step.py). Others are a batch in order: each runs as if it had been sent
 alone, and they are answered together. Clients send such batches because their libraries do by default (redis-py's `pipeline()`).
 Commands of other connections may come between them, so WATCH is refused for them. A node can refuse MULTI as well (`--no-multi`).
 
@@ -11,20 +11,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from msgspec import msgpack
-
 from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.consistency import LEVELS, Level
 from ringwise.core.errors import Failure
-from ringwise.server.arguments import check_key
+from ringwise.core.operations.group import no_step
+from ringwise.server.arguments import check_key, distinct
 from ringwise.server.call import Call, CommandTable, misfit, subcommand_of
 from ringwise.server.clients import Client
 from ringwise.server.command_queue import CommandQueue, Watch
 from ringwise.server.errors import CommandError
-from ringwise.server.gather import Gather
-from ringwise.server.one_step import NOT_ONE_STEP, OneStep
+from ringwise.server.group_call import GroupCall, is_one_group
+from ringwise.server.group_step import Result
+from ringwise.server.one_step import OneStep, not_one_step
 from ringwise.server.reply_batch import ReplyBatch
-from ringwise.server.steps import Commands
 from ringwise.wire.replies import OK, error
 from ringwise.wire.resp import Request
 
@@ -48,7 +47,7 @@ EXEC_SWITCHED_OFF = (
     "ERR EXEC without MULTI, which is switched off on this node (rw.multi no): what was sent between the two has run, command by "
     "command; with redis-py, call pipeline(transaction=False)"
 )
-NO_WATCH = "ERR WATCH takes one key here, because several keys have no common order"
+NO_WATCH = "watched keys need the same bucket and the same {hashtag}, and cannot be linearizable"
 NO_WATCH_YET = "ERR WATCH is served when all members have been upgraded"
 # These run at once also between MULTI and EXEC.
 IMMEDIATE = frozenset(("exec", "discard", "multi", "watch", "quit", "reset"))
@@ -125,20 +124,27 @@ def discard(call: Call) -> None:
 def watch(call: Call) -> None:
     if call.client.queue is not None:
         raise CommandError("ERR WATCH inside MULTI is not allowed")
-    client, node, key, since_ms = call.client, call.node, check_key(call, call.arguments[1]), call.node.now.now_ms
-    if set(call.arguments[1:]) != {key} or (client.watch and client.watch[:2] != (node.bucket, key)):
-        raise CommandError(NO_WATCH)
+    client, node = call.client, call.node
+    keys = [check_key(call, key) for key in distinct(call.arguments[1:])]
+    before = client.watch or Watch(node.bucket, {}, node.now.now_ms)
+    is_linearizable = call.level.linearizable and len(keys) > 1
+    if (
+        before.bucket is not node.bucket
+        or is_linearizable
+        or not is_one_group(node.bucket, {*keys, *before.fingerprints})
+    ):
+        raise no_step(node.bucket, NO_WATCH)
     if not client.clients.multi:
         raise CommandError(SWITCHED_OFF)
     if node.topology.epoch and node.topology.format < FORMAT_STEPS:
         raise CommandError(NO_WATCH_YET)
 
-    def note(gather: Gather) -> None:
-        client.watch = client.watch or Watch(node.bucket, key, msgpack.decode(gather.records[0])[0], since_ms)
+    def note(result: Result) -> None:
+        client.watch = before._replace(fingerprints=result.fingerprints | before.fingerprints)
         call.reply(OK)
 
     call.hold_back_others()
-    node.run(key, Commands(node, call.table, 2, 0, [], b""), call.level, Gather(call, 1, note), 0)
+    GroupCall(call, keys, [], call.level, note, watched=dict.fromkeys(keys, b"")).begin()
 
 
 def unwatch(call: Call) -> None:
@@ -162,7 +168,7 @@ def exec_(call: Call) -> None:
     )
     if not (all(step.add(*each) for each in lines) and step.run(batch.go_on_with)):
         if watched is not None:
-            raise CommandError(NOT_ONE_STEP)
+            raise not_one_step(watched.bucket)
         batch.run_ready()
 
 

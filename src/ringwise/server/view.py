@@ -6,7 +6,8 @@
 
 A command is a function of a view and its arguments, and returns its reply. It knows nothing of quorums or other nodes. It may be
 called several times and on another node, so it has no effect but through the view. A command whose first use of the view changes
-a key must use no other key. run.py runs a command for a connection, and steps.py on the record of a reserved key.
+a key must use no other key. run.py runs a command for a connection, steps.py on the record of a reserved key, and group_step.py
+on those of a reserved group.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from ringwise.core.data.versions import Write
 from ringwise.core.errors import WrittenBeside, WrongType
 from ringwise.core.operations import strings
 from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.group import Interrupted
 from ringwise.core.operations.table import OPERATIONS, step_of
 from ringwise.server.node_interface import Node
 from ringwise.server.reply_cache import Decoder
@@ -35,7 +37,7 @@ Names = Collection[bytes] | None  # the members or fields that matter; None: all
 DONE = Encoded(OK)
 
 
-class Suspended(BaseException):
+class Suspended(Interrupted):
     """Ends a call of a command that needs something which the view does not have yet."""
 
 
@@ -52,6 +54,7 @@ class View:
     target: Node | None = None  # with the bucket to write to, if that is another one
     sloppy = False  # a fallback node has counted (R2)
     is_random = False
+    is_atomic = False  # nothing comes between the uses of several keys (R12)
     needs_members = True  # False: a read may return only the outline of a collection (core/data/outline.py)
 
     @property

@@ -221,7 +221,7 @@ def incremented(amounts):
     cluster, heard = Cluster(), Heard()
     node, heard.replied = cluster.nodes[0], heard.outcomes.__setitem__
     for index, amount in enumerate(amounts):
-        node.run(b"n", Commands(node, TABLE, 2, 0, [[b"INCRBY", b"n", b"%d" % amount]]), QUORUM, heard, index)
+        node.run(b"n", Commands(node, TABLE, 2, 0, [b"INCRBY", b"n", b"%d" % amount]), QUORUM, heard, index)
     cluster.run()
     return cluster, heard.outcomes
 

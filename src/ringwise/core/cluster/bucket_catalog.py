@@ -19,11 +19,27 @@ from itertools import count as count_from
 
 from ringwise.core.cluster.bucket_rules import LWW, MERGE, level_of
 from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules
-from ringwise.core.cluster.ring import OWN_NUMBERS, OWN_NUMBERS_EACH, slot_in, slot_of, slots_of_bucket
+from ringwise.core.cluster.ring import (
+    GROUPED,
+    OWN_NUMBERS,
+    OWN_NUMBERS_EACH,
+    is_grouped,
+    slot_in,
+    slot_of,
+    slots_of_bucket,
+    tag_of,
+)
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import LINEARIZABLE, LOCAL_QUORUM, QUORUM, Level
 from ringwise.core.data import versions
-from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, ENGINES, BucketIncarnation, first_incarnation, position_of
+from ringwise.core.data.keys import (
+    BUCKET_NUMBER_BYTES,
+    ENGINES,
+    HINTS,
+    BucketIncarnation,
+    first_incarnation,
+    position_of,
+)
 from ringwise.core.data.record import Sibling
 from ringwise.core.errors import NoSuchBucket
 
@@ -49,6 +65,9 @@ class Bucket:
         self.code = rules.number << CODE_SHIFT
         self.slots = slots_of_bucket(rules.number)
         self.slot_of = slot_of if self.slots.start == 0 else partial(slot_in, rules.number)
+        self.grouped = is_grouped(rules.number)
+        if self.grouped:
+            self.slot_of = lambda _key, slot=self.slots.start: slot
         self.dropped = False
         self.watchers: set[Callable[[], None]] = set()  # called when `level`, `default` or `dropped` changes
         self.level: Level | None = None  # of operations without a level; None: the default of the node
@@ -73,6 +92,10 @@ class Bucket:
     @property
     def label(self) -> str:
         return self.rules.label
+
+    def group_of(self, key: bytes) -> bytes:
+        """The name of the keys that can share a step with this one (R12)."""
+        return b"" if self.grouped else tag_of(key)
 
     def cursor_of(self, key: bytes) -> int:
         """Where a scan meets the key (R9)."""
@@ -145,9 +168,9 @@ class BucketCatalog:
         # Numbers that buckets have had: the first of each range, and the one behind the last.
         created = [(0, NUMBERED_BUCKETS + (document.named if document else 0))]
         for first, count in zip(count_from(OWN_NUMBERS, OWN_NUMBERS_EACH), document.own_named if document else ()):
-            created.append((first, first + count))
+            created += [(first, first + count), (first + GROUPED, min(first + GROUPED + count, HINTS.number))]
         ranges: list[tuple[bytes, bytes]] = []
-        for next_number, end in created:
+        for next_number, end in sorted(created):
             for number in [*filter(range(next_number, end).__contains__, sorted(self._buckets)), end]:
                 if next_number < number:
                     ranges.append((BucketIncarnation(next_number, 0).prefix, BucketIncarnation(number, 0).prefix))

@@ -8,7 +8,7 @@ created. It gets a number that none had before, so a node that missed the end of
 The rules are N, the policy for siblings, the default R and W, the default time to live, and the engine.
 
 N of bucket 0 is that of all buckets that have none of their own. A bucket that was created with another N has slots of its own
-(ring.py). If N changes, the owners follow by moves (slot_moves.py).
+(ring.py). If N changes, the owners follow by moves (slot_moves.py). A grouped bucket has slots of its own, too.
 """
 
 from __future__ import annotations
@@ -30,14 +30,16 @@ from ringwise.core.cluster.document_changes import (
 )
 from ringwise.core.cluster.placement import plan
 from ringwise.core.cluster.ring import (
+    GROUPED,
     OWN_NUMBERS,
     OWN_NUMBERS_EACH,
     OWN_RANGES,
     OWN_SLOTS,
+    is_grouped,
     own_range,
     slots_of_bucket,
 )
-from ringwise.core.consistency import QUORUM, Level
+from ringwise.core.consistency import QUORUM, STRONG, Level
 from ringwise.core.data.keys import ENGINES, MEMORY, first_incarnation
 from ringwise.core.errors import Failure
 
@@ -75,6 +77,7 @@ class Settings(msgspec.Struct, frozen=True):
     eviction: str | None = None
     log: bool | None = None
     conditions: str | None = None
+    grouped: bool | None = None  # is in the number of the bucket (ring.py)
 
 
 def find(document: Document, label: str) -> BucketRules | None:
@@ -97,14 +100,15 @@ def create(document: Document, name: str, settings: Settings) -> Document | None
     _check_datacenters(document, settings.n)
     present = find(document, name)
     if present is not None:
-        if _new_rules(present, settings) == present:
+        if _new_rules(present, settings) == present and settings.grouped in (None, is_grouped(present.number)):
             return None
         raise ChangeRefused(f"there is a bucket {name} already, with other rules: ringwise bucket show {name}")
     if sum(bool(rules.name) for rules in document.buckets) >= NAMED_MAX:
         raise ChangeRefused(f"there are {NAMED_MAX:,} buckets, the most there can be")
     # A bucket that names its data centres must not follow bucket 0 to other ones.
-    if settings.n not in (None, document.replicas) or isinstance(settings.n, dict):
-        return _with_own_slots(document, _new_rules(BucketRules(name=name), settings))
+    if settings.n not in (None, document.replicas) or isinstance(settings.n, dict) or settings.grouped:
+        rules = _new_rules(BucketRules(name=name, n=document.replicas), settings)
+        return _with_own_slots(document, rules, bool(settings.grouped))
     number = NUMBERED_BUCKETS + document.named
     if number >= OWN_NUMBERS:
         raise ChangeRefused(
@@ -116,6 +120,8 @@ def create(document: Document, name: str, settings: Settings) -> Document | None
 
 def _new_rules(rules: BucketRules, settings: Settings) -> BucketRules:
     """The rules of a new incarnation: the defaults of its engine, and then the settings."""
+    if settings.grouped and not is_grouped(rules.number):
+        rules = structs.replace(rules, conditions="ordered", r=rules.r or STRONG.name, w=rules.w or STRONG.name)
     engine = settings.engine if settings.engine in ENGINES else rules.engine
     if engine == rules.engine:
         return with_settings(rules, settings)
@@ -128,16 +134,17 @@ def _new_rules(rules: BucketRules, settings: Settings) -> BucketRules:
     return with_settings(rules, settings)
 
 
-def _with_own_slots(document: Document, rules: BucketRules) -> Document:
+def _with_own_slots(document: Document, rules: BucketRules, grouped: bool) -> Document:
     """The bucket is new, so its slots are empty, and their owners can be chosen at once."""
     if document.table.routes:
         raise ChangeRefused("slots are moving to other members: wait for them", again=True)
     taken = {own_range(rules.number) for rules in document.buckets}
     named = [*document.own_named, *[0] * (OWN_RANGES - len(document.own_named))]
-    own = next((each for each in range(OWN_RANGES) if each not in taken and named[each] < OWN_NUMBERS_EACH), None)
+    most = OWN_NUMBERS_EACH - grouped  # the very last number is that of hints
+    own = next((each for each in range(OWN_RANGES) if each not in taken and named[each] < most), None)
     if own is None:
-        raise ChangeRefused(f"{OWN_RANGES} buckets have an N of their own, the most there can be")
-    rules = structs.replace(rules, number=OWN_NUMBERS + own * OWN_NUMBERS_EACH + named[own])
+        raise ChangeRefused(f"{OWN_RANGES} buckets are grouped or have an N of their own, the most there can be")
+    rules = structs.replace(rules, number=OWN_NUMBERS + own * OWN_NUMBERS_EACH + named[own] + GROUPED * grouped)
     named[own] += 1
     while not named[-1]:
         named.pop()
@@ -155,14 +162,19 @@ def change(document: Document, label: str, settings: Settings, is_empty: bool = 
     rules = _existing(document, label)
     _check_datacenters(document, settings.n)
     changed = _new_rules(rules, settings)
-    if changed == rules:
+    grouped = is_grouped(rules.number) if settings.grouped is None else settings.grouped
+    regroups = grouped != is_grouped(rules.number)
+    if changed == rules and not regroups:
         return None
+    if regroups and not rules.number:
+        raise ChangeRefused("bucket 0 is always spread over all nodes: group another one, such as 1, and SELECT that")
     datacenters = sum(copies_in(rules.n, datacenter) > 0 for datacenter in document.datacenters)
     is_spread = datacenters > 1 or (document.settled and len(document.datacenters) > 1)
     # V10: a linearizable bucket does not ask each data centre for its ordinary writes.
     skips_writes = document.formed and is_spread and level_of(changed).linearizable and not level_of(rules).linearizable
-    needs_slots = changed.n != rules.n and 0 < rules.number < NUMBERED_BUCKETS
+    needs_slots = regroups or (changed.n != rules.n and 0 < rules.number < NUMBERED_BUCKETS)
     anew = "an N of its own" if needs_slots else "another engine" if changed.engine != rules.engine else ""
+    anew = "another grouping" if regroups else anew
     anew = anew or ("this level, since a write may be in one data centre only" if skips_writes else "")
     if not is_empty and (anew or changed.conditions != rules.conditions):
         what = anew or "other conditions"
@@ -173,7 +185,8 @@ def change(document: Document, label: str, settings: Settings, is_empty: bool = 
         changed = structs.replace(next_incarnation(changed), remade=True)
     if needs_slots:
         others = [each for each in document.buckets if each.number != rules.number]
-        return _with_own_slots(structs.replace(document, buckets=others), structs.replace(changed, name=label))
+        rules = structs.replace(changed, name=label)
+        return _with_own_slots(structs.replace(document, buckets=others), rules, grouped)
     return with_rules(document, [changed]) if changed.n == rules.n else _with_other_copies(document, rules, changed)
 
 
@@ -238,6 +251,7 @@ def _existing(document: Document, label: str) -> BucketRules:
 def with_settings(rules: BucketRules, settings: Settings) -> BucketRules:
     """The rules with these settings. Raises ChangeRefused if they are not possible."""
     changes = {name: value for name, value in structs.asdict(settings).items() if value is not None}
+    is_one_group = changes.pop("grouped", is_grouped(rules.number))
     changed = structs.replace(rules, **changes)
     n, policy = least_copies(changed.n), changed.policy
     if not 1 <= n <= N_MAX or (isinstance(changed.n, dict) and min(changed.n.values()) < 1):
@@ -255,6 +269,10 @@ def with_settings(rules: BucketRules, settings: Settings) -> BucketRules:
         raise ChangeRefused(f"there is no policy {policy!r}; there are {', '.join(POLICIES)}, {MERGE}NAME")
     if changed.conditions not in ("agreed", "ordered"):
         raise ChangeRefused(f"conditions are agreed or ordered, not {changed.conditions!r}")
+    if is_one_group and (changed.conditions != "ordered" or level_of(changed).linearizable or policy not in POLICIES):
+        raise ChangeRefused(
+            "a grouped bucket cannot be linearizable, or have agreed conditions or a merge function: its keys share steps"
+        )
     _check_engine(changed)
     if not 0 <= changed.ttl_s <= TTL_S_MAX:
         raise ChangeRefused(f"a time to live is 0 (for ever) to {TTL_S_MAX:,} seconds")

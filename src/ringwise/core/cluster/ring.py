@@ -10,6 +10,7 @@ of a slot should own the slot:
 
 A bucket with an N of its own has slots of its own: 256, behind those that all other buckets share. So all rows of a slot have the
 same owners, and copying, repair and moves need not know of buckets. The number of such a bucket tells its slots.
+A *grouped* bucket (R12) is one of these that has all its keys in its first slot. One bit of its number says so.
 
 Invariant: the points of a node depend only on its *name* and on numbers, never on its address, its id or `hash()`. So every
 process computes the same circle, and a node that lost its disk has the same points under its old name.
@@ -23,7 +24,7 @@ from itertools import chain
 
 from xxhash import xxh3_128_intdigest
 
-from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, POSITION_BITS, key_of
+from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, HINTS, POSITION_BITS, key_of
 
 SLOTS = 16384  # as in Redis Cluster: small enough for a table in every node, large enough for 1,000 nodes
 OWN_SLOTS = 256  # of a bucket with an N of its own: enough to spread it over 50 nodes
@@ -31,8 +32,8 @@ OWN_RANGES = 16  # so many such buckets can be there at a time
 ALL_SLOTS = SLOTS + OWN_RANGES * OWN_SLOTS
 OWN_NUMBERS = 0xC000  # the first number of such a bucket
 OWN_NUMBERS_EACH = 512  # for the buckets that have the same slots, one after another
-_OWN_BUCKETS = OWN_NUMBERS >> 8  # the first byte of the row keys of these buckets
-_OWN_BUCKETS_END = (OWN_NUMBERS + OWN_RANGES * OWN_NUMBERS_EACH) >> 8
+GROUPED = OWN_RANGES * OWN_NUMBERS_EACH  # added to the number of a grouped bucket
+_OWN_BUCKETS = OWN_NUMBERS >> 8  # the first byte of the row keys of these buckets, at least
 POSITIONS_END = ALL_SLOTS << POSITION_BITS  # behind every position
 HASHTAG = ord("{")  # finding a byte by its number costs a third
 CIRCLE_BITS = 128
@@ -47,16 +48,35 @@ def slot_of(key: bytes) -> int:
     return crc_hqx(key, 0) & 16383
 
 
+def tag_of(key: bytes) -> bytes:
+    """What `slot_of` hashes."""
+    if HASHTAG in key and (end := key.find(b"}", start := key.find(b"{") + 1)) > start:
+        return key[start:end]
+    return key
+
+
 def own_range(number: int) -> int | None:
     """Which of the `OWN_RANGES` a bucket has, by its number; None if it shares the slots of the others."""
-    own = (number - OWN_NUMBERS) // OWN_NUMBERS_EACH
-    return own if 0 <= own < OWN_RANGES else None
+    return (number - OWN_NUMBERS) % GROUPED // OWN_NUMBERS_EACH if OWN_NUMBERS <= number < HINTS.number else None
+
+
+def is_grouped(number: int) -> bool:
+    return OWN_NUMBERS + GROUPED <= number < HINTS.number
+
+
+def group_row(rkey: bytes) -> bytes:
+    """The row key under which a key is reserved: that of its hash tag, or that of the empty key in a grouped bucket (R12)."""
+    name = b"" if is_grouped(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big")) else tag_of(key_of(rkey))
+    return rkey[:BUCKET_BYTES] + len(name).to_bytes(2, "big") + name
 
 
 def slots_of_bucket(number: int) -> range:
     """The slots in which a bucket has its keys."""
     own = own_range(number)
-    return range(SLOTS) if own is None else range(SLOTS + own * OWN_SLOTS, SLOTS + (own + 1) * OWN_SLOTS)
+    if own is None:
+        return range(SLOTS)
+    first = SLOTS + own * OWN_SLOTS
+    return range(first, first + (1 if is_grouped(number) else OWN_SLOTS))
 
 
 def slot_in(number: int, key: bytes) -> int:
@@ -67,7 +87,7 @@ def slot_in(number: int, key: bytes) -> int:
 
 def slot_of_row(rkey: bytes) -> int:
     """The slot of a row key."""
-    if _OWN_BUCKETS <= rkey[0] < _OWN_BUCKETS_END:
+    if rkey[0] >= _OWN_BUCKETS:
         return slot_in(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big"), key_of(rkey))
     return slot_of(key_of(rkey))
 

@@ -89,6 +89,9 @@ class WriteBatch(QuorumBatch[WriteRequest]):
     fallbacks: frozenset[tuple[Replicas, NodeId]] = field(
         init=False, default=frozenset()
     )  # that were asked, for each set
+    joined: frozenset[int] = field(
+        init=False, default=frozenset()
+    )  # rows that stay in the frame of the one before (R12)
     sent_again: frozenset[int] = field(init=False, default=frozenset())  # positions that later batches have (T4)
     greater_stamps: dict[int, int] = field(init=False, default_factory=dict)  # that owners know, by position (V5)
     # Set when the batch is sent:
@@ -240,9 +243,9 @@ class WriteBatches(NodeProtocol):
             return [batch]
         parts: list[WriteBatch] = []
         total = size_max
-        for row, size in zip(batch.rows, sizes, strict=True):
+        for position, (row, size) in enumerate(zip(batch.rows, sizes, strict=True)):
             total += size
-            if total > size_max:  # a record that is larger than a frame travels alone
+            if total > size_max and position not in batch.joined:  # a record that is larger than a frame travels alone
                 total = size
                 flags = batch.blind, batch.sloppy, batch.local, batch.is_repair, False, batch.has_collections
                 parts.append(WriteBatch(batch.replicas, batch.need, *flags))

@@ -30,6 +30,7 @@ from ringwise.core.status_conditions import Conditions
 
 Arguments: TypeAlias = Sequence[bytes | int]
 
+MISTAKES = ArithmeticError, AttributeError, LookupError, TypeError, ValueError  # in the program
 READ_LATEST = "read"  # changes nothing
 COMMANDS = "commands"  # no operation, but commands of a client (server/steps.py)
 MERGE_LATE, DROP_REMOVED = "merge_late", "drop_removed"  # of registers, and not from clients (V10)
@@ -118,9 +119,13 @@ def outcome_of(step: Step, draft: Draft, conditions: Conditions) -> bytes | Fail
         return step.run(draft)
     except Failure as failure:
         return failure
-    except (ArithmeticError, AttributeError, LookupError, TypeError, ValueError) as error:
-        conditions.set("step_failed", f"a command has failed in the program: {error!r}", "report this as a bug")
-        return Refused(f"internal error: {type(error).__name__}; see 'ringwise status'")
+    except MISTAKES as error:
+        return failure_of(error, conditions)
+
+
+def failure_of(mistake: BaseException, conditions: Conditions) -> Failure:
+    conditions.set("step_failed", f"a command has failed in the program: {mistake!r}", "report this as a bug")
+    return Refused(f"internal error: {type(mistake).__name__}; see 'ringwise status'")
 
 
 def step_of(write: Write) -> Step:

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from itertools import takewhile
 from typing import Protocol
 
+from ringwise.core.cluster.ring import group_row
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, UNKNOWN
 from ringwise.core.peers import messages
@@ -59,11 +60,14 @@ class Reservations(NodeProtocol):
         self._doubted: dict[bytes, float] = {}
         self._between: dict[bytes, list[Callable[[], None]]] = {}
         self.ended_early = 0
-        self.is_held = self._holders.__contains__
+
+    def is_held(self, rkey: bytes) -> bool:
+        """Whether the key, or its group, is reserved."""
+        return bool(self._holders) and group_row(rkey) in self._holders
 
     def after_holder(self, rkey: bytes, then: Callable[[], None]) -> None:
         """Calls `then` between the present holder of the key and the next one."""
-        self._between.setdefault(rkey, []).append(then)
+        self._between.setdefault(group_row(rkey), []).append(then)
 
     def has_older(self) -> bool:
         """Whether a key is held under an older topology, so that a new owner must not copy it yet (T4)."""

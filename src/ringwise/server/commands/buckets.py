@@ -13,6 +13,7 @@ from ringwise.core.cluster.bucket_rules import Settings
 from ringwise.core.cluster.copies import Copies, copies_in, copies_text, datacenter_named, parse_copies
 from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules, Document
 from ringwise.core.cluster.document_changes import ChangeRefused
+from ringwise.core.cluster.ring import is_grouped
 from ringwise.core.consistency import ALL
 from ringwise.core.errors import Failure, NoSuchBucket, Refused
 from ringwise.server.arguments import integer_of, option_pairs
@@ -100,6 +101,8 @@ def _settings(options: list[bytes], document: Document) -> Settings:
                 values["eviction"] = printable(text.lower()).removeprefix("allkeys-")  # as Redis calls them
             case b"LOG" if text.lower() in (b"on", b"off"):
                 values["log"] = text.lower() == b"on"
+            case b"GROUPED" if text.lower() in (b"yes", b"no"):
+                values["grouped"] = text.lower() == b"yes"
             case (b"R" | b"W") as which:
                 values[which.decode().lower()] = _level(text)
             case b"LEVEL":
@@ -173,6 +176,7 @@ def described(rules: BucketRules) -> dict[bytes | str, Value]:
         "flushes": rules.flushes,
         **(of_memory if rules.evicts else {}),
         **({"conditions": rules.conditions} if rules.conditions != "agreed" else {}),
+        **({"grouped": "yes"} if is_grouped(rules.number) else {}),
     }
 
 

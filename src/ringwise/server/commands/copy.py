@@ -1,8 +1,8 @@
 """COPY and RENAME: a read of one key, then a write of another (core/operations/copy.py).
 
-Writes to the source between the two steps are not in the copy. RENAME then deletes what it has read, and nothing else;
-only after increments does it take everything, and write the target again. The RENAMEs of one source take turns, so only one
-of them finds it.
+In one group, that is one step (R12). Otherwise, writes to the source between the two steps are not in the copy. RENAME then
+deletes what it has read, and nothing else; only after increments does it take everything, and write the target again. The RENAMEs
+of one source take turns, so only one of them finds it.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from ringwise.server.call import Call
 from ringwise.server.commands.buckets import numbered_bucket
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.function import Function, Key
+from ringwise.server.group_call import keys_of_step
 from ringwise.server.run import Run, command
 from ringwise.server.view import DONE, View
 from ringwise.wire.replies import Value
@@ -58,7 +59,7 @@ class _Turn(Call):
 
 def _in_turn(function: Function, call: Call) -> None:
     node, source = call.node, call.arguments[1]
-    if node.topology.format < FORMAT_STEPS or not can_be(call, source):
+    if node.topology.format < FORMAT_STEPS or not can_be(call, source) or keys_of_step(call):
         Run(function, call)
         return
     turn = _Turn(call.client, call.table, call.command, call.arguments, call.level, call.batch, call.index)

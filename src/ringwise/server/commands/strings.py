@@ -12,6 +12,7 @@ from ringwise.core.data import versions
 from ringwise.core.operations import conditional, strings
 from ringwise.core.operations.conditional import DIFFERENT, EQUAL
 from ringwise.core.operations.draft import NX, XX
+from ringwise.core.operations.group import no_step
 from ringwise.server.arguments import (
     EXPIRY_OPTIONS,
     can_be,
@@ -110,12 +111,31 @@ def _set_options(words: Sequence[bytes]) -> _SetOptions:
 
 
 @command
-def set_new(view: View, key: Key, value: Data, *others: bytes) -> Value:
-    """SETNX, and MSETNX of one key."""
-    if others:
-        raise CommandError("ERR MSETNX takes one key here: several keys have no common order; use SET with NX for each")
+def set_new(view: View, key: Key, value: Data) -> Value:
     is_met, _ = view.apply_if(key, conditional.set_if, NX, expected=b"", value=value)
     return int(is_met)
+
+
+@command
+def set_all_new(view: View, *pairs: bytes) -> Value:
+    """MSETNX."""
+    values = _pairs_in(view, pairs)
+    if len(values) == 1:
+        return set_new.body(view, *values.popitem())
+    if not view.is_atomic:
+        raise no_step(view.bucket, "MSETNX needs keys with the same {hashtag} that are not linearizable")
+    if any(map(view.visible, values)):
+        return 0
+    for key, value in values.items():
+        view.put(key, value)
+    return 1
+
+
+def _pairs_in(view: View, pairs: Sequence[bytes]) -> dict[bytes, bytes]:
+    if len(pairs) % 2:
+        raise CommandError(wrong_arity(view.name))
+    keys, values = pairs[::2], pairs[1::2]
+    return {check_key(view, key): check_value(view, value) for key, value in zip(keys, values, strict=True)}
 
 
 @command
@@ -132,12 +152,7 @@ def delete_if(view: View, key: Key, *condition: bytes) -> Value:
 
 @command
 def mset(view: View, *pairs: bytes) -> Value:
-    if len(pairs) % 2:
-        raise CommandError(wrong_arity("mset"))
-    checked = [
-        (check_key(view, key), check_value(view, value)) for key, value in zip(pairs[::2], pairs[1::2], strict=True)
-    ]
-    for key, value in checked:
+    for key, value in _pairs_in(view, pairs).items():
         view.put(key, value)
     return DONE
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from ringwise.server import transaction
+from ringwise.server import group_step, transaction
 from ringwise.server.call import Command, CommandTable, Handler, with_subcommands
 from ringwise.server.commands import (
     backup,
@@ -42,7 +42,6 @@ from ringwise.server.commands import (
     wait,
 )
 from ringwise.server.redis_commands import GROUPS
-from ringwise.server.steps import Commands
 from ringwise.server.view import DONE
 from ringwise.wire.replies import Value
 
@@ -204,7 +203,7 @@ TABLE = CommandTable((
     _row("evalsha", -3, "write movablekeys noscript", NO_KEYS, scripts.eval_,
          "Does what EVAL does, with the SHA-1 of a script that this node has seen", find_keys=_OF_SCRIPT),
     _row("exec", 1, ABOUT, NO_KEYS, transaction.exec_,
-         "Runs the commands since MULTI: as one step if they are about one key, else in order"),
+         "Runs the commands since MULTI: as one step if their keys are in one group, else in order"),
     _row("exists", -2, "readonly fast", ALL_KEYS, strings.exists, "Returns how many of the keys exist"),
     _row("expire", -3, "write fast", ONE_KEY, expiry.expire, "Sets the time to live in seconds: key seconds [NX | XX | GT | LT]"),
     _row("expireat", -3, "write fast", ONE_KEY, expiry.expire, "Sets the expiry as a Unix time in seconds"),
@@ -256,8 +255,9 @@ TABLE = CommandTable((
     _family("memory", "readonly", MEMORY, "Commands about memory"),
     _row("lolwut", -1, "readonly fast", NO_KEYS, server_info.lolwut, "Draws the ring"),
     _row("mget", -2, "readonly fast", ALL_KEYS, strings.mget, "Returns the newest values of several keys"),
-    _row("mset", -3, "write denyoom", PAIRS, strings.mset, "Sets several keys"),
-    _row("msetnx", -3, "write denyoom", PAIRS, strings.set_new, "Does what SETNX does. Takes one key"),
+    _row("mset", -3, "write denyoom", PAIRS, strings.mset, "Sets several keys; those of one group in one step"),
+    _row("msetnx", -3, "write denyoom", PAIRS, strings.set_all_new,
+         "Sets several keys of one group, if none of them exists"),
     _row("multi", 1, FREE, NO_KEYS, transaction.multi,
          "Begins a batch: the node keeps the commands that follow, and runs them in order at EXEC"),
     _family("object", "readonly", OBJECT, "Commands about a value"),
@@ -277,7 +277,8 @@ TABLE = CommandTable((
     _row("randomkey", 1, "readonly", NO_KEYS, listing.randomkey, "Returns a random key", all_keys=True),
     _row("readonly", 1, FREE, NO_KEYS, connection.readonly, "Every owner serves reads without MOVED"),
     _row("readwrite", 1, FREE, NO_KEYS, connection.readonly, "Ends READONLY"),
-    _row("rename", 3, "write", (1, 2, 1), copy.rename, "Copies a key, then deletes the source. In between, both keys exist"),
+    _row("rename", 3, "write", (1, 2, 1), copy.rename,
+         "Renames a key. Unless both keys are in one group, both exist for a moment"),
     _row("renamenx", 3, "write fast", (1, 2, 1), copy.rename, "Does what RENAME does, unless the destination exists"),
     _row("reset", 1, HANDSHAKE, NO_KEYS, connection.reset, "Makes this connection as good as new", barrier=True),
     _row("role", 1, FREE, NO_KEYS, _answers(["master", 0, []]), "Returns master, because every node takes writes"),
@@ -291,8 +292,8 @@ TABLE = CommandTable((
          "PREPARE name directory | FINISH name | DISCARD name"),
     _row("rw.bucket", -2, "admin", NO_KEYS, buckets.rw_bucket,
          "Manages buckets: LIST | SHOW name | CREATE name … | SET name [N n] [R r] [W w] [POLICY p] [TTL s] [CACHE_MS ms] "
-         "[ENGINE e] [MAX_MB n] [EVICTION e] [LOG on/off] [HOME datacenter] [CONDITIONS agreed/ordered] | "
-         "DROP name"),
+         "[ENGINE e] [MAX_MB n] [EVICTION e] [LOG on/off] [HOME datacenter] [CONDITIONS agreed/ordered] "
+         "[GROUPED yes/no] | DROP name"),
     _row("rw.cas", -4, "write denyoom fast", ONE_KEY, versions.rw_cas,
          "Sets a key if it has this version (RW.GET tells it), and returns the new version: key version value [EX s | PX ms]"),
     _row("rw.compact", 1, "admin", NO_KEYS, backup.rw_compact,
@@ -372,7 +373,7 @@ TABLE = CommandTable((
     _row("unwatch", 1, FREE, NO_KEYS, transaction.unwatch, "Ends WATCH"),
     _row("wait", 3, "noscript", NO_KEYS, wait.wait, "Returns how many other replicas have the writes of this connection",
          barrier=True),
-    _row("watch", -2, FREE, ALL_KEYS, transaction.watch, "Lets the next EXEC do nothing if the key has changed. Takes one key"),
+    _row("watch", -2, FREE, ALL_KEYS, transaction.watch, "Lets the next EXEC do nothing if one of these keys has changed"),
     _row("zadd", -4, "write denyoom fast", ONE_KEY, sorted_sets.zadd,
          "Sets scores, and returns how many are new: key [NX | XX] [GT | LT] [CH] [INCR] score member [score member …]"),
     _row("zcard", 2, "readonly fast", ONE_KEY, sorted_sets.zcard, "Returns the number of members"),
@@ -423,4 +424,4 @@ TABLE = CommandTable((
 ))
 # fmt: on
 
-forwarded_commands = partial(Commands.forwarded, TABLE)  # for `Node`
+forwarded_commands = partial(group_step.forwarded, TABLE)  # for `Node`

@@ -1,0 +1,292 @@
+"""A turn on a group of keys (R12), from its reservation to its write.
+
+    the steps run on this node's copies ─▶ the keys that they have used are read at R owners ─ equal ─▶ one write with all changes
+                       ▲                                                                      │
+                       └────────────────────────── one differs, or was on disk ◀──────────────┘
+
+So a step needs one read, however it finds its keys. Nothing is stored before all of them have been read.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from ringwise.core.coordinator.held_keys import HeldKeys
+from ringwise.core.coordinator.scan import Page
+from ringwise.core.coordinator.turn import SECOND_READ, HeldKey, Turn, Turns, Waiting
+from ringwise.core.data import collection_sync, versions
+from ringwise.core.data.record import CHECKSUM_BYTES, size_of
+from ringwise.core.data.register import is_register
+from ringwise.core.errors import Busy, Failure, Refused, as_unknown
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.group import (
+    Drafts,
+    InRegister,
+    Interrupted,
+    Later,
+    NoStep,
+    OnOneKey,
+    Outcome,
+    OutsideGroup,
+    WideStep,
+    refusal_of,
+)
+from ringwise.core.operations.table import MISTAKES, failure_of
+from ringwise.core.replica.shared_state import SharedState
+
+CHANGES_BYTES_MAX = (
+    16 * 1024 * 1024
+)  # of a step. No step follows when a turn has so many, and a frame has room for both
+LISTED_MAX, PAGE_NAMES = 10_000, 250  # keys of a bucket that a step can list, deleted ones included
+ROUNDS_SHARE = 0.75  # of the time for which the reservation lasts. Afterwards, no further keys are read
+TOO_SLOW = "the step has not found all its keys while they were reserved, nothing was done; try again"
+
+
+class _Key(HeldKey):
+    """A key that a step has used."""
+
+    def __init__(self, group: GroupTurn, turn: Turn, key: bytes) -> None:
+        self._group, self.key, self.rkey = group, key, turn.bucket.row_key(key)
+        self.slot, self.bucket, self.level = turn.slot, turn.bucket, turn.level
+        self.differs, self.all_answered = False, None
+        self.is_read = False
+        self.is_target = False  # of an operation that may change it
+        self.others = b""  # what other owners have added
+        self.local: bytes | None = None  # as the last run has found it; None: on disk
+        self.record = b""  # with which that run began
+
+    @property
+    def is_sure(self) -> bool:
+        may_be_evicted = self.is_target and not self.record and self.bucket.rules.evicts and self.all_answered is None
+        return self.is_read and not may_be_evicted
+
+    def fallback_counted(self, index: int) -> None:
+        self._group.note_fallback()
+
+    def found(self, index: int, record: bytes) -> None:
+        self._group.found(self, record, index == SECOND_READ)
+
+    def stored(self, index: int, record: bytes) -> None:
+        self._group.ended()
+
+    def failed(self, index: int, error: Failure) -> None:
+        if index == SECOND_READ:  # the first one had its quorum, so one more owner must not fail the steps
+            self.all_answered = False
+            self.found(index, b"")
+        else:
+            self._group.failed(error)
+
+
+class GroupTurn(Drafts):
+    """Runs the steps of a turn whose group is reserved. `is_read`: the grants were a read of the key with its name."""
+
+    def __init__(self, turns: Turns, held: HeldKeys, shared: SharedState, turn: Turn, is_read: bool) -> None:
+        self._turns, self._held, self._shared, self._turn, self._is_name_read = turns, held, shared, turn, is_read
+        self._keys: dict[bytes, _Key] = {}
+        self._listed: list[bytes] | Failure | None = None
+        self._open = 0  # reads, loads or writes
+        self._rounds = 0
+        self._is_writing = self._has_changes = False
+
+    # -- what the steps see
+
+    def open(self, key: bytes, changes: bool) -> Draft:
+        draft, held = self._drafts.get(key), self._keys.get(key)
+        if held is None:
+            if self.bucket.group_of(key) != self._turn.key:
+                raise OutsideGroup(key)
+            held = self._keys[key] = _Key(self, self._turn, key)
+            held.is_read = self._is_name_read and key == self._turn.key
+        if draft is None:
+            local = held.local = self._shared.store.find(held.slot, held.rkey)
+            held.record = versions.merge(local or b"", held.others)
+            if is_register(held.record):
+                raise InRegister(key)
+            draft = self._drafts[key] = self._held.draft_of(held, held.record, bool(held.others))
+        held.is_target |= changes
+        self._is_guess |= not held.is_sure
+        return draft
+
+    def keys(self) -> list[bytes]:
+        if not self.bucket.grouped:
+            return super().keys()
+        if isinstance(self._listed, Failure):
+            raise self._listed
+        self._wants_list = self._listed is None
+        self._is_guess |= self._wants_list
+        listed = [key for key in self._listed or () if key not in self._drafts]
+        return listed + [key for key, draft in self._drafts.items() if draft.visible() is not None]
+
+    # -- running
+
+    def run(self) -> None:
+        turn, wall_ms = self._turn, self._shared.now.wall_ms
+        Drafts.__init__(self, turn.bucket, wall_ms, wall_ms)
+        self._drafts: dict[bytes, Draft] = {}
+        self._is_outdated = self._wants_list = False
+        self._outcomes: list[Outcome | Failure | None] = []  # None: the step goes to the register of its key
+        self._guesses: list[Waiting] = []  # steps that have used what is not read yet
+        self._size = 0
+        for waiting in turn.running:
+            self._is_guess = False
+            try:
+                self._outcomes.append(self._outcome(waiting))
+            except Later:
+                break
+            if self._is_guess:
+                self._guesses.append(waiting)
+            if self._size > CHANGES_BYTES_MAX:
+                break
+        count = len(self._outcomes)
+        turn.running, turn.waiting[:0] = turn.running[:count], turn.running[count:]
+        if count:
+            self._go_on()
+        else:
+            self._held.holding.discard(self)
+            self._turns.rest(turn)
+
+    def _outcome(self, waiting: Waiting) -> Outcome | Failure | None:
+        mark, step = self.mark(), waiting[0]
+        step = step if isinstance(step, WideStep) else OnOneKey(self._turn.key, step)
+        try:
+            outcome = step.run_in(self)
+            size = sum([_size_of_change(*each) for each in self.used(mark).values()])
+            if size > CHANGES_BYTES_MAX and not isinstance(step, OnOneKey):
+                raise NoStep(f"a step may change {CHANGES_BYTES_MAX} bytes, and this one would change {size}")
+        except (Failure, Interrupted, *MISTAKES) as error:
+            self.undo(mark)
+            if isinstance(error, Later):
+                raise
+            if isinstance(error, InRegister) and error.key == step.key and not step.is_several:
+                return None
+            if isinstance(error, Interrupted):
+                return refusal_of(self.bucket, error)
+            return error if isinstance(error, Failure) else failure_of(error, self._shared.conditions)
+        self._size += size
+        return outcome
+
+    def _go_on(self) -> None:
+        """Nothing is under way."""
+        turn, find = self._turn, self._shared.store.find
+        used = [self._keys[key] for key in self._drafts]
+        unsure = [each for each in used if not each.is_sure or find(each.slot, each.rkey) is None]
+        if turn.failure is not None:
+            self._end()
+        elif self._held.is_stale(turn):
+            self._held.holding.discard(self)
+            self._turns.begin_again(turn)
+        elif self._is_outdated or not all(_is_same(find(each.slot, each.rkey), each.local or b"") for each in used):
+            self.run()
+        elif unsure or self._wants_list:
+            self._read(unsure)
+        else:
+            self._write(used)
+
+    # -- reading
+
+    def _read(self, unsure: list[_Key]) -> None:
+        turn, self._rounds = self._turn, self._rounds + 1
+        if self._rounds > 2 and self._held.share_used(turn) > ROUNDS_SHARE:
+            late = self._guesses or turn.running
+            turn.running = [each for each in turn.running if each not in late]
+            for _, _, sink, index, _ in late:
+                sink.failed(index, Busy(TOO_SLOW))
+            self.run()
+            return
+        self._open = 1 + len(unsure) + self._wants_list
+        for held in unsure:
+            if held.is_sure:
+                self._shared.loader.load(held.slot, held.rkey, self.ended, self.failed)
+            else:
+                self._held.ask_owners(held, again=held.is_read)
+        if self._wants_list:
+            self._list([], 0, 0)
+        self.ended()
+
+    def found(self, held: _Key, record: bytes, is_second: bool) -> None:
+        held.is_read = True
+        if record and not _is_same(self._shared.store.find(held.slot, held.rkey) or b"", record):
+            held.others, self._is_outdated = record, True
+            self._held.holding.add(self)
+        self._is_outdated |= is_second
+        self.ended()
+
+    def note_fallback(self) -> None:
+        if not self.is_sloppy:
+            self.is_sloppy = self._is_outdated = True
+            self._turn.fallback_counted(0)
+
+    def _list(self, keys: list[bytes], cursor: int, count: int) -> None:
+        done = partial(self._add_page, keys, count + PAGE_NAMES)
+        self._held.scan(cursor, PAGE_NAMES, self._turn.level, done, False, self.bucket)
+
+    def _add_page(self, keys: list[bytes], count: int, page: Page | Failure) -> None:
+        if isinstance(page, Page):
+            keys += [key for key, _ in page.found]
+            if page.cursor and count <= LISTED_MAX:
+                self._list(keys, page.cursor, count)
+                return
+            too_many = Refused(f"a script can list a bucket of {LISTED_MAX} keys, and this one has more; use SCAN")
+            self._listed = too_many if page.cursor else keys
+        else:
+            self._listed = page
+        self._is_outdated = True
+        self.ended()
+
+    # -- writing
+
+    def _write(self, used: list[_Key]) -> None:
+        turn, keys = self._turn, self._held
+        keys.holding.discard(self)
+        afters = {held: keys.with_tombstone(held, self._drafts[held.key].record) for held in used}
+        batch, self._open = None, 1
+        for held in used:  # each may send the open batches, so all get the last one
+            if afters[held] is not held.record and (batch := keys.batch_for(held, turn.held)) is None:
+                return
+        self._is_writing, self._has_changes = True, batch is not None
+        first = len(batch.rows) if batch else 0
+        for held, after in afters.items():
+            is_changed, is_large = after is not held.record, type(held.record) is not bytes
+            confirms = bool(held.record) and (is_large or not is_changed) and keys.is_on_too_few(held)
+            self._open += is_changed + confirms
+            if batch is not None and is_changed:
+                turn.written = after[:CHECKSUM_BYTES] if held.key == turn.key else turn.written
+                keys.writes.batches.add(batch, held.slot, held.rkey, held.local or b"", after, held, 0)
+            if confirms:
+                keys.writes.confirm(held.key, after, held.level, held, 0, held.bucket)
+        if batch is not None:
+            batch.joined = batch.joined.union(range(first + 1, len(batch.rows)))
+        self.ended()
+
+    def failed(self, error: Failure) -> None:
+        self._turn.failure = as_unknown(error) if self._has_changes else error
+        self.ended()
+
+    def ended(self) -> None:
+        """A read, a load or a write has."""
+        self._open -= 1
+        if not self._open:
+            (self._end if self._is_writing else self._go_on)()
+
+    def _end(self) -> None:
+        turn = self._turn
+        self._held.holding.discard(self)
+        if turn.failure is None or self._has_changes:
+            pairs = list(zip(turn.running, self._outcomes, strict=True))
+            turn.running = [waiting for waiting, outcome in pairs if outcome is not None]
+            turn.outcomes = [outcome for _, outcome in pairs if outcome is not None]
+            for waiting in [waiting for waiting, outcome in pairs if outcome is None]:
+                self._turns.run_anew(turn, waiting, in_register=True)
+        self._turns.end(turn)
+
+
+def _is_same(record: bytes | None, other: bytes) -> bool:
+    """A record on disk counts as the same, until it is loaded."""
+    return record is None or record is other or (type(record) is bytes and record == other)
+
+
+def _size_of_change(before: bytes, after: bytes) -> int:
+    if after is before:
+        return 0
+    changes = collection_sync.changes_since(before[:CHECKSUM_BYTES], after)
+    return sum(map(len, changes)) if changes else size_of(after)

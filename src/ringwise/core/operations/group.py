@@ -1,0 +1,127 @@
+"""The keys of a group while steps change them (R12).
+
+A *group* is the keys with one hash tag, or all keys of a grouped bucket. They have the same owners and one reservation, so a step
+may use any of them, and need not name them first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.errors import Refused
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.table import COMMANDS, Step
+
+Outcome = bytes | tuple[bytes, bytes]  # a reply, or the records before and after an operation
+
+
+class Interrupted(BaseException):
+    """Ends a step at once. No command and no script catches it, and the changes of the step are dropped."""
+
+
+class OutsideGroup(Interrupted):
+    def __init__(self, key: bytes) -> None:
+        self.key = key
+
+
+class InRegister(Interrupted):
+    """The key is linearizable, or the step would make it so."""
+
+    def __init__(self, key: bytes) -> None:
+        self.key = key
+
+
+class Later(Interrupted):
+    """The step has to wait until other clients have been served."""
+
+
+class NoStep(Refused):
+    """These commands cannot be one step. Those that can do without run one after another."""
+
+    code = "CROSSSLOT"
+
+
+def no_step(bucket: Bucket, reason: str) -> NoStep:
+    label = bucket.label if bucket.number else "1"
+    return NoStep(f"{reason}; any keys work together in a grouped bucket: ringwise bucket set {label} --grouped")
+
+
+def refusal_of(bucket: Bucket, interruption: Interrupted) -> Refused:
+    if isinstance(interruption, InRegister):
+        return no_step(bucket, "a linearizable key, such as one made by SET NX, cannot share a step with other keys")
+    return no_step(bucket, "the keys of a script or of a watched transaction need the same {hashtag}")
+
+
+class Drafts:
+    """A subclass implements `open`. All drafts have one time."""
+
+    is_sloppy = False  # a fallback node has counted for a read (R2)
+    in_register = False
+
+    def __init__(self, bucket: Bucket, wall_ms: int, now_ms: int) -> None:
+        self.bucket, self.wall_ms, self.now_ms = bucket, wall_ms, now_ms
+        self._uses: list[tuple[bytes, Draft, bytes]] = []  # each with the record before it
+
+    def open(self, key: bytes, changes: bool) -> Draft:
+        """Raises OutsideGroup or InRegister."""
+        raise OutsideGroup(key)
+
+    def keys(self) -> list[bytes]:
+        """All that exist in the bucket. Raises a Failure."""
+        raise no_step(self.bucket, "a script cannot list keys that are spread over the cluster")
+
+    def draft(self, key: bytes, changes: bool = False) -> Draft:
+        draft = self.open(key, changes)
+        self._uses.append((key, draft, draft.record))
+        return draft
+
+    def mark(self) -> int:
+        return len(self._uses)
+
+    def undo(self, mark: int) -> None:
+        """Drops the changes since the mark. The keys still count as used."""
+        for _, draft, record in reversed(self._uses[mark:]):
+            draft.record = record
+
+    def used(self, mark: int) -> dict[bytes, tuple[bytes, bytes]]:
+        """The keys that were used since the mark, with their records then and now."""
+        return {key: (record, draft.record) for key, draft, record in reversed(self._uses[mark:])}
+
+
+class WideStep(Step):
+    """A step that may use any key of its group."""
+
+    __slots__ = ("is_several", "key")
+
+    key: bytes  # one of the group
+    is_several: bool  # it names other keys, too, so it cannot run in a register
+
+    def run_in(self, drafts: Drafts) -> Outcome:
+        """If it raises anything, the caller drops its changes."""
+        raise NotImplementedError
+
+    def sent(self) -> Step:
+        """As it came."""
+        return self
+
+
+class OnOneKey(WideStep):
+    """A step on one key that is in a group."""
+
+    __slots__ = ("_step",)
+
+    def __init__(self, key: bytes, step: Step) -> None:
+        self.name, self.key, self.is_several, self._step = step.name, key, False, step
+
+    def parts(self) -> Sequence[bytes]:
+        return self._step.parts()
+
+    def run_in(self, drafts: Drafts) -> Outcome:
+        draft = drafts.draft(self.key, changes=True)
+        before = b"" if self.name == COMMANDS else draft.record
+        reply = self._step.run(draft)
+        return (before, draft.record) if reply is None else reply
+
+    def sent(self) -> Step:
+        return self._step

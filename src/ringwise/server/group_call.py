@@ -1,0 +1,147 @@
+"""Begins a step on a group of keys for a connection (R12), and takes its outcome."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.document import FORMAT_STEPS
+from ringwise.core.cluster.ring import HASHTAG
+from ringwise.core.consistency import Level
+from ringwise.core.errors import Busy, Failure, QuorumNotReached
+from ringwise.core.operations.group import Drafts, Later, NoStep, OutsideGroup, refusal_of
+from ringwise.core.sink import Sink
+from ringwise.server.arguments import can_be, distinct
+from ringwise.server.call import Call
+from ringwise.server.errors import CommandError, is_refusal
+from ringwise.server.function import Function
+from ringwise.server.group_step import RESULT, GroupCommands, Result, Task
+from ringwise.server.reply_batch import ReplyBatch
+from ringwise.server.steps import ARGUMENTS_MAX, BYTES_MAX
+from ringwise.wire.resp import Request
+
+NOT_YET = "ERR this is served when all members have been upgraded"
+NOT_READ = "the owner that was asked has not answered, nothing was changed; try again"
+
+
+def is_one_group(bucket: Bucket, keys: Collection[bytes]) -> bool:
+    return len(keys) < 2 or len({*map(bucket.group_of, keys)}) == 1
+
+
+def keys_of_step(call: Call) -> list[bytes]:
+    """The keys of a command, if it runs as one step on their group; else none."""
+    node, line = call.node, call.arguments
+    bucket = node.bucket
+    if len(line) > ARGUMENTS_MAX or not (bucket.grouped or HASHTAG in b"".join(call.command.keys_of(line)[:2])):
+        return []
+    if node.topology.format < FORMAT_STEPS or call.level.linearizable or bucket.merge or call.command.name[:3] == "rw.":
+        return []
+    keys = _keys_of(call)
+    is_step = (bucket.grouped or len(keys) > 1) and is_one_group(bucket, keys) and sum(map(len, line)) <= BYTES_MAX
+    return keys if is_step else []
+
+
+def _keys_of(call: Call) -> list[bytes]:
+    return [key for key in distinct(call.command.keys_of(call.arguments)) if can_be(call, key)]
+
+
+class GroupCall(Sink):
+    """`apart` runs the lines one after another, if they turn out to be no step. Without it, the call fails then."""
+
+    def __init__(
+        self,
+        call: Call,
+        keys: Sequence[bytes],
+        lines: list[Request],
+        level: Level,
+        done: Callable[[Result], None] | None = None,
+        apart: Callable[[], object] | None = None,
+        watched: Mapping[bytes, bytes] | None = None,
+    ) -> None:
+        self._call, self._keys, self._level, self._done, self._apart = call, keys, level, done, apart
+        node, key, is_optional = call.node, keys[0] if keys else b"", apart is not None
+        task = Task(key, len(keys) > 1, call.client.protocol, node.now.wall_ms, lines, dict(watched or {}), is_optional)
+        self.step = GroupCommands(node, call.table, task)
+        self._writes = not all(map(call.table.only_reads, lines))
+        self._tries = 0
+
+    def begin(self) -> None:
+        call, node = self._call, self._call.node
+        if self._writes:
+            if not call.updating:
+                call.begin_update(list(self._keys))
+            for key in self._keys or [b""]:
+                call.client.note_write(node, key, self._level)
+            for key in self._keys if node.bucket.rules.cache_ms else ():
+                node.view(node.bucket).recent.forget(key)
+        self._tries += 1
+        node.run(self.step.key, self.step, self._level, self, 0)
+
+    def replied(self, index: int, reply: bytes) -> None:
+        self.guarded(partial(self._end, RESULT.decode(reply)))
+
+    def _end(self, result: Result) -> None:
+        call = self._call
+        for line in result.later:
+            call.table.run(call.client, line, call.level, ReplyBatch(call.client, 1), 0)
+        if self._done is None:
+            call.reply(result.replies[0])
+        else:
+            self._done(result)
+
+    def failed(self, index: int, error: Failure) -> None:
+        # If no owner can be reached, fallback nodes may still serve single keys (R2).
+        if self._apart is not None and (error.code == NoStep.code or isinstance(error, QuorumNotReached)):
+            self.guarded(self._apart)
+        elif self._writes or is_refusal(error):
+            self._call.fail(error)
+        elif self._tries == 1:
+            self.begin()
+        else:
+            self._call.fail(Busy(NOT_READ))
+
+    def guarded(self, go_on: Callable[[], object]) -> None:
+        try:
+            go_on()
+        except Failure as failure:
+            self._call.fail(failure)
+        except Exception as mistake:
+            self._call.client.crash(mistake)
+
+
+def as_script(function: Function, call: Call) -> None:
+    """Starts a command that is always one step, and may use keys that it does not name."""
+    node, keys = call.node, _keys_of(call)
+    line = function.resolve(call.client, call.arguments) if function.resolve else call.arguments
+    if not is_one_group(node.bucket, keys) or (len(keys) > 1 and call.level.linearizable):
+        raise refusal_of(node.bucket, OutsideGroup(keys[1]))
+    if sum(map(len, line)) > BYTES_MAX:
+        raise CommandError(f"ERR a script and its arguments have at most {BYTES_MAX} bytes")
+    if keys or node.bucket.grouped:
+        _begin_script(call, keys, line)
+    else:
+        _try_here(call, line)
+
+
+def _begin_script(call: Call, keys: list[bytes], line: Request) -> None:
+    if call.node.topology.epoch and call.node.topology.format < FORMAT_STEPS:
+        raise CommandError(NOT_YET)
+    if not call.updating and (not keys or HASHTAG in keys[0]):
+        call.hold_back_others()
+    GroupCall(call, keys, [line], call.level).begin()
+
+
+def _try_here(call: Call, line: Request) -> None:
+    """A script that names no key needs no other node, unless it uses one. Then that key tells its group."""
+    node, here = call.node, GroupCall(call, [], [line], call.level)
+    try:
+        here.replied(0, here.step.run_in(Drafts(node.bucket, node.now.wall_ms, node.now.wall_ms)))
+    except OutsideGroup as first:
+        if not first.key:
+            raise refusal_of(node.bucket, first) from None
+        call.hold_back_others()
+        _begin_script(call, [first.key], line)
+    except Later:
+        call.hold_back_others()
+        call.client.in_next_turn(partial(here.guarded, partial(_try_here, call, line)))

@@ -1,0 +1,179 @@
+"""Commands as a step on a group of keys (R12): a command on several keys, a transaction, or a script."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple, TypeVar
+
+from msgspec import msgpack
+from xxhash import xxh3_128_digest
+
+from ringwise.core.data import versions
+from ringwise.core.data.versions import Write
+from ringwise.core.errors import Busy, Refused
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.group import (
+    Drafts,
+    InRegister,
+    Interrupted,
+    Later,
+    NoStep,
+    OutsideGroup,
+    WideStep,
+    refusal_of,
+)
+from ringwise.core.operations.table import COMMANDS, Arguments, Step
+from ringwise.server.arguments import can_be
+from ringwise.server.call import CommandTable
+from ringwise.server.function import function_of
+from ringwise.server.node_interface import Node
+from ringwise.server.steps import Commands, reply_to
+from ringwise.server.view import Names, View
+from ringwise.wire.resp import Request
+
+T = TypeVar("T")
+
+REPLIES_BYTES_MAX = 32 * 1024 * 1024  # they go to another node in one frame
+ABSENT = b"-"  # begins the fingerprint of a key without a record
+NOT_NOW = "other scripts have used up the time of this turn, nothing was done; try again"
+
+
+class Task(NamedTuple):
+    """What a step is to do."""
+
+    key: bytes
+    is_several: bool
+    protocol: int
+    sent_ms: int
+    lines: list[Request]
+    watched: dict[bytes, bytes]  # the lines run only if the keys have these fingerprints
+    is_optional: bool  # the lines can also run one after another
+
+
+class Result(NamedTuple):
+    fingerprints: dict[bytes, bytes]  # of the watched keys
+    replies: list[bytes]
+    later: list[Request]  # for the node of the client to run
+
+
+_TASK, RESULT = msgpack.Decoder(Task), msgpack.Decoder(Result)
+
+
+class TooLong(Refused):
+    code = "EXECABORT"
+    text = f"Transaction discarded because its replies have more than {REPLIES_BYTES_MAX} bytes"
+
+
+class GroupView(View):
+    """Of all keys of a group."""
+
+    is_atomic = True
+    is_conditional = False  # a change rests on a condition that has to hold in a partition, too (R7)
+
+    def __init__(self, node: Node, table: CommandTable, drafts: Drafts, sent_ms: int) -> None:
+        self.node, self.table, self._drafts = node, table, drafts
+        self.bucket, self.wall_ms = drafts.bucket, drafts.wall_ms
+        self.now_ms = max(drafts.now_ms, sent_ms)  # by neither clock does a lock end early
+        self.keys = drafts.keys
+        self.later: list[Request] = []  # commands without keys, which run once the step is stored
+
+    def read_all(self, keys: Sequence[bytes], names: Names = None) -> Sequence[bytes]:
+        return [self._drafts.draft(key).record if can_be(self, key) else b"" for key in keys]
+
+    def change(self, key: bytes, operation: Callable[..., T], arguments: Any, named: Any, conditional: bool) -> T:
+        if self.target is not None and self.target.bucket is not self.bucket:
+            raise OutsideGroup(b"")
+        self.is_conditional |= conditional
+        return self._drafts.draft(key, changes=True).apply(operation, *arguments, **named)
+
+    def write(self, key: bytes, write: Write) -> bytes:
+        if write.context is not None and not write.if_current:
+            raise Refused("in a script, a write with a CONTEXT needs IFCURRENT")
+        return super().write(key, write)
+
+    def mark(self) -> tuple[int, int]:
+        return self._drafts.mark(), len(self.later)
+
+    def undo(self, mark: tuple[int, int]) -> None:
+        """Drops what was done since the mark."""
+        self._drafts.undo(mark[0])
+        del self.later[mark[1] :]
+
+
+class GroupCommands(WideStep):
+    """Its reply is an encoded `Result`."""
+
+    __slots__ = ("_node", "_table", "_task")
+
+    def __init__(self, node: Node, table: CommandTable, task: Task) -> None:
+        self.name, self.key, self.is_several = COMMANDS, task.key, task.is_several
+        self._node, self._table, self._task = node, table, task
+
+    def arguments(self) -> Arguments:
+        return msgpack.encode(self._task), 0  # two of them, unlike `Commands`
+
+    def parts(self) -> Sequence[bytes]:
+        return [part for line in self._task.lines for part in line[1:]]
+
+    def run_in(self, drafts: Drafts) -> bytes:
+        task, mark = self._task, drafts.mark()
+        view = GroupView(self._node, self._table, drafts, task.sent_ms)
+        fingerprints = {key: _fingerprint(drafts.draft(key)) for key in task.watched}
+        room, replies = REPLIES_BYTES_MAX, []
+        for line in task.lines if fingerprints == task.watched else ():
+            view.protocol = task.protocol
+            replies.append(reply_to(view, function_of(self._table, line), line))
+            if (room := room - len(replies[-1])) < 0:
+                raise NoStep(TooLong.text) if task.is_optional and len(task.lines) == 1 else TooLong()
+        if view.is_conditional and drafts.bucket.rules.conditions == "agreed" and not drafts.in_register:
+            self._ask_for_agreement(drafts, mark)
+        return msgpack.encode((fingerprints, replies, view.later))
+
+    def _ask_for_agreement(self, drafts: Drafts, mark: int) -> None:
+        """Only one key can be agreed on. Conditions on several are ordered, unless their commands can do without a step."""
+        used = drafts.used(mark)
+        if self.is_several or used.keys() != {self.key}:
+            if self._task.is_optional:
+                raise InRegister(b"")
+        elif drafts.is_sloppy or used[self.key][0] is not used[self.key][1]:
+            raise InRegister(self.key)
+
+    def run(self, draft: Draft) -> bytes:
+        """In a register."""
+        drafts = _Register(self.key, draft)
+        try:
+            return self.run_in(drafts)
+        except Later:
+            drafts.undo(0)
+            raise Busy(NOT_NOW) from None
+        except Interrupted:
+            drafts.undo(0)
+            raise refusal_of(draft.bucket, InRegister(self.key)) from None
+        except Exception:
+            drafts.undo(0)
+            raise
+
+
+class _Register(Drafts):
+    in_register = True
+
+    def __init__(self, key: bytes, draft: Draft) -> None:
+        super().__init__(draft.bucket, draft.wall_ms, draft.now_ms)
+        self._key, self._draft = key, draft
+
+    def open(self, key: bytes, changes: bool) -> Draft:
+        return self._draft if key == self._key else super().open(key, changes)
+
+
+def forwarded(table: CommandTable, node: Node, arguments: Any) -> Step:
+    """The step of commands that another node has sent."""
+    if len(arguments) == 1:
+        return Commands.forwarded(table, node, arguments[0])
+    return GroupCommands(node, table, _TASK.decode(arguments[0]))
+
+
+def _fingerprint(draft: Draft) -> bytes:
+    """It changes with each write of the key, at its expiry, and when its bucket is emptied."""
+    if not draft.record:
+        return ABSENT + draft.bucket.row_key(b"")
+    return b"+" + xxh3_128_digest(msgpack.encode((versions.seen_dots(draft.record).lists(), draft.visible() is None)))

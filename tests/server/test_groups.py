@@ -1,0 +1,227 @@
+"""Steps on the keys of one hash tag, or of a grouped bucket, are isolated and atomic (R12)."""
+
+from __future__ import annotations
+
+import pytest
+from tests.server.racing import Racing, says
+
+from ringwise.core.coordinator import group_turn
+from ringwise.core.coordinator.held_keys import HeldKeys
+from ringwise.core.peers import messages
+from ringwise.server import steps
+
+PAIR = "{k}a {k}b"
+
+
+class Grouped(Racing):
+    """Its clients use a grouped bucket, or else the keys have a hash tag."""
+
+    def __init__(self, kind, count=5, seed=0, rules=""):
+        super().__init__(count, seed)
+        self.kind, self.selects = kind, ""
+        if kind == "grouped" or rules:
+            reply = self.client()(f"RW.BUCKET SET 1 {rules}" + " GROUPED yes" * (kind == "grouped"))
+            assert isinstance(reply, list), reply
+            self.run()
+            self.selects = "SELECT 1"
+
+    def client(self, node=None):
+        client = super().client(node)
+        if self.selects:
+            client(self.selects)
+            client.history.clear()
+        return client
+
+    def line(self, text):
+        return text.replace("{k}", "") if self.kind == "grouped" else text
+
+    def ask(self, text, node=None):
+        return self.client(node)(self.line(text))
+
+    def racing(self, lines, times):
+        history = self.race(says(*[self.line(line)] * times) for line in lines)
+        return [[each.reply for each in history if each.line == self.line(line)] for line in dict.fromkeys(lines)]
+
+
+@pytest.fixture(params=["tagged", "grouped"])
+def kind(request):
+    return request.param
+
+
+@pytest.fixture
+def cluster(kind):
+    return Grouped(kind)
+
+
+def totals(cluster):
+    cluster.ask("MSET {k}a 100 {k}b 100")
+    lines = [
+        "MULTI; DECRBY {k}a 3; INCRBY {k}b 3; EXEC",
+        "MULTI; DECR {k}b; INCR {k}a; EXEC",
+        "MULTI; GET {k}a; GET {k}b; EXEC",
+        f"MGET {PAIR}",
+    ]
+    return {sum(map(int, reply)) for replies in cluster.racing(lines * 3, 4) for reply in replies}
+
+
+@pytest.mark.parametrize("seed", [0, *[pytest.param(each, marks=pytest.mark.long) for each in range(1, 10)]])
+def test_transfers_keep_the_total(kind, seed):
+    cluster = Grouped(kind, seed=seed)
+    assert totals(cluster) == {200}
+    assert cluster.ask(f"MGET {PAIR}") == ["76", "124"]
+
+
+@pytest.mark.parametrize("trusts_its_copies", [False, True])
+def test_an_owner_that_has_missed_a_step_reads_the_others(monkeypatch, trusts_its_copies):
+    cluster = Grouped("tagged", 3)
+    behind = cluster.nodes[2]
+    assert cluster.ask("MSET {k}a 1 {k}b 1") == "OK"
+    cluster.run()
+    before = dict(behind.store.records)
+    assert cluster.ask("MULTI; INCR {k}a; INCR {k}b; EXEC") == [2, 2]
+    cluster.run()
+    behind.store.records.update(before)
+    if trusts_its_copies:
+        monkeypatch.setattr(HeldKeys, "ask_owners", lambda _self, held, **_: held.found(0, b""))
+    assert (cluster.ask("MULTI; INCR {k}a; GET {k}b; EXEC", behind) == [3, "2"]) != trusts_its_copies
+
+
+def test_steps_on_one_key_take_turns_with_those_on_several(cluster):
+    alone, both = cluster.racing(["INCR {k}a", "MULTI; INCR {k}a; INCR {k}b; EXEC"] * 5, 4)
+    assert sorted(alone + [first for first, _ in both]) == [*range(1, 41)]
+
+
+def test_a_key_is_in_the_group_of_its_name():
+    alone, both = Grouped("tagged").racing(["INCR k", "MULTI; INCR k; INCR {k}b; EXEC"] * 5, 4)
+    assert sorted(alone + [first for first, _ in both]) == [*range(1, 41)]
+
+
+def test_mset_is_seen_whole(cluster):
+    *_, read = cluster.racing(["MSET {k}a 1 {k}b 1", "MSET {k}a 2 {k}b 2", f"DEL {PAIR}", f"MGET {PAIR}"] * 3, 4)
+    assert all(first == second for first, second in read) and len(set(map(tuple, read))) > 1
+
+
+def test_one_msetnx_wins(cluster):
+    lines = [f"MSETNX {{k}}{n} {n} {{k}}shared {n}" for n in range(8)]
+    [winner] = [n for n, [reply] in enumerate(cluster.racing(lines, 1)) if reply == 1]
+    assert cluster.ask("MGET {k}shared " + " ".join(f"{{k}}{n}" for n in range(8))) == [
+        str(winner),
+        *[str(n) if n == winner else None for n in range(8)],
+    ]
+
+
+@pytest.mark.parametrize("move", ["RENAME {k}%s {k}%s", "SMOVE {k}%s {k}%s m"])
+def test_what_moves_is_in_exactly_one_place(cluster, move):
+    cluster.ask("SADD {k}a m")
+    *_, counts = cluster.racing([move % ("a", "b"), move % ("b", "a"), f"EXISTS {PAIR}"] * 3, 4)
+    assert set(counts) == {1}
+
+
+def test_rename_and_del_do_not_both_take_a_key(kind):
+    for seed in range(4):
+        cluster = Grouped(kind, 3, seed)
+        cluster.ask("SET {k}a 1")
+        [renamed], [deleted] = cluster.racing([f"RENAME {PAIR}", "DEL {k}a"], 1)
+        assert (renamed == "OK") + deleted == 1
+
+
+def test_watch_guards_several_keys(cluster):
+    def move_twice():
+        moved = 0
+        while moved < 2:
+            a, b = map(int, (yield cluster.line(f"WATCH {{k}}a; WATCH {{k}}b {{k}}c; MGET {PAIR}")))
+            moved += (yield cluster.line(f"MULTI; SET {{k}}a {a - 1}; SET {{k}}b {b + 1}; EXEC")) is not None
+
+    cluster.ask("MSET {k}a 16 {k}b 0")
+    history = cluster.race(move_twice() for _ in range(8))
+    assert cluster.ask(f"MGET {PAIR}") == ["0", "16"] and None in [each.reply for each in history]
+
+
+def test_a_plain_set_takes_its_turn_in_a_grouped_bucket():
+    cluster = Grouped("grouped")
+    cluster.ask("SET a 0")
+    _, pairs = cluster.racing(["SET a 0", "MULTI; INCR a; GET a; EXEC"] * 4, 4)
+    assert all(str(number) == text for number, text in pairs)
+    assert cluster.ask("SET a 1; SET a 2; GET a; SET a 3 EX 9; GET a") == "3"
+
+
+def test_all_or_nothing_whenever_the_coordinator_dies(kind):
+    outcomes = set()
+    for turns in (1, 4, 7, 10, 13, 40):
+        cluster = Grouped(kind, 3, turns)
+        client = cluster.client().start(says(cluster.line("MSET {k}a 1 {k}b 1")))
+        for _ in range(turns):
+            cluster.advance()
+        cluster.die(cluster.nodes.index(client.node))
+        cluster.busy.discard(client)
+        outcomes.add((any(each.reply for each in client.history), *cluster.ask(f"MGET {PAIR}")))
+    assert outcomes - {(False, "1", "1")} == {(False, None, None), (True, "1", "1")}
+
+
+def test_the_changes_of_a_step_are_one_frame(monkeypatch):
+    cluster, sizes = Grouped("tagged", 3), []
+    decode = messages.decode_chunk
+    monkeypatch.setattr(messages, "decode_chunk", lambda data: (sizes.append(len(decode(data).rkeys)), decode(data))[1])
+    assert cluster.ask("MSET " + " ".join(f"{{k}}{n} {'x' * 100_000}" for n in range(6))) == "OK"
+    assert set(sizes) == {6}
+
+
+def test_keys_on_disk_take_one_round(cluster):
+    assert cluster.ask("MSET " + " ".join(f"{{k}}{n} {n}" for n in range(20))) == "OK"
+    cluster.run()
+    for node in cluster.nodes:
+        node.store.cold.update(node.store.records)
+    line = cluster.line("MULTI;" + "".join(f"INCR {{k}}{n};" for n in range(20)) + "EXEC")
+    client, rounds = cluster.client().start(says(line)), 0
+    while client in cluster.busy:
+        cluster.advance()
+        for node in [each for each in cluster.nodes if each.store.waiting]:
+            rounds += 1
+            cluster.due.setdefault(node.id, []).append(node.store.loaded)
+            cluster.until(lambda node=node: not node.store.waiting)
+    assert client.history[-1].reply == [*range(1, 21)] and rounds < 10
+
+
+def test_a_cache_has_groups_too(kind):
+    assert totals(Grouped(kind, rules="ENGINE memory")) == {200}
+
+
+def test_a_lock_keeps_its_register():
+    cluster = Grouped("tagged")
+    assert cluster.ask("MULTI; SETNX {k}a 1; INCR {k}b; EXEC") == [1, 1]
+    assert cluster.ask("INCR {k}a") == 2
+    assert cluster.ask(f"MSET {{k}}a 5 {{k}}b 6; MGET {PAIR}") == ["5", "6"]
+    assert cluster.ask(f"RENAME {PAIR}; MGET {PAIR}") == [None, "5"]
+    assert "bucket set 1 --grouped" in cluster.ask(f"WATCH {PAIR}")
+    assert cluster.ask("MSETNX {k}a 1 {k}c 1").startswith("-CROSSSLOT")
+    assert cluster.ask("WATCH {k}a; MULTI; INCR {k}a; EXEC") == [1]
+
+
+@pytest.mark.parametrize("line", ["WATCH a b", "WATCH a; WATCH b", "MSETNX a 1 b 1", "WATCH a; MULTI; INCR b; EXEC"])
+def test_the_refusal_names_the_remedy(line):
+    assert Racing(3).client()(line).endswith("ringwise bucket set 1 --grouped")
+
+
+@pytest.mark.long
+def test_what_is_too_large_for_a_step_runs_in_parts(cluster, monkeypatch):
+    monkeypatch.setattr(group_turn, "CHANGES_BYTES_MAX", 300)
+    assert cluster.ask(f"MSET {{k}}a {'x' * 200} {{k}}b {'y' * 200}; STRLEN {{k}}b") == 200
+    assert "may change 300 bytes" in cluster.ask("WATCH {k}a; MULTI; APPEND {k}a x; APPEND {k}b y; EXEC")
+    assert cluster.ask("STRLEN {k}a") == 200
+    assert cluster.ask("DEL " + " ".join(f"{{k}}{n}" for n in [*range(steps.ARGUMENTS_MAX), "a", "b"])) == 2
+
+
+def test_a_bucket_is_grouped_while_it_is_empty():
+    cluster = Racing(5)
+    ask = cluster.client()
+    assert "has keys" in ask("SELECT 1; SET a 1; RW.BUCKET SET 1 GROUPED yes")
+    rules = ask("FLUSHDB; RW.BUCKET SET 1 GROUPED yes")
+    assert {"grouped": "yes", "r": "strong"}.items() <= dict(zip(rules[::2], rules[1::2], strict=True)).items()
+    assert ask("MSETNX a 1 b 2; DBSIZE") == 2  # the connection has followed its bucket
+    assert sorted(ask("KEYS *")) == ["a", "b"]
+    assert "cannot be linearizable" in ask("RW.BUCKET SET 1 LEVEL linearizable")
+    assert "grouped" not in ask("FLUSHDB; RW.BUCKET SET 1 GROUPED no")
+    assert ask("MSETNX a 1 b 2").startswith("-CROSSSLOT")
+    assert "bucket 0" in ask("RW.BUCKET SET 0 GROUPED yes")
+    assert ask("RW.BUCKET CREATE jobs GROUPED yes; SELECT jobs; MSETNX a 1 b 2") == 1
+    assert ask("COPY a a DB 2; SELECT 2; GET a") == "1"
