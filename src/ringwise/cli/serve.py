@@ -29,6 +29,7 @@ from ringwise.runtime.settings import (
     default_cache_mb,
     default_memtable_mb,
 )
+from ringwise.runtime.text_files import NoText, text_of
 
 
 def _host_and_any_port(text: str) -> tuple[str, int | None]:
@@ -79,10 +80,14 @@ def _read_config(ctx: click.Context, param: click.Parameter, path: Path | None) 
     if path is None:
         return None
     try:
-        values = tomllib.loads(path.read_text())
+        values = tomllib.loads(text_of(path.read_bytes()))
     except OSError as error:
         raise click.BadParameter(f"{path}: {error.strerror}", ctx, param) from error
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+    except NoText as error:
+        raise click.BadParameter(f"{path} {error}", ctx, param) from error
+    except RecursionError as error:
+        raise click.BadParameter(f"{path}: its arrays or tables are nested too deeply", ctx, param) from error
+    except ValueError as error:
         raise click.BadParameter(f"{path}: {error}", ctx, param) from error
     known = {option.name for option in ctx.command.params} - {"config"}
     values = {key.replace("-", "_"): value for key, value in values.items()}
@@ -91,7 +96,13 @@ def _read_config(ctx: click.Context, param: click.Parameter, path: Path | None) 
         raise click.BadParameter(f"{path}: unknown key {unknown[0]!r}", ctx, param)
     if not isinstance(values.get("join", []), list):
         values["join"] = [values["join"]]
-    ctx.default_map = values
+    for key, value in values.items():
+        if not all(isinstance(each, str | int | float) for each in (value if key == "join" else [value])):
+            message = (
+                f"{path}: {key.replace('_', '-')!r} takes a text, a number, true or false; no table, array or date"
+            )
+            raise click.BadParameter(message, ctx, param)
+    ctx.default_map = {key: [*map(str, value)] if key == "join" else str(value) for key, value in values.items()}
     return path
 
 

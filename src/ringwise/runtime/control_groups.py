@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 
-def memory_limits(root: Path = Path("/")) -> Iterator[int]:
-    """In bytes."""
+def cgroup_limits(root: Path = Path("/")) -> Iterator[int]:
+    """Of memory, in bytes."""
     for group in _groups("memory", root):
         for limit in _words(group, "memory.max", "memory.limit_in_bytes"):
             if limit.isdigit():

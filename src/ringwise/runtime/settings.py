@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from codecs import BOM_UTF8
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
+
+from ringwise.runtime import log
+from ringwise.runtime.control_groups import cgroup_limits as cgroup_limits
+from ringwise.runtime.text_files import BYTE_ORDER_MARK, NoText, text_of
 
 SYNC_MODES = ("periodic", "batch", "off")
 MEMBERSHIPS = ("local", "lan", "wan")  # core/gossip/presets.py
@@ -81,42 +85,29 @@ class Settings:
 def password_lines(file: Path) -> list[str]:
     """The passwords and hashes in a file; raises StartError."""
     try:
-        lines = [line for line in file.read_text().splitlines() if line]
+        data = file.read_bytes()
+        lines = [line for line in text_of(data).splitlines() if line.strip()]
     except OSError as error:
         raise StartError(f"--password-file {file}: {error.strerror}") from error
-    except UnicodeDecodeError as error:
-        raise StartError(f"--password-file {file} is no text") from error
+    except NoText as error:
+        raise StartError(f"--password-file {file} {error}") from error
+    lines = [line.strip() if line.strip().startswith(HASH_PREFIX) else line for line in lines]
+    if any(line != line.strip() for line in lines):
+        log.warning("password_has_spaces", file=file, message="a space at either end of a line is part of the password")
     if not 0 < len(lines) <= PASSWORDS_MAX:
         raise StartError(
             f"--password-file {file} has {len(lines)} lines; it takes 1 to {PASSWORDS_MAX}, a password each"
         )
     if any(len(line.encode()) > PASSWORD_BYTES_MAX for line in lines):
         raise StartError(f"--password-file {file}: a password has at most {PASSWORD_BYTES_MAX} bytes")
+    if data.startswith(BOM_UTF8) and len(lines) < PASSWORDS_MAX and not lines[0].startswith(HASH_PREFIX):
+        lines.append(BYTE_ORDER_MARK + lines[0])  # as members of release 10cd5ed read it, and `head -n 1`
     return lines
 
 
 def machine_memory_mb() -> int:
     """The memory of this machine, or the limit of the container if that is less."""
     return min([os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"), *cgroup_limits()]) // MEBIBYTE
-
-
-def cgroup_limits(root: Path = Path("/")) -> Iterator[int]:
-    """The memory limits in bytes of this process's control group, and of those above it. Only Linux has them."""
-    groups = root / "proc/self/cgroup"
-    for line in groups.read_text().splitlines() if groups.exists() else ():
-        _, controller, name = line.split(":", 2)
-        if controller in ("", "memory"):  # version 2, or version 1
-            group = Path(name.lstrip("/"))
-            for each in (group, *group.parents):
-                file = (
-                    root
-                    / "sys/fs/cgroup"
-                    / controller
-                    / each
-                    / ("memory.limit_in_bytes" if controller else "memory.max")
-                )
-                if os.access(file, os.R_OK) and (limit := file.read_text().strip()).isdigit():
-                    yield int(limit)
 
 
 def block_cache_mb(cache_mb: int) -> int:

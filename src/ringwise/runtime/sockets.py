@@ -35,8 +35,8 @@ def send_at_once(sock: socket.socket) -> None:
 def keep_alive(sock: socket.socket, idle_s: int, interval_s: int) -> None:
     """Probes a silent peer after `idle_s`, and ends the connection after three probes without an answer."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    if hasattr(socket, "TCP_KEEPIDLE"):  # Linux
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle_s)
+    if idle := getattr(socket, "TCP_KEEPIDLE", None) or getattr(socket, "TCP_KEEPALIVE", None):  # Linux, or macOS
+        sock.setsockopt(socket.IPPROTO_TCP, idle, idle_s)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, interval_s)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
 

@@ -25,6 +25,7 @@ from typing import Any
 
 from ringwise.admin.supervision.supervisor import ChildProcess, Supervisor
 from ringwise.runtime import log
+from ringwise.runtime.control_groups import core_limits
 from ringwise.runtime.settings import StartError
 from ringwise.runtime.sockets import address_text, check_ports
 from ringwise.storage.identity import summary_of
@@ -42,14 +43,7 @@ SHARED_OUT = ("memtable_mb", "cache_mb", "hints_max")  # all processes together 
 def usable_cores() -> int:
     """The cores that this process may use, by its affinity and by the quotas of its control groups."""
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    root = Path("/sys/fs/cgroup")
-    with suppress(OSError, ValueError):
-        group = root / Path("/proc/self/cgroup").read_text().strip().rpartition("::")[2].lstrip("/")
-        for file in [directory / "cpu.max" for directory in (group, *group.parents)]:
-            if file.is_relative_to(root) and file.exists():
-                quota, period = file.read_text().split()
-                cores = min(cores, int(quota) // int(period) if quota != "max" else cores)
-    return max(1, cores)
+    return max(1, int(min([cores, *core_limits()])))
 
 
 def check_single(directory: Path) -> None:

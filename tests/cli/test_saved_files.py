@@ -1,0 +1,56 @@
+"""Password files and configurations, as editors save them."""
+
+import click
+import pytest
+
+from ringwise.cli.serve import serve
+from ringwise.runtime import log
+from ringwise.runtime.settings import StartError, password_lines
+
+
+@pytest.fixture
+def saved(tmp_path):
+    def save(data):
+        (tmp_path / "file").write_bytes(data)
+        return tmp_path / "file"
+
+    return save
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_any_encoding_gives_the_same(saved, encoding):
+    assert password_lines(saved("grün\r\n  \r\nb\r\n".encode(encoding)))[:2] == ["grün", "b"]
+    context = serve.make_context("serve", ["--config", str(saved('port = 1\r\ndata-dir = "é"\r\n'.encode(encoding)))])
+    assert (context.params["port"], str(context.params["data_dir"])) == (1, "é")
+
+
+def test_members_that_took_the_byte_order_mark_for_a_part_of_the_password_still_fit(saved):
+    assert password_lines(saved("\ufeffsecret\n".encode())) == ["secret", "\ufeffsecret"]
+    assert password_lines(saved("\ufeff$argon2id$x \n".encode())) == ["$argon2id$x"]
+
+
+def test_spaces_stay_in_a_password_and_get_a_warning(saved, monkeypatch):
+    warnings = []
+    monkeypatch.setattr(log, "warning", lambda event, **_: warnings.append(event))
+    assert password_lines(saved(b"a b\n")) == ["a b"] and not warnings
+    assert password_lines(saved(b"secret \n")) == ["secret "] and warnings == ["password_has_spaces"]
+
+
+def test_another_encoding_is_named(saved):
+    with pytest.raises(StartError, match=r"no text in UTF-8 \(line 2\)"):
+        password_lines(saved("a\ngrün".encode("cp1252")))
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        pytest.param("port = " + "[" * 5000 + "]" * 5000, "nested too deeply", id="deep"),
+        ("[port]\na = 1", "'port' takes a text"),
+        ("join = [[1]]", "'join' takes a text"),
+        ("data-dir = 2026-01-01", "no table, array or date"),
+        ("port = 1.5", "'1.5' is not a valid integer"),
+    ],
+)
+def test_a_wrong_configuration_is_named(saved, text, cause):
+    with pytest.raises(click.BadParameter, match=cause):
+        serve.make_context("serve", ["--config", str(saved(text.encode()))])
