@@ -28,7 +28,9 @@ async def _scrape(directory: Path) -> str:
     )
     disk = OsDisk(directory)
     identity = open_identity(disk, settings.name, secrets.token_bytes)
-    process = Process(asyncio.get_running_loop(), settings, divide_files(1024), disk, identity, asyncio.Event())
+    process = Process(
+        asyncio.get_running_loop(), settings, settings.host, divide_files(1024), disk, identity, asyncio.Event()
+    )
     try:
         await process.start()
         reader, writer = await asyncio.open_connection("127.0.0.1", base)
