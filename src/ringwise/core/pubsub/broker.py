@@ -61,6 +61,10 @@ class Broker:
         del self._subscribers[topic][subscriber]
         self._announce(topic)
 
+    def has_subscribers(self, topic: bytes) -> bool:
+        """On this node."""
+        return topic in self._subscribers
+
     def _announce(self, topic: bytes) -> None:
         count = self._own[topic] = len(self._subscribers[topic])
         if not count:

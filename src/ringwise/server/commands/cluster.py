@@ -107,8 +107,10 @@ def nodes(call: Call) -> None:
     """One line for each member, with the slots whose primary it is.
 
     Lettuce takes these lines as its map. It scans every node in them, and keeps commands waiting for a dead one for as long as
-    it is there. So it gets only the primaries.
+    it is there. So it gets only the primaries. StackExchange.Redis takes any such lines as a sign of cluster mode.
     """
+    if call.client.mode == "standalone" and call.client.library_name.startswith("SE.Redis"):
+        raise CommandError("ERR This instance has cluster support disabled")
     (_primary_nodes if call.client.library_name.startswith("Lettuce") else _all_nodes)(call)
 
 
