@@ -124,7 +124,11 @@ def outcome_of(step: Step, draft: Draft, conditions: Conditions) -> bytes | Fail
 
 
 def failure_of(mistake: BaseException, conditions: Conditions) -> Failure:
-    conditions.set("step_failed", f"a command has failed in the program: {mistake!r}", "report this as a bug")
+    conditions.set(
+        "step_failed",
+        f"a command has failed in the program: {mistake!r}",
+        "report this as a bug; a restart ends this note",
+    )
     return Refused(f"internal error: {type(mistake).__name__}; see 'ringwise status'")
 
 

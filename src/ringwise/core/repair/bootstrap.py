@@ -278,7 +278,7 @@ class Bootstrap(NodeProtocol):
         self._conditions.set(
             "fill_unreadable",
             f"{self.unreadable} records could not be copied to this node, because another owner could not read them",
-            "check the disks of the other owners; if no copy is left, write the keys again",
+            "check the disks of the other owners; if no copy is left, write the keys again. A restart ends this note",
         )
 
     def _report_waiting(self) -> None:
