@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from importlib import import_module
+from threading import Lock
 
 import hiredis
 import pytest
@@ -16,10 +17,13 @@ from ringwise.admin.node_client import NodeClient, NodeError, Reply
 from ringwise.cli import cli
 from ringwise.cli.status import ATTENTION, status
 
+ONE_AT_A_TIME = Lock()  # `status` asks the members in threads
+
 
 def answer(connection: Connection, arguments: tuple[str, ...]) -> Reply:
     reader = hiredis.Reader()
-    reader.feed(connection.run(*arguments))
+    with ONE_AT_A_TIME:
+        reader.feed(connection.run(*arguments))
     reply: Reply = reader.gets()
     return reply
 

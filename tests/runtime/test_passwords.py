@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -110,3 +111,13 @@ def test_an_unusable_password_file_is_refused(tmp_path: Path, content: str | Non
 def test_a_malformed_hash_is_refused() -> None:
     with pytest.raises(StartError, match="begins like an argon2 hash"):
         make_passwords(HASHER.hash("secret")[:20])
+
+
+@pytest.mark.parametrize("stored", [str, HASHER.hash], ids=["plain", "hashed"])
+def test_only_an_admin_password_makes_an_admin(stored):
+    worker, answers = Mock(submit=lambda work, done: done(work())), []
+    passwords = Passwords([stored("app")], worker, [stored("root")])
+    for user, password in ((b"default", b"app"), (b"default", b"root"), (b"admin", b"root"), (b"admin", b"app")):
+        passwords.check(user, password, "127.0.0.1:1", answers.append)
+    assert answers == ["", "", "", WRONG]
+    assert passwords.is_admin(b"root") and not passwords.is_admin(b"app")

@@ -377,6 +377,24 @@ def test_a_link_with_a_full_buffer_refuses_frames_until_it_has_drained() -> None
     with_pair(scenario)
 
 
+def test_a_peer_that_does_not_keep_up_is_a_condition_until_it_does(monkeypatch):
+    monkeypatch.setattr(peers, "FULL_S", 0.0)
+
+    async def scenario(pair):
+        pair.a.update_dialers()
+        await until(lambda: pair.first.ups == 1 and bool(pair.b.links))
+        link, (other_end,) = pair.first.links[0], pair.b.links
+        other_end._transport.pause_reading()
+        while link.ready():
+            link.outbox.append(encode(Hello(1, b"", pair.second.id, "x" * 1_000_000, 1, 1, "", 1)))
+            link.flush()
+        await until(lambda: "look at the load of n2" in str(pair.first.conditions.all()))
+        other_end._transport.resume_reading()
+        await until(lambda: link.ready() and not pair.first.conditions.all())
+
+    with_pair(scenario)
+
+
 def proof(secret: bytes) -> Callable[[bool], Authenticator]:
     return lambda dials: PasswordAuthenticator([secret], dials=dials)
 

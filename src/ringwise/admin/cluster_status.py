@@ -187,7 +187,7 @@ def _version(info: dict[str, str]) -> str:
 def _attention(cluster: ClusterStatus) -> list[str]:
     lines = []
     if not cluster.members:
-        lines.append("the node is in no cluster yet")
+        lines.append("the node is in no cluster yet: its log says what it waits for")
     elif len(cluster.members) < cluster.replicas:
         lines.append(
             f"under-replicated: {len(cluster.members)} of {cluster.replicas} copies, for want of members: "
@@ -211,13 +211,16 @@ def _attention(cluster: ClusterStatus) -> list[str]:
         elif member.cut_off:
             lines.append(f"{name} is cut off by 'ringwise dev partition'; join it again: ringwise dev heal")
         elif not member.linked:
-            lines.append(f"{name} answers clients, but the node asked has no link to it")
+            lines.append(
+                f"{name} answers clients, but the node asked has no link to it: "
+                "open its peer port, and give it the credentials of the others"
+            )
         elif member.gossip in ("dead", "left"):  # a suspect clears itself, or is dead, within seconds
-            lines.append(f"{name} answers clients, but gossip calls it {member.gossip}: do its datagrams get through?")
+            lines.append(f"{name} answers clients, but gossip still calls it {member.gossip}: it is just back, or slow")
         elif member.epoch != cluster.epoch and cluster.change is None:  # a change has many epochs
             lines.append(f"{name} has epoch {member.epoch} of the topology, not {cluster.epoch}")
         if member.answers and member.lost:
-            lines.append(f"{name} was given up for lost, and is up: an empty node with its name would take its place")
+            lines.append(f"{name} was given up for lost, and is up: stop it, or it keeps its place after a minute")
         lines += [f"{name}: {text}" for text in member.conditions.values()]
     silent = [member.name for member in cluster.members if not (member.answers or member.refusal)]
     if cluster.needs_recovery and silent:

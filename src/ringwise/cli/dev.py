@@ -81,6 +81,7 @@ def dev(
     latency_ms: float,
     data_dir: Path | None,
     password_file: Path | None,
+    admin_password_file: Path | None,
     tls_ca: Path | None,
     as_json: bool,
     **_of_nodes: object,
@@ -91,8 +92,9 @@ def dev(
     """
     if ctx.invoked_subcommand is not None:
         return
-    password = os.environ.get("RINGWISE_PASSWORD") if password_file is not None else None
-    access = credentials(password_file, tls_ca, password)
+    login_file = admin_password_file or password_file  # the supervisor changes the members
+    password = os.environ.get("RINGWISE_PASSWORD") if login_file is not None else None
+    access = credentials(login_file, tls_ca, password)
     layout = Layout.open(data_dir or DIRECTORY, nodes, port, datacenters)
     ctx.params["membership"] = ctx.params["membership"] or ("wan" if layout.state.datacenters else "local")
     print_line = _print_text_as_json if as_json else click.echo

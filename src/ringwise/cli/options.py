@@ -48,11 +48,16 @@ def command_line(options: Iterable[click.Parameter], values: Mapping[str, object
 
 
 def protecting(command: F) -> F:
-    """The options --password-file and --tls-… of a node that is started."""
+    """The options --password-file, --admin-password-file and --tls-… of a node that is started."""
     password_file = click.option(
         "--password-file", type=FILE, help="Clients and members need a password: one a line, or its argon2 hash."
+    )
+    admin_password_file = click.option(
+        "--admin-password-file",
+        type=FILE,
+        help="Only these passwords may change members and buckets, back up, restore and recover. Members need one, too.",
     )
     certificate = click.option("--tls-cert", type=FILE, help="TLS on every port: the node's certificate (PEM).")
     key = click.option("--tls-key", type=FILE, help="The certificate's key.")
     authority = click.option("--tls-ca", type=FILE, help="The authority that has signed all members' certificates.")
-    return password_file(certificate(key(authority(command))))
+    return password_file(admin_password_file(certificate(key(authority(command)))))

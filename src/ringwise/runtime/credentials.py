@@ -22,19 +22,23 @@ from ringwise.runtime.worker import ThreadWorker
 
 CERTIFICATE_CHECK_S = 60.0
 
+_Read = tuple[list[str], list[str], list[bytes]]  # the lines of applications and of admins, and the keys of peers
+
 
 class Credentials:
     """What clients and peers have to show, and what this node shows."""
 
     def __init__(self, settings: Settings, host: str, make_worker: Callable[[], ThreadWorker]) -> None:
         """Reads the files; raises StartError. `host` is the one that clients are told."""
-        self._password_file = file = settings.password_file
+        self._files = settings.password_file, settings.admin_password_file
         self._certificates = certificates = _certificates(settings, host)
         self.tls = certificates.clients if certificates is not None else None
-        lines = password_lines(file) if file is not None else []
+        lines, admin_lines = self._lines()
         self._worker = make_worker()
-        self.passwords = Passwords(lines, self._worker) if lines else None
-        self._peer_keys = self._keys_of(lines)
+        self.passwords = passwords = Passwords(lines, self._worker, admin_lines) if lines or admin_lines else None
+        self.admits_all = not lines  # only admins need a password, if anybody does
+        self.is_admin_password = passwords.is_admin if passwords is not None and admin_lines else None
+        self._peer_keys = self._keys_of(lines, admin_lines)
 
     @property
     def authenticator(self) -> Callable[[bool], Authenticator] | None:
@@ -64,20 +68,24 @@ class Credentials:
             log.info("authority_removed", action="all peers have to prove themselves again")
             peers.distrust()
 
-    def _keys_of(self, lines: list[str]) -> list[bytes]:
-        """With TLS, peers prove themselves by their certificates."""
-        return [peer_key(line) for line in lines] if self._certificates is None else []
+    def _lines(self) -> tuple[list[str], list[str]]:
+        """Those of applications, and those of admins. Raises StartError."""
+        file, admin_file = self._files
+        admin_lines = password_lines(admin_file, "--admin-password-file") if admin_file is not None else []
+        return password_lines(file) if file is not None else [], admin_lines
 
-    def _read_passwords(self) -> tuple[list[str], list[bytes]]:
-        """The lines and their keys for peers. Runs in the thread of the password checks; raises StartError."""
-        assert self._password_file is not None and self.passwords is not None
-        lines = password_lines(self._password_file)
-        self.passwords.set_hashes(lines)
-        return lines, self._keys_of(lines)
+    def _keys_of(self, lines: list[str], admin_lines: list[str]) -> list[bytes]:
+        """With TLS, peers prove themselves by their certificates. A peer can change the members, so it must be an admin."""
+        return [peer_key(line) for line in admin_lines or lines] if self._certificates is None else []
 
-    def _use_passwords(
-        self, peers: Peers, conditions: Conditions, result: tuple[list[str], list[bytes]] | BaseException
-    ) -> None:
+    def _read_passwords(self) -> _Read:
+        """Runs in the thread of the password checks; raises StartError."""
+        assert self.passwords is not None
+        lines, admin_lines = self._lines()
+        self.passwords.set_hashes(lines, admin_lines)
+        return lines, admin_lines, self._keys_of(lines, admin_lines)
+
+    def _use_passwords(self, peers: Peers, conditions: Conditions, result: _Read | BaseException) -> None:
         if isinstance(result, StartError):
             message = f"{result}; the earlier passwords stay in use"
             conditions.set("passwords_unusable", message, "mend the file, and send the node SIGHUP again")
@@ -85,10 +93,10 @@ class Credentials:
         if isinstance(result, BaseException):
             raise result
         assert self.passwords is not None
-        before, (lines, self._peer_keys) = self._peer_keys, result
-        self.passwords.set_digests(lines)
+        before, (lines, admin_lines, self._peer_keys) = self._peer_keys, result
+        self.passwords.set_digests(lines, admin_lines)
         conditions.clear("passwords_unusable")
-        log.info("passwords_reloaded", count=len(lines))
+        log.info("passwords_reloaded", count=len(lines) + len(admin_lines))
         if not {*before} <= {*self._peer_keys}:
             log.info("password_removed", action="all peers have to prove themselves again")
             peers.distrust()

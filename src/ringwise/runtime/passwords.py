@@ -1,7 +1,9 @@
 """Checks the passwords of clients (P3).
 
 Each line of `--password-file` is a valid password, or its argon2 hash (`ringwise password` makes one). So clients can change to a
-new password one by one. A password that was right is remembered as a digest, under a key that only this process has. Later
+new password one by one. The same holds for `--admin-password-file`, whose passwords may do more (server/admin_only.py).
+
+A password that was right is remembered as a digest, under a key that only this process has. Later
 connections and HTTP requests with it cost microseconds.
 
 Each other password costs a hash. One thread computes these, and pauses after each wrong password. Few checks may wait for it, and
@@ -14,7 +16,8 @@ import hmac
 import secrets
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
 
@@ -25,7 +28,7 @@ from argon2.low_level import hash_secret_raw
 from ringwise.runtime import log
 from ringwise.runtime.settings import HASH_PREFIX, PASSWORD_BYTES_MAX, StartError
 from ringwise.runtime.worker import ThreadWorker
-from ringwise.server.clients import DEFAULT_USER
+from ringwise.server.clients import ADMIN_USER, DEFAULT_USER
 
 CHECKS_MAX = 32  # that wait for the thread; the last of them waits for some seconds
 CHECKS_OF_ADDRESS_MAX = 4
@@ -45,38 +48,52 @@ def peer_key(line: str) -> bytes:
 
 
 class Passwords:
-    """The passwords of the user `default`. `worker` has one thread, and no other work."""
+    """The passwords of applications and of admins. `worker` has one thread, and no other work."""
 
-    def __init__(self, lines: list[str], worker: ThreadWorker) -> None:
+    def __init__(self, lines: list[str], worker: ThreadWorker, admin_lines: Sequence[str] = ()) -> None:
         self._wrong_passwords = log.LimitedWarning("wrong_password")
         self._worker = worker
         self._digest_key = secrets.token_bytes(32)
-        self.set_hashes(lines)
-        self.set_digests(lines)
+        self.set_hashes(lines, admin_lines)
+        self.set_digests(lines, admin_lines)
         # The callbacks of each check, by digest: a thousand clients that reconnect at once need one check.
         self._checks: dict[bytes, list[Callable[[str], None]]] = {}
         self._checks_of_host: Counter[str] = Counter()
         self._closed = False
 
-    def set_hashes(self, lines: list[str]) -> None:
+    def set_hashes(self, lines: list[str], admin_lines: Sequence[str] = ()) -> None:
         """The first half of a change of the passwords; raises StartError. It is slow, so call it in the thread."""
-        hashes = [line if line.startswith(HASH_PREFIX) else HASHER.hash(line) for line in lines]
+        hashes = [line if line.startswith(HASH_PREFIX) else HASHER.hash(line) for line in (*admin_lines, *lines)]
         try:
             for hash_ in hashes:
                 HASHER.check_needs_rehash(hash_)
         except InvalidHashError as error:
-            raise StartError("a line of --password-file begins like an argon2 hash, but is none") from error
-        self._hashes = hashes
+            raise StartError("a line of a password file begins like an argon2 hash, but is none") from error
+        self._hashes = [(hash_, number < len(admin_lines)) for number, hash_ in enumerate(hashes)]
 
-    def set_digests(self, lines: list[str]) -> None:
+    def set_digests(self, lines: list[str], admin_lines: Sequence[str] = ()) -> None:
         """The second half, on the event loop. The checks against the earlier hashes have ended by then, and are forgotten."""
-        self._right_digests = [self._digest(line.encode()) for line in lines if not line.startswith(HASH_PREFIX)]
+        self._admin_digests, others = (
+            [self._digest(line.encode()) for line in each if not line.startswith(HASH_PREFIX)]
+            for each in (admin_lines, lines)
+        )
+        self._right_digests = self._admin_digests + others
+
+    def is_admin(self, password: bytes) -> bool:
+        """For a password that `check` has just found right."""
+        digest = self._digest(password)
+        return any(hmac.compare_digest(digest, each) for each in self._admin_digests)
 
     def check(self, user: bytes, password: bytes, address: str, done: Callable[[str], None]) -> None:
         """Calls `done` with the error reply, or with "" if user and password are right: now, or in a later turn.
 
         `address`: host and port of the client.
         """
+        if user == ADMIN_USER:
+            self.check(
+                DEFAULT_USER, password, address, lambda error: done(error or ("" if self.is_admin(password) else WRONG))
+            )
+            return
         if user != DEFAULT_USER or len(password) > PASSWORD_BYTES_MAX:
             done(WRONG)
             return
@@ -101,20 +118,19 @@ class Passwords:
     def _digest(self, password: bytes) -> bytes:
         return blake2b(password, key=self._digest_key, digest_size=32).digest()
 
-    def _verify(self, password: bytes) -> bool:
-        """Runs in the thread."""
-        for hash_ in self._hashes:
+    def _verify(self, password: bytes) -> bool | None:
+        """Whether it is an admin's; None if it is wrong. Runs in the thread."""
+        for hash_, is_admin in self._hashes:
             if self._closed:
-                return False
-            try:
-                return HASHER.verify(hash_, password)
-            except VerificationError:
-                continue
+                return None
+            with suppress(VerificationError):
+                HASHER.verify(hash_, password)
+                return is_admin
         if not self._closed:
             time.sleep(PAUSE_S)
-        return False
+        return None
 
-    def _finish(self, digest: bytes, address: str, result: bool | BaseException) -> None:
+    def _finish(self, digest: bytes, address: str, result: bool | BaseException | None) -> None:
         if isinstance(result, BaseException):
             raise result
         host = address.rpartition(":")[0]
@@ -122,8 +138,10 @@ class Passwords:
         if not self._checks_of_host[host]:
             del self._checks_of_host[host]
         if result:
+            self._admin_digests.append(digest)
+        if result is not None:
             self._right_digests.append(digest)
         else:
             self._wrong_passwords.log(client=address)
         for done in self._checks.pop(digest):
-            done("" if result else WRONG)
+            done(WRONG if result is None else "")

@@ -292,6 +292,7 @@ class Dialer:
         self.expected = expected  # None: any node, at a seed
         self.found: NodeId = b""  # the node that answers at a seed, as far as this one knows
         self.failure = ""  # the last one; it is logged once, however often it repeats
+        self._was_turned_away = False  # since the last link, as by a node with other credentials
         self.refusal = ""  # why this node has refused the node at that address
         self._peers = peers
         self._rng = rng
@@ -306,6 +307,9 @@ class Dialer:
         """The peer has accepted the link, and was accepted."""
         self._pause_s = PAUSE_MIN_S
         self.failure = ""
+        if self._was_turned_away:  # the credentials fit now. Another stranger brings the condition back
+            self._was_turned_away = False
+            self._peers.node.conditions.clear("peer_refused")
         self._peers.clear_refused(self)
 
     def note(self, node: NodeId) -> None:
@@ -376,6 +380,7 @@ class Dialer:
             if self._link.hello is not None:
                 self.found = b""
             elif not self._link.is_probe:
+                self._was_turned_away = True
                 self.fail(self._link.close_reason or "closed before its Hello; does it want credentials?")
         except OSError as error:  # or TimeoutError, which is a subclass
             self._end_unreturned()

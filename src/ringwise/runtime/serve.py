@@ -157,7 +157,7 @@ class Process:
         member = member_of(settings, identity.node, host)
         one_thread = partial(ThreadWorker, loop, enter_turn, _fail, threads=1)
         self._credentials = credentials = Credentials(settings, member.public_host, one_thread)
-        tls, passwords = credentials.tls, credentials.passwords
+        tls, passwords = credentials.tls, None if credentials.admits_all else credentials.passwords
         self._merger = Merger(ThreadWorker(loop, enter_turn, _fail, threads=1))
         self._worker = ThreadWorker(loop, enter_turn, _fail)
 
@@ -237,7 +237,9 @@ class Process:
             multi=settings.multi,
             next_sample_ms=0.0 if settings.redirects else float("inf"),
             debug=settings.debug_commands,
-            passwords=passwords,
+            passwords=credentials.passwords,
+            admits_all=credentials.admits_all,
+            is_admin_password=credentials.is_admin_password,
             jobs=self._jobs,
             connections_max=file_limits.clients,
         )

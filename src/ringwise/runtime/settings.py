@@ -49,6 +49,7 @@ class Settings:
     advertise_cluster_port: int | None = None
     join: tuple[tuple[str, int], ...] = ()  # the seeds
     password_file: Path | None = None
+    admin_password_file: Path | None = None
     tls_cert: Path | None = None
     tls_key: Path | None = None
     tls_ca: Path | None = None
@@ -82,24 +83,22 @@ class Settings:
         return self.own_http_port is not None
 
 
-def password_lines(file: Path) -> list[str]:
+def password_lines(file: Path, option: str = "--password-file") -> list[str]:
     """The passwords and hashes in a file; raises StartError."""
     try:
         data = file.read_bytes()
         lines = [line for line in text_of(data).splitlines() if line.strip()]
     except OSError as error:
-        raise StartError(f"--password-file {file}: {error.strerror}") from error
+        raise StartError(f"{option} {file}: {error.strerror}") from error
     except NoText as error:
-        raise StartError(f"--password-file {file} {error}") from error
+        raise StartError(f"{option} {file} {error}") from error
     lines = [line.strip() if line.strip().startswith(HASH_PREFIX) else line for line in lines]
     if any(line != line.strip() for line in lines):
         log.warning("password_has_spaces", file=file, message="a space at either end of a line is part of the password")
     if not 0 < len(lines) <= PASSWORDS_MAX:
-        raise StartError(
-            f"--password-file {file} has {len(lines)} lines; it takes 1 to {PASSWORDS_MAX}, a password each"
-        )
+        raise StartError(f"{option} {file} has {len(lines)} lines; it takes 1 to {PASSWORDS_MAX}, a password each")
     if any(len(line.encode()) > PASSWORD_BYTES_MAX for line in lines):
-        raise StartError(f"--password-file {file}: a password has at most {PASSWORD_BYTES_MAX} bytes")
+        raise StartError(f"{option} {file}: a password has at most {PASSWORD_BYTES_MAX} bytes")
     if data.startswith(BOM_UTF8) and len(lines) < PASSWORDS_MAX and not lines[0].startswith(HASH_PREFIX):
         lines.append(BYTE_ORDER_MARK + lines[0])  # as members of release 10cd5ed read it, and `head -n 1`
     return lines

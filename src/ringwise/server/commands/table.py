@@ -289,7 +289,7 @@ TABLE = CommandTable((
          "Runs one command at a consistency level: level command [argument …]", find_keys=_inner_keys),
     _row("rw.backup", -2, "admin", NO_KEYS, backup.rw_backup,
          "Runs a step of `ringwise backup`: TOPOLOGY | HOLD name epoch | SNAPSHOT name directory | "
-         "PREPARE name directory | FINISH name | DISCARD name"),
+         "PREPARE name directory | STAGE name | READ name file offset | FINISH name | DISCARD name"),
     _row("rw.bucket", -2, "admin", NO_KEYS, buckets.rw_bucket,
          "Manages buckets: LIST | SHOW name | CREATE name … | SET name [N n] [R r] [W w] [POLICY p] [TTL s] [CACHE_MS ms] "
          "[ENGINE e] [MAX_MB n] [EVICTION e] [LOG on/off] [HOME datacenter] [CONDITIONS agreed/ordered] "
@@ -318,7 +318,8 @@ TABLE = CommandTable((
     _row("rw.members", -1, ABOUT, NO_KEYS, members.rw_members,
          "Returns host:port of every member (grouped with DATACENTERS), or changes the members: "
          "STATUS | PLAN [ADD n] [LEAVE name] [WEIGHT name w] | "
-         "LEAVE name | REMOVE name | REMOVE-DATACENTERS names [FORCE] [DROP bucket …] | WEIGHT name w | PACE keys | ABORT"),
+         "LEAVE name | REMOVE name | REMOVE-DATACENTERS names [FORCE] [DROP bucket …] | RECOVER name … | "
+         "WEIGHT name w | PACE keys | ABORT"),
     _row("rw.pfload", 3, "write denyoom", ONE_KEY, hyperloglog.rw_pfload,
          "Does what PFMERGE does, with a HyperLogLog as GET shows it: key value"),
     _row("rw.put", -3, "write denyoom", ONE_KEY, versions.rw_put,
