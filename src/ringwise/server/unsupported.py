@@ -12,7 +12,6 @@ LATER: dict[str, str] = {
 
 _ORDER = "needs one order of all changes; Ringwise keeps such an order only for linearizable keys (docs/use/locks.md)"
 _SORT = "sorts in the node; read the members, and sort them in the client"
-_SUBSCRIBERS = "needs one place that knows all subscribers; use a message broker"
 _SCRIPTS = "needs a node that has all keys to itself; send commands, or MULTI as an ordered batch"
 _REPLICATION = (
     "belongs to replication from a primary; here every node is a replica and `ringwise status` shows the cluster"
@@ -31,7 +30,6 @@ def _groups(reason: str, *groups: str) -> dict[str, str]:
 NEVER: dict[str, str] = {
     **_groups(_ORDER, "stream"),
     **dict.fromkeys(("blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin"), _BLOCKING),
-    **_groups(_SUBSCRIBERS, "pubsub"),
     "monitor": "shows the commands of all clients, which no single node sees",
     **dict.fromkeys(("eval_ro", "evalsha_ro", "fcall", "fcall_ro", "function"), _SCRIPTS),
     **dict.fromkeys(("sort", "sort_ro"), _SORT),

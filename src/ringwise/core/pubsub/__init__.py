@@ -1,1 +1,1 @@
-"""Publish and subscribe (R12): which node has subscribers of what, and the messages on their way to them."""
+"""Publish and subscribe (R13): which node has subscribers of what, and the messages on their way to them."""

@@ -1,4 +1,4 @@
-"""Publish and subscribe on one node (R12): its subscribers, and a feed for each other member (feed.py).
+"""Publish and subscribe on one node (R13): its subscribers, and a feed for each other member (feed.py).
 
 Invariants
 * A change of subscriptions is confirmed when every peer has acknowledged it, but for those that are dead or silent.

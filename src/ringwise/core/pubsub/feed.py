@@ -1,4 +1,4 @@
-"""What this node and one peer tell each other about subscriptions and messages: in order, and at most once (R12).
+"""What this node and one peer tell each other about subscriptions and messages: in order, and at most once (R13).
 
     changes of own subscriptions ─┐
                                   ├─▶ numbered batches ─▶ sent until they are acknowledged, over any link

@@ -1,4 +1,4 @@
-"""Publish and subscribe (R12). Channels belong to the cluster, not to a bucket or a slot: any node serves any of them."""
+"""Publish and subscribe (R13). Channels belong to the cluster, not to a bucket or a slot: any node serves any of them."""
 
 from __future__ import annotations
 

@@ -27,6 +27,7 @@ from ringwise.server.commands import (
     listing,
     lists,
     members,
+    pubsub,
     repair,
     replace,
     ring,
@@ -54,6 +55,8 @@ PAIRS = (1, -1, 2)
 # Flags of commands that never ask the cluster.
 FREE = "loading stale fast"
 ABOUT = "loading stale"
+SUBSCRIBES = "pubsub noscript loading stale"
+PUBLISHES = "pubsub loading stale fast"
 HANDSHAKE = "noscript loading stale fast no_auth"
 
 
@@ -113,6 +116,14 @@ SCRIPT = (
     _row("load", 3, ABOUT, NO_KEYS, scripts.script_load, "Notes a script that EVAL would run"),
     _row("exists", -3, ABOUT, NO_KEYS, scripts.script_exists, "Says which scripts this node has seen"),
     _row("flush", -2, ABOUT, NO_KEYS, scripts.script_flush, "Forgets the scripts that this node has seen"),
+)
+PUBSUB = (
+    _row("channels", -2, "pubsub loading stale", NO_KEYS, pubsub.channels,
+         "Returns the channels that have subscribers on any node: [pattern]"),
+    _row("numpat", 2, "pubsub loading stale", NO_KEYS, pubsub.numpat, "Returns how many patterns have subscribers"),
+    _row("numsub", -2, "pubsub loading stale", NO_KEYS, pubsub.numsub, "Returns the number of subscribers of each channel"),
+    _row("shardchannels", -2, "pubsub loading stale", NO_KEYS, pubsub.channels, "Does what CHANNELS does, for shard channels"),
+    _row("shardnumsub", -2, "pubsub loading stale", NO_KEYS, pubsub.numsub, "Does what NUMSUB does, for shard channels"),
 )
 DEBUG = (
     _row("sleep", 3, "admin", NO_KEYS, server_info.debug_sleep, "Answers after a pause. Needs --debug-commands"),
@@ -272,7 +283,12 @@ TABLE = CommandTable((
     _row("pfmerge", -2, "write denyoom", ALL_KEYS, hyperloglog.pfmerge, "Adds the elements of the other keys to the first key"),
     _row("ping", -1, FREE, NO_KEYS, connection.ping, "Returns PONG, or the argument"),
     _row("psetex", 4, "write denyoom", ONE_KEY, string_parts.setex, "Sets a value with a time to live in milliseconds"),
+    _row("psubscribe", -2, SUBSCRIBES, NO_KEYS, pubsub.subscribe, "Subscribes to the channels that match patterns"),
     _row("pttl", 2, "readonly fast", ONE_KEY, expiry.ttl, "Returns the time to live in milliseconds"),
+    _row("publish", 3, PUBLISHES, NO_KEYS, pubsub.publish,
+         "Sends a message to the subscribers of a channel on all nodes, and returns their number", barrier=True),
+    _family("pubsub", "", PUBSUB, "Commands about subscriptions"),
+    _row("punsubscribe", -1, SUBSCRIBES, NO_KEYS, pubsub.unsubscribe, "Ends subscriptions to these patterns, or to all"),
     _row("quit", -1, HANDSHAKE, NO_KEYS, connection.quit_, "Closes the connection"),
     _row("randomkey", 1, "readonly", NO_KEYS, listing.randomkey, "Returns a random key", all_keys=True),
     _row("readonly", 1, FREE, NO_KEYS, connection.readonly, "Every owner serves reads without MOVED"),
@@ -357,13 +373,17 @@ TABLE = CommandTable((
     _row("smismember", -3, "readonly fast", ONE_KEY, sets.smismember, "Returns 1 for each member that is in the set"),
     _row("smove", 4, "write fast", (1, 2, 1), sets.smove, "Moves a member from one set to another"),
     _row("spop", -2, "write fast", ONE_KEY, sets.spop, "Removes random members, and returns them: key [count]"),
+    _row("spublish", 3, PUBLISHES, NO_KEYS, pubsub.publish, "Does what PUBLISH does, for a shard channel", barrier=True),
     _row("srandmember", -2, "readonly", ONE_KEY, sets.srandmember, "Returns random members: key [count]"),
     _row("srem", -3, "write fast", ONE_KEY, sets.srem, "Removes members, and returns how many existed"),
     _row("sscan", -3, "readonly", ONE_KEY, sets.sscan, "Returns a page of members: key cursor [MATCH pattern] [COUNT n]"),
+    _row("ssubscribe", -2, SUBSCRIBES, NO_KEYS, pubsub.subscribe, "Subscribes to shard channels. Any node serves all of them"),
     _row("strlen", 2, "readonly fast", ONE_KEY, string_parts.strlen, "Returns the length of a value"),
+    _row("subscribe", -2, SUBSCRIBES, NO_KEYS, pubsub.subscribe, "Subscribes to channels"),
     _row("substr", 4, "readonly", ONE_KEY, string_parts.getrange, "Does what GETRANGE does"),
     _row("sunion", -2, "readonly", ALL_KEYS, sets.combine, "Returns the members that are in any of the sets"),
     _row("sunionstore", -3, "write denyoom", ALL_KEYS, sets.store, "Stores the result of SUNION under the first key"),
+    _row("sunsubscribe", -1, SUBSCRIBES, NO_KEYS, pubsub.unsubscribe, "Ends subscriptions to these shard channels, or to all"),
     _row("save", 1, "admin", NO_KEYS, server_info.save,
          "Flushes this node's memtable: a checkpoint of `btree`, and a snapshot of `memory`. Other clients do not wait"),
     _row("time", 1, FREE, NO_KEYS, server_info.time_, "Returns the clock of this node: seconds, microseconds"),
@@ -371,6 +391,7 @@ TABLE = CommandTable((
     _row("ttl", 2, "readonly fast", ONE_KEY, expiry.ttl, "Returns the time to live in seconds"),
     _row("type", 2, "readonly fast", ONE_KEY, string_parts.type_, "Returns string, set, hash, zset, list or none"),
     _row("unlink", -2, "write fast", ALL_KEYS, strings.delete, "Does what DEL does"),
+    _row("unsubscribe", -1, SUBSCRIBES, NO_KEYS, pubsub.unsubscribe, "Ends subscriptions to these channels, or to all"),
     _row("unwatch", 1, FREE, NO_KEYS, transaction.unwatch, "Ends WATCH"),
     _row("wait", 3, "noscript", NO_KEYS, wait.wait, "Returns how many other replicas have the writes of this connection",
          barrier=True),
