@@ -207,6 +207,11 @@ class DictStore:
         for job in jobs:
             job()
 
+    def pin(self, rkey: bytes) -> None:
+        """Nothing is evicted here."""
+
+    unpin = pin
+
     def loaded(self) -> None:
         waiting, self.waiting = self.waiting, []
         for rkey, then in waiting:

@@ -91,8 +91,7 @@ class GroupCall(Sink):
             self._done(result)
 
     def failed(self, index: int, error: Failure) -> None:
-        # If no owner can be reached, fallback nodes may still serve single keys (R2).
-        if self._apart is not None and (error.code == NoStep.code or isinstance(error, QuorumNotReached)):
+        if self._apart is not None and (error.code == NoStep.code or self._is_for_fallbacks(error)):
             self.guarded(self._apart)
         elif self._writes or is_refusal(error):
             self._call.fail(error)
@@ -100,6 +99,13 @@ class GroupCall(Sink):
             self.begin()
         else:
             self._call.fail(Busy(NOT_READ))
+
+    def _is_for_fallbacks(self, error: Failure) -> bool:
+        """R2: if no owner can be reached, fallback nodes may still serve single keys."""
+        node = self._call.node
+        owners = node.topology.serving[node.bucket.slot_of(self.step.key)]
+        is_cut_off = node.id not in owners and not any(map(node.is_up, owners))
+        return self._level.sloppy and is_cut_off and isinstance(error, QuorumNotReached)
 
     def guarded(self, go_on: Callable[[], object]) -> None:
         try:

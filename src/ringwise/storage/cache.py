@@ -30,12 +30,17 @@ class RecordCache:
         self._next_shard = 0
         self.bytes = 0
         self.needs_trim = False
+        self.pinned: dict[
+            bytes, bytes | None
+        ] = {}  # row keys that stay in memory, with their records once these are evicted
 
     def get(self, slot: int, rkey: bytes) -> bytes | None:
         shard = self._shards[slot % SHARDS]
         record = shard.get(rkey)
         if record is not None:
             shard.move_to_end(rkey)
+        elif self.pinned:
+            return self.pinned.get(rkey)
         return record
 
     def peek_many(self, slots: Iterable[int], rkeys: Iterable[bytes]) -> list[bytes | None]:
@@ -72,6 +77,8 @@ class RecordCache:
         for rkey, record in records:
             if rkey in shard:
                 self._remove(shard, rkey)
+            if self.pinned and rkey in self.pinned:
+                self.pinned[rkey] = None
             if record and (not is_memory_row(rkey) or is_register(record)):
                 shard[rkey] = record
                 self.bytes += len(rkey) + memory_size_of(record) + ENTRY_BYTES
@@ -102,5 +109,7 @@ class RecordCache:
             empty_shards = 0
             rkey, record = shard.popitem(last=False)
             self.bytes -= len(rkey) + memory_size_of(record) + ENTRY_BYTES
+            if rkey in self.pinned:
+                self.pinned[rkey] = record
             if record:
                 self._on_evicted(rkey)

@@ -175,6 +175,12 @@ class Records:
         """Read the record from disk; False if too many reads wait. Then `find` has it, or returns None if it is damaged (S4)."""
         return self._reads.load(slot, rkey, then)
 
+    def pin(self, rkey: bytes) -> None:
+        self._cache.pinned.setdefault(rkey)
+
+    def unpin(self, rkey: bytes) -> None:
+        self._cache.pinned.pop(rkey, None)
+
     def names(self, bucket: bytes, start: int, end: int, limit: int, then: NamesCallback) -> bool:
         """List (position, key) of a bucket; False if too many walks wait."""
 

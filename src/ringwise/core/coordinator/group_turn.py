@@ -142,7 +142,7 @@ class GroupTurn(Drafts):
         if count:
             self._go_on()
         else:
-            self._held.holding.discard(self)
+            self._let_go()
             self._turns.rest(turn)
 
     def _outcome(self, waiting: Waiting) -> Outcome | Failure | None:
@@ -173,7 +173,7 @@ class GroupTurn(Drafts):
         if turn.failure is not None:
             self._end()
         elif self._held.is_stale(turn):
-            self._held.holding.discard(self)
+            self._let_go()
             self._turns.begin_again(turn)
         elif self._is_outdated or not all(_is_same(find(each.slot, each.rkey), each.local or b"") for each in used):
             self.run()
@@ -194,6 +194,8 @@ class GroupTurn(Drafts):
             self.run()
             return
         self._open = 1 + len(unsure) + self._wants_list
+        for key in self._drafts:
+            self._shared.store.pin(self._keys[key].rkey)
         for held in unsure:
             if held.is_sure:
                 self._shared.loader.load(held.slot, held.rkey, self.ended, self.failed)
@@ -237,11 +239,10 @@ class GroupTurn(Drafts):
 
     def _write(self, used: list[_Key]) -> None:
         turn, keys = self._turn, self._held
-        keys.holding.discard(self)
         afters = {held: keys.with_tombstone(held, self._drafts[held.key].record) for held in used}
         batch, self._open = None, 1
         for held in used:  # each may send the open batches, so all get the last one
-            if afters[held] is not held.record and (batch := keys.batch_for(held, turn.held)) is None:
+            if afters[held] is not held.record and (batch := keys.batch_for(held, self._go_on)) is None:
                 return
         self._is_writing, self._has_changes = True, batch is not None
         first = len(batch.rows) if batch else 0
@@ -268,9 +269,14 @@ class GroupTurn(Drafts):
         if not self._open:
             (self._end if self._is_writing else self._go_on)()
 
+    def _let_go(self) -> None:
+        self._held.holding.discard(self)
+        for held in self._keys.values() if self._rounds else ():
+            self._shared.store.unpin(held.rkey)
+
     def _end(self) -> None:
         turn = self._turn
-        self._held.holding.discard(self)
+        self._let_go()
         if turn.failure is None or self._has_changes:
             pairs = list(zip(turn.running, self._outcomes, strict=True))
             turn.running = [waiting for waiting, outcome in pairs if outcome is not None]
