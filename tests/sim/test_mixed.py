@@ -4,11 +4,13 @@ import pytest
 from tests.sim.planted import replace_operation
 
 from ringwise.core.cluster import ring
+from ringwise.core.coordinator.held_keys import HeldKeys
 from ringwise.core.coordinator.updates import Updates
 from ringwise.core.operations.strings import delete
 from ringwise.core.repair.anti_entropy import PeerRepair
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.late_writes import LateWrites
+from ringwise.server.one_step import OneStep
 from ringwise.sim import __main__ as command
 from ringwise.sim.mixed import MixedSimulation, run_mixed
 from ringwise.storage import backup
@@ -32,6 +34,17 @@ def a_key_is_released_before_its_update(patch):
     patch.setattr(Updates, "read", lambda self, turn: (self.reserving.release(turn), read(self, turn)))
 
 
+def a_transaction_is_a_batch(patch):
+    patch.setattr(OneStep, "run", lambda *_: False)
+
+
+def a_step_trusts_its_own_copies(patch):
+    ask = HeldKeys.ask_owners
+    patch.setattr(
+        HeldKeys, "ask_owners", lambda self, held, **more: held.found(0, b"") if more else ask(self, held, **more)
+    )
+
+
 def a_restore_takes_one_copy(patch):
     patch.setattr(backup, "merge_copies", lambda copies, *_: next(iter(copies.values()), b""))
 
@@ -43,6 +56,8 @@ def a_restore_takes_one_copy(patch):
         (a_del_that_finds_nothing_writes_nothing, "data centres", "last"),
         (a_cache_that_missed_writes_keeps_its_keys, "memory, 3 hints", "last: memory"),
         (a_key_is_released_before_its_update, "nodes", "serial"),
+        pytest.param(a_transaction_is_a_batch, "grouped", "total", marks=pytest.mark.long),
+        pytest.param(a_step_trusts_its_own_copies, "grouped", "total", marks=pytest.mark.long),
         pytest.param(a_restore_takes_one_copy, "backup", "restored", marks=pytest.mark.long),
     ],
 )

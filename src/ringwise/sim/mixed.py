@@ -14,6 +14,7 @@ from ringwise.core.cluster.bucket_rules import EVICTIONS, Settings, create
 from ringwise.core.coordinator import linearizable_handover
 from ringwise.core.data import indexed_collection
 from ringwise.core.data.keys import BTREE, MEMORY
+from ringwise.sim import transfers
 from ringwise.sim.backups import Backups, restore
 from ringwise.sim.checks.anti_entropy import ROUNDS_MAX, run_round
 from ringwise.sim.checks.last_write import check_last_write
@@ -73,12 +74,15 @@ class MixedSimulation(Simulation):
         self._backups = Backups(self.cluster, rng) if rng.random() < 0.25 else None
         self._ordered = self._buckets[1:] if seed % 3 == 0 else []  # their conditions need no agreement
         self._keys: list[bytes] = []
+        self._grouped = seed % 3 == 1  # else the accounts have a hash tag
+        chance = random.Random(-seed)
+        self._banks = [transfers.Bank(self.cluster, chance, name, self._grouped) for name in ("faults", "calm")]
 
     def run(self) -> None:
         indexed_bytes = self._rng.choice((INDEXED_BYTES_MIN, indexed_collection.INDEX_FROM_BYTES_DEFAULT))
         counted = self._rng.choice((1, linearizable_handover.OPERATIONS_COUNTED_DEFAULT))
         with (
-            small_ring(),
+            small_ring(self._grouped),
             replaced(indexed_collection, "INDEX_FROM_BYTES", indexed_bytes),
             replaced(linearizable_handover, "OPERATIONS_COUNTED", counted),
             replaced(memory, "ENTRY_BYTES", 100_000 if self._evicts else memory.ENTRY_BYTES),  # room for ten keys
@@ -86,10 +90,12 @@ class MixedSimulation(Simulation):
             self._prepare()
             self._work()
             self._settle()
-            operations = list(self.history.operations)
-            self._acknowledged = sum(operation.outcome == "ok" for operation in operations)
+            self._check_bank()
+            operations = [each for each in self.history.operations if each.kind != "bank"]
+            before = list(self.history.operations)
+            self._acknowledged = sum(operation.outcome == "ok" for operation in before)
             self.violations += self._read_and_check(self.cluster, operations)
-            self.history.operations = operations
+            self.history.operations = before
             if self._backups is not None:
                 self._check_restore(self._backups)
             self._check_races()
@@ -104,6 +110,8 @@ class MixedSimulation(Simulation):
             settings = cache if name == MEMORY else Settings(engine=name)
             settings = structs.replace(settings, conditions="ordered" if name in self._ordered else None)
             self.cluster.change_buckets(partial(create, name=name, settings=settings))
+        if self._grouped:
+            self.cluster.change_buckets(partial(create, name=transfers.BUCKET, settings=Settings(grouped=True)))
 
     def _work(self) -> None:
         cluster, scheduler, rng = self.cluster, self._scheduler, self._rng
@@ -112,6 +120,7 @@ class MixedSimulation(Simulation):
         for number in range(KEYS):
             at_ms = rng.uniform(scheduler.now_ms, from_ms if number % 2 else until_ms)
             self._keys.append(plan_key(cluster, rng, rng.choice(self._buckets), number, at_ms, until_ms + AFTER_MS))
+        self._banks[0].plan(scheduler.now_ms, until_ms)
         nemesis = Nemesis(cluster, rng, self.scenario.power, self.scenario.faults)
         nemesis.plan(from_ms, until_ms - AFTER_MS, faults_min=2, faults_max=4)
         changes = MemberChanges(cluster, rng, nemesis.losing)
@@ -140,6 +149,14 @@ class MixedSimulation(Simulation):
         if all(run_round(cluster) for _ in range(ROUNDS_MAX)):
             self.violations.append(Violation("repaired", b"", f"repair still finds differences in round {ROUNDS_MAX}"))
         scheduler.run(max(scheduler.now_ms, expired_ms))
+
+    def _check_bank(self) -> None:
+        for _ in range(READ_ATTEMPTS):
+            last = self._banks[0].read()
+            self._scheduler.run(self._scheduler.now_ms + READ_PAUSE_MS)
+            if last is not None and last.outcome == "ok":
+                break
+        self.violations += self._banks[0].check(last, has_faults=True)
 
     def _read_and_check(self, cluster: Cluster, operations: Sequence[Operation]) -> list[Violation]:
         """Reads each key at the default level, through one node of each data centre."""
@@ -171,7 +188,7 @@ class MixedSimulation(Simulation):
         saved = [
             replace(each, outcome="unknown") if each.outcome == "ok" and each.ended_ms >= backups.began_ms else each
             for each in self.history.operations
-            if each.began_ms <= backups.ended_ms
+            if each.began_ms <= backups.ended_ms and each.kind != "bank"
         ]
         self.violations += [replace(each, check="restored") for each in self._read_and_check(new.cluster, saved)]
         self.violations += new.violations
@@ -186,12 +203,14 @@ class MixedSimulation(Simulation):
             plan_race(cluster, rng, bucket, number, bucket in self._ordered)
             for number, bucket in enumerate(rng.choices(buckets, k=RACES), KEYS)
         ]
+        self._banks[1].plan(scheduler.now_ms, scheduler.now_ms + 2 * RACE_MS)
         scheduler.run(scheduler.now_ms + 2.5 * RACE_MS)
+        self.violations += self._banks[1].check(None, has_faults=False)
         for key in keys:
             self.violations += check_serial_order([each for each in self.history.operations if each.key == key])
 
     def _counts(self) -> bool:
-        return self._acknowledged >= KEYS // 2
+        return self._acknowledged >= KEYS
 
     def report(self) -> Report:
         features = {
@@ -199,6 +218,7 @@ class MixedSimulation(Simulation):
             f"{self.scenario.hints_max} hints": self.scenario.hints_max < KEYS,
             "collection": self.scenario.collection,
             "ordered": self._ordered,
+            "grouped": self._grouped,
             "skew": self._skew_ms,
             "backup": self._backups,
         }

@@ -24,13 +24,14 @@ def replaced(owner: object, name: str, value: object) -> Iterator[None]:
 
 
 @contextmanager
-def small_ring() -> Iterator[None]:
-    """Meanwhile, all nodes of this process have the small ring. It has no room for buckets with an N of their own."""
+def small_ring(own_ranges: int = 0) -> Iterator[None]:
+    """Meanwhile, all nodes of this process have the small ring, with room for so many buckets with slots of their own."""
     constants = (
         ("SLOTS", ring.SLOTS, SMALL),
-        ("ALL_SLOTS", ring.ALL_SLOTS, SMALL),
-        ("POSITIONS_END", ring.POSITIONS_END, SMALL << POSITION_BITS),
-        ("GROUPS", merkle_tree.GROUPS, 1),
+        ("OWN_SLOTS", ring.OWN_SLOTS, SMALL),
+        ("ALL_SLOTS", ring.ALL_SLOTS, SMALL * (1 + own_ranges)),
+        ("POSITIONS_END", ring.POSITIONS_END, SMALL * (1 + own_ranges) << POSITION_BITS),
+        ("GROUPS", merkle_tree.GROUPS, 1 + own_ranges),
         ("SLOTS_AT_ONCE", slot_moves.SLOTS_AT_ONCE, SMALL // 2),
     )
     with ExitStack() as stack:
