@@ -10,7 +10,7 @@ A *position* is the slot and the first 39 bits of hash48, as one number. Two key
 pairs. The cursor of a scan (R9) is the distance from the first position of the bucket. It is below 2^53, because JavaScript and
 JSON keep no larger integer.
 
-`row` is for members of collections (V4, *later*), which will then be next to their key. It is empty so far.
+`row` is reserved for members of collections (V4), next to their key. It is empty.
 """
 
 import msgspec
