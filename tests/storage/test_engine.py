@@ -409,3 +409,15 @@ def test_a_rocksdb_of_another_program_is_refused(tmp_path: Path) -> None:
     engine.close()
     with pytest.raises(ForeignDirectory, match="another program"):
         LsmEngine(tmp_path)
+
+
+def test_the_blocks_of_deleted_sstables_leave_the_cache(tmp_path):
+    engine, sizes = LsmEngine(tmp_path / "engine"), []
+    for position in range(1, 6):
+        writer = engine.flush()
+        writer.add([(b"\0\0key%06d" % number, b"v" * 100) for number in range(4_000)])
+        writer.finish(position, position)
+        engine.reclaim()
+        sizes.append(engine.cache_bytes)
+    engine.close()
+    assert sizes[-1] < 2 * sizes[1]

@@ -242,6 +242,8 @@ class LsmEngine:
             directory, options, access_type=AccessType.read_only() if read_only else AccessType.read_write()
         )
         self._is_open = True
+        if not read_only:  # else the blocks of deleted SSTables would fill the cache
+            self._db.set_options({"uncache_aggressiveness": "300"})
 
     def _reopen(self) -> None:
         """Compactions pause until `reclaim`: one that began before the void rows are dropped would fill the disk again.
