@@ -7,10 +7,8 @@ sender may have given them to another owner. It refuses all operations that the 
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
-from functools import partial
 
 from ringwise.core.consistency import level_named
 from ringwise.core.coordinator.forwarding import SILENT_TIMEOUTS, is_repeatable
@@ -30,7 +28,6 @@ from ringwise.core.peers.messages import Forward, ForwardedUpdate, ForwardedWrit
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import Sink
 
-AGES_MAX = 64  # ages of the last Forwards of a link: the least one is due to clocks and distance
 IDS_MAX = (
     4096  # Forwards of a link that are recognised when they come again: more than a link carries before their deadline
 )
@@ -41,7 +38,6 @@ class _Sender:
     """What an owner remembers of the Forwards of one link."""
 
     link: Link
-    ages_ms: deque[int] = field(default_factory=partial(deque, maxlen=AGES_MAX))
     ids: dict[int, None] = field(default_factory=dict)  # the oldest first
 
 
@@ -136,8 +132,11 @@ class ForwardReceiver(NodeProtocol):
             sender = self._senders[link.peer] = _Sender(link)
         if not self._is_new(sender, message.id):
             return
-        is_late = self._is_late(sender, message.wall_ms)
-        is_given_up = message.stamp < self._clock.floor or self._is_overdue(link, message.wall_ms)
+        age_ms = self._age_ms(link, message)
+        # The sender may have given plain SETs and deletes to another owner.
+        is_late = age_ms > self._config.request_timeout_ms or self._now.now_ms < self._paused_until_ms
+        # Its clients have got `UNKNOWN`, and may have written the keys again since.
+        is_given_up = age_ms > SILENT_TIMEOUTS * self._timeout_ms or message.stamp < self._clock.floor
         self._clock.follow(message.stamp, self._now.wall_ms)  # V5: updates get stamps after the time of their request
         outcomes = _Outcomes(self, link, message.id)
         for position, operation in enumerate(message.operations):
@@ -181,20 +180,10 @@ class ForwardReceiver(NodeProtocol):
             del sender.ids[next(iter(sender.ids))]
         return True
 
-    def _is_overdue(self, link: Link, sent_ms: int) -> bool:
-        """Whether the sender has stopped waiting. Its client has got `UNKNOWN`, and may have written the key again since."""
-        clock_ms = self._peers.clocks_ms.get(link.peer)
-        return clock_ms is not None and self._now.now_ms + clock_ms - sent_ms > SILENT_TIMEOUTS * self._timeout_ms
-
-    def _is_late(self, sender: _Sender, sent_ms: int) -> bool:
-        """Whether the sender may have given these operations to another owner. A Forward is compared with others of its link,
-        because the clocks of two nodes differ."""
-        age_ms = self._now.wall_ms - sent_ms
-        if age_ms < -self._clock.max_offset_ms:  # V7: a clock is wrong, so this age is no measure for later ones
-            return True
-        is_late = bool(sender.ages_ms) and age_ms - min(sender.ages_ms) > self._config.request_timeout_ms
-        sender.ages_ms.append(age_ms)
-        return is_late or self._now.now_ms < self._paused_until_ms
+    def _age_ms(self, link: Link, message: Forward) -> float:
+        """How long ago it was sent, by the clock of its sender (V7). Until that is known, by the clock of this node."""
+        now = self._now
+        return now.now_ms + self._peers.clocks_ms.get(link.peer, now.wall_ms - now.now_ms) - message.wall_ms
 
     def send_replies(self) -> None:
         """End of the turn: tells the senders the outcomes, in frames of limited size (B3)."""
