@@ -331,3 +331,24 @@ def test_drain_accepts_no_new_requests_and_waits_for_the_open_ones() -> None:
         writer.close()
 
     serving(scenario)
+
+
+def test_a_turn_takes_up_only_so_many_commands_that_have_waited():
+    """Else hundreds of pipelines would make a turn longer than the deadline of its commands."""
+
+    async def scenario(it):
+        _, writer = await asyncio.open_connection("127.0.0.1", it.port)
+        await until(lambda: bool(it.sessions))
+        turns = []
+
+        def commands():
+            it.server.clients.commands_total += server_module.TURN_COMMANDS_MAX // 2
+            turns.append(it.server.turn.began_ms)
+
+        for _ in range(5):
+            it.sessions[0].later(commands)
+        await until(lambda: len(turns) == 5)
+        assert turns[0] == turns[1] < turns[2] == turns[3] < turns[4]
+        writer.close()
+
+    serving(scenario)

@@ -8,9 +8,10 @@ sockets of clients have a selector of their own, and the loop watches only that:
 
 With TLS, a connection begins as a `_Handshake` in the same selector. After that, its `TlsSocket` behaves like a plain socket.
 
-A turn reads only so much from clients, and all that peers have sent. So under overload, a node finishes requests before it takes
-new ones, and clients take turns. Those that send much are read after the others. While the node gets more of it than its peers
-and its disk can take (`congested`), they are not read at all.
+A turn reads only so much from clients, takes up only so many commands that wait behind their pipelines, and reads all that peers
+have sent. So under overload, a node finishes requests before it takes new ones, and clients take turns. Those that send much are
+read after the others. While the node gets more of it than its peers and its disk can take (`congested`), they are not read at
+all.
 
 A client that does not read its replies is not read either, until most of them are sent. So its memory in the node is limited.
 """
@@ -44,6 +45,7 @@ FREE_SHARE = 0.1  # of the connections; with so many free again, the condition `
 # The first size is enough for most pipelines. A connection that fills its reads gets larger ones.
 READ_BYTES_MIN = 16 * 1024
 TURN_READ_BYTES_MAX = 256 * 1024  # from all clients that send much, and as much from the others
+TURN_COMMANDS_MAX = 2_048  # that have waited in their connections; fewer on a slow node
 ACCEPTS_MAX = 64  # in one turn, so that many new connections do not hold up the others
 # After so many commands, a long turn logs and sends what it has so far. So the other owners work at the same time as this node.
 COMMANDS_MAX = 128
@@ -129,7 +131,7 @@ class Connection:
 
     def later(self, callback: Callable[[], None]) -> None:
         """Calls `callback` as an input of a later turn."""
-        self._server.loop.call_soon(self._run_input, callback)
+        self._server.resume(self, callback)
 
     def pause_reading(self) -> None:
         self._wants_read = False
@@ -193,7 +195,7 @@ class Connection:
         self._update_events()
         if self._session_paused and self._write_buffer_bytes < WRITE_BUFFER_BYTES_MAX // 4 and self.session is not None:
             self._session_paused = False
-            self._run_input(self.session.resume_writing)
+            self.run_input(self.session.resume_writing)
 
     def suspend(self, is_suspended: bool) -> None:
         """Stops reading, or goes on."""
@@ -234,7 +236,7 @@ class Connection:
             selector.modify(self._socket, events, self)
         self._events = events
 
-    def _run_input(self, callback: Callable[[], None]) -> None:
+    def run_input(self, callback: Callable[[], None]) -> None:
         if self.session is not None:
             self._server.turn.enter()
             try:
@@ -323,6 +325,8 @@ class ClientServer:
         self._listeners: dict[socket.socket, type[Session]] = {}  # and the kind of their sessions
         self.connections: set[Connection] = set()
         self._suspended_connections: list[Connection] = []
+        self._to_resume: deque[tuple[Connection, Callable[[], None]]] = deque()
+        self._resumes = False  # in a coming round of the loop
         self._served = 0  # grows, for `last_served`
         self._is_behind = False  # the last turn has read all that it may
         self.handshakes: dict[_Handshake, None] = {}  # the oldest first
@@ -392,6 +396,25 @@ class ClientServer:
             self._read_large_senders(large_senders)
         if clients.commands_total > before and clients.commands_total >= self._next_timed:
             self._time_one(ready[before % len(ready)][0].data)
+
+    def resume(self, connection: Connection, callback: Callable[[], None]) -> None:
+        """Runs the callback of a connection in a later turn, behind those that wait already."""
+        self._to_resume.append((connection, callback))
+        if not self._resumes:
+            self._resumes = True
+            self.loop.call_soon(self._resume_some)
+
+    def _resume_some(self) -> None:
+        clients, waiting = self.clients, self._to_resume
+        end = clients.commands_total + TURN_COMMANDS_MAX / self.node.now.slowness
+        for _ in range(len(waiting)):
+            connection, callback = waiting.popleft()
+            connection.run_input(callback)
+            if clients.commands_total >= end:
+                break
+        self._resumes = bool(waiting)
+        if waiting:
+            self.loop.call_soon(self._resume_some)
 
     def _time_one(self, connection: Connection | None) -> None:
         """Times the last batch of a connection, notes its last key, and counts both for all commands since the last time."""
