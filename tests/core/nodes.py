@@ -67,6 +67,10 @@ class DictStore:
     def waits_for_sync(self) -> bool:
         return self.sync_mode == "batch"
 
+    @property
+    def is_full(self):
+        return self.overloaded
+
     def find(self, slot: int, rkey: bytes) -> bytes | None:
         return None if rkey in self.cold or rkey in self.damaged else self.records.get(rkey, b"")
 

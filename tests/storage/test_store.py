@@ -186,6 +186,7 @@ def test_one_flush_at_a_time_and_overload_past_twice_the_limit() -> None:
     while not machine.store.overloaded:
         machine.write(2, b"x" * 100)
     assert machine.store._memtable_bytes > 4_000
+    assert not machine.store.is_full, "writes that other nodes have begun must not end with an unknown outcome"
     machine.flush()
     assert not machine.store.overloaded
     assert machine.medium.flushes == 2

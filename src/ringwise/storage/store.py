@@ -43,6 +43,7 @@ REPLAY_RECORDS_MAX = 2_000_000  # and so many records: a start after a crash rep
 STOP_RECORDS_MAX = 50_000  # with more in the log, a clean stop flushes them, so that the next start is fast
 STOP_BYTES_MAX = 64 * MEBIBYTE
 CHECKPOINT_MS = 300_000.0  # with buckets of `btree` or `memory`, a write is flushed after so long at the latest
+UNDER_WAY_BYTES = 32 * MEBIBYTE  # that other nodes may still send to a store which is overloaded
 FREEZE_PRESSURE = 1.5  # a flush this late waits for nothing
 ENTRY_BYTES = 200  # what CPython spends on an entry of the memtable, beside the bytes of the chunk
 
@@ -175,6 +176,11 @@ class Store(Records, StoreLog):
     def overloaded(self) -> bool:
         """Flushes are so late that writes must be refused. Changed collections do not count here."""
         return self._memtable_bytes > 2 * self._memtable_bytes_max
+
+    @property
+    def is_full(self) -> bool:
+        """Writes of other coordinators are refused, too. Their outcome is then unknown, so this comes later."""
+        return self._memtable_bytes > 2 * self._memtable_bytes_max + UNDER_WAY_BYTES
 
     # -- time
 

@@ -227,7 +227,7 @@ class Replica(NodeProtocol):
             return messages.OBSOLETE_FRAME
         if self._store.failed:
             return messages.NOT_WRITING
-        if self._store.overloaded:
+        if self._store.is_full:
             return messages.OVERLOADED
         return 0 if message.stamp <= self._clock.last or self._observe(message.stamp) else messages.FAR_STAMP
 

@@ -54,6 +54,10 @@ class Store(Protocol):
     def overloaded(self) -> bool:
         """The memtable is full, because writes come faster than they are flushed (S5)."""
 
+    @property
+    def is_full(self) -> bool:
+        """It has no room even for the writes that other nodes have begun."""
+
     def find(self, slot: int, rkey: bytes) -> bytes | None:
         """The record of a key, or b"" if there is none. None if it is not in memory: then `load` it."""
 
