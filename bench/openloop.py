@@ -16,6 +16,7 @@ import asyncio
 import gc
 import json
 import random
+import socket
 import sys
 import tempfile
 from collections import Counter, deque
@@ -39,13 +40,13 @@ FIRST_RATE = 4_000
 RATE_MAX = 500_000
 PRECISION = 1.05
 PROBE_SECONDS = 4.0
-RAMP_SECONDS = 3  # of which the first does not count
 BEHIND_SECONDS_MAX = 1.0  # more unanswered than this much load: the rate is lost, and going on measures only the queue
 DRAIN_SECONDS_MAX = 15.0
 LANES_PER_NODE = 8
 PREPARED = 299_993  # requests built beforehand, sent in a circle; prime, so that each lane comes round to all
 READ_SHARE = 2 / 3
 TICK_SECONDS = 0.001
+SEND_BUFFER_BYTES = 64 * 1024
 
 
 @dataclass(frozen=True)
@@ -138,6 +139,8 @@ class _Lane(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
+        if self.load.persists:  # or megabytes would wait in the system, and seem to be taken
+            transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
 
     def connection_lost(self, _: Exception | None) -> None:
         self.load.broken = True
@@ -199,16 +202,18 @@ def good_answers(load: Load, ports: Sequence[int], lanes_per_node: int) -> list[
     return good
 
 
-def best_rate(system: System, requests: Callable[[float], Requests], lanes_per_node: int = LANES_PER_NODE) -> float:
+def best_rate(
+    system: System, requests: Callable[[float], Requests], lanes_per_node: int = LANES_PER_NODE, seconds: int = 3
+) -> float:
     """The most good answers a second, whatever their latency: doubles the offered rate until hardly more is served.
 
-    `requests` makes those for a rate.
+    `requests` makes those for a rate. Each rate is offered for so many `seconds`, of which the first third does not count.
     """
     best, rate = 0.0, FIRST_RATE / 2
     while True:
-        load = Load(requests(rate), rate, RAMP_SECONDS, persists=True)
+        load = Load(requests(rate), rate, seconds, persists=True)
         good = good_answers(load, system.ports, lanes_per_node)
-        served = (good[-1] - good[0]) / (RAMP_SECONDS - 1)
+        served = (good[-1] - good[seconds // 3 - 1]) / (seconds - seconds // 3)
         report.say(f"{rate:,.0f}/s offered, {served:,.0f}/s served")
         if not (served or best):
             raise servers.BenchmarkError(f"no request was served: {load.first_failure}")
