@@ -5,8 +5,8 @@
 Each of three nodes gets a twentieth of a core, which needs root. With `--neighbours`, the nodes have no cap instead, and compete
 with so many busy processes for all processor time that this program may use.
 
-Exits with 1 if a reply is not that of Redis, or if a pipeline gets none. With `--seconds`, a pipeline ends at its first reply after
-that time, and the replies so far count.
+Exits with 1 if a reply is not that of Redis, or if a pipeline gets none. With `--seconds`, a pipeline ends at its first reply
+after that time, and the replies so far count.
 """
 
 import argparse

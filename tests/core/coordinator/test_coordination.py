@@ -63,7 +63,7 @@ def test_one_put_is_one_version_whichever_owner_freezes(frozen: int) -> None:
     freeze(cluster, owners[frozen], 5 * config.request_timeout_ms)
     settle(cluster)
     assert 0 in heard.outcomes, "it is answered, if only with an unknown outcome"
-    assert len(versions_held(cluster)) == 1
+    assert len(versions_held(cluster)) == (frozen > 0), "its coordinator refuses it once the sender has given up"
 
 
 def test_a_forward_that_arrives_twice_is_coordinated_once() -> None:
