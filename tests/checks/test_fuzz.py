@@ -17,9 +17,9 @@ DECODES = re.compile(r"(msgpack|json)\.(Decoder|decode|loads)\(|unpack_from|hire
 NOT_FUZZED = {
     "core/data/dots.py": "reads records that were checked before",
     "core/operations/copy.py": "has one typed decoder, for an argument that a node has made",
+    "server/commands/pops.py": "reads a reply that a node has made",
     "server/commands/backup.py": "has one typed decoder, and refuses all its errors",
-    "server/one_step.py": "reads the reply that a step has packed, from a frame with a checksum",
-    "server/transaction.py": "reads the reply that a step has packed, from a frame with a checksum",
+    "server/run.py": "reads the reply that a step has packed, from a frame with a checksum",
     "runtime/merging.py": "reads the pipe from its own child process",
     "runtime/merge_subprocess.py": "reads the pipe from its parent process",
     "admin/supervision/supervisor.py": "reads the private socket of `ringwise dev`",

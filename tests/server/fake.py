@@ -201,6 +201,7 @@ class FakeNode:
         peers.set_dead(member.id for member in (*MEMBERS, FOURTH) if member.id != self.id)  # so nothing waits for them
         self.pubsub = Broker(peers, self.topology, self.now, self.config, 1)
         self.publish, self.receivers = self.pubsub.publish, self.pubsub.receivers
+        self.waiters: Any = SimpleNamespace(is_late=lambda _: False, add=lambda _: None, remove=lambda _: None)
         self.linked_since = {member.id: 1_700_000_000_000 + i for i, member in enumerate(MEMBERS) if i != me}
         self.log: list[tuple[str, bytes, str]] = []  # operation, key, level
         self.fail: dict[bytes, Failure] = {}  # by key

@@ -10,7 +10,7 @@ from tests.core.forms import ALWAYS, NEVER, opening
 from tests.server.differential import RealRedis
 from tests.server.differential import redis as redis
 from tests.server.fake import Connection, FakeNode, older_topology, request
-from tests.server.list_commands import random_list_command
+from tests.server.list_commands import random_list_command, random_pop_command
 from tests.server.racing import Racing, says
 from tests.server.redis_client import Client
 
@@ -23,9 +23,11 @@ def test_the_same_replies_as_redis(redis, protocol, form):
     ours.run("HELLO", str(protocol))
     theirs.send(request("HELLO", str(protocol)) + request("FLUSHALL"), 2)
     with opening(form):
-        for _ in range(1500):
-            if rng.random() < 0.9:
+        for _ in range(1000):
+            if (chance := rng.random()) < 0.6:
                 commands = [random_list_command(rng)]
+            elif chance < 0.9:  # so that it does not wait
+                commands = [[b"MULTI"], random_pop_command(rng), [b"EXEC"]]
             else:  # successive changes of the ends share a write
                 lines = [random_list_command(rng, [b"q"]) for _ in range(8)]
                 commands = [[b"MULTI"], *lines, [b"EXEC"]]

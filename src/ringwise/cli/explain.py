@@ -65,7 +65,7 @@ def _version(version: dict[str, Any]) -> str:
         f", {version['ttl_ms'] / 1000:.0f} s left" if version["state"] != "expired" and version["ttl_ms"] >= 0 else ""
     )
     text = _shortened(version["value"]) if version["state"] == "live" else version["state"]
-    if version["state"] in ("member", "field", "increment", "removed"):  # parts of a collection
+    if version["state"] in ("member", "field", "element", "increment", "removed"):  # parts of a collection
         text = f"{version['state']} {_shortened(version['value'])}"
     if version["state"] == "added":  # to a counter (V9)
         amount = version["value"]

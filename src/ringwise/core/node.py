@@ -38,6 +38,7 @@ from ringwise.core.coordinator.read_batch import About
 from ringwise.core.coordinator.recent_reads import RecentReads
 from ringwise.core.coordinator.scan import Done, ScanCoordinator
 from ringwise.core.coordinator.updates import Updates
+from ringwise.core.coordinator.waiters import Waiters
 from ringwise.core.coordinator.write import Put, WriteCoordinator
 from ringwise.core.coordinator.write_relay import Relay
 from ringwise.core.data.dots import DotSource
@@ -169,6 +170,7 @@ class Node:
         self.reads = reads = ReadCoordinator(shared, forming, forwarding, registers, self.fallbacks, self.catch_up)
         self.writes = WriteCoordinator(shared, forming, forwarding, registers, reads, self.hints, self.fallbacks)
         self.relays = self.writes.quorum.relays
+        self.waiters = Waiters(shared)
         self.scans = ScanCoordinator(shared, reads)
         held = HeldKeys(shared, reads, self.writes, self.scans, self.eviction)
         self.updates = Updates(shared, forming, forwarding, registers, held, reservations)
@@ -232,6 +234,8 @@ class Node:
             messages.Read: self.replica.read,
             messages.Reserve: reservations.receive,
             messages.Granted: self.reserving.receive,
+            messages.Awaiting: self.waiters.receive,
+            messages.Wake: self.waiters.woken,
             messages.Fetch: self.catch_up.serve,
             messages.AskRegisters: self.acceptor.answer,
             messages.AcceptStates: self.acceptor.accept_from,
@@ -326,6 +330,9 @@ class Node:
             self._send_votes()
         self._requests.check()
         self._turn_end.run()
+        while self.waiters.changed or self.waiters.untold:
+            self.waiters.seal()
+            self._turn_end.run()
         if self.eviction.has_buckets:
             self.eviction.end_turn()
         self._barrier.end_turn()
@@ -363,6 +370,7 @@ class Node:
         self.forwarding.tick()
         self.reservations.tick()
         self.updates.tick()
+        self.waiters.tick()
         self.registers.tick()
         self.hints.tick()
         self._late_handover.tick()

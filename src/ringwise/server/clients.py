@@ -90,6 +90,16 @@ class Usage(NamedTuple):
     durations: Mapping[str, Sequence[tuple[str, float]]] = {}
 
 
+class BlockedCommand(Protocol):
+    """A command that may have to wait for another client (blocking.py)."""
+
+    is_waiting: bool
+    is_trying: bool
+    read_bytes: int
+
+    def end(self, reply: bytes = b"") -> None: ...
+
+
 class Client:
     """One connection. `Session` (session.py) adds how requests are read and replies written.
 
@@ -126,6 +136,7 @@ class Client:
         self.updating: set[bytes] = set()  # B2: keys whose commands wait for an unfinished one; b"": all commands wait
         self.library: dict[str, str] = {}
         self.topics: dict[bytes, dict[bytes, None]] = {}  # by kind: the names that it has subscribed to, if any
+        self.blocked: BlockedCommand | None = None
         self._later = later
         self._abort = abort
         self.reset()
@@ -159,6 +170,10 @@ class Client:
     def mode(self) -> str:
         """What HELLO and INFO say. Some libraries choose their own mode by it."""
         return "standalone" if self.clients.standalone and not self.on_cluster_port else "cluster"
+
+    @property
+    def is_blocked(self) -> bool:
+        return self.blocked is not None and self.blocked.is_waiting
 
     def flush(self) -> None:
         raise NotImplementedError
@@ -272,7 +287,7 @@ class Client:
             "name": self.name.decode("ascii", "replace"),
             "age": max(0, now_ms - self.connected_ms) // 1000,
             "idle": max(0, now_ms - self.last_active_ms) // 1000,
-            "flags": "P" if self.topics else "N",
+            "flags": ("P" if self.topics else "") + ("b" if self.is_blocked else "") or "N",
             "db": self.node.bucket.label if self.node.bucket.rules.is_numbered else self.node.bucket.number,
             "sub": self.subscriptions_of(CHANNEL),
             "psub": self.subscriptions_of(PATTERN),

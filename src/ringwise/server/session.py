@@ -44,6 +44,7 @@ WINDOW_UNAUTHENTICATED = -1
 # Before AUTH a client may use no more of the node's memory. Its first bytes contain AUTH, and it is not read while that is
 # checked.
 UNAUTHENTICATED_BYTES_MAX = 64 * 1024
+BLOCKED_BYTES_MAX = 64 * 1024  # are read behind a blocked command, so that the node notices if its client leaves
 ARGUMENT_SHOWN = 256  # bytes, of the first argument of the last command: longer ones would fill the memory
 NOAUTH = error("NOAUTH Authentication required.")
 # Of messages that a subscriber has not read; then it is disconnected. Redis has the same limit.
@@ -141,23 +142,25 @@ class Session(Client):
         self._key_max = 0 if self.node.bucket.grouped else node.config.key_bytes_max  # there, they take turns (R12)
 
     def busy(self) -> bool:
-        """Whether anything is still unanswered."""
-        return bool(self._batches or self._backlog)
+        """Whether anything is still unanswered, and does not wait for another client."""
+        return bool(self._batches or self._backlog) and (self.blocked is None or self.blocked.is_trying)
 
     def newest_replies(self) -> list[bytes | None]:
         """The reply slots of the last batch, None for what is unanswered; empty if there is nothing to answer."""
         return self._batches[-1].replies if self._batches else []
 
     def push(self, message: bytes) -> None:
-        """A message follows the replies to all commands that have begun, such as the confirmation of its subscription."""
+        """A message follows the replies to all commands that have begun, such as the confirmation of its subscription.
+        But it passes a blocked command."""
         if self.closing:
             return
         batches, pushes = self._batches, self._pushes
-        if pushes is None or not batches or batches[-1] is not pushes:
+        at = len(batches) - (self.blocked is not None and not any(batches[-1].replies))
+        if pushes is None or not at or batches[at - 1] is not pushes:
             waiting = sum(each.bytes for each in batches if isinstance(each, Pushes)) if batches else 0
             self._pushes_room = UNREAD_BYTES_MAX - self._unsent_bytes() - waiting
             pushes = self._pushes = Pushes(self)
-            batches.append(pushes)
+            batches.insert(at, pushes)
             if not self.is_dirty:
                 self.is_dirty = True
                 self.node.dirty.append(self)
@@ -179,6 +182,8 @@ class Session(Client):
             if not self._batches:
                 self._round_began_ms, self._round_commands = self.node.now.now_ms, 0
             self._backlog.extend(requests)
+            if self.blocked is not None:
+                self.blocked.read_bytes += len(data)
             if not self.authenticated:
                 self._unauthenticated_bytes += len(data)
                 if self._unauthenticated_bytes > UNAUTHENTICATED_BYTES_MAX:
@@ -250,6 +255,8 @@ class Session(Client):
         self._backlog.clear()
         self.closing = self.gone = True
         self.is_dirty = True  # never again in node.dirty
+        if self.blocked is not None:
+            self.blocked.end()
 
     # The path of a batch.
 
@@ -417,8 +424,9 @@ class Session(Client):
         elif self._parser.error and not self._backlog:
             self.closing = True
             self._new_batch().fill(0, error(f"ERR {self._parser.error}"))
-        if self._is_reading == bool(self._backlog):
-            self._is_reading = not self._backlog
+        reads = not self._backlog or (self.blocked is not None and self.blocked.read_bytes < BLOCKED_BYTES_MAX)
+        if self._is_reading != reads:
+            self._is_reading = reads
             (self._resume_reading if self._is_reading else self._pause_reading)()
 
     def _resume_later(self) -> None:

@@ -19,7 +19,6 @@ _REPLICATION = (
 _FORMAT = "uses Redis's own format for values; read the value, and write it with an ordinary command"
 _DISK = "is not needed: each node syncs its commit log as `--sync` says, and `ringwise backup` saves the data"
 _SLOW = "needs a list of slow commands, which the node does not keep; `/metrics` shows how long commands take"
-_BLOCKING = "waits for a change that may happen on another node; poll instead"
 _GEO = "searches by place, which Ringwise does not do"
 
 
@@ -29,14 +28,11 @@ def _groups(reason: str, *groups: str) -> dict[str, str]:
 
 NEVER: dict[str, str] = {
     **_groups(_ORDER, "stream"),
-    **dict.fromkeys(("blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin"), _BLOCKING),
     "monitor": "shows the commands of all clients, which no single node sees",
     **dict.fromkeys(("eval_ro", "evalsha_ro", "fcall", "fcall_ro", "function"), _SCRIPTS),
     **dict.fromkeys(("sort", "sort_ro"), _SORT),
     **dict.fromkeys(("pfdebug", "pfselftest"), "tests the HyperLogLogs of Redis itself"),
     "lcs": "compares two values; read both, and compare them in the client",
-    **dict.fromkeys(("lmove", "lmpop", "rpoplpush"), _ORDER),
-    "zmpop": "takes members from the first key that has some; use ZPOPMIN or ZPOPMAX on one key",
     **_groups(_GEO, "geo"),
     **dict.fromkeys(("failover", "psync", "replconf", "replicaof", "slaveof", "sync"), _REPLICATION),
     **dict.fromkeys(("dump", "migrate", "restore", "restore-asking"), _FORMAT),
@@ -49,12 +45,11 @@ NEVER: dict[str, str] = {
 }  # fmt: skip
 
 _AGREED = "would change the owners of slots, which the members decide among themselves; see `ringwise ring`"
-_CAN_WAIT = "pauses or wakes other clients, and no command here waits for another client"
 
 SUBCOMMANDS: dict[str, dict[str, str]] = {
     "client": {
         "caching": "belongs to tracking, and nothing is tracked",
-        **dict.fromkeys(("pause", "unblock"), _CAN_WAIT),
+        "pause": "would stop only the clients of one node",
     },
     "cluster": dict.fromkeys(
         ("addslots", "addslotsrange", "bumpepoch", "delslots", "delslotsrange", "failover", "flushslots", "forget", "meet",

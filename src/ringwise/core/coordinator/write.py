@@ -85,7 +85,7 @@ class WriteCoordinator(NodeProtocol):
         self._open_reads = reads.open_keys
         self._owner_set = self._topology.owner_set
         self._groups = reads.groups
-        self._stage = self._journal.stage
+        self._stage = self._journal.stage_value
         self._home = self._buckets.home
 
     # -- writes of clients

@@ -49,6 +49,10 @@ class Elements:
     def __iter__(self) -> Iterator[bytes]:
         return iter(self.between(0, len(self)))
 
+    def end(self, left: bool) -> tuple[Position, bytes] | None:
+        """The position and the element at an end."""
+        return ((last := self.in_order[0 if left else -1])[0], element_of(last)) if self else None
+
     def find(self, element: bytes, backwards: bool = False, among: int = 0) -> Iterator[int]:
         """The indexes of an element. `among`: it looks only at so many."""
         size, head = len(self), _ENTRY_BYTES + len(element)

@@ -162,9 +162,7 @@ def list_store(draft: Draft, bytes_max: int, elements: Sequence[bytes]) -> None:
 
 
 def list_peek(draft: Draft, left: bool) -> tuple[Position, bytes] | None:
-    """The position and the element at an end."""
-    elements = _elements(draft)
-    return ((end := elements.in_order[0 if left else -1])[0], element_of(end)) if elements else None
+    return _elements(draft).end(left)
 
 
 def list_put(draft: Draft, bytes_max: int, left: bool, element: bytes) -> Position:

@@ -422,6 +422,28 @@ class Granted(msgspec.Struct, array_like=True, frozen=True, tag=31):
     refused: int = 0  # why it does not wait for some
 
 
+class Line(NamedTuple):
+    """The blocked commands of one node that wait for one key (core/coordinator/waiters.py)."""
+
+    slot: int
+    rkey: bytes
+    role: str  # the content type of the collection
+    ticket: int  # of the first: the stamp of its arrival
+    length: int
+
+
+class Awaiting(msgspec.Struct, array_like=True, frozen=True, tag=60):
+    """The sender's lines for keys of the receiver."""
+
+    lines: list[Line]
+
+
+class Wake(msgspec.Struct, array_like=True, frozen=True, tag=61):
+    """It is the turn of the first commands in these lines."""
+
+    lines: list[Line]
+
+
 Message: TypeAlias = (
     Hello
     | Write
@@ -453,6 +475,8 @@ Message: TypeAlias = (
     | CompareStates
     | Reserve
     | Granted
+    | Awaiting
+    | Wake
     | RelayWrite
     | RelayReply
     | PaxosMessage

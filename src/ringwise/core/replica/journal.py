@@ -3,7 +3,7 @@ anything is sent."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from itertools import groupby
 
@@ -23,7 +23,15 @@ class Journal:
         self.entries: list[bytes | list[Row]] = []  # chunks, encoded or not
         self.first: list[Row] = []  # one chunk, which the log has as a whole or not at all
         # A batch of writes is encoded once, for the log and for its frames. So it stages its rows, and logs them when it closes.
-        self.stage, self.log_staged = store.put, self.entries.append
+        self.stage_value, self.log_staged = store.put, self.entries.append  # nobody waits for a plain value
+        self.watched: Collection[bytes] = ()  # row keys that blocked commands wait for (core/coordinator/waiters.py)
+        self.changed: dict[bytes, None] = {}  # those of them that were stored
+
+    def stage(self, slot: int, rkey: bytes, base: bytes | None, record: bytes) -> None:
+        """Into the memtable alone."""
+        self._store.put(slot, rkey, base, record)
+        if rkey in self.watched:
+            self.changed[rkey] = None
 
     def store(
         self, slot: int, rkey: bytes, base: bytes | None, record: bytes, *, first: bool = False, chunk: bytes = b""
@@ -33,7 +41,7 @@ class Journal:
         `first`: for hints, so that a log with a torn end has no copy without its hint. `chunk`: the row, if it is encoded
         already.
         """
-        self._store.put(slot, rkey, base, record)
+        self.stage(slot, rkey, base, record)
         entries, row = self.entries, (slot, rkey, base or b"", record)
         last = entries[-1] if entries and not chunk and size_of(record) <= ROW_BYTES_MAX else None
         if first:
@@ -46,6 +54,8 @@ class Journal:
     def store_chunk(self, chunk: Chunk, encoded: bytes) -> list[int]:
         """The same for the records of a frame that were made from the present ones. Returns the positions of the others. HOT"""
         others = self._store.replace_many(chunk.slots, chunk.rkeys, chunk.bases, chunk.records)
+        if self.watched:
+            self.changed.update(dict.fromkeys(filter(self.watched.__contains__, chunk.rkeys)))
         if not others:
             self.entries.append(encoded)
         elif len(left := set(others)) < len(chunk.slots):

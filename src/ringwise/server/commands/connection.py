@@ -196,6 +196,17 @@ def client_kill(call: Call) -> None:
     call.answer(Simple("OK") if len(call.arguments) == 3 else len(matching))
 
 
+def client_unblock(call: Call) -> None:
+    """CLIENT UNBLOCK id [TIMEOUT | ERROR]."""
+    how = [word.upper() for word in call.arguments[3:]]
+    if how not in ([], [b"TIMEOUT"], [b"ERROR"]):
+        raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
+    client = call.client.clients.sessions.get(integer_of(call.arguments[2]))
+    if blocked := client and client.blocked:
+        blocked.end(b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n" if how == [b"ERROR"] else b"")
+    call.answer(int(bool(blocked)))
+
+
 def _filtered(call: Call) -> list[Client]:
     own, now_ms = call.client, call.node.now.wall_ms
     matching = list(own.clients.sessions.values())

@@ -57,7 +57,8 @@ class _Turn(Call):
         super().fail(failure)
 
 
-def _in_turn(function: Function, call: Call) -> None:
+def in_turn(function: Function, call: Call) -> None:
+    """Starts a command that moves something from its first key to its second one."""
     node, source = call.node, call.arguments[1]
     if node.topology.format < FORMAT_STEPS or not can_be(call, source) or keys_of_step(call):
         Run(function, call)
@@ -72,11 +73,11 @@ def _in_turn(function: Function, call: Call) -> None:
         except Failure as failure:
             turn.fail(failure)
 
-    turn.begin_update(call.arguments[1:])
+    turn.begin_update(call.arguments[1:3])
     node.exclusions.enter(source, call.level, node.bucket, call.client.guarded(start))
 
 
-@partial(Function, start=_in_turn)
+@partial(Function, start=in_turn)
 def rename(view: View, source: Key, target: Key) -> Value:
     """RENAME and RENAMENX; in between, both keys exist."""
     replaces = view.name == "rename"

@@ -98,7 +98,11 @@ _ROLES = {EXPIRY: "expiry", MEMBER: "member", MARK: "removals"}  # versions that
 _MAP_ROLES = {
     role: (state, kind)
     for kind in KINDS.values()
-    for role, state in ((kind.entry, "field"), (kind.contribution, "increment"), (kind.removal, "removed"))
+    for role, state in (
+        (kind.entry, "field"),
+        (kind.contribution, "increment"),
+        (kind.removal, "removed"),
+    )
 }
 
 

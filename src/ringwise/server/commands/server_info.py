@@ -329,7 +329,7 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
         "clients": {
             "connected_clients": len(clients.sessions),
             "maxclients": clients.connections_max,
-            "blocked_clients": 0,
+            "blocked_clients": sum(each.is_blocked for each in clients.sessions.values()),
         },
         "memory": {
             **_bytes("used_memory", usage.memory_bytes),

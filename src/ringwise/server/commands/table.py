@@ -27,6 +27,7 @@ from ringwise.server.commands import (
     listing,
     lists,
     members,
+    pops,
     pubsub,
     repair,
     replace,
@@ -51,6 +52,7 @@ NO_KEYS = (0, 0, 0)
 ONE_KEY = (1, 1, 1)
 ALL_KEYS = (1, -1, 1)
 PAIRS = (1, -1, 2)
+ALL_BUT_LAST = (1, -2, 1)
 
 # Flags of commands that never ask the cluster.
 FREE = "loading stale fast"
@@ -64,8 +66,8 @@ _NOT_TRACKING: Value = {"flags": {"off"}, "redirect": -1, "prefixes": []}
 
 
 def _row(name: str, arity: int, flags: str, keys: Positions, handler: Handler, summary: str, **more: Any) -> Command:
-    """A command is in the group that Redis has for it. One on all keys waits for those before it."""
-    more = {"group": GROUPS.get(name, "ringwise"), "barrier": "all_keys" in more, **more}
+    """A command is in the group that Redis has for it. One on all keys, or one that may block, waits for those before it."""
+    more = {"group": GROUPS.get(name, "ringwise"), "barrier": "all_keys" in more or "blocking" in flags, **more}
     return Command(name, arity, flags, keys, handler, summary=summary, **more)
 
 
@@ -92,6 +94,8 @@ CLIENT = (
     _row("no-evict", 3, ABOUT, NO_KEYS, connection.client_switch, "Accepted. No client is evicted"),
     _row("no-touch", 3, ABOUT, NO_KEYS, connection.client_switch, "Accepted. Reads change nothing"),
     _row("kill", -3, "admin noscript", NO_KEYS, connection.client_kill, "Closes connections to this node"),
+    _row("unblock", -3, "admin noscript", NO_KEYS, connection.client_unblock,
+         "Ends the wait of a client of this node: id [TIMEOUT | ERROR]"),
     _row("tracking", -3, ABOUT, NO_KEYS, connection.client_tracking, "Accepts only OFF"),
     _row("trackinginfo", 2, ABOUT, NO_KEYS, _answers(_NOT_TRACKING), "Says that tracking is off"),
     _row("getredir", 2, ABOUT, NO_KEYS, _answers(-1), "Returns -1, because no key is tracked"),
@@ -173,7 +177,7 @@ def _counted_keys(at: int, arguments: list[bytes], stores: bool = False) -> list
 
 
 _SOURCES, _STORED = partial(_counted_keys, 1), partial(_counted_keys, 2, stores=True)
-_OF_SCRIPT = partial(_counted_keys, 2)
+_OF_SCRIPT = _AFTER_TIMEOUT = partial(_counted_keys, 2)
 
 
 
@@ -192,6 +196,20 @@ TABLE = CommandTable((
     _row("bitop", -4, "write denyoom", (2, -1, 1), bits.bitop,
          "Combines values bit by bit, and stores the result: AND | OR | XOR | NOT destination key …"),
     _row("bitpos", -3, "readonly", ONE_KEY, bits.bitpos, "Finds the first 0 or 1: key bit [first [last [BYTE | BIT]]]"),
+    _row("blmove", 6, "write denyoom blocking", (1, 2, 1), pops.blocking_move,
+         "Does what LMOVE does, and waits while the source is empty: source destination from to timeout"),
+    _row("blmpop", -5, "write blocking movablekeys", NO_KEYS, pops.blocking_mpop,
+         "Does what LMPOP does, and waits while all lists are empty: timeout numkeys …", find_keys=_AFTER_TIMEOUT),
+    _row("blpop", -3, "write blocking", ALL_BUT_LAST, pops.blocking_pop,
+         "Waits until one of the lists has an element, and removes the first: key [key …] timeout"),
+    _row("brpop", -3, "write blocking", ALL_BUT_LAST, pops.blocking_pop, "Does what BLPOP does, with the last element"),
+    _row("brpoplpush", 4, "write denyoom blocking", (1, 2, 1), pops.blocking_move, "Does what BLMOVE … RIGHT LEFT does"),
+    _row("bzmpop", -5, "write blocking movablekeys", NO_KEYS, pops.blocking_mpop,
+         "Does what ZMPOP does, and waits while all sets are empty: timeout numkeys …", find_keys=_AFTER_TIMEOUT),
+    _row("bzpopmax", -3, "write blocking fast", ALL_BUT_LAST, pops.blocking_pop,
+         "Waits until one of the sets has a member, and removes that with the highest score: key [key …] timeout"),
+    _row("bzpopmin", -3, "write blocking fast", ALL_BUT_LAST, pops.blocking_pop,
+         "Does what BZPOPMAX does, with the lowest score"),
     _family("client", "", CLIENT, "Commands about connections"),
     _family("cluster", "", CLUSTER, "Commands about the cluster"),
     _family("command", ABOUT, COMMAND, "Commands about commands", alone=server_info.command_info),
@@ -255,6 +273,10 @@ TABLE = CommandTable((
     _row("lindex", 3, "readonly", ONE_KEY, lists.lindex, "Returns the element with an index"),
     _row("linsert", 5, "write denyoom", ONE_KEY, lists.linsert, "Inserts an element: key BEFORE | AFTER pivot element"),
     _row("llen", 2, "readonly fast", ONE_KEY, lists.llen, "Returns the number of elements"),
+    _row("lmove", 5, "write denyoom", (1, 2, 1), pops.move,
+         "Moves an element to another list, and returns it: source destination LEFT | RIGHT LEFT | RIGHT"),
+    _row("lmpop", -4, "write movablekeys", NO_KEYS, pops.mpop,
+         "Removes elements from the first list that has some: numkeys key … LEFT | RIGHT [COUNT n]", find_keys=_SOURCES),
     _row("lpop", -2, "write fast", ONE_KEY, lists.pop, "Removes the first elements, and returns them: key [count]"),
     _row("lpos", -3, "readonly", ONE_KEY, lists.lpos, "Finds an element: key element [RANK n] [COUNT n] [MAXLEN n]"),
     _row("lpush", -3, "write denyoom fast", ONE_KEY, lists.push, "Adds elements at the front, and returns the length"),
@@ -299,6 +321,7 @@ TABLE = CommandTable((
     _row("reset", 1, HANDSHAKE, NO_KEYS, connection.reset, "Makes this connection as good as new", barrier=True),
     _row("role", 1, FREE, NO_KEYS, _answers(["master", 0, []]), "Returns master, because every node takes writes"),
     _row("rpop", -2, "write fast", ONE_KEY, lists.pop, "Removes the last elements, and returns them: key [count]"),
+    _row("rpoplpush", 3, "write denyoom", (1, 2, 1), pops.move, "Does what LMOVE … RIGHT LEFT does"),
     _row("rpush", -3, "write denyoom fast", ONE_KEY, lists.push, "Adds elements at the end, and returns the length"),
     _row("rpushx", -3, "write denyoom fast", ONE_KEY, lists.push, "Does what RPUSH does, if the list exists"),
     _row("rw.at", -3, "write movablekeys", NO_KEYS, connection.rw_at,
@@ -412,6 +435,8 @@ TABLE = CommandTable((
     _row("zinterstore", -4, "write denyoom movablekeys", NO_KEYS, sorted_combined.store,
          "Stores the result of ZINTER under the first key", find_keys=_STORED),
     _row("zlexcount", 4, "readonly fast", ONE_KEY, sorted_ranges.zcount, "Returns how many members are between min and max"),
+    _row("zmpop", -4, "write movablekeys", NO_KEYS, pops.mpop,
+         "Removes members from the first set that has some: numkeys key … MIN | MAX [COUNT n]", find_keys=_SOURCES),
     _row("zmscore", -3, "readonly fast", ONE_KEY, sorted_sets.zmscore, "Returns the scores of several members"),
     _row("zpopmax", -2, "write fast", ONE_KEY, sorted_sets.zpop,
          "Removes the members with the highest scores, and returns them: key [count]"),
