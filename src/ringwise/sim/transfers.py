@@ -29,7 +29,7 @@ class Bank:
     def plan(self, from_ms: float, until_ms: float) -> None:
         """Transfers and reads come in bursts, so that they race."""
         bursts = [self._rng.uniform(from_ms, until_ms) for _ in range(8)]
-        for send in [self._transfer] * TRANSFERS_MAX + [self.read] * READS:
+        for send in [self._transfer] * TRANSFERS_MAX + [self._look] * READS:
             self._cluster.scheduler.at(self._rng.choice(bursts) + self._rng.expovariate(0.2), send)
 
     def _transfer(self) -> None:
@@ -38,6 +38,9 @@ class Bank:
         text = f"MULTI; DECRBY {self._keys[source]} {amount}; INCRBY {self._keys[target]} {amount}; EXEC"
         if operation := self._send(text):
             self._transfers.append((operation, source, target))
+
+    def _look(self) -> None:
+        self.read()
 
     def read(self) -> Operation | None:
         gets = "MULTI; " + "".join(f"GET {key}; " for key in self._keys) + "EXEC"
