@@ -33,6 +33,7 @@ from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import Step, step_of
 from ringwise.core.peers.requests import Peers
+from ringwise.core.peers.scripts import Scripts
 from ringwise.core.pubsub.broker import Broker
 from ringwise.core.repair.bootstrap import Donor
 from ringwise.core.repair.tally import RepairTally
@@ -199,6 +200,7 @@ class FakeNode:
         self.exclusions: Any = SimpleNamespace(enter=lambda _key, _level, _bucket, start: start(lambda: None))
         peers = Peers(self.id, self.config)
         peers.set_dead(member.id for member in (*MEMBERS, FOURTH) if member.id != self.id)  # so nothing waits for them
+        self.scripts = Scripts(peers, self.topology, self.now)
         self.pubsub = Broker(peers, self.topology, self.now, self.config, 1)
         self.publish, self.receivers = self.pubsub.publish, self.pubsub.receivers
         self.waiters: Any = SimpleNamespace(is_late=lambda _: False, add=lambda _: None, remove=lambda _: None)

@@ -5,8 +5,6 @@ Replies that Redis 7 has too are also compared with a real redis-server (test_di
 
 from __future__ import annotations
 
-from hashlib import sha1
-
 import pytest
 from tests.server.differential import (
     ADD,
@@ -18,7 +16,7 @@ from tests.server.differential import (
     RENEW,
     REPLACE,
 )
-from tests.server.fake import FakeNode
+from tests.server.fake import FakeNode, formed_topology, older_topology
 from tests.server.redis_client import Client
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
@@ -169,8 +167,9 @@ def test_a_value_beyond_the_limit_is_refused() -> None:
     node = FakeNode()
     client, long = Client(node), b"v" * (node.config.value_bytes_max + 1)
     assert "the limit is" in client("SETNX k", long)
-    assert "the limit is" in client("EVAL", REPLACE, "1", "k", long, "old")
     assert not node.log
+    client("SET k old")
+    assert "the limit is" in client("EVAL", REPLACE, "1", "k", long, "old")
 
 
 @pytest.mark.parametrize(
@@ -192,13 +191,11 @@ def test_a_value_beyond_the_limit_is_refused() -> None:
         (REPLACE, "new other", 0, b"mine", 1000),
     ],
 )
-def test_scripts_of_lock_libraries(
-    script: bytes, arguments: str, reply: object, value: bytes | None, ttl_ms: int
-) -> None:
-    client = Client()
+@pytest.mark.parametrize("topology", [formed_topology, older_topology])
+def test_scripts_of_lock_libraries(script, arguments, reply, value, ttl_ms, topology) -> None:
+    client = Client(FakeNode(topology=topology()))
     client("SET lock mine NX PX 1000")
     assert client("EVAL", script, "1", "lock", *arguments.split()) == reply
-    assert client.node.log[-1][1:] == (b"lock", "linearizable")
     assert (client("GET lock"), client("PTTL lock")) == (value, ttl_ms)
 
 
@@ -214,23 +211,3 @@ def test_a_counter_is_changed_only_if_it_exists() -> None:
     assert client("EVAL", ADD_TO_PRESENT, "1", "n", "5") is None
     assert client("EVAL", ADD, "1", "n", "5") == 5
     assert client("EVAL", ADD_TO_PRESENT, "1", "n", "-2") == 3
-
-
-def test_a_script_can_be_named_by_its_digest_when_the_node_has_seen_it() -> None:
-    client, digest = Client(), sha1(RELEASE_LOCK).hexdigest()
-    client("SET lock mine")
-    assert client("EVALSHA", digest, "1", "lock", "mine").startswith("NOSCRIPT ")  # redis-py then loads it
-    assert client("SCRIPT LOAD", RELEASE_LOCK) == digest.encode()
-    assert client("SCRIPT EXISTS", digest, "0" * 40) == [1, 0]
-    assert client("EVALSHA", digest.upper(), "1", "lock", "mine") == 1
-    assert client("SCRIPT FLUSH") == b"OK"
-    assert client("EVALSHA", digest, "1", "lock", "mine").startswith("NOSCRIPT ")
-
-
-def test_other_scripts_are_refused() -> None:
-    client = Client()
-    for command in (("EVAL", "return 1", "0"), ("SCRIPT", "LOAD", "return 1")):
-        assert client("", *command).startswith("ERR this script is not served; there is no Lua")
-    assert client("EVAL", RELEASE, "2", "a", "b", "mine") == "ERR this script has one key"
-    assert client("EVAL", RENEW, "1", "lock", "mine") == "ERR this script needs other arguments"
-    assert not client.node.log

@@ -56,6 +56,7 @@ from ringwise.core.peers.clock_skew import STEP_MS, ClockSkew
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Hello, Message, NodeId
 from ringwise.core.peers.requests import Peers
+from ringwise.core.peers.scripts import Scripts
 from ringwise.core.pubsub.broker import Broker
 from ringwise.core.rebalancing.given_up_slots import GivenUpSlots
 from ringwise.core.rebalancing.scheduler import Rebalancing
@@ -193,6 +194,7 @@ class Node:
         self._tombstones = LocalTombstones(shared, self._barrier, registers)
         self.tombstones = TombstoneCollector(shared, self._tombstones, self._barrier, chance)
 
+        self.scripts = Scripts(peers, topology, self.now)
         self.pubsub = Broker(peers, topology, self.now, config, started_ms)
         self.publish, self.receivers = self.pubsub.publish, self.pubsub.receivers
 
@@ -248,6 +250,7 @@ class Node:
             messages.Quiesce: self._tombstones.answer_quiesce,
             messages.DropTombstones: self._tombstones.answer_drop,
             messages.Time: self._skew.receive,
+            messages.ShareScripts: self.scripts.receive,
             messages.FeedFrame: self.pubsub.receive,
             messages.Gossip: self._receive_gossip,
             Hello: self._receive_hello,

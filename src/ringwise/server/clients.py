@@ -348,8 +348,6 @@ class Clients:
     # For MOVED (cluster_session.py): when the next command is looked at, and until when each slot is not redirected again.
     next_sample_ms: float = 0.0
     slots_paused: dict[int, float] = field(default_factory=dict)
-    # By SHA-1: the scripts that clients have sent (commands/scripts.py).
-    scripts: dict[bytes, bytes] = field(default_factory=dict)
     replies: ReplyCache = field(default_factory=ReplyCache)
     hot_keys: HotKeys = field(default_factory=HotKeys)
     sessions: dict[int, Client] = field(default_factory=dict)  # by connection number, in order of arrival

@@ -17,7 +17,7 @@ from ringwise.server.command_queue import Watch
 from ringwise.server.errors import CommandError
 from ringwise.server.function import function_of
 from ringwise.server.gather import Gather
-from ringwise.server.group_call import GroupCall, as_script, is_one_group
+from ringwise.server.group_call import GroupCall, is_one_group
 from ringwise.server.group_step import ABSENT, Result
 from ringwise.server.steps import ARGUMENTS_MAX, BYTES_MAX, COMMANDS_MAX, Probe, RecordView, reply_to
 from ringwise.wire.replies import NULL_ARRAY, error
@@ -65,12 +65,12 @@ class OneStep:
         except Failure as failure:
             self._replies[position] = partial(error, failure.reply())
         else:
-            self._probed += [] if function.start is as_script else [self._lines[position]]
+            self._probed += [] if command.group == "scripting" else [self._lines[position]]
         self._groups.append(command.group)
         self._keys.update(dict.fromkeys(keys))
         self._levels[level.code] = level
         self._writes |= "write" in command.flags
-        self._has_script |= function.start is as_script
+        self._has_script |= command.group == "scripting"
         return is_one_group(self._call.node.bucket, {*keys, *islice(self._keys, 1)}) and len(self._levels) == 1
 
     def run(self, done: Callable[[Mapping[int, Callable[[], bytes]]], None]) -> bool:

@@ -12,7 +12,7 @@ LATER: dict[str, str] = {
 
 _ORDER = "needs one order of all changes; Ringwise keeps such an order only for linearizable keys (docs/use/locks.md)"
 _SORT = "sorts in the node; read the members, and sort them in the client"
-_SCRIPTS = "needs a node that has all keys to itself; send commands, or MULTI as an ordered batch"
+_SCRIPTS = "needs libraries that the cluster stores; send the code with EVAL or SCRIPT LOAD"
 _REPLICATION = (
     "belongs to replication from a primary; here every node is a replica and `ringwise status` shows the cluster"
 )
@@ -29,7 +29,7 @@ def _groups(reason: str, *groups: str) -> dict[str, str]:
 NEVER: dict[str, str] = {
     **_groups(_ORDER, "stream"),
     "monitor": "shows the commands of all clients, which no single node sees",
-    **dict.fromkeys(("eval_ro", "evalsha_ro", "fcall", "fcall_ro", "function"), _SCRIPTS),
+    **dict.fromkeys(("fcall", "fcall_ro", "function"), _SCRIPTS),
     **dict.fromkeys(("sort", "sort_ro"), _SORT),
     **dict.fromkeys(("pfdebug", "pfselftest"), "tests the HyperLogLogs of Redis itself"),
     "lcs": "compares two values; read both, and compare them in the client",

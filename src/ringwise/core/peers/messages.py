@@ -290,6 +290,18 @@ class FeedFrame(msgspec.Struct, array_like=True, frozen=True, tag=50):
     batch: FeedBatch | None
 
 
+class ShareScripts(_Request, frozen=True, tag=70):
+    """Texts of scripts, and the SHA-1 of those that the sender lacks (core/peers/scripts.py)."""
+
+    flush: bool  # the receiver forgets all that it has
+    loaded: list[bytes]
+    wanted: list[bytes]
+
+
+class ScriptsReply(Answer, frozen=True, tag=71):
+    texts: list[bytes]
+
+
 class CheckTombstones(_Request, frozen=True, tag=15):
     """Asks an owner which of these tombstones it has on disk in the same state, or has no record for (V8)."""
 
@@ -467,6 +479,8 @@ Message: TypeAlias = (
     | HashesReply
     | DigestsReply
     | CheckReply
+    | ShareScripts
+    | ScriptsReply
     | QuiesceReply
     | DropReply
     | AskRegisters

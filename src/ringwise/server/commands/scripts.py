@@ -1,123 +1,147 @@
-"""EVAL of the few scripts on one key that lock and cache libraries send: "delete it if it is still mine", and their kin.
-
-There is no Lua. A script is recognised by its text, without regard to white space and quotes, and runs as one operation of a
-linearizable key (core/operations/conditional.py). Any other script is refused.
-"""
+"""EVAL and SCRIPT. A script is a step on a group of keys (R12): server/lua runs it, and script_calls.py its commands."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from hashlib import sha1
+from collections.abc import Callable
+from functools import partial
+from weakref import WeakKeyDictionary
 
-from ringwise.core.operations import conditional, counters
-from ringwise.core.operations.conditional import ADDS, EQUAL, EXPIRING
-from ringwise.server.arguments import (
-    EXPIRY_OPTIONS,
-    check_key,
-    check_value,
-    expiry_of,
-    integer_of,
-)
+from ringwise.core.cluster.document import FORMAT_STEPS
+from ringwise.core.errors import Failure
+from ringwise.core.operations.group import Later
+from ringwise.core.peers.scripts import Scripts, digest_of
+from ringwise.server.arguments import can_be, integer_of
 from ringwise.server.call import Call
 from ringwise.server.clients import Client
-from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.function import Key
-from ringwise.server.run import command
-from ringwise.server.view import DONE, View
-from ringwise.wire.replies import Simple, Value
+from ringwise.server.errors import CommandError
+from ringwise.server.function import Function
+from ringwise.server.group_call import as_script
+from ringwise.server.group_step import GroupView
+from ringwise.server.lua.interpreter import Overtime, ScriptLimit, interpreter
+from ringwise.server.lua.shebang import flags_of
+from ringwise.server.script_calls import ScriptCalls
+from ringwise.server.script_pacing import Pacing
+from ringwise.server.script_upgrade import ScriptByCondition
+from ringwise.server.view import DONE
+from ringwise.wire.replies import Encoded, Value
 from ringwise.wire.resp import Request
 
 NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL."
-UNKNOWN_SCRIPT = (
-    "ERR this script is not served; there is no Lua, only some scripts of lock libraries; see docs/use/locks.md"
-)
+DIGEST_BYTES = 40
+_PACING: WeakKeyDictionary[Scripts, Pacing] = WeakKeyDictionary()  # for each node
 
 
-def _increment(view: View, key: Key, given: Sequence[bytes]) -> Value:
-    view.apply_if(key, counters.increment, b"%d" % integer_of(given[0]))
-    return int(view.number(key))
+def _eval(view: GroupView, text: bytes, key_count: int, *arguments: bytes) -> Value:
+    """HOT"""
+    if not 0 <= key_count <= len(arguments):
+        raise CommandError(
+            f"ERR Number of keys can't be {'negative' if key_count < 0 else 'greater than number of args'}"
+        )
+    node, line, protocol, flags = view.node, view.arguments, view.protocol, flags_of(text)
+    is_read_only = line[0][-3:].lower() == b"_ro"
+    if flags is not None:
+        if is_read_only and b"no-writes" not in flags:
+            raise CommandError("ERR Can not execute a script with write flag using *_ro command.")
+        is_read_only = b"no-writes" in flags
+    pacing = _PACING.get(node.scripts) or _PACING.setdefault(node.scripts, Pacing())
+    allowance_ms = pacing.allowance_ms(node, view.in_register)
+    if not allowance_ms:
+        raise Later
+    lua, calls, mark = interpreter(), ScriptCalls(view, not is_read_only), view.mark()
+    try:
+        reply = lua.run(text, arguments, key_count, calls.run, protocol, node.rng.getrandbits(31), allowance_ms)
+    except Overtime:
+        raise Later from None
+    except ScriptLimit:
+        view.undo(mark)
+        raise
+    finally:
+        view.arguments, view.protocol = line, protocol
+        pacing.count(node, lua.spent_ms)
+    view.is_conditional |= calls.is_conditional
+    return Encoded(reply)
 
 
-def _increment_present(view: View, key: Key, given: Sequence[bytes]) -> Value:
-    exists = view.apply_if(key, conditional.increment_present, b"%d" % integer_of(given[0]))
-    return int(view.number(key)) if exists else None
-
-
-def _release(view: View, key: Key, given: Sequence[bytes]) -> Value:
-    return int(view.apply_if(key, conditional.delete_if, EQUAL, expected=given[0]))
-
-
-def _renew(view: View, key: Key, given: Sequence[bytes], options: int = 0) -> Value:
-    return int(view.apply_if(key, conditional.expire_if, given[0], ttl_ms=integer_of(given[1]), options=options))
-
-
-def _extend(view: View, key: Key, given: Sequence[bytes]) -> Value:
-    return _renew(view, key, given, EXPIRING | (ADDS if given[2] == b"0" else 0))
-
-
-def _replace(view: View, key: Key, given: Sequence[bytes]) -> Value:
-    """The value, the expected one, and perhaps EX or PX with a number."""
-    value, expected, *option = given
-    if option and (len(option) != 2 or option[0].upper() not in EXPIRY_OPTIONS):
-        raise CommandError(SYNTAX)
-    expiry_ms = expiry_of(view, option[0].upper(), option[1]) if option else 0
-    is_met, _ = view.apply_if(key, conditional.set_if, EQUAL, expected, check_value(view, value), expiry_ms)
-    return DONE if is_met else 0
-
-
-SCRIPTS: dict[bytes, tuple[Callable[[View, Key, Sequence[bytes]], Value], int]] = {
-    # By the SHA-1 of the text without white space, and with double quotes: the function, and how many arguments it needs.
-    b"8495ec8158ab82a537af96feaa2f098671909b2f": (_release, 1),  # as in the documentation of Redis; aiocache, redlock
-    b"d214d855453090fb73077dd608bef0fdf06d89f0": (_release, 1),  # redis-py
-    b"69c83c2c72f194f785721733b61d8e231462a0f3": (_renew, 2),
-    b"409f8ac7e94a48cdbc580ae97a2fef60def449e3": (_renew, 2),  # redis-py
-    b"e2fec663793074635604e47026e7592ce9835275": (_extend, 3),  # redis-py
-    b"636135a6d9b74beb4fda41e7506c13cc6273a0ed": (_replace, 2),  # aiocache
-    b"182511ebe3f3ba1693484ff8fa50f90f0388a1a6": (_increment_present, 1),  # django-redis
-    b"c1278cb02d2a088b4bcbdc62715cb0bb9cda9247": (_increment, 1),  # django-redis
-}
-
-
-@command
-def eval_(view: View, name: bytes, count: bytes, *rest: bytes) -> Value:
-    """EVAL and EVALSHA: script 1 key argument …"""
-    script, needed = SCRIPTS[name]
-    if count != b"1" or not rest:
-        raise CommandError("ERR this script has one key")
-    if len(rest) <= needed:
-        raise CommandError("ERR this script needs other arguments")
-    return script(view, check_key(view, rest[0]), rest[1:])
-
-
-def _resolve(client: Client, line: Request) -> Request:
-    """With the script's name in `SCRIPTS`."""
-    name = client.clients.scripts.get(_note(client, line[1]) if line[0].lower() == b"eval" else line[1].lower())
-    if name is None:
+def _with_text(client: Client, line: Request) -> Request:
+    """The node that runs a script gets its text."""
+    scripts = client.node.scripts
+    if not _has_digest(line):
+        if scripts.get(digest_of(line[1])) is None:
+            _check(client, line[1])
+            scripts.note(line[1])
+        return line
+    text = scripts.get(line[1].lower())
+    if text is None:
         raise CommandError(NO_SCRIPT)
-    return [line[0], name, *line[2:]]
+    return [line[0], text, *line[2:]]
 
 
-eval_.resolve = _resolve
+def _has_digest(line: Request) -> bool:
+    return line[0][4:7].lower() == b"sha"
+
+
+def _check(client: Client, text: bytes) -> None:
+    limit = client.node.config.value_bytes_max
+    if len(text) > limit:
+        raise CommandError(f"ERR a script has at most {limit} bytes")
+    flags_of(text)
+
+
+def _start(function: Function, call: Call, may_fetch: bool = True) -> None:
+    node, line = call.node, call.arguments
+    if may_fetch and _has_digest(line) and node.scripts.get(line[1].lower()) is None and len(line[1]) == DIGEST_BYTES:
+        node.scripts.fetch([line[1].lower()], _then(call, partial(_start, function, call, may_fetch=False)))
+    elif 0 < node.topology.format < FORMAT_STEPS and integer_of(line[2]) == 1 and line[3:] and can_be(call, line[3]):
+        ScriptByCondition(call, line[3], _with_text(call.client, line)).begin()
+    else:
+        as_script(function, call)
+
+
+eval_ = Function(_eval, _start, _with_text)
 
 
 def script_load(call: Call) -> None:
-    call.answer(_note(call.client, call.arguments[2]))
+    text = call.arguments[2]
+    _check(call.client, text)
+    interpreter().check(text)
+    # The reply waits for a later turn, so that a pipeline of scripts that are slow to compile holds up no other client.
+    reply = _then(call, partial(call.answer, digest_of(text)))
+    call.node.scripts.load(text, partial(call.client.in_next_turn, reply))
 
 
 def script_exists(call: Call) -> None:
-    call.answer([int(each.lower() in call.client.clients.scripts) for each in call.arguments[2:]])
+    scripts, digests = call.node.scripts, [each.lower() for each in call.arguments[2:]]
+
+    def answer() -> None:
+        call.answer([int(scripts.get(each) is not None) for each in digests])
+
+    if missing := [each for each in digests if len(each) == DIGEST_BYTES and scripts.get(each) is None]:
+        scripts.fetch(missing, _then(call, answer))
+    else:
+        answer()
 
 
 def script_flush(call: Call) -> None:
-    call.client.clients.scripts.clear()
-    call.answer(Simple("OK"))
+    if [each.upper() for each in call.arguments[2:]] not in ([], [b"SYNC"], [b"ASYNC"]):
+        raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
+    call.node.scripts.flush(_then(call, partial(call.answer, DONE)))
 
 
-def _note(client: Client, text: bytes) -> bytes:
-    """From now on, EVALSHA finds the script on this node."""
-    name = sha1(b"".join(text.replace(b"'", b'"').split())).hexdigest().encode()
-    if name not in SCRIPTS:
-        raise CommandError(UNKNOWN_SCRIPT)
-    digest = sha1(text).hexdigest().encode()
-    client.clients.scripts[digest] = name
-    return digest
+def script_kill(_call: Call) -> None:
+    """No command is read while a script runs."""
+    raise CommandError("NOTBUSY No scripts in execution right now.")
+
+
+def _then(call: Call, go_on: Callable[[], None]) -> Callable[[], None]:
+    """The callback for a request to other members. Later commands of the connection wait."""
+
+    def done() -> None:
+        try:
+            go_on()
+        except Failure as failure:
+            call.fail(failure)
+        except Exception as mistake:
+            call.client.crash(mistake)
+
+    call.hold_back_others()
+    return done

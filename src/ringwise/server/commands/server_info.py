@@ -336,6 +336,7 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             **_bytes("used_memory_rss", usage.memory_bytes),  # Python's allocations are not counted separately
             **_bytes("used_memory_peak", usage.memory_peak_bytes),
             **_bytes("total_system_memory", usage.machine_bytes),
+            "number_of_cached_scripts": len(node.scripts),
             **_bytes("maxmemory", 0),
             "maxmemory_policy": "noeviction",
             **{

@@ -117,9 +117,10 @@ CONFIG = (
     _row("set", -4, "admin loading stale", NO_KEYS, server_info.config_set, "Changes rw.multi to yes or no"),
 )
 SCRIPT = (
-    _row("load", 3, ABOUT, NO_KEYS, scripts.script_load, "Notes a script that EVAL would run"),
-    _row("exists", -3, ABOUT, NO_KEYS, scripts.script_exists, "Says which scripts this node has seen"),
-    _row("flush", -2, ABOUT, NO_KEYS, scripts.script_flush, "Forgets the scripts that this node has seen"),
+    _row("load", 3, ABOUT, NO_KEYS, scripts.script_load, "Gives a script to all nodes, and returns its SHA-1"),
+    _row("exists", -3, ABOUT, NO_KEYS, scripts.script_exists, "Says which scripts the cluster has"),
+    _row("flush", -2, ABOUT, NO_KEYS, scripts.script_flush, "Lets all nodes forget their scripts"),
+    _row("kill", 2, ABOUT, NO_KEYS, scripts.script_kill, "Answers NOTBUSY, because a script ends by itself at its limit"),
 )
 PUBSUB = (
     _row("channels", -2, "pubsub loading stale", NO_KEYS, pubsub.channels,
@@ -228,9 +229,13 @@ TABLE = CommandTable((
     _row("discard", 1, FREE, NO_KEYS, transaction.discard, "Drops the commands since MULTI"),
     _row("echo", 2, FREE, NO_KEYS, connection.echo, "Returns the argument"),
     _row("eval", -3, "write movablekeys noscript", NO_KEYS, scripts.eval_,
-         "Runs one of the scripts of lock and cache libraries that Ringwise knows", find_keys=_OF_SCRIPT),
+         "Runs a Lua script as one step: script numkeys [key ...] [argument ...]", find_keys=_OF_SCRIPT),
+    _row("eval_ro", -3, "readonly movablekeys noscript", NO_KEYS, scripts.eval_,
+         "Does what EVAL does, and refuses writes", find_keys=_OF_SCRIPT),
     _row("evalsha", -3, "write movablekeys noscript", NO_KEYS, scripts.eval_,
-         "Does what EVAL does, with the SHA-1 of a script that this node has seen", find_keys=_OF_SCRIPT),
+         "Does what EVAL does, with the SHA-1 of a script that a node has", find_keys=_OF_SCRIPT),
+    _row("evalsha_ro", -3, "readonly movablekeys noscript", NO_KEYS, scripts.eval_,
+         "Does what EVALSHA does, and refuses writes", find_keys=_OF_SCRIPT),
     _row("exec", 1, ABOUT, NO_KEYS, transaction.exec_,
          "Runs the commands since MULTI: as one step if their keys are in one group, else in order"),
     _row("exists", -2, "readonly fast", ALL_KEYS, strings.exists, "Returns how many of the keys exist"),

@@ -9,17 +9,19 @@ exception enters Lua, and Lua's memory has no limit while Python pushes a string
 
 from __future__ import annotations
 
+import gc
 import os
 from collections.abc import Callable, Sequence
 from functools import cache
 from importlib import resources
+from math import inf
 from time import thread_time
 from typing import Any, TypeAlias
 
 from lupa.lua51 import LuaRuntime  # type: ignore[import-untyped]
 
+from ringwise.core.peers.scripts import digest_of
 from ringwise.server.errors import CommandError
-from ringwise.server.lua.script import digest_of
 from ringwise.server.lua.ticker import Ticker
 from ringwise.wire.replies import Double
 from ringwise.wire.resp import Request
@@ -48,6 +50,10 @@ class ScriptLimit(CommandError):
         super().__init__(f"ERR the script was stopped at a limit and has changed nothing: {_LIMITS[limit]}")
 
 
+class Overtime(Exception):
+    """A script is stopped within its limits, because the caller has no more time for it now."""
+
+
 class Interpreter:
     """A script leaves nothing in it but its compiled form, so the nodes of a process share one."""
 
@@ -58,35 +64,51 @@ class Interpreter:
         self._call: RunCommand | None = None
         self._raised: BaseException | None = None  # by `_call`
         self._line: Request = []
-        self._deadline_s = 0.0
+        self._began_s = self._time_ms_max = 0.0
+        self.spent_ms = 0.0  # by the last script
         self._bytes_max = 0
         self._open()
 
     def run(
-        self, text: bytes, arguments: Sequence[bytes], key_count: int, call: RunCommand | None, protocol: int, seed: int
+        self,
+        text: bytes,
+        arguments: Sequence[bytes],
+        key_count: int,
+        call: RunCommand | None,
+        protocol: int,
+        seed: int,
+        allowance_ms: float = inf,
     ) -> bytes:
-        """Returns the encoded reply, which is an error if the script has one. Raises ScriptLimit, or what `call` raises. HOT
+        """Returns the encoded reply, which is an error if the script has one. HOT
 
         `arguments`: KEYS, then ARGV. `seed`: of `math.random`. Without `call`, the script is only compiled.
+        Raises ScriptLimit, Overtime after `allowance_ms`, or what `call` raises.
         """
         assert not self._ticker.running, "a script runs no script"
         if len(text) + sum(map(len, arguments)) > MEMORY_BYTES_MAX:
             raise ScriptLimit(b"memory")
         self._text, self._arguments, self._call = text, arguments, call
         self._bytes_max = self._lua.get_memory_used() + MEMORY_BYTES_MAX
-        self._deadline_s = thread_time() + TIME_MS_MAX / 1000
+        collects = gc.isenabled()
+        gc.disable()  # or a script could be stopped for the time of Python's garbage collector
+        self._began_s, self._time_ms_max = thread_time(), min(allowance_ms, TIME_MS_MAX)
         self._ticker.start()
         try:
             reply: bytes | None
             reply, limit = self._enter(digest_of(text), call is not None, protocol, seed, key_count, len(arguments))
         finally:
             self._ticker.running = False
+            self.spent_ms = 1000 * (thread_time() - self._began_s)
+            if collects:
+                gc.enable()
             self._text, self._arguments, self._call, self._line = b"", (), None, []
         if self._lua.get_memory_used() > _KEPT_BYTES_MAX:
             self._collect()
         if reply is not None:
             return reply
         raised, self._raised = self._raised, None
+        if limit == b"time" and allowance_ms < TIME_MS_MAX:
+            raised = raised or Overtime()
         try:
             raise raised or ScriptLimit(limit)
         finally:
@@ -144,7 +166,7 @@ class Interpreter:
 
     def _is_late(self) -> bool:
         self._ticker.turn_hook_off()
-        return thread_time() > self._deadline_s
+        return 1000 * (thread_time() - self._began_s) > self._time_ms_max
 
     def _command(self, protocol: int, *line: bytes) -> bytes | None:
         """None stops the script. HOT"""

@@ -1,16 +1,10 @@
-"""The text of a script: its name, and the flags of its first line."""
+"""The first line of a script, if it names flags."""
 
 from __future__ import annotations
-
-from hashlib import sha1
 
 from ringwise.server.errors import CommandError, printable
 
 _FLAGS = {b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"}
-
-
-def digest_of(text: bytes) -> bytes:
-    return sha1(text, usedforsecurity=False).hexdigest().encode()
 
 
 def flags_of(text: bytes) -> set[bytes] | None:

@@ -1,0 +1,109 @@
+"""The texts of scripts, by their SHA-1, and how nodes share them. They are in memory only, as in Redis.
+
+SCRIPT LOAD and SCRIPT FLUSH go to all members that are up. A node that lacks a script asks the others, so one that has
+restarted or joined needs no copy. A text that a flush has missed does no harm, because its name fixes its meaning.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from hashlib import sha1
+
+from ringwise.core.cluster.document import FORMAT_STEPS
+from ringwise.core.cluster.topology import Topology
+from ringwise.core.peers.link import Link, Request
+from ringwise.core.peers.messages import Answer, NodeId, ScriptsReply, ShareScripts, encode
+from ringwise.core.peers.requests import Peers
+from ringwise.core.turn_clock import TurnClock
+
+# Of loaded scripts, and again of those that EVAL has brought: texts with values in them must displace no loaded one.
+SCRIPTS_MAX, BYTES_MAX = 10_000, 16 * 1024 * 1024
+
+
+def digest_of(text: bytes) -> bytes:
+    return sha1(text, usedforsecurity=False).hexdigest().encode()
+
+
+class _Texts(dict[bytes, bytes]):
+    """Forgets the oldest."""
+
+    size = 0
+
+    def add(self, text: bytes) -> None:
+        digest = digest_of(text)
+        self.size += len(text) - len(self.pop(digest, b""))
+        self[digest] = text
+        while len(self) > SCRIPTS_MAX or self.size > BYTES_MAX:
+            self.size -= len(self.pop(next(iter(self))))
+
+
+class Scripts:
+    """`load`, `fetch` and `flush` call back when all members that are up have answered, or are past the deadline."""
+
+    def __init__(self, peers: Peers, topology: Topology, now: TurnClock) -> None:
+        self._peers, self._topology, self._now = peers, topology, now
+        self._forget()
+
+    def __len__(self) -> int:
+        return len(self._loaded.keys() | self._seen.keys())
+
+    def get(self, digest: bytes) -> bytes | None:
+        return self._loaded.get(digest, self._seen.get(digest))
+
+    def note(self, text: bytes) -> None:
+        """On this node alone."""
+        self._seen.add(text)
+
+    def load(self, text: bytes, done: Callable[[], None]) -> None:
+        self._loaded.add(text)
+        self._ask(False, [text], [], done)
+
+    def fetch(self, digests: Sequence[bytes], done: Callable[[], None]) -> None:
+        """Afterwards, `get` finds those that another member has."""
+        self._ask(False, [], list(digests), done)
+
+    def flush(self, done: Callable[[], None]) -> None:
+        self._forget()
+        self._ask(True, [], [], done)
+
+    def receive(self, link: Link, message: ShareScripts) -> None:
+        if message.flush:
+            self._forget()
+        for text in message.loaded:
+            self._loaded.add(text)
+        found = [text for text in map(self.get, set(message.wanted)) if text is not None]
+        self._peers.post(link, encode(ScriptsReply(message.id, sorted(found))))
+
+    def _forget(self) -> None:
+        self._loaded, self._seen = _Texts(), _Texts()
+
+    def _ask(self, flush: bool, loaded: list[bytes], wanted: list[bytes], done: Callable[[], None]) -> None:
+        peers, topology = self._peers, self._topology
+        question = _Question(self, peers, self._now.now_ms, done)
+        frame = encode(ShareScripts(question.id, topology.epoch, flush, loaded, wanted))
+        others = peers.up(topology.members) if topology.format >= FORMAT_STEPS else ()
+        question.waiting = {peer for peer in others if peers.ask(peer, question, frame)}
+        if not question.waiting:
+            done()
+
+
+class _Question(Request):
+    def __init__(self, scripts: Scripts, peers: Peers, now_ms: float, done: Callable[[], None]) -> None:
+        self._scripts, self._peers, self._done = scripts, peers, done
+        self.id, self.started_ms = peers.next_id(), now_ms
+        self.waiting: set[NodeId] = set()
+
+    def answer(self, link: Link, message: Answer) -> None:
+        if isinstance(message, ScriptsReply):
+            self._peers.answered(link.peer, self.id)
+            for text in message.texts:
+                self._scripts.note(text)
+            self.lost(link.peer)
+
+    def lost(self, peer: NodeId) -> None:
+        if peer in self.waiting:
+            self.waiting.remove(peer)
+            if not self.waiting:
+                self._done()
+
+    forgotten = lost

@@ -1,0 +1,116 @@
+"""The commands that a script runs (`redis.call`), on the view of its step."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from ringwise.core.cluster.ring import HASHTAG
+from ringwise.core.errors import Failure
+from ringwise.server.commands import pubsub
+from ringwise.server.commands.string_parts import type_of
+from ringwise.server.errors import CommandError, wrong_arity
+from ringwise.server.function import Function, function_of
+from ringwise.server.group_step import GroupView
+from ringwise.server.pages import cursor_of, matcher_of, scan_options
+from ringwise.server.steps import reply_to
+from ringwise.server.unsupported import NEVER, unknown_command
+from ringwise.server.view import DONE
+from ringwise.wire.replies import Simple, Value, encode, error
+from ringwise.wire.resp import Request
+
+UNKNOWN = error("ERR Unknown Redis command called from script")
+WRONG_ARITY = error("ERR Wrong number of args calling Redis command from script")
+NOT_ALLOWED = error("ERR This Redis command is not allowed from script")
+READ_ONLY = error("ERR Write commands are not allowed from read-only scripts.")
+
+
+class ScriptCalls:
+    """Of one run of a script."""
+
+    def __init__(self, view: GroupView, may_write: bool) -> None:
+        self._view, self._may_write = view, may_write
+        self._first: Request | None = None  # of the commands on keys
+        self._has_written = False
+
+    @property
+    def is_conditional(self) -> bool:
+        """Whether it began by looking at a value, as scripts do that release a lock or compare and set (R7).
+
+        A key with a hash tag is not made linearizable by that, since it could then share no step with others.
+        """
+        first = self._first
+        if first is None or first[0].lower() not in (b"get", b"exists"):
+            return False
+        return not (self._has_written and HASHTAG in first[1])
+
+    def run(self, line: Request, protocol: int) -> bytes:
+        """Returns the encoded reply. HOT"""
+        view = self._view
+        command = view.table.find(line[0])
+        if command is None:
+            return error(unknown_command(line)) if line[0].lower().decode("latin-1") in NEVER else UNKNOWN
+        if not command.accepts(len(line)):
+            return WRONG_ARITY
+        function = command.handler if isinstance(command.handler, Function) else function_of(view.table, line)
+        if function is None or command.group == "scripting":
+            return _without_keys(view, command.name, line, protocol)
+        if "write" in command.flags:
+            if not self._may_write:
+                return READ_ONLY
+            self._has_written = True
+        self._first, view.protocol = self._first or line, protocol
+        return reply_to(view, function, line)
+
+
+def _without_keys(view: GroupView, name: str, line: Request, protocol: int) -> bytes:
+    if name not in _WITHOUT_KEYS:
+        return NOT_ALLOWED
+    try:
+        return encode(_WITHOUT_KEYS[name](view, line), protocol)
+    except Failure as failure:
+        return error(failure.reply())
+
+
+def _ping(_view: GroupView, line: Request) -> Value:
+    if len(line) > 2:
+        raise CommandError(wrong_arity("ping"))
+    return line[1] if len(line) == 2 else Simple("PONG")
+
+
+def _publish(view: GroupView, line: Request) -> Value:
+    channel, _, sharded = pubsub.checked(view.node.config, line)
+    view.later.append(line)
+    return view.node.receivers(channel, sharded)
+
+
+def _select(view: GroupView, line: Request) -> Value:
+    if line[1].decode("latin-1") not in (view.bucket.label, str(view.bucket.number)):
+        raise CommandError("ERR a script can use only the bucket in which it was started")
+    return DONE
+
+
+def _keys(view: GroupView, line: Request) -> Value:
+    matches, keys = matcher_of(line[1]), view.keys()
+    return [key for key in keys if matches is None or matches(key)]
+
+
+def _scan(view: GroupView, line: Request) -> Value:
+    """One page has all keys."""
+    cursor, (_, matches, kind) = cursor_of(line[1]), scan_options(line[2:], typed=True)
+    keys = () if cursor else filter(matches, view.keys())
+    return [b"0", [key for key in keys if not kind or type_of(view.visible(key)) == kind]]
+
+
+_WITHOUT_KEYS: dict[str, Callable[[GroupView, Request], Value]] = {
+    "ping": _ping,
+    "echo": lambda _view, line: line[1],
+    "time": lambda view, _line: [str(view.now_ms // 1000), str(view.now_ms % 1000 * 1000)],
+    "wait": lambda _view, _line: 0,  # nothing is stored before the script ends
+    "select": _select,
+    "publish": _publish,
+    "spublish": _publish,
+    "keys": _keys,
+    "scan": _scan,
+    "dbsize": lambda view, _line: len(view.keys()),
+    "randomkey": lambda view, _line: view.rng.choice(keys) if (keys := view.keys()) else None,
+}

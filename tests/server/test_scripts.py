@@ -1,0 +1,174 @@
+"""EVAL and SCRIPT on a cluster. tests/server/lua has the interpreter."""
+
+from hashlib import sha1
+from urllib.parse import quote
+
+import pytest
+from tests.server.differential import ADD_TO_PRESENT, EXTEND_LOCK, RELEASE_LOCK, REPLACE
+from tests.server.fake import FakeNode, older_topology
+from tests.server.racing import Racing, says
+from tests.server.redis_client import Client
+
+from ringwise.core.data.register import is_register
+from ringwise.core.peers import scripts
+from ringwise.server.lua import interpreter
+
+LIMIT = "local n = redis.call('incr', KEYS[1]) if n == 1 then redis.call('expire', KEYS[1], 60) end return n"
+TRANSFER = "return redis.call('decrby', KEYS[1], ARGV[1]) + redis.call('incrby', KEYS[2], ARGV[1])"
+ENDLESS = "redis.call('set', KEYS[1], 'changed') redis.call('publish', 'news', 'x') while true do end"
+
+
+def line(script, arguments="0", command="EVAL"):
+    return f"{command} {quote(script)} {arguments}"
+
+
+@pytest.fixture
+def cluster():
+    return Racing(5)
+
+
+@pytest.fixture
+def little_time(monkeypatch):
+    monkeypatch.setattr(interpreter, "TIME_MS_MAX", 26)
+
+
+def test_scripts_take_turns(cluster):
+    counts = [each.reply for each in cluster.race(says(*[line(LIMIT, "1 k")] * 4) for _ in range(5))]
+    assert sorted(counts) == [*range(1, 21)]
+    assert not is_register(cluster.record("k"))
+    totals = cluster.race(says(*[line(TRANSFER, f"2 {{k}}a {{k}}b {amount}")] * 3) for amount in range(5))
+    assert {each.reply for each in totals} == {0}
+
+
+def test_a_script_uses_the_keys_of_one_group(cluster):
+    client = cluster.client()
+    assert client(line("redis.call('set', '{k}x', 1) return redis.call('incr', '{k}y')")) == 1
+    assert "--grouped" in client(line(TRANSFER, "2 a b 1"))
+    assert "--grouped" in client(line("redis.call('set', KEYS[1], 1) pcall(redis.call, 'get', 'b')", "1 a"))
+    assert client("EXISTS a b {k}x") == 1
+
+
+def test_in_a_grouped_bucket_it_may_use_and_list_all_keys(cluster):
+    client = cluster.client()
+    client("RW.BUCKET SET 1 GROUPED yes")
+    cluster.run()
+    client("SELECT 1; MSET page:1 a page:2 b other c")
+    clear = (
+        "for _, key in ipairs(redis.call('keys', ARGV[1])) do redis.call('del', key) end return redis.call('scan', 0)"
+    )
+    assert client(line(clear, "0 page:*")) == ["0", ["other"]]
+
+
+def test_an_error_keeps_earlier_changes_as_in_redis(cluster):
+    client = cluster.client()
+    reply = client(line("redis.call('set', KEYS[1], 'a')\nredis.call('incr', KEYS[1])\nreturn 1", "1 k"))
+    assert reply.startswith("-ERR value is not an integer") and reply.endswith("on @user_script:2.")
+    assert client("GET k") == "a"
+
+
+@pytest.mark.usefixtures("little_time")
+@pytest.mark.parametrize("first", ["SET k old", "SET k old NX"])
+def test_past_a_limit_it_changes_nothing(cluster, first):
+    client, heard = cluster.client(), []
+    client(first)
+    for node in cluster.nodes:
+        node.pubsub.publish = lambda *message: heard.append(message) or 0
+    assert client(line(ENDLESS, "1 k")).startswith("-ERR the script was stopped at a limit")
+    assert (client("GET k"), heard) == ("old", [])
+    client(line("return redis.call('publish', 'news', 'y')", "1 k"))
+    assert heard == [(b"news", b"y", False)]
+
+
+@pytest.mark.usefixtures("little_time")
+def test_slow_scripts_leave_turns_to_other_clients(monkeypatch):
+    cluster, ends, stop = Racing(3), [], interpreter.ScriptLimit.__init__
+
+    def note(error, limit):
+        ends.append(cluster.now_ms)
+        stop(error, limit)
+
+    monkeypatch.setattr(interpreter.ScriptLimit, "__init__", note)
+    hog, other = cluster.client(cluster.nodes[0]), cluster.client(cluster.nodes[0])
+    other("SET lock mine NX")
+    hog.start(says(";".join(line(ENDLESS, f"1 k{number}") for number in range(3))))
+    cluster.until(lambda: ends)
+    assert other(line(RELEASE_LOCK, "1 lock mine")) == 1 and len(ends) == 1
+    cluster.finish([hog])
+    assert len(ends) == 3 and min(ends[1] - ends[0], ends[2] - ends[1]) >= 50
+
+
+@pytest.mark.parametrize(
+    ("script", "command", "reply"),
+    [
+        ("return redis.call('del', 'k')", "EVAL_RO", "ERR Write commands are not allowed"),
+        ("#!lua flags=no-writes\nreturn redis.call('del', 'k')", "EVAL", "ERR Write commands are not allowed"),
+        ("#!lua\nreturn 1", "EVAL_RO", "ERR Can not execute a script with write flag"),
+        ("#!lua flags=other\nreturn 1", "EVAL", "ERR Unexpected flag in script shebang: other"),
+        ("return redis.call('eval', 'return 1', 0)", "EVAL", "ERR This Redis command is not allowed"),
+        ("return redis.call('rw.bucket', 'list')", "EVAL", "ERR This Redis command is not allowed"),
+        ("return redis.call('select', 1)", "EVAL", "ERR a script can use only the bucket"),
+        ("return redis.call('xlen', 'k')", "EVAL", "ERR XLEN is not served"),
+        ("return redis.call('get')", "EVAL", "ERR Wrong number of args"),
+        ("return redis.call('other')", "EVAL", "ERR Unknown Redis command"),
+    ],
+)
+def test_what_a_script_may_not_do(script, command, reply):
+    assert Client()(command, script, "1", "k").startswith(reply)
+
+
+def test_a_loaded_script_is_known_everywhere_until_it_is_flushed(cluster):
+    first, second, third = map(cluster.client, cluster.nodes[:3])
+    digest = first(f"SCRIPT LOAD {quote(LIMIT)}")
+    assert all(node.scripts.get(digest.encode()) for node in cluster.nodes)
+    assert second(f"MULTI; EVALSHA {digest.upper()} 1 k; EVALSHA {digest} 1 k; EXEC") == [1, 2]
+    assert second(f"MULTI; {line('return 1', command='EVAL_RO')}; GET k; EXEC") == [1, "2"]
+    assert third("SCRIPT FLUSH") == "OK"
+    assert first(f"SCRIPT EXISTS {digest}") == [0]
+    assert second(f"EVALSHA {digest} 1 k").startswith("-NOSCRIPT ")
+    assert first("SCRIPT LOAD return+").startswith("-ERR Error compiling script")
+
+
+def test_a_node_asks_for_a_script_that_it_lacks(cluster):
+    first, second, third = map(cluster.client, cluster.nodes[:3])
+    digest = sha1(LIMIT.encode()).hexdigest()
+    first(line(LIMIT, "1 k"))
+    cluster.frozen.add(cluster.nodes[4].id)
+    assert second(f"EVALSHA {digest} 1 k; GET k") == "2"
+    assert third(f"SCRIPT EXISTS {digest} {'0' * 40}") == [1, 0]
+
+
+def test_scripts_of_eval_displace_no_loaded_one(monkeypatch):
+    monkeypatch.setattr(scripts, "SCRIPTS_MAX", 2)
+    node = FakeNode()
+    node.scripts.load(b"return 0", lambda: None)
+    for number in range(1, 9):
+        assert Client(node)("EVAL", f"return {number}", "0") == number
+    assert len(node.scripts) == 3 and node.scripts.get(scripts.digest_of(b"return 0"))
+
+
+def test_a_script_that_compares_and_sets_makes_its_key_linearizable(cluster):
+    client = cluster.client()
+    client("SET k old")
+    winners = cluster.race(says(line(REPLACE, f"1 k new{number} old")) for number in range(5))
+    assert [each.reply for each in winners].count("OK") == 1
+    assert any(
+        is_register(node.store.find(node.bucket.slot_of(b"k"), node.bucket.row_key(b"k")) or b"")
+        for node in cluster.nodes
+    )
+
+
+def test_locks_and_counters_go_on_during_an_upgrade():
+    client = Client(FakeNode(topology=older_topology()))
+    client("SET lock mine NX PX 1000")
+    assert client("EVAL", EXTEND_LOCK, "1", "lock", "mine", "5000", "0") == 1
+    assert client.node.log[-1] == ("set_if", b"lock", "linearizable") and client("PTTL lock") == 6000
+    assert [client("EVAL", RELEASE_LOCK, "1", "lock", token) for token in ("other", "mine", "mine")] == [0, 1, 0]
+    assert "upgraded" in client("EVAL", "redis.call('sadd', KEYS[1], 1)", "1", "set")
+
+
+def test_no_increment_is_lost_during_an_upgrade(cluster):
+    cluster.client()("SET k 0")
+    for node in cluster.nodes:
+        node.topology.format = 10
+    counts = [each.reply for each in cluster.race(says(*[line(ADD_TO_PRESENT, "1 k 1")] * 2) for _ in range(8))]
+    assert sorted(counts) == [*range(1, 17)]
