@@ -1,0 +1,122 @@
+"""Libraries that people put on Redis, unmodified: each scenario gives the same result on three nodes as on redis-server.
+
+    python -m checks.libraries [--only cashews,arq]
+
+A scenario (checks/library_scenarios) has clients that work at the same time, each connected to another node, and prints what does
+not depend on their order. The libraries are installed into build/. Those for Node need `node` and `npm`.
+Celery and dramatiq have checks/task_queues.py.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+
+from harness import report, servers
+from harness.servers import BenchmarkError
+
+SCENARIOS = Path(__file__).resolve().with_name("library_scenarios")
+BUILD = SCENARIOS.parents[1] / "build" / "libraries"
+SECONDS_MAX = 120  # of one scenario
+
+# With all that they need beyond the extra `test`, so that pip resolves nothing.
+PACKAGES = {
+    "python": """
+        arq==0.28.0 cashews==7.6.0 channels==4.3.2 channels_redis==4.3.0 fastapi-cache2==0.2.2 Flask-Limiter==4.1.1 limits==5.8.0
+        pottery==3.0.1 pyrate-limiter==4.6.0 python-engineio==4.15.3 python-redis-lock==4.0.1 python-socketio==5.20.0
+        slowapi==0.1.10 walrus==0.9.8
+        annotated-doc==0.0.7 bidict==0.24.1 deprecated==1.3.1 fastapi==0.168.4 h11==0.16.0 mmh3==5.3.2 msgpack==1.2.4
+        opentelemetry-api==1.44.0 ordered-set==4.1.0 pendulum==3.3.0 simple-websocket==1.2.2 six==1.17.0 starlette==1.11.2
+        wrapt==2.5.2 wsproto==1.3.2""",
+    "arq": "redis==5.2.1",  # it needs an older redis-py
+    "node": "connect-redis@8.0.1 express-session@1.18.1 ioredis@5.4.1 rate-limit-redis@4.2.0 redlock@5.0.0-beta.2",
+}
+ORDINARY = """
+    django-redis django-cache django-ratelimit django-waffle aiocache Flask-Session redis-py cachelib redis-dict huey cashews
+    pyrate-limiter limits Flask-Limiter slowapi pottery python-socketio"""
+GROUPED = "python-redis-lock walrus channels_redis arq fastapi-cache2"
+NODE = "connect-redis rate-limit-redis redlock"
+
+
+def install(name: str) -> Path:
+    folder, packages = BUILD / name, PACKAGES[name].split()
+    done = folder / "packages"
+    if not done.exists() or done.read_text().split() != packages:
+        report.say(f"installing into {folder}")
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir(parents=True)
+        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--no-deps", "--target"]
+        npm = ["npm", "install", "--silent", "--no-audit", "--ignore-scripts", "--legacy-peer-deps", "--prefix"]
+        subprocess.run([*(npm if name == "node" else pip), str(folder), *packages], check=True)
+        done.write_text(" ".join(packages))
+    return folder
+
+
+def result_of(library: str, ports: list[int]) -> str:
+    """What the scenario prints, or its error."""
+    urls = [f"redis://127.0.0.1:{port}/{int(library in GROUPED.split())}" for port in ports]
+    if library in NODE.split():
+        program, paths = ["node", SCENARIOS / "node.js"], {"NODE_PATH": str(install("node") / "node_modules")}
+    else:
+        folders = [install(each) for each in (["arq"] if library == "arq" else []) + ["python"]]
+        program, paths = [sys.executable, SCENARIOS], {"PYTHONPATH": os.pathsep.join(map(str, folders))}
+    try:
+        done = subprocess.run(
+            [*program, library, *urls],
+            env=os.environ | paths,
+            capture_output=True,
+            text=True,
+            timeout=SECONDS_MAX,
+            check=False,
+        )
+    except subprocess.TimeoutExpired:
+        return f"failed: no result after {SECONDS_MAX} s"
+    return f"failed: {done.stderr[-1200:]}" if done.returncode else done.stdout.strip()
+
+
+def check(libraries: list[str]) -> None:
+    wrong = []
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        redis = servers.redis_alone(stack, directory / "redis").ports
+        ports = [node.port for node in servers.serve(stack, directory / "nodes", "--membership", "lan")]
+        grouping = [
+            Path(sys.executable).with_name("ringwise"),
+            "bucket",
+            "set",
+            "1",
+            "--grouped",
+            "--port",
+            str(ports[0]),
+        ]
+        subprocess.run(grouping, check=True, stdout=subprocess.DEVNULL)
+        for library in libraries:
+            theirs = result_of(library, redis * len(ports))
+            ours = "not run" if theirs.startswith("failed: ") else result_of(library, ports)
+            if ours == theirs:
+                print(f"{library}: as on Redis: {ours}", flush=True)
+            else:
+                print(f"{library}: DIFFERS\n  Redis: {theirs}\n  Ringwise: {ours}", flush=True)
+                wrong.append(library)
+    if wrong:
+        raise BenchmarkError(f"these differ from Redis: {', '.join(wrong)}")
+
+
+def main() -> int:
+    known = f"{ORDINARY} {GROUPED} {NODE}".split()
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("--only", type=lambda text: text.split(","), default=known, help=f"some of {','.join(known)}")
+    libraries = parser.parse_args().only
+    if unknown := set(libraries) - set(known):
+        parser.error(f"there is no scenario for {', '.join(sorted(unknown))}")
+    return servers.run_to_the_end(lambda: check(libraries))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

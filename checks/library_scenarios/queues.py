@@ -1,0 +1,114 @@
+"""Queues of tasks, and messages."""
+
+import asyncio
+from collections import Counter
+
+from racing import gathered, together
+
+TASKS = 60
+
+
+def huey(urls):
+    from huey import PriorityRedisHuey, RedisHuey
+
+    def echo(number):
+        return number
+
+    def consume(queue):
+        return [queue.execute(task) for task in iter(queue.dequeue, None)]
+
+    result = {}
+    for kind in (RedisHuey, PriorityRedisHuey):
+        queues = [kind(kind.__name__ + str(len(result)), url=url) for url in urls]
+        tasks = [queue.task()(echo) for queue in queues]
+        handles = [tasks[number % len(urls)](number) for number in range(TASKS)]
+        runs = Counter(number for numbers in together(consume, queues) for number in numbers)
+        for number in range(10):
+            queues[0].add_schedule(tasks[0].s(number))
+        due = together(lambda queue: len(queue.read_schedule()), queues)
+        result[queues[0].name] = len(runs), runs.total(), sum(each.get() for each in handles), sum(due)
+    return result
+
+
+async def arq(urls):
+    from arq import Worker, create_pool, func
+    from arq.connections import RedisSettings
+
+    runs = Counter()
+
+    async def echo(_context, number):
+        runs[number] += 1
+        return number
+
+    async def enqueue(pool):
+        return [await pool.enqueue_job("echo", number, _job_id=f"job{number}") for number in range(TASKS)]
+
+    pools = [await create_pool(RedisSettings.from_dsn(url)) for url in urls[:3]]
+    jobs = [job for each in await gathered(enqueue, pools) for job in each if job]
+    workers = [Worker([func(echo, name="echo")], redis_pool=pool, burst=True, poll_delay=0.05) for pool in pools]
+    await gathered(Worker.main, workers)
+    return {"jobs": len(jobs), "runs": [len(runs), runs.total()], "results": sum([await job.result() for job in jobs])}
+
+
+async def channels_redis(urls):
+    from channels_redis.core import RedisChannelLayer
+    from channels_redis.pubsub import RedisPubSubChannelLayer
+
+    async def talk(member):
+        layer, channel = member
+        for number in range(5):
+            await layer.group_send("room", {"type": "say", "from": channel, "number": number})
+        heard = [await layer.receive(channel) for _ in range(15)]
+        return len({(each["from"], each["number"]) for each in heard})
+
+    result = {}
+    for kind in (RedisChannelLayer, RedisPubSubChannelLayer):
+        layers = [kind(hosts=[url]) for url in urls[:3]]
+        members = [(layer, await layer.new_channel()) for layer in layers]
+        await gathered(lambda member: member[0].group_add("room", member[1]), members)
+        await subscribed(urls[0], "asgi__group__room", 3 * (kind is RedisPubSubChannelLayer))
+        result[kind.__name__] = await gathered(talk, members)
+        await gathered(lambda layer: layer.flush(), layers)
+    return result
+
+
+async def subscribed(url, channel, count):
+    """These libraries do not wait until a subscription is confirmed."""
+    from redis.asyncio import Redis
+
+    async with Redis.from_url(url) as client:
+        while (await client.pubsub_numsub(channel))[0][1] < count:
+            await asyncio.sleep(0.05)
+
+
+async def python_socketio(urls):
+    """Three servers, each with one browser. All emit, and all hear everything."""
+    import socketio
+    from aiohttp.test_utils import TestServer
+    from aiohttp.web import Application
+
+    async def connect(url):
+        server, app, browser, heard = (
+            socketio.AsyncServer(socketio.AsyncRedisManager(url), async_mode="aiohttp"),
+            Application(),
+            socketio.AsyncClient(),
+            asyncio.Queue(),
+        )
+        server.attach(app)
+        site = TestServer(app)
+        await site.start_server()
+        browser.on("news", heard.put)
+        await browser.connect(str(site.make_url("")), transports=["websocket"])
+        return server, browser, heard
+
+    async def talk(member):
+        server, _, heard = member
+        for number in range(10):
+            await server.emit("news", f"{id(server)} {number}")
+        return len({await heard.get() for _ in range(30)})
+
+    members = await gathered(connect, urls[:3])
+    await subscribed(urls[0], "socketio", 3)
+    heard = await gathered(talk, members)
+    await gathered(lambda member: member[1].disconnect(), members)
+    return {"heard": heard}
