@@ -29,12 +29,14 @@ from ringwise.core.data.keys import position_of
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, Refused
 from ringwise.core.gossip.packets import State
+from ringwise.core.gossip.readiness import Readiness
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import Step, step_of
 from ringwise.core.peers.requests import Peers
 from ringwise.core.peers.scripts import Scripts
 from ringwise.core.pubsub.broker import Broker
+from ringwise.core.pubsub.sentinel import Sentinel
 from ringwise.core.repair.bootstrap import Donor
 from ringwise.core.repair.tally import RepairTally
 from ringwise.core.sink import Sink
@@ -203,6 +205,8 @@ class FakeNode:
         self.scripts = Scripts(peers, self.topology, self.now)
         self.pubsub = Broker(peers, self.topology, self.now, self.config, 1)
         self.publish, self.receivers = self.pubsub.publish, self.pubsub.receivers
+        self.member = MEMBERS[me]
+        self.sentinel = Sentinel(peers, self.topology, self.now, self.pubsub, self.readiness)
         self.waiters: Any = SimpleNamespace(is_late=lambda _: False, add=lambda _: None, remove=lambda _: None)
         self.linked_since = {member.id: 1_700_000_000_000 + i for i, member in enumerate(MEMBERS) if i != me}
         self.log: list[tuple[str, bytes, str]] = []  # operation, key, level
@@ -210,6 +214,10 @@ class FakeNode:
         self.fail_level: dict[str, Failure] = {}  # by level name
         self._dots = DotSource(self.id, b"fake")
         self._clock = HybridClock(self.config.max_clock_offset_ms, self.now.wall_ms << 16)
+
+    @property
+    def readiness(self) -> Readiness:
+        return Readiness(self.id, self.topology, self.conditions, self.config, self.is_up)
 
     def put(self, key: bytes, value: bytes, level: Level, sink: Sink, index: int, expiry_ms: int = 0) -> None:
         self.write(key, Write(value=value, expiry_ms=expiry_ms), level, sink, index)

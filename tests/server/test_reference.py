@@ -29,7 +29,7 @@ def test_every_command_of_redis_is_served_or_comes_later_or_is_refused_and_only_
     assert set(LATER) | set(NEVER) <= set(GROUPS)
     own = {name for name in TABLE.commands if name.startswith("rw.")}
     newer = {"delex", "delifeq"}  # of Redis 8.4 and Valkey 9.0
-    assert {name for name in TABLE.commands if name not in GROUPS} == own | newer
+    assert {name for name in TABLE.commands if name not in GROUPS} == own | newer | {"sentinel"}
 
 
 def test_the_list_is_that_of_a_real_redis_server(redis: Path) -> None:

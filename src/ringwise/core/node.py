@@ -47,6 +47,7 @@ from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, StampTooFar
 from ringwise.core.gossip.liveness import Liveness
 from ringwise.core.gossip.presets import PRESETS
+from ringwise.core.gossip.readiness import Readiness
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.hybrid_clock import HybridClock
@@ -58,6 +59,7 @@ from ringwise.core.peers.messages import Hello, Message, NodeId
 from ringwise.core.peers.requests import Peers
 from ringwise.core.peers.scripts import Scripts
 from ringwise.core.pubsub.broker import Broker
+from ringwise.core.pubsub.sentinel import Sentinel
 from ringwise.core.rebalancing.given_up_slots import GivenUpSlots
 from ringwise.core.rebalancing.scheduler import Rebalancing
 from ringwise.core.rebalancing.surplus_copies import SurplusCopies
@@ -197,6 +199,8 @@ class Node:
         self.scripts = Scripts(peers, topology, self.now)
         self.pubsub = Broker(peers, topology, self.now, config, started_ms)
         self.publish, self.receivers = self.pubsub.publish, self.pubsub.receivers
+        self.readiness = Readiness(self.id, topology, self.conditions, config, peers.is_up)
+        self.sentinel = Sentinel(peers, topology, self.now, self.pubsub, self.readiness)
 
         self._requests = requests = TopologyRequests(shared, paxos)
         self._turn_end = TurnEnd(
@@ -252,6 +256,7 @@ class Node:
             messages.Time: self._skew.receive,
             messages.ShareScripts: self.scripts.receive,
             messages.FeedFrame: self.pubsub.receive,
+            messages.ReadyProbe: self.sentinel.receive,
             messages.Gossip: self._receive_gossip,
             Hello: self._receive_hello,
             **dict.fromkeys(get_args(PaxosMessage), self._receive_vote),
@@ -389,6 +394,7 @@ class Node:
         self.surplus_copies.tick()
         self.tombstones.tick()
         self.pubsub.tick()
+        self.sentinel.tick()
         if alarms["dot_collision"]:
             self.conditions.set(
                 "dot_collisions",

@@ -302,6 +302,12 @@ class ScriptsReply(Answer, frozen=True, tag=71):
     texts: list[bytes]
 
 
+class ReadyProbe(msgspec.Struct, array_like=True, frozen=True, tag=51):
+    """Asks whether clients should use the receiver. The answer has `ready` (core/pubsub/sentinel.py)."""
+
+    ready: bool | None = None
+
+
 class CheckTombstones(_Request, frozen=True, tag=15):
     """Asks an owner which of these tombstones it has on disk in the same state, or has no record for (V8)."""
 
@@ -471,6 +477,7 @@ Message: TypeAlias = (
     | Gossip
     | Time
     | FeedFrame
+    | ReadyProbe
     | WriteReply
     | ReadReply
     | FetchReply

@@ -33,6 +33,7 @@ from ringwise.server.commands import (
     replace,
     ring,
     scripts,
+    sentinel,
     server_info,
     sets,
     sorted_combined,
@@ -73,7 +74,7 @@ def _row(name: str, arity: int, flags: str, keys: Positions, handler: Handler, s
 
 def _family(name: str, flags: str, rows: Sequence[Command], summary: str, alone: Handler | None = None) -> Command:
     """A command with subcommands. `alone` runs if it names none."""
-    rows = tuple(dataclasses.replace(each, group=GROUPS[name]) for each in rows)
+    rows = tuple(dataclasses.replace(each, group=GROUPS.get(name, "ringwise")) for each in rows)
     dispatch = with_subcommands(name, rows)
     handler = dispatch if alone is None else lambda call: (dispatch if call.arguments[1:] else alone)(call)
     return _row(name, -2 if alone is None else -1, flags, NO_KEYS, handler, summary, subcommands=rows)
@@ -129,6 +130,17 @@ PUBSUB = (
     _row("numsub", -2, "pubsub loading stale", NO_KEYS, pubsub.numsub, "Returns the number of subscribers of each channel"),
     _row("shardchannels", -2, "pubsub loading stale", NO_KEYS, pubsub.channels, "Does what CHANNELS does, for shard channels"),
     _row("shardnumsub", -2, "pubsub loading stale", NO_KEYS, pubsub.numsub, "Does what NUMSUB does, for shard channels"),
+)
+SENTINEL = (
+    _row("ckquorum", 3, ABOUT, NO_KEYS, sentinel.check_quorum, "Fails if this node knows no ready node"),
+    _row("get-master-addr-by-name", 3, ABOUT, NO_KEYS, sentinel.master_address,
+         "Returns the address of a ready node, for the name ringwise or mymaster"),
+    _row("master", 3, ABOUT, NO_KEYS, sentinel.master, "Describes that node"),
+    _row("masters", 2, ABOUT, NO_KEYS, sentinel.masters, "Describes that node under both names"),
+    _row("myid", 2, ABOUT, NO_KEYS, cluster.my_id, "Returns the id of this node"),
+    _row("replicas", 3, ABOUT, NO_KEYS, sentinel.replicas, "Describes another ready node, for reads"),
+    _row("sentinels", 3, ABOUT, NO_KEYS, sentinel.sentinels, "Lists the other members in this data centre"),
+    _row("slaves", 3, ABOUT, NO_KEYS, sentinel.replicas, "Does what REPLICAS does"),
 )
 DEBUG = (
     _row("sleep", 3, "admin", NO_KEYS, server_info.debug_sleep, "Answers after a pause. Needs --debug-commands"),
@@ -384,6 +396,7 @@ TABLE = CommandTable((
     _row("sdiff", -2, "readonly", ALL_KEYS, sets.combine, "Returns the members of the first set that are in no other"),
     _row("sdiffstore", -3, "write denyoom", ALL_KEYS, sets.store, "Stores the result of SDIFF under the first key"),
     _row("select", 2, FREE, NO_KEYS, buckets.select, "Selects a bucket: 0 to 15, or a name"),
+    _family("sentinel", "noscript", SENTINEL, "Commands with which clients of Redis Sentinel find a node"),
     _row("set", -3, "write denyoom", ONE_KEY, strings.set_,
          "Sets a value: key value [NX | XX | IFEQ value | IFNE value] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]"),
     _row("setbit", 4, "write denyoom", ONE_KEY, bits.setbit,

@@ -11,9 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TypeAlias
 
-from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.config import NodeConfig
-from ringwise.core.consistency import LOCAL
 from ringwise.core.errors import Failure
 from ringwise.server.http import batch, keys, live
 from ringwise.server.http.bodies import Health, Ready
@@ -35,7 +33,6 @@ from ringwise.server.http.page import PAGE
 from ringwise.server.http.parse import check_parameters, flag_of, percent_decoded, query_of
 from ringwise.server.http.routes import ABOUT_KEYS, BUCKETS, KEY, KEYS, ROUTES, Route
 from ringwise.server.http.values import FORM
-from ringwise.server.node_interface import members_up
 
 Handler: TypeAlias = Callable[[Operations, Request], Awaitable[Answer]]
 
@@ -124,7 +121,7 @@ class App:
 
     def why_not_ready(self) -> str | None:
         """Why this node should get no requests now, None if it should."""
-        return self._why_not() or why_not_ready(self._operations)
+        return self._why_not() or self._operations.node.readiness.why_not()
 
     async def _ready(self, operations: Operations, _request: Request) -> Answer:
         reason = self.why_not_ready()
@@ -153,27 +150,6 @@ async def _health(operations: Operations, _request: Request) -> Answer:
 
 
 FALLBACK_HEADER = "X-Ringwise-Stand-In"  # "1": a fallback node counted towards the level (R2)
-
-
-def why_not_ready(operations: Operations) -> str | None:
-    """Why this node cannot serve quorums now: a severe condition, no cluster, missing members, or too few owners up."""
-    node = operations.node
-    severe = [each.text for each in node.conditions.all() if each.severe]
-    if severe:
-        return "; ".join(severe)
-    topology = node.topology
-    if node.id not in topology.members:
-        return "this node is a member of no cluster yet"
-    expected = node.config.members_expected
-    if not topology.formed and len(topology.members) < expected:
-        return f"{len(topology.members)} of {expected} expected members have joined"
-    up = members_up(node)
-    for number in set(topology.owner_set[:SLOTS]):  # a bucket with fewer copies may lack some, and the others work
-        replicas = topology.reachable(number, LOCAL, up.__contains__)
-        reachable, copies = len(up.intersection(replicas.serving)), len(replicas.owners)
-        if reachable <= copies // 2:
-            return f"of the {copies} owners of some keys {reachable} can be reached, no majority"
-    return None
 
 
 def _bucket_of(path: str) -> tuple[str, str]:

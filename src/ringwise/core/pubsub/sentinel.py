@@ -1,0 +1,121 @@
+"""The node that this one names when a client asks as it would ask Redis Sentinel (R15).
+
+It names *another* node if it can. A client whose node hangs then asks one that does not, and waits for one timeout, not two.
+The choice stays while that node is ready, because clients close their connections when it changes.
+
+Nothing is sent until the first client asks, or subscribes to `+switch-master`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import islice
+
+from ringwise.core.cluster.document import Member
+from ringwise.core.cluster.topology import Topology
+from ringwise.core.gossip.readiness import Readiness
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import NodeId, ReadyProbe, encode
+from ringwise.core.peers.requests import Peers
+from ringwise.core.pubsub.broker import FORMAT_PUBSUB, Broker
+from ringwise.core.pubsub.subscriptions import CHANNEL
+from ringwise.core.turn_clock import TurnClock
+
+SERVICE_NAMES = (b"ringwise", b"mymaster")  # the second one is the default of many libraries
+SWITCH_CHANNEL = b"+switch-master"
+PROBE_INTERVAL_MS = 250.0
+PROBES_MISSED_MAX = 4  # counted and not timed, so that a pause of this node is not held against others
+CANDIDATES = 2  # that are probed besides the named node, so that its successor is known at once
+
+
+class Sentinel:
+    def __init__(self, peers: Peers, topology: Topology, now: TurnClock, broker: Broker, readiness: Readiness) -> None:
+        self.switches = 0
+        self._peers, self._topology, self._now, self._broker, self._readiness = peers, topology, now, broker, readiness
+        self._is_in_use = False
+        self._probe_ms = 0.0  # when the next probes are due
+        self._missed: dict[NodeId, int] = {}  # by candidate: probes since its last answer
+        self._ready: dict[NodeId, bool] = {}  # that answer
+        self._named: Member | None = None  # the last one
+        self._askers: list[Callable[[Member | None], None]] = []
+
+    def ask(self, done: Callable[[Member | None], None]) -> None:
+        """Calls `done` with a node that is ready, or None. It waits only while no candidate has answered yet."""
+        self._askers.append(done)
+        self._is_in_use = True
+        self.tick()
+
+    def replica_of(self, named: Member) -> Member:
+        """A ready node for the reads of clients. If it were the named one, a hang would cost them a second timeout."""
+        members = self._topology.members
+        ready = [peer for peer in self._alive() if self._ready.get(peer) and peer != named.id]
+        if ready:
+            return members[ready[0]]
+        return members[self._peers.me] if self._readiness.why_not() is None else named
+
+    def others(self) -> list[Member]:
+        """The other members in this data centre, beginning with the one that has joined after this node."""
+        members = [each for each in self._topology.members.values() if each.dc == self._topology.datacenter]
+        at = next((at for at, each in enumerate(members) if each.id == self._peers.me), None)
+        return [] if at is None else members[at + 1 :] + members[:at]
+
+    def tick(self) -> None:
+        if not self._is_in_use and not self._broker.has_subscribers(CHANNEL + SWITCH_CHANNEL):
+            return
+        if self._now.now_ms >= self._probe_ms:
+            self._probe_ms = self._now.now_ms + PROBE_INTERVAL_MS
+            self._probe()
+        self._choose()
+
+    def receive(self, link: Link, probe: ReadyProbe) -> None:
+        if probe.ready is None:
+            self._peers.post(link, encode(ReadyProbe(self._readiness.why_not() is None)))
+        elif link.peer in self._missed:
+            self._missed[link.peer], self._ready[link.peer] = 0, probe.ready
+            self._choose()
+
+    def _probe(self) -> None:
+        others = self.others() if self._topology.format >= FORMAT_PUBSUB else []
+        up = [each.id for each in others if each.weight and self._peers.is_up(each.id)]  # without weight, it leaves
+        named = [peer for peer in up if self._named is not None and peer == self._named.id]
+        candidates = [*named, *islice((peer for peer in up if peer not in named), CANDIDATES)]
+        self._missed = {peer: self._missed.get(peer, 0) + 1 for peer in candidates}
+        self._ready = {peer: ready for peer, ready in self._ready.items() if peer in candidates}
+        for peer in candidates:
+            self._peers.post_over_any_link(peer, ReadyProbe())
+
+    def _alive(self) -> list[NodeId]:
+        return [
+            peer
+            for peer, missed in self._missed.items()
+            if missed <= PROBES_MISSED_MAX and peer in self._topology.members and self._peers.is_up(peer)
+        ]
+
+    def _choose(self) -> None:
+        members, alive = self._topology.members, self._alive()
+        before = self._named
+        ready = [peer for peer in alive if self._ready.get(peer)]
+        if ready:
+            chosen: Member | None = members[before.id if before is not None and before.id in ready else ready[0]]
+        elif any(peer not in self._ready for peer in alive):
+            return
+        else:
+            chosen = members.get(self._peers.me) if self._readiness.why_not() is None else None
+        self._named = chosen or before
+        if before is not None and chosen is not None and _address(before) != _address(chosen):
+            self._announce(before, chosen)
+        askers, self._askers = self._askers, []
+        for done in askers:
+            done(chosen)
+
+    def _announce(self, before: Member, after: Member) -> None:
+        """Only to this node's subscribers: each node has a choice of its own."""
+        self.switches += 1
+        for name in SERVICE_NAMES:
+            message = b"%b %b %b" % (name, _address(before), _address(after))
+            for topic in self._broker.subscriptions.matching(SWITCH_CHANNEL, False):
+                self._broker.deliver(topic, SWITCH_CHANNEL, message)
+
+
+def _address(member: Member) -> bytes:
+    return f"{member.public_host} {member.port}".encode()

@@ -1,0 +1,102 @@
+"""The discovery commands of Redis Sentinel (R15). To its clients, every node is a sentinel, and a ready one is the master."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from ringwise.core.cluster.document import Member
+from ringwise.core.pubsub.sentinel import PROBE_INTERVAL_MS, PROBES_MISSED_MAX, SERVICE_NAMES
+from ringwise.server.call import Call
+from ringwise.server.commands.cluster import member_name
+from ringwise.server.errors import CommandError
+from ringwise.wire.replies import NULL_ARRAY, Simple, Value
+
+NO_SUCH_MASTER = "ERR No such master with that name"  # Redis's words
+NO_QUORUM = "NOQUORUM neither this node nor one that it has asked is ready"
+
+
+def master_address(call: Call) -> None:
+    """Without an address, a client asks the next node of its list."""
+    none = NULL_ARRAY[call.client.protocol]
+    if call.arguments[2] in SERVICE_NAMES:
+        _answer(call, lambda named: [named.public_host, str(named.port)] if named else none)
+    else:
+        call.answer(none)
+
+
+def masters(call: Call) -> None:
+    _answer(call, lambda named: [_master(call, name, named) for name in SERVICE_NAMES])
+
+
+def master(call: Call) -> None:
+    name = _service(call)
+    _answer(call, lambda named: _master(call, name, named))
+
+
+def replicas(call: Call) -> None:
+    """One ready node. With an empty list, clients would go on to ask every other node, also one that hangs."""
+
+    def describe(named: Member) -> Value:
+        replica = call.node.sentinel.replica_of(named)
+        return _instance(f"{replica.public_host}:{replica.port}", replica, "slave") | {
+            "master-link-status": "ok",
+            "master-host": named.public_host,
+            "master-port": str(named.port),
+            "slave-priority": "100",
+            "slave-repl-offset": "0",
+        }
+
+    _service(call)
+    _answer(call, lambda named: [describe(named)] if named else [])
+
+
+def sentinels(call: Call) -> None:
+    _service(call)
+    down = ",s_down,disconnected"
+    call.answer(
+        [
+            _instance(member_name(each.id), each, "sentinel" + ("" if call.node.is_up(each.id) else down))
+            for each in call.node.sentinel.others()
+        ]
+    )
+
+
+def check_quorum(call: Call) -> None:
+    def answer(named: Member | None) -> None:
+        if named is None:
+            call.fail(CommandError(NO_QUORUM))
+        else:
+            call.answer(Simple(f"OK {named.name} is ready"))
+
+    _service(call)
+    call.node.sentinel.ask(call.client.guarded(answer))
+
+
+def _service(call: Call) -> bytes:
+    if call.arguments[2] not in SERVICE_NAMES:
+        raise CommandError(NO_SUCH_MASTER)
+    return call.arguments[2]
+
+
+def _answer(call: Call, describe: Callable[[Member | None], Value]) -> None:
+    def answer(named: Member | None) -> None:
+        call.answer(describe(named))
+
+    call.node.sentinel.ask(call.client.guarded(answer))
+
+
+def _master(call: Call, name: bytes, named: Member | None) -> Value:
+    sentinel = call.node.sentinel
+    return _instance(name, named or call.node.member, "master" if named else "master,s_down,o_down") | {
+        "role-reported": "master",
+        "config-epoch": str(sentinel.switches),
+        "num-slaves": "1" if named else "0",
+        "num-other-sentinels": str(len(sentinel.others())),
+        "quorum": "1",
+        "down-after-milliseconds": f"{PROBES_MISSED_MAX * PROBE_INTERVAL_MS:.0f}",
+    }
+
+
+def _instance(name: bytes | str, member: Member, flags: str) -> dict[bytes | str, Value]:
+    address: dict[bytes | str, Value] = {"name": name, "ip": member.public_host, "port": str(member.port)}
+    return address | {"runid": member_name(member.id), "flags": flags}
