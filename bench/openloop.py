@@ -34,7 +34,7 @@ from harness.latency import BUCKETS, BUCKETS_PER_SECOND, Histogram
 from harness.servers import System
 
 LIMITS_MS = (10.0, 5.0)
-BRIEF_RATE = 150_000  # requests a second: what the brief asks of a cluster
+TARGET_RATE = 150_000  # requests a second: the aim for a cluster of many machines
 IDLE_RATE = 500
 FIRST_RATE = 4_000
 RATE_MAX = 500_000
@@ -303,7 +303,7 @@ def rows(idle: Probe, found: dict[float, Probe | None]) -> list[list[str]]:
             made.append([title, f"below {FIRST_RATE:,}", *[""] * (len(HEADINGS) - 2)])
         else:
             figures = (probe.p50_ms, probe.p99_ms, probe.p999_ms, probe.sent_late_p99_ms, probe.cpu_cores)
-            share = f"{probe.offered / BRIEF_RATE:.2f}"
+            share = f"{probe.offered / TARGET_RATE:.2f}"
             made.append([title, f"{probe.offered:,.0f}", share, *(f"{x:.2f}" for x in figures), f"{probe.seconds:.0f}"])
     return made
 

@@ -364,7 +364,7 @@ TABLE = CommandTable((
     _row("rw.explain", 2, "readonly", ONE_KEY, explain.rw_explain,
          "Shows the copy of each owner, how the copies compare, and what a read returns"),
     _row("rw.get", 2, "readonly fast", ONE_KEY, versions.rw_get, "Returns all siblings of a key, and their context"),
-    _row("rw.hot", -1, "readonly fast", NO_KEYS, hot.rw_hot,
+    _row("rw.hot", -1, ABOUT, NO_KEYS, hot.rw_hot,
          "Shows the keys that the clients of this node have used most in the last seconds: [count]"),
     _row("rw.incr", 7, "write denyoom", ONE_KEY, counters.rw_incr,
          "Adds to a number. If the same command is sent again, it adds nothing: key amount SESSION name SEQ n. "
