@@ -43,6 +43,7 @@ def test_a_scrape_has_operations_errors_latencies_and_conditions(families: dict[
     errors = values(families["ringwise_errors"])
     assert {code: count for (code,), count in errors.items() if count} == {"ERR": 1}
     assert ("NOQUORUM",) in errors, "with 0 from the start, or its first growth is not seen"
+    assert sum(values(families["ringwise_refused_commands"]).values()) == 1
     timed = values(families["ringwise_command_duration_seconds"], "_count")
     assert 0 < sum(timed.values()) <= 16, "one was timed, for itself and those before it"
     assert values(families["ringwise_condition"]) == {("log_failed", "severe"): 1, ("clock_ahead", "warning"): 1}

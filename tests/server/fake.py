@@ -108,7 +108,7 @@ class NoFilling:
 
 
 class NoReaping:
-    waiting = collected = rounds = failed = 0
+    waiting = collected = expired = rounds = failed = 0
     waits_for: list[NodeId] = []  # noqa: RUF012
 
 
@@ -200,7 +200,7 @@ class FakeNode:
         self.repair: Any = FakeRepair()
         self.liveness: Any = FakeLiveness()
         self.exclusions: Any = SimpleNamespace(enter=lambda _key, _level, _bucket, start: start(lambda: None))
-        peers = Peers(self.id, self.config)
+        self.peers = peers = Peers(self.id, self.config)
         peers.set_dead(member.id for member in (*MEMBERS, FOURTH) if member.id != self.id)  # so nothing waits for them
         self.scripts = Scripts(peers, self.topology, self.now)
         self.pubsub = Broker(peers, self.topology, self.now, self.config, 1)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
@@ -12,6 +13,7 @@ from tests.server.fake import Connection, FakeNode, request
 from ringwise.server.clients import Clients, Usage
 from ringwise.server.commands.server_info import KEYSPACE_MS
 from ringwise.server.commands.table import TABLE
+from ringwise.server.redis_commands import GROUPS
 
 
 def parsed(data: bytes) -> Any:
@@ -180,8 +182,9 @@ def test_commands_are_counted_by_family_and_errors_by_their_first_word() -> None
     for line in lines:
         connection.run(*line.split())
     clients = connection.session.clients
-    assert clients.commands_by_family() == {"string": 4, "unknown": 1, "set": 3, "transactions": 2, "ringwise": 1}
-    assert clients.errors == {"ERR": 2, "WRONGTYPE": 2}
+    families = Counter(GROUPS.get(name, name) for name in clients.commands_by_name().elements())
+    assert families == {"string": 4, "unknown": 1, "set": 3, "transactions": 2, "rw.at": 1}
+    assert clients.errors.by_code == {"ERR": 2, "WRONGTYPE": 2}
 
 
 def test_time_is_the_nodes_clock() -> None:

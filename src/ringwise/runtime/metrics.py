@@ -2,7 +2,7 @@
 
 They are read from the counters of the node when Prometheus asks, so requests pay nothing for them. Names follow Prometheus's
 conventions: base units, and `_total` for counters. Each value of a label is a time series. So no label has values that users
-choose, except for a few hot keys. docs/reference/metrics.md is generated from the texts.
+choose, except for a few hot keys and refused commands. docs/reference/metrics.md is generated from the texts.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ from ringwise.server.commands.members import moves_made
 from ringwise.server.commands.replace import under_replicated
 from ringwise.server.commands.table import TABLE
 from ringwise.server.hot_keys import NAMED_MAX
+from ringwise.server.statistics import OTHER
 from ringwise.storage.engines import Engines
 from ringwise.storage.store import Store
 
@@ -57,6 +58,10 @@ TEXTS = {
         "The share of up to five keys, each with at least 5% of the commands and 100 a second. Keys are percent-encoded."
     ),
     "ringwise_errors_total": "Error replies to Redis commands, by the first word of the error.",
+    "ringwise_refused_commands_total": (
+        "Commands that Ringwise does not serve, by name; some libraries only log that. Beyond Redis's own names there are 64 "
+        "at most, and the rest is `other`."
+    ),
     "ringwise_http_requests_total": "HTTP requests that were answered, by status.",
     "ringwise_http_request_duration_seconds": "How long HTTP requests took, from their head to the last byte of the answer.",
     "ringwise_connections": "Open client connections, by protocol.",
@@ -171,18 +176,22 @@ class NodeMetrics(Collector):
         document = node.topology.document
         cluster = document.cluster.hex() if document is not None else ""
         conditions = {(each.name, "severe" if each.severe else "warning"): 1 for each in node.conditions.all()}
+        families: Counter[str] = Counter()
+        for name, count in clients.commands_by_name().items():
+            families[TABLE.commands[name].group if name in TABLE.commands else "unknown"] += count
         hottest = clients.hot_keys.most_used(NAMED_MAX, node.now.wall_ms)
         return {
             "ringwise_build_info": By(("version", "python_version"), {(__version__, platform.python_version()): 1}),
             "ringwise_node_info": By(("node", "cluster"), {(node.name, cluster): 1}),
             "ringwise_ready": http.app.why_not_ready() is None,
             "ringwise_condition": By(("name", "severity"), conditions),
-            "ringwise_commands_total": By(("family",), _NO_COMMANDS | clients.commands_by_family()),
+            "ringwise_commands_total": By(("family",), _NO_COMMANDS | families),
             "ringwise_hottest_key_share_ratio": max((each.share for each in hottest), default=0.0),
             "ringwise_hot_key_share_ratio": By(
                 ("bucket", "key", "kind"), {each.use.labels: each.share for each in hottest if each.is_named}
             ),
-            "ringwise_errors_total": By(("code",), _NO_ERRORS | clients.errors),
+            "ringwise_errors_total": By(("code",), _NO_ERRORS | clients.errors.by_code),
+            "ringwise_refused_commands_total": By(("command",), {OTHER: 0} | clients.errors.refused),
             "ringwise_http_requests_total": By(
                 ("status",), {str(status): count for status, count in http.answers.items()}
             ),

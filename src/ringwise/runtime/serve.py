@@ -59,11 +59,12 @@ from ringwise.runtime.overview import Gather, Overview
 from ringwise.runtime.peers import Peers
 from ringwise.runtime.server import ClientServer
 from ringwise.runtime.settings import MEBIBYTE, Settings, StartError, block_cache_mb
-from ringwise.runtime.turn import Turn
+from ringwise.runtime.turn import Turn, elapsed_ms
 from ringwise.runtime.worker import ThreadWorker
 from ringwise.server.clients import Clients, Usage
 from ringwise.server.cluster_session import ClusterSession
 from ringwise.server.commands.table import forwarded_commands
+from ringwise.server.slow_log import SlowLog
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines import Engines
 from ringwise.storage.errors import DataLost, StorageError
@@ -234,6 +235,7 @@ class Process:
             partition=peers.set_partition if settings.stop_with_stdin and not settings.shares_ports else None,
             save=partial(store.checkpoint, lambda: None),
             report=lambda error, address: log.error("request_failed", error, client=address),
+            slow_log=SlowLog(elapsed_ms),
             multi=settings.multi,
             next_sample_ms=0.0 if settings.redirects else float("inf"),
             debug=settings.debug_commands,
@@ -368,6 +370,7 @@ class Process:
         self._gossip.flush()
         self._condition_log.update()
         self._server.resume_suspended()
+        self._server.clients.slow_log.next_turn(self._node.now.now_ms)
         topology, moves = self._node.topology, self._node.liveness.moves
         if topology.document is None or (topology.saved_epoch == self._epoch and moves == self._moves):
             return

@@ -25,6 +25,7 @@ import ssl
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from random import randint
 
 from ringwise.runtime import log
@@ -38,6 +39,7 @@ from ringwise.server.commands.table import TABLE
 from ringwise.server.hot_keys import Use
 from ringwise.server.node_interface import Node
 from ringwise.server.session import Session
+from ringwise.server.statistics import Durations
 
 WRITE_BUFFER_BYTES_MAX = 4 * 1024 * 1024  # with more unsent bytes, a connection is not read; a few large values fit
 SEND_BYTES = 1024 * 1024  # of unsent bytes are joined for one send: a subscriber may be far behind
@@ -102,6 +104,7 @@ class Connection:
         """Sends at once what the socket accepts, and the rest when the client reads."""
         if self._socket is None or self._closing:
             return
+        self._server.clients.sent_bytes += len(data)
         if not self._write_buffer:
             try:
                 sent = self._send(data)
@@ -303,6 +306,19 @@ class _Handshake:
         self._server.selector.unregister(self._socket)
 
 
+@dataclass(slots=True)
+class _Timed:
+    """Counts the duration of a command for its kind, and for its name."""
+
+    name: str
+    of_kind: Histogram
+    by_name: Durations
+
+    def add(self, duration_s: float, count: int) -> None:
+        self.of_kind.add(duration_s, count)
+        self.by_name.add(self.name, duration_s, count)
+
+
 class ClientServer:
     """Accepts clients, and reads from all that are ready. `congested` says whether the node gets more than it can handle."""
 
@@ -335,11 +351,6 @@ class ClientServer:
         self.stopping = False
         # By kind of command: the time from the start of the turn that read it to the end of the turn that answered it.
         self.durations = {kind: Histogram() for kind in ("read", "write", "other")}
-        self._durations_of = {  # by the two usual spellings of each name
-            spelling: self.durations[_kind_of(command)]
-            for name, command in TABLE.commands.items()
-            for spelling in (name.encode(), name.upper().encode())
-        }
         self._commands_timed = self._next_timed = 0  # how many the histograms count, and when one more is timed
 
     async def listen(self, host: str, port: int, *, kind: type[Session] = Session, shared: bool = False) -> None:
@@ -373,7 +384,7 @@ class ClientServer:
         ready = self.selector.select(0)
         if self._is_behind:
             ready.sort(key=lambda each: each[0].data.last_served if each[0].data else 0)
-        budget_bytes = self.turn_read_bytes
+        budget_bytes = whole_bytes = self.turn_read_bytes
         served = self._served = self._served + 1
         self.turn.enter_clients()
         for key, events in ready:
@@ -392,6 +403,7 @@ class ClientServer:
             if events & _WRITE:
                 connection.on_writable()
         self._is_behind = budget_bytes <= 0
+        clients.received_bytes += whole_bytes - budget_bytes
         if large_senders:
             self._read_large_senders(large_senders)
         if clients.commands_total > before and clients.commands_total >= self._next_timed:
@@ -420,15 +432,17 @@ class ClientServer:
         """Times the last batch of a connection, notes its last key, and counts both for all commands since the last time."""
         session = connection.session if connection is not None else None
         if session is not None and (replies := session.newest_replies()):
-            durations = self._durations_of.get(session.last_command) or self.durations["other"]
+            command = TABLE.find(session.last_command)
+            name, kind = (command.name, _kind_of(command)) if command is not None else ("unknown", "other")
+            durations = _Timed(name, self.durations[kind], self.clients.durations)
             total = self.clients.commands_total
             self.turn.time(replies, durations, total - self._commands_timed)
-            self._count_key(session, total - self._commands_timed)
+            self._count_key(session, command, total - self._commands_timed)
             self._commands_timed = total
             self._next_timed = total + randint(1, 2 * TIMED_EVERY - 1)  # clients may repeat the same 16 commands
 
-    def _count_key(self, session: Session, count: int) -> None:
-        command, bucket = TABLE.find(session.last_command), session.node.bucket
+    def _count_key(self, session: Session, command: Command | None, count: int) -> None:
+        bucket = session.node.bucket
         use = None
         if command is not None and command.keys[0] == 1:
             use = Use(bucket.rules.label, session.last_argument, "write" in command.flags)
@@ -450,7 +464,8 @@ class ClientServer:
         clients, budget_bytes = self.clients, self.turn_read_bytes
         for connection in ready:
             before = clients.commands_total
-            budget_bytes -= connection.on_readable()
+            budget_bytes -= (size := connection.on_readable())
+            clients.received_bytes += size
             if clients.commands_total != before:
                 self._served += 1
                 connection.last_served = self._served
@@ -504,6 +519,7 @@ class ClientServer:
         return self.clients.make_room()
 
     def _refuse(self, sock: socket.socket) -> None:
+        self.clients.connections_refused += 1
         with sock, suppress(OSError):  # the client may be gone already
             sock.send(_TOO_MANY_CLIENTS)
         self.node.conditions.set(

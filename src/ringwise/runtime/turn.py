@@ -41,7 +41,11 @@ class BackgroundWork(Protocol):
         ...
 
 
-def _elapsed_ms() -> float:
+class Durations(Protocol):
+    def add(self, duration_s: float, count: int, /) -> None: ...
+
+
+def elapsed_ms() -> float:
     """Monotonic time. It includes sleep of the machine, so that the wall clock does not seem to jump afterwards."""
     return _clock() * 1000.0
 
@@ -101,7 +105,7 @@ class Turn:
         self.began_ms = 0.0  # monotonic time at the start of the last turn
         self._wall_ns = 0  # the same by the wall clock
         self._tick_due_ms = 0.0
-        self._measurements: list[tuple[Sequence[object | None], float, Histogram, int]] = []
+        self._measurements: list[tuple[Sequence[object | None], float, Durations, int]] = []
 
     def enter(self) -> None:
         """Opens a turn if none is open. Call it before every input."""
@@ -109,23 +113,23 @@ class Turn:
             return
         self._open = True
         self._wall_ns = time.time_ns()
-        self.began_ms = now_ms = _elapsed_ms()
+        self.began_ms = now_ms = elapsed_ms()
         self._node.begin(self._wall_ns // 1_000_000, now_ms)
         self._loop.call_soon(self._end)
 
     def enter_clients(self) -> None:
         """The same for requests of clients, whose stamps need the exact time."""
         self.enter()
-        self._node.advance(self._wall_ns % 1_000_000 / 1e6 + _elapsed_ms() - self.began_ms)
+        self._node.advance(self._wall_ns % 1_000_000 / 1e6 + elapsed_ms() - self.began_ms)
 
-    def time(self, replies: Sequence[object | None], durations: Histogram, weight: int) -> None:
+    def time(self, replies: Sequence[object | None], durations: Durations, weight: int) -> None:
         """Measures the time from the start of this turn until no reply is None, and counts it `weight` times."""
         if len(self._measurements) < MEASUREMENTS_MAX:
             self._measurements.append((replies, self.began_ms, durations, weight))
 
     def start(self) -> None:
         """Starts the timers."""
-        self._tick_due_ms = _elapsed_ms() + TICK_S * 1000
+        self._tick_due_ms = elapsed_ms() + TICK_S * 1000
         self._tick_timer = self._loop.call_later(TICK_S, self._tick)
 
     def stop(self) -> None:
@@ -147,7 +151,7 @@ class Turn:
             self._after_turn()
         except BaseException as error:
             self._fail(error)
-        ended_ms = _elapsed_ms()
+        ended_ms = elapsed_ms()
         self.durations.add((ended_ms - self.began_ms) / 1000)
         if self._measurements:
             measurements, self._measurements = self._measurements, []
@@ -159,7 +163,7 @@ class Turn:
                     durations.add((ended_ms - began_ms) / 1000, weight)
 
     def _tick(self) -> None:
-        delay_ms = max(0.0, _elapsed_ms() - self._tick_due_ms)
+        delay_ms = max(0.0, elapsed_ms() - self._tick_due_ms)
         self.lags.add(delay_ms / 1000)
         try:
             self.enter()

@@ -142,7 +142,7 @@ class CommandTable:
     def run(self, client: Client, arguments: Request, level: Level, batch: ReplyBatch, index: int) -> None:
         """Runs any command, and answers with its error if it fails at once."""
         command, count = self._by_bytes.get(arguments[0]) or self.find(arguments[0]), len(arguments)
-        client.clients.families["unknown" if command is None else command.group] += 1
+        client.clients.calls["unknown" if command is None else command.name] += 1
         if command is None or (count != command.arity and not command.accepts(count)):
             batch.failed(index, misfit(client, command, arguments))
             return

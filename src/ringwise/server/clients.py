@@ -17,6 +17,8 @@ from ringwise.server.errors import printable
 from ringwise.server.hot_keys import HotKeys
 from ringwise.server.node_interface import Node, default_level
 from ringwise.server.reply_cache import ReplyCache
+from ringwise.server.slow_log import SlowLog
+from ringwise.server.statistics import Durations, Errors
 from ringwise.wire.replies import NULL, Value
 
 T = TypeVar("T")
@@ -332,15 +334,22 @@ class Clients:
     connections_max: int = (
         10_000  # further clients are refused; it follows from the node's limit of files (runtime/files.py)
     )
-    # Counters as they were at CONFIG RESETSTAT: connections, commands. The counters go on, connections are numbered by them.
-    counted_from: tuple[int, int] = (0, 0)
+    counted_from: Mapping[str, Counter[str]] = field(default_factory=dict)  # the counters at CONFIG RESETSTAT
+    connections_refused: int = 0
+    received_bytes: int = 0
+    sent_bytes: int = 0
     connections_total: int = 0
     commands_total: int = 0
     slow_subscribers: int = 0  # that were disconnected (session.py)
-    looked_up_total: int = 0  # of them, those that went through the command table: all but plain GET and SET
-    # Commands that the table has run, by their group.
-    families: defaultdict[str, int] = field(default_factory=lambda: defaultdict(int))
-    errors: Counter[str] = field(default_factory=Counter)  # error replies, by their first word
+    plain_sets: int = 0  # of them, those that did not go through the command table
+    plain_hits: int = 0  # plain GETs are counted with their replies, and so only once
+    plain_misses: int = 0
+    calls: defaultdict[str, int] = field(default_factory=lambda: defaultdict(int))  # that the table has run, by name
+    hits: int = 0  # keys that other reading commands have found
+    misses: int = 0
+    errors: Errors = field(default_factory=Errors)
+    durations: Durations = field(default_factory=Durations)
+    slow_log: SlowLog = field(default_factory=SlowLog)
     # CLUSTER SLOTS and similar replies, encoded, while the epoch and the states of the members stay the same: with 30 nodes one
     # takes 20 ms and more, and after a failure every cluster client asks at once.
     cluster_map: ClusterMap | None = None
@@ -359,14 +368,9 @@ class Clients:
             self.topology_replies.clear()
         return self.cluster_map
 
-    def commands_by_family(self) -> Counter[str]:
-        """Commands run since the start; "unknown": names that are not in the table. Plain GET and SET are the rest,
-        so that counting costs them nothing."""
-        return Counter(self.families) + Counter(string=self.commands_total - self.looked_up_total)
-
-    def note_error(self, reply: bytes) -> None:
-        """Counts an error by its first word."""
-        self.errors[reply[1:].partition(b" ")[0].decode()] += 1
+    def commands_by_name(self) -> Counter[str]:
+        """Commands run since the start; "unknown": names that are not in the table."""
+        return Counter(self.calls) + Counter(get=self.plain_hits + self.plain_misses, set=self.plain_sets)
 
     def add(self, client: Client) -> int:
         """Returns the number of the new connection, which is never used again."""

@@ -44,7 +44,7 @@ class OneStep:
         self._levels: dict[int, Level] = {}
         self._lines: dict[int, Request] = {}  # by position
         self._replies: dict[int, Callable[[], bytes]] = {}
-        self._groups: list[str] = []
+        self._names: list[str] = []
         self._count = self._arguments = self._bytes = 0
         self._writes = self._has_script = False
 
@@ -66,7 +66,7 @@ class OneStep:
             self._replies[position] = partial(error, failure.reply())
         else:
             self._probed += [] if command.group == "scripting" else [self._lines[position]]
-        self._groups.append(command.group)
+        self._names.append(command.name)
         self._keys.update(dict.fromkeys(keys))
         self._levels[level.code] = level
         self._writes |= "write" in command.flags
@@ -86,8 +86,8 @@ class OneStep:
             level = node.bucket.conditional(level)
 
         def count() -> None:
-            for group in self._groups:
-                call.client.clients.families[group] += 1
+            for name in self._names:
+                call.client.clients.calls[name] += 1
 
         def found(gather: Gather) -> None:
             view = RecordView(node, call.client.protocol, gather.records[0])

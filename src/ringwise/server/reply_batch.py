@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from ringwise.core.data.versions import value_of
 from ringwise.core.errors import Failure
 from ringwise.core.sink import Sink
 from ringwise.server.clients import Client
 from ringwise.wire.replies import BULK_HEADERS, CRLF, OK, bulk, error
+from ringwise.wire.resp import Request
 
 _HEADERS_READY = len(BULK_HEADERS)
 
@@ -14,11 +17,13 @@ _HEADERS_READY = len(BULK_HEADERS)
 class ReplyBatch(Sink):
     """One slot for each request; the client's `flush` at the end of the turn sends those that are filled in."""
 
-    __slots__ = ("client", "replies")
+    __slots__ = ("began_ms", "client", "replies", "requests")
     is_asked_for = True
 
-    def __init__(self, client: Client, count: int) -> None:
+    def __init__(self, client: Client, count: int, requests: Sequence[Request] = ()) -> None:
         self.client = client
+        self.requests = requests
+        self.began_ms = client.now.now_ms
         self.replies: list[bytes | None] = [None] * count
 
     def stored(self, index: int, record: bytes) -> None:
@@ -40,7 +45,9 @@ class ReplyBatch(Sink):
             return
         if value is None:
             self.replies[index] = client.null
+            client.clients.plain_misses += 1
         else:
+            client.clients.plain_hits += 1
             length = len(value)
             self.replies[index] = BULK_HEADERS[length] + value + CRLF if length < _HEADERS_READY else bulk(value)
         if not client.is_dirty:
@@ -55,7 +62,7 @@ class ReplyBatch(Sink):
         self.replies[index] = reply
         client = self.client
         if reply[:1] == b"-":
-            client.clients.note_error(reply)
+            client.clients.errors.note(reply, self.requests[index] if self.requests else ())
         if not client.is_dirty:
             client.is_dirty = True
             client.node.dirty.append(client)

@@ -24,7 +24,7 @@ from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.consistency import Level
 from ringwise.core.data import versions
 from ringwise.core.data.dots import DotSource
-from ringwise.core.data.record import size_of
+from ringwise.core.data.record import EXCERPT, FORM_AT, GENERAL, PLAIN, size_of
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, WrongType
 from ringwise.core.hybrid_clock import HybridClock
@@ -46,6 +46,7 @@ T = TypeVar("T")
 Begin: TypeAlias = Callable[[Sink, int], None]  # an operation of the node
 
 MEMBERS_AT_ONCE = 500  # a few milliseconds of the event loop
+_OF_ABSENT_KEYS = tuple(each + b"\r\n" for each in b"$-1 _ *-1 *0 %0 ~0 :0 :-2 +none".split())  # replies
 _signature = cache(inspect.signature)
 
 
@@ -188,10 +189,25 @@ class Run(View):
             self.node.dirty.append(cache)
         is_shared = record and len(gather.records) == 1 and not (gather.sloppy or self._outcomes)
         question = self.arguments, self.protocol, self.node.now.wall_ms
+        reply: bytes | None
         if is_shared and cache.answered is record and cache.question == question:
-            self._call.reply(cache.reply)
+            self._call.reply(reply := cache.reply)
         elif (reply := self._resume(None, gather)) and is_shared and not self.is_random:
             cache.answered, cache.question, cache.reply = record, question, reply
+        if not self._keys:  # it changes nothing
+            clients = self._call.client.clients
+            for record in gather.records:
+                if record and self._is_hit(record, reply):
+                    clients.hits += 1
+                else:
+                    clients.misses += 1
+
+    def _is_hit(self, record: bytes, reply: bytes | None) -> bool:
+        """To find out whether a collection has a member would cost as much as the command, so mostly the reply tells."""
+        form = record[FORM_AT]
+        if form in (PLAIN, EXCERPT) or (form != GENERAL and reply not in _OF_ABSENT_KEYS):
+            return True
+        return versions.visible_version(record, self.wall_ms) is not None
 
     def decode(self, decoder: Decoder[T], record: bytes) -> T:
         if (value := self._call.client.clients.replies.value(record, decoder, self.wall_ms)) is None:

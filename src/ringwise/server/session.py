@@ -203,9 +203,12 @@ class Session(Client):
         self.is_dirty = False
         batches = self._batches
         if len(batches) == 1 and None not in batches[0].replies:
+            batch = batches.pop()
+            if batch.began_ms <= self.clients.slow_log.before_ms:
+                self._note_if_slow(batch)
             self._reading.clear()
             self._open, self._pushes = 0, None
-            data = b"".join(batches.pop().replies)  # type: ignore[arg-type]
+            data = b"".join(batch.replies)  # type: ignore[arg-type]
         else:
             data = self._ready_prefix()
         if data:
@@ -216,8 +219,30 @@ class Session(Client):
         elif self.closing and not batches:
             self._close()
 
+    def _note_if_slow(self, batch: ReplyBatch) -> None:
+        """Of a pipeline, the first command without a written reply is the one that the others have waited for."""
+        log = self.clients.slow_log
+        if not log.is_slow(batch.began_ms) or not batch.requests:
+            return
+        index = next((at for at, reply in enumerate(batch.replies) if reply != b""), None)
+        if index is None or batch.replies[index] is None:
+            return
+        arguments = batch.requests[index]
+        command = self._table.find(arguments[0])
+        if command is None or "blocking" in command.flags or command.name == "wait":
+            return
+        inner = self._table.find(arguments[2]) if command.name == "rw.at" and arguments[2:] else command
+        shown = [arguments[0], b"(redacted)"] if inner is None or "no_auth" in inner.flags else arguments
+        try:
+            keys = command.keys_of(arguments) if command.accepts(len(arguments)) else []
+            log.add(self.node, shown, keys, batch.began_ms, self.address, self.name)
+        except Exception as mistake:  # at the end of a turn, it would stop the node
+            self.crash(mistake)
+
     def _ready_prefix(self) -> bytes:
         batches = self._batches
+        if batches and batches[0].began_ms <= self.clients.slow_log.before_ms:
+            self._note_if_slow(batches[0])
         parts: list[bytes] = []
         while batches:
             batch = batches[0]
@@ -231,7 +256,7 @@ class Session(Client):
             batches.popleft()
             if batch.is_asked_for:
                 self._open -= len(replies)
-            batch.replies = []  # for `_reading`
+            batch.replies, batch.requests = [], ()  # for `_reading`
         if not batches:
             self._reading.clear()
         elif len(parts) > 1 and len(self._reading) > 2 * WINDOW_MAX:
@@ -262,7 +287,7 @@ class Session(Client):
 
     def _run(self, requests: list[Request]) -> None:
         """Hands commands to the node, in order, until one has to wait; the rest goes (back) to the backlog."""
-        batch = ReplyBatch(self, len(requests))
+        batch = ReplyBatch(self, len(requests), requests)
         self._batches.append(batch)
         self._open += len(requests)
         if self.queue is not None:
@@ -290,6 +315,7 @@ class Session(Client):
                 fits = expiry_ms >= 0 and 0 < len(key) <= self._key_max and len(value) <= self._value_max
                 if fits and key not in self._reading:
                     self.written.append(key)
+                    self.clients.plain_sets += 1
                     self.node.put(key, value, self.level, batch, index, expiry_ms)
                     index += 1
                     continue
@@ -312,7 +338,6 @@ class Session(Client):
                 self._reading[key] = batch
         elif self._reading and self._follows_read(arguments):
             return self._put_back(requests, batch, index)
-        self.clients.looked_up_total += 1
         table.run(self, arguments, self.level, batch, index)
         if index + 1 < len(requests) and (
             self.updating
@@ -338,7 +363,6 @@ class Session(Client):
                 self._put_back(requests, batch, index)
                 break
             self.clients.commands_total += 1
-            self.clients.looked_up_total += 1
             self.last_command, self.last_argument = arguments[0], b""
             if command is None or command.name in _WHILE_LISTENING or not command.accepts(len(arguments)):
                 self._table.run(self, arguments, self.level, batch, index)
@@ -353,7 +377,6 @@ class Session(Client):
         """Between MULTI and EXEC."""
         for index, arguments in enumerate(requests):
             self.clients.commands_total += 1
-            self.clients.looked_up_total += 1
             self.last_command = arguments[0]
             self.last_argument = b"".join(arguments[1:2])[:ARGUMENT_SHOWN]
             if not queue_up(self, self._table, queue, arguments, batch, index):

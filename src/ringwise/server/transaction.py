@@ -176,7 +176,7 @@ class TransactionBatch(ReplyBatch):
     """The reply slots of a batch. It runs each command when those before it on the same keys are answered (B2)."""
 
     def __init__(self, call: Call, commands: list[Request]) -> None:
-        super().__init__(call.client, len(commands))
+        super().__init__(call.client, len(commands), commands)
         self._call = call
         self._commands = commands
         self._next = 0
@@ -247,7 +247,7 @@ class TransactionBatch(ReplyBatch):
     def fill(self, index: int, reply: bytes) -> None:
         self._room -= len(reply)
         if reply[:1] == b"-":
-            self.client.clients.note_error(reply)
+            self.client.clients.errors.note(reply, self._commands[index])
             if reply.startswith(REPEATS_BATCH) and len(self._commands) > 1:
                 reply = REFUSED_ALONE + reply[1:]
         elif self._room < 0 and len(reply) > len(TOO_LONG):  # errors and short replies are kept: they tell outcomes

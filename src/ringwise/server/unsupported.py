@@ -18,7 +18,6 @@ _REPLICATION = (
 )
 _FORMAT = "uses Redis's own format for values; read the value, and write it with an ordinary command"
 _DISK = "is not needed: each node syncs its commit log as `--sync` says, and `ringwise backup` saves the data"
-_SLOW = "needs a list of slow commands, which the node does not keep; `/metrics` shows how long commands take"
 _GEO = "searches by place, which Ringwise does not do"
 
 
@@ -39,7 +38,6 @@ NEVER: dict[str, str] = {
     "move": "needs one order of all changes to two keys; use COPY with DB, then DEL",
     "swapdb": "needs one order of all changes to two buckets",
     **dict.fromkeys(("bgrewriteaof", "bgsave", "lastsave"), _DISK),
-    **dict.fromkeys(("latency", "slowlog"), _SLOW),
     "module": "loads compiled code into the node, which Ringwise does not do",
     "shutdown": "would let any client stop a node; send SIGTERM to its process, or `ringwise dev stop N`",
 }  # fmt: skip
@@ -57,6 +55,7 @@ SUBCOMMANDS: dict[str, dict[str, str]] = {
         _AGREED,
     ),
     "command": {"getkeysandflags": "tells how keys are locked, and nothing is locked"},
+    "latency": dict.fromkeys(("doctor", "graph"), "needs the latency monitor, which is off; see SLOWLOG"),
     "memory": dict.fromkeys(
         ("doctor", "malloc-stats", "purge", "stats"), "is about an allocator of Redis's; INFO memory shows what this node uses"
     ),

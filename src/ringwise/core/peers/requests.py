@@ -7,6 +7,7 @@ left (R6). A suspect is up, because most suspects are only slow. A peer with a f
 
 from __future__ import annotations
 
+from collections import defaultdict, deque
 from collections.abc import Container, Iterable, Mapping
 from math import inf
 
@@ -14,6 +15,9 @@ from ringwise.core.config import NodeConfig
 from ringwise.core.peers.link import Link, Receiver, Request
 from ringwise.core.peers.messages import Answer, Message, NodeId, encode
 from ringwise.core.peers.window import Window
+from ringwise.core.turn_clock import TurnClock
+
+SLOW_ANSWER_MS = 2.0  # from here on an answer is remembered, for the slow log
 
 
 class Peers:
@@ -40,6 +44,9 @@ class Peers:
         self._unsent: list[Link] = []  # links with frames of this turn
         self.last_id = 0  # the greatest request id so far
         self._ticked_ms = 0.0
+        self.now = TurnClock(config.max_clock_offset_ms // 2)  # all protocols share it
+        # When the last of them were asked for, and when they came.
+        self._slow_answers: defaultdict[NodeId, deque[tuple[float, float]]] = defaultdict(lambda: deque(maxlen=8))
 
     def next_id(self) -> int:
         """A request id that is unique in this run of the node."""
@@ -152,12 +159,24 @@ class Peers:
     def answered(self, peer: NodeId, request_id: int) -> None:
         """The peer has answered all of this request. HOT"""
         if peer in self._outstanding:
-            self._outstanding[peer].pop(request_id, None)
+            request = self._outstanding[peer].pop(request_id, None)
+            if request is not None and self.now.now_ms - request.started_ms >= SLOW_ANSWER_MS:
+                self._slow_answers[peer].append((request.started_ms, self.now.now_ms))
             if peer in self._with_windows:
                 for window in self._windows[peer]:
                     window.end(request_id)
                 if not any(window or window.sent_bytes for window in self._windows[peer]):
                     self._with_windows.discard(peer)
+
+    def waited_ms(self, peer: NodeId, since_ms: float) -> float:
+        """For how long this node has had to wait for the peer since then, by its last slow answers and those that it owes."""
+        oldest = next(iter(self._outstanding.get(peer, {}).values()), None)
+        waits = [*self._slow_answers.get(peer, ()), *([(oldest.started_ms, self.now.now_ms)] if oldest else ())]
+        total_ms = 0.0
+        for start_ms, end_ms in sorted(waits):
+            total_ms += max(0.0, end_ms - max(start_ms, since_ms))
+            since_ms = max(since_ms, end_ms)
+        return total_ms
 
     def link_up(self, link: Link) -> None:
         """A dialled link is ready. It replaces an earlier one to the same peer."""

@@ -21,7 +21,6 @@ from ringwise.core.replica.late_writes import LateWrites
 from ringwise.core.replica.record_loader import RecordLoader
 from ringwise.core.replica.store_interface import Store
 from ringwise.core.status_conditions import Conditions
-from ringwise.core.turn_clock import TurnClock
 
 
 class TopologyChange(NamedTuple):
@@ -46,7 +45,7 @@ class SharedState:
 
     def __post_init__(self) -> None:
         self.buckets = BucketCatalog(self.topology)
-        self.now = TurnClock(self.config.max_clock_offset_ms // 2)
+        self.now = self.peers.now
         self.journal = Journal(self.store)
         self.loader = RecordLoader(self.store, self.dots, self.config, self.conditions, self.rng, self.journal)
         self.late_writes = LateWrites(self.store, self.journal, self.dots)

@@ -143,6 +143,11 @@ class TombstoneCollector(NodeProtocol):
         self._slots: tuple[int, bytes] = -1, b""  # an epoch, and the result of `_own_slots` for it
 
     @property
+    def expired(self) -> int:
+        """Those of the collected records that had expired."""
+        return self._local.expired
+
+    @property
     def waiting(self) -> int:
         """The number of dead records that wait, as far as this node has searched."""
         return max(self._dead, self._dead_before)

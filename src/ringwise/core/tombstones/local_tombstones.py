@@ -79,6 +79,7 @@ class LocalTombstones(NodeProtocol):
         super().__init__(shared)
         self._registers = registers
         self._barrier = barrier
+        self.expired = 0  # records that were dropped here, of slots whose first owner this node is
         self._unsynced: deque[tuple[Lookup, Callable[[list[int]], None]]] = deque()  # in the order of the log
 
     @property
@@ -207,6 +208,8 @@ class LocalTombstones(NodeProtocol):
                     self._dots.retire(record)
                     self._journal.store(slot, rkey, digest, without_state(record))
         self._journal.remove(gone)
+        own = (record for slot, _, record in gone if self._topology.owners[slot][0] == self._peers.me)
+        self.expired += sum(versions.visible_version(record, 0) is not None for record in own)
         for rkey, names in members.items():
             slot = slot_of_row(rkey)
             record = self._store.find(slot, rkey)

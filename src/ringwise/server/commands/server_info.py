@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import platform
+from collections import deque
 from fnmatch import fnmatchcase
 from functools import partial
+from itertools import islice
 from struct import calcsize
 
 from ringwise import __version__
@@ -15,6 +17,7 @@ from ringwise.core.errors import Failure
 from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from ringwise.server.arguments import integer_of
 from ringwise.server.call import Call, Command
+from ringwise.server.commands import statistics
 from ringwise.server.commands.connection import REDIS_VERSION
 from ringwise.server.commands.members import moves_made
 from ringwise.server.commands.pubsub import count_in_use
@@ -128,6 +131,7 @@ def _docs(each: Command) -> Value:
 
 # Redis's names of the sync modes (S3).
 APPENDFSYNC = {"periodic": "everysec", "batch": "always", "off": "no"}
+_SLOW_LOG_RANGES = {"slowlog-log-slower-than": (-1, 2**63 - 1), "slowlog-max-len": (0, 1024)}
 
 
 def config_get(call: Call) -> None:
@@ -155,17 +159,18 @@ def config_set(call: Call) -> None:
             value = value.lower()
             if value not in ("yes", "no"):
                 raise CommandError(failed + "argument must be 'yes' or 'no'")
+        elif name in _SLOW_LOG_RANGES:
+            least, most = _SLOW_LOG_RANGES[name]
+            integer_of(value_, f"{failed}argument must be between {least} and {most} inclusive", least, most)
         elif value != settings[name]:
             raise CommandError(failed + "it is set when the node starts, by options of ringwise serve")
         changes[name] = value
     if "rw.multi" in changes:
         call.client.clients.multi = changes["rw.multi"] == "yes"
-    call.reply(OK)
-
-
-def config_resetstat(call: Call) -> None:
-    clients = call.client.clients
-    clients.counted_from = (clients.connections_total, clients.commands_total)
+    slow_log = call.client.clients.slow_log
+    slow_log.slower_than_us = int(changes.get("slowlog-log-slower-than", slow_log.slower_than_us))
+    if length := changes.get("slowlog-max-len"):
+        slow_log.entries = deque(islice(slow_log.entries, int(length)), int(length))
     call.reply(OK)
 
 
@@ -228,6 +233,8 @@ def _settings(call: Call) -> dict[str, str]:
         "proto-max-bulk-len": str(config.value_bytes_max),
         "port": str(call.client.clients.port),
         "notify-keyspace-events": "",
+        "slowlog-log-slower-than": str(call.client.clients.slow_log.slower_than_us),
+        "slowlog-max-len": str(call.client.clients.slow_log.entries.maxlen),
         "lazyfree-lazy-user-del": "no",
         "rw.default-level": default_level(call.node).name,
         "rw.replicas": str(document.copies(document.replicas) if document is not None else config.replicas),
@@ -245,9 +252,8 @@ KEYSPACE_MS = 100.0  # that INFO waits for an estimate of keys
 def info(call: Call) -> None:
     """Sections as in Redis, with the fields that apply here and those that clients rely on."""
     names = {name.decode("utf-8", "replace").lower() for name in call.arguments[1:]}
-    if names & {"all", "default", "everything"}:
-        names.clear()
-    if names and "keyspace" not in names:
+    names = names or {"default"}
+    if not names & {"all", "default", "everything", "keyspace"}:
         _answer_info(call, names)
         return
     answered = False
@@ -265,7 +271,10 @@ def info(call: Call) -> None:
 
 def _answer_info(call: Call, names: set[str]) -> None:
     sections = _sections(call)
-    names = names or set(sections)
+    if names & {"all", "everything"}:
+        names = set(sections)
+    elif "default" in names:
+        names = names | sections.keys() - {"commandstats"}
     parts = [
         f"# {name.capitalize()}\r\n" + "".join(f"{field}:{value}\r\n" for field, value in fields.items())
         for name, fields in sections.items()
@@ -310,7 +319,7 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
     topology = node.topology
     up_s = max(0, node.now.wall_ms - clients.started_ms) // 1000
     members = topology.members.values()
-    usage = clients.usage()
+    usage, counted = clients.usage(), statistics.sections(call)
     return {
         "server": {
             "redis_version": REDIS_VERSION,
@@ -358,11 +367,12 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             "pubsubshard_channels": count_in_use(call, SHARD_CHANNEL),
             "pubsub_messages_dropped": node.pubsub.dropped,
             "client_output_buffer_limit_disconnections": clients.slow_subscribers,
-            "total_connections_received": clients.connections_total - clients.counted_from[0],
-            "total_commands_processed": clients.commands_total - clients.counted_from[1],
+            **counted["stats"],
         },
         "replication": {"role": "master", "connected_slaves": 0},
         "cpu": {"used_cpu_sys": f"{usage.system_s:.6f}", "used_cpu_user": f"{usage.user_s:.6f}"},
+        "commandstats": counted["commandstats"],
+        "errorstats": counted["errorstats"],
         "cluster": {"cluster_enabled": 1},
         "keyspace": _keyspace(call),
         "ringwise": {

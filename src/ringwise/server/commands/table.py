@@ -39,6 +39,7 @@ from ringwise.server.commands import (
     sorted_combined,
     sorted_ranges,
     sorted_sets,
+    statistics,
     string_parts,
     strings,
     versions,
@@ -112,10 +113,11 @@ COMMAND = (
 )
 CONFIG = (
     _row("get", -3, "admin loading stale", NO_KEYS, server_info.config_get, "Returns the settings that match a pattern"),
-    _row("resetstat", 2, "admin loading stale", NO_KEYS, server_info.config_resetstat, "Resets the counters of INFO"),
+    _row("resetstat", 2, "admin loading stale", NO_KEYS, statistics.reset, "Resets the counters of INFO"),
     _row("rewrite", 2, "admin loading stale", NO_KEYS, server_info.config_rewrite,
          "Refused: it needs a settings file; the settings of a node are options of `ringwise serve`"),
-    _row("set", -4, "admin loading stale", NO_KEYS, server_info.config_set, "Changes rw.multi to yes or no"),
+    _row("set", -4, "admin loading stale", NO_KEYS, server_info.config_set,
+         "Changes rw.multi, slowlog-log-slower-than or slowlog-max-len, on this node and until it ends"),
 )
 SCRIPT = (
     _row("load", 3, ABOUT, NO_KEYS, scripts.script_load, "Gives a script to all nodes, and returns its SHA-1"),
@@ -144,6 +146,19 @@ SENTINEL = (
 )
 DEBUG = (
     _row("sleep", 3, "admin", NO_KEYS, server_info.debug_sleep, "Answers after a pause. Needs --debug-commands"),
+)
+SLOWLOG = (
+    _row("get", -2, "admin loading stale", NO_KEYS, statistics.slowlog_get,
+         "Returns the last slow commands of this node's clients, each with the nodes that were late: [count]"),
+    _row("len", 2, "admin loading stale", NO_KEYS, statistics.slowlog_len, "Returns the number of entries"),
+    _row("reset", 2, "admin loading stale", NO_KEYS, statistics.slowlog_reset, "Removes all entries"),
+)
+LATENCY = (
+    _row("histogram", -2, "admin loading stale", NO_KEYS, statistics.latency_histogram,
+         "Estimates how long commands took, from one in 16: [command …]"),
+    _row("history", 3, "admin loading stale", NO_KEYS, _answers([]), "Returns nothing, because the latency monitor is off"),
+    _row("latest", 2, "admin loading stale", NO_KEYS, _answers([]), "Returns nothing, because the latency monitor is off"),
+    _row("reset", -2, "admin loading stale", NO_KEYS, _answers(0), "Returns 0, because the latency monitor is off"),
 )
 MEMORY = (
     _row("usage", -3, "readonly", (2, 2, 1), string_parts.memory_usage, "Returns the bytes that a key takes on one owner"),
@@ -302,6 +317,7 @@ TABLE = CommandTable((
     _row("lrem", 4, "write", ONE_KEY, lists.lrem, "Removes equal elements, and returns how many: key count element"),
     _row("lset", 4, "write denyoom", ONE_KEY, lists.lset, "Replaces the element with an index"),
     _row("ltrim", 4, "write", ONE_KEY, lists.ltrim, "Keeps only the elements from start to stop"),
+    _family("latency", "", LATENCY, "Commands about the durations of commands"),
     _family("memory", "readonly", MEMORY, "Commands about memory"),
     _row("lolwut", -1, "readonly fast", NO_KEYS, server_info.lolwut, "Draws the ring"),
     _row("mget", -2, "readonly fast", ALL_KEYS, strings.mget, "Returns the newest values of several keys"),
@@ -410,6 +426,7 @@ TABLE = CommandTable((
          "Returns how many members are in all sets: numkeys key … [LIMIT n]", find_keys=_SOURCES),
     _row("sinterstore", -3, "write denyoom", ALL_KEYS, sets.store, "Stores the result of SINTER under the first key"),
     _row("sismember", 3, "readonly fast", ONE_KEY, sets.sismember, "Returns 1 if the member is in the set"),
+    _family("slowlog", "", SLOWLOG, "Commands about slow commands"),
     _row("smembers", 2, "readonly", ONE_KEY, sets.smembers, "Returns all members"),
     _row("smismember", -3, "readonly fast", ONE_KEY, sets.smismember, "Returns 1 for each member that is in the set"),
     _row("smove", 4, "write fast", (1, 2, 1), sets.smove, "Moves a member from one set to another"),

@@ -1,0 +1,99 @@
+"""What Redis's monitoring tools read: the counters of INFO, SLOWLOG and LATENCY."""
+
+from __future__ import annotations
+
+from collections import Counter
+from itertools import accumulate, islice
+
+from ringwise.server.arguments import integer_of
+from ringwise.server.call import Call
+from ringwise.server.errors import SYNTAX, CommandError
+from ringwise.wire.replies import OK, Value
+
+Sections = dict[str, dict[str, object]]
+_SHOWN = 10  # entries of the slow log
+
+
+def counters(call: Call) -> dict[str, Counter[str]]:
+    """Since the start of the node."""
+    clients = call.client.clients
+    rejected: Counter[str] = Counter()
+    for name, count in clients.errors.refused.items():
+        rejected[name.partition("|")[0]] += count
+    return {
+        "stats": Counter(
+            total_connections_received=clients.connections_total,
+            total_commands_processed=clients.commands_total,
+            total_net_input_bytes=clients.received_bytes,
+            total_net_output_bytes=clients.sent_bytes,
+            rejected_connections=clients.connections_refused,
+            expired_keys=call.node.tombstones.expired,
+            keyspace_hits=clients.plain_hits + clients.hits,
+            keyspace_misses=clients.plain_misses + clients.misses,
+            total_error_replies=clients.errors.by_code.total(),
+        ),
+        "calls": clients.commands_by_name(),
+        "usec": clients.durations.microseconds.copy(),
+        "rejected": rejected,
+        "failed": clients.errors.failed.copy(),
+        "refused": clients.errors.refused.copy(),
+        "errors": clients.errors.by_code.copy(),
+    }
+
+
+def sections(call: Call) -> Sections:
+    """The same since CONFIG RESETSTAT, as fields of INFO."""
+    counted = counters(call)
+    for name, before in call.client.clients.counted_from.items():
+        counted[name].subtract(before)
+    calls, usec, rejected, failed = (counted[name] for name in ("calls", "usec", "rejected", "failed"))
+    refused = ",".join(f"{name}={count}" for name, count in counted["refused"].most_common() if count)
+    return {
+        "stats": {**counted["stats"], "refused_commands": refused},
+        "commandstats": {
+            f"cmdstat_{name}": f"calls={calls[name]},usec={usec[name]},usec_per_call={usec[name] / max(1, calls[name]):.2f},"
+            f"rejected_calls={rejected[name]},failed_calls={failed[name]}"
+            for name in sorted(calls + rejected + failed)
+            if name != "unknown"
+        },
+        "errorstats": {f"errorstat_{code}": f"count={count}" for code, count in sorted((+counted["errors"]).items())},
+    }
+
+
+def reset(call: Call) -> None:
+    """CONFIG RESETSTAT. The counters go on, for the metrics."""
+    call.client.clients.counted_from = counters(call)
+    call.client.clients.durations.buckets.clear()
+    call.reply(OK)
+
+
+def slowlog_get(call: Call) -> None:
+    if len(call.arguments) > 3:
+        raise CommandError(SYNTAX)
+    trouble = "ERR count should be greater than or equal to -1"
+    count = integer_of(call.arguments[2], trouble, -1) if call.arguments[2:] else _SHOWN
+    entries = islice(call.client.clients.slow_log.entries, count if count >= 0 else None)
+    call.answer(
+        [[each.id, each.time_s, each.duration_us, [*each.arguments], each.address, each.name] for each in entries]
+    )
+
+
+def slowlog_len(call: Call) -> None:
+    call.answer(len(call.client.clients.slow_log.entries))
+
+
+def slowlog_reset(call: Call) -> None:
+    call.client.clients.slow_log.entries.clear()
+    call.reply(OK)
+
+
+def latency_histogram(call: Call) -> None:
+    """For each bound in microseconds, the number of calls that took no longer."""
+    wanted = {name.decode("ascii", "replace").lower() for name in call.arguments[2:]}
+    reply: dict[bytes | str, Value] = {}
+    for name, buckets in sorted(call.client.clients.durations.buckets.items()):
+        if name in wanted or not wanted:
+            bounds = sorted(buckets)
+            counts = dict(zip(bounds, accumulate(map(buckets.__getitem__, bounds)), strict=True))
+            reply[name] = {"calls": buckets.total(), "histogram_usec": counts}  # type: ignore[dict-item]  # numbers as keys
+    call.answer(reply)

@@ -1,0 +1,95 @@
+"""The commands that a client had to wait for, and the nodes that were late meanwhile: SLOWLOG.
+
+A command takes from the start of the turn that reads it until its reply is written. Redis counts only its own work, but here
+the usual cause is another node. A fast command pays one comparison for this, which it shares with its pipeline (session.py).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from math import inf
+from typing import NamedTuple
+
+from ringwise.server.node_interface import Node
+
+ENTRIES_A_TURN = 4  # under overload all commands are slow, and to note them all would make it worse
+ARGUMENTS_MAX, ARGUMENT_BYTES_MAX = 32, 128  # as in Redis
+LATE_SHARE = 1 / 3  # of a command's time, for which a node is named: an update waits for two answers
+LONG_TURN_MS = 2.0
+
+
+class Entry(NamedTuple):
+    """With the fields of Redis. Clients accept no others, so the late nodes are a last argument."""
+
+    id: int
+    time_s: int
+    duration_us: int
+    arguments: list[bytes]
+    address: str
+    name: bytes
+
+
+@dataclass(slots=True)
+class SlowLog:
+    """It notes nothing before the first call of `next_turn`."""
+
+    clock_ms: Callable[[], float] = float  # the monotonic one of the node's turns
+    slower_than_us: int = 10_000  # negative: none is noted
+    entries: deque[Entry] = field(default_factory=lambda: deque(maxlen=128))  # the newest first
+    # Commands that have begun up to this time may be slow. The first reply of a turn reads the clock, and sets it.
+    before_ms: float = -inf
+    _now_ms: float = 0.0
+    _room: int = 0
+    _last_id: int = -1
+    _long_turns: deque[tuple[float, float]] = field(default_factory=lambda: deque(maxlen=16))
+
+    def next_turn(self, began_ms: float) -> None:
+        """Call it at the end of each turn, with its start."""
+        if (now_ms := self.clock_ms()) - began_ms >= LONG_TURN_MS:
+            self._long_turns.append((began_ms, now_ms))
+        self.before_ms, self._room = inf if self.slower_than_us >= 0 else -inf, ENTRIES_A_TURN
+
+    def is_slow(self, began_ms: float) -> bool:
+        if self.before_ms == inf:
+            self._now_ms = self.clock_ms()
+            self.before_ms = self._now_ms - self.slower_than_us / 1000
+        return began_ms <= self.before_ms
+
+    def add(
+        self, node: Node, arguments: Sequence[bytes], keys: Sequence[bytes], began_ms: float, address: str, name: bytes
+    ) -> None:
+        """Notes a command that `is_slow`."""
+        duration_us = round((self._now_ms - began_ms) * 1000)
+        shown = _shortened(arguments)
+        if duration_us >= 1000 and (late := self._late_nodes(node, keys, began_ms)):
+            shown.append(f"(late: {', '.join(late)})".encode())
+        self._last_id += 1
+        self.entries.appendleft(Entry(self._last_id, node.now.wall_ms // 1000, duration_us, shown, address, name))
+        self._room -= 1
+        if not self._room:
+            self.before_ms = -inf
+
+    def _late_nodes(self, node: Node, keys: Sequence[bytes], began_ms: float) -> list[str]:
+        """While this node is busy, it reads no answers: that time does not count for the others."""
+        topology = node.topology
+        turns = [*self._long_turns, (node.now.now_ms, self._now_ms)]
+        own_ms = sum(end - max(start, began_ms) for start, end in turns if end > began_ms)
+        slots = map(node.bucket.slot_of, keys[:ARGUMENTS_MAX]) if topology.formed else ()
+        owners = {owner for slot in slots for owner in topology.owners[slot]} or topology.members
+        waits_ms = {topology.name_of(owner): node.peers.waited_ms(owner, began_ms) - own_ms for owner in owners}
+        waits_ms[node.name] = own_ms
+        least_ms = LATE_SHARE * (self._now_ms - began_ms)
+        return [f"{name} {wait_ms:.0f} ms" for name, wait_ms in sorted(waits_ms.items()) if wait_ms >= least_ms]
+
+
+def _shortened(arguments: Sequence[bytes]) -> list[bytes]:
+    count = len(arguments) if len(arguments) <= ARGUMENTS_MAX else ARGUMENTS_MAX - 1
+    shown = [
+        each
+        if len(each) <= ARGUMENT_BYTES_MAX
+        else b"%b... (%d more bytes)" % (each[:ARGUMENT_BYTES_MAX], len(each) - ARGUMENT_BYTES_MAX)
+        for each in arguments[:count]
+    ]
+    return [*shown, b"... (%d more arguments)" % (len(arguments) - count)] if count < len(arguments) else shown

@@ -1,0 +1,68 @@
+"""Errors and durations of commands, by name: for INFO, `ringwise status` and the metrics.
+
+Clients choose the names of commands, and scripts the words of errors. Each becomes a time series, so only few are kept.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+
+from ringwise.server.redis_commands import GROUPS
+
+OTHER = "other"
+NAMES_MAX = 64  # beside those of Redis's commands
+CODES_MAX = 128  # as in Redis
+
+_NAME = re.compile(r"[a-z][a-z._]{0,23}(\|[a-z][a-z_-]{0,23})?")
+_CODE = re.compile(rb"-([A-Z]{1,24})[ \r]")
+# What Redis would have served, or may serve in another version.
+_REFUSAL = re.compile(rb"not served|not supported|[Uu]nknown (Redis |sub)?command|^-CROSSSLOT")
+_REFUSAL_BYTES = 200  # of an error, in which it says so
+_WITH_SUBCOMMANDS = frozenset(
+    ("client", "cluster", "command", "config", "debug", "latency", "memory", "object", "pubsub", "script", "sentinel", "slowlog")
+)  # fmt: skip
+
+
+class Errors:
+    """The error replies of a node."""
+
+    def __init__(self) -> None:
+        self.by_code: Counter[str] = Counter()  # the first word
+        self.failed: Counter[str] = Counter()  # by command, without the refused ones
+        self.refused: Counter[str] = Counter()  # by command, or "command|subcommand"
+        self._names: set[str] = set()
+
+    def note(self, reply: bytes, arguments: Sequence[bytes]) -> None:
+        """`arguments` are those of the command; none if the error belongs to no command."""
+        code = found[1].decode() if (found := _CODE.match(reply)) else OTHER
+        self.by_code[code if code in self.by_code or len(self.by_code) < CODES_MAX else OTHER] += 1
+        if not arguments or code == "NOAUTH":  # strangers must not use up the names
+            return
+        words = [word[:32].decode("ascii", "replace").lower() for word in arguments[:4]]
+        words = words[2:] if words[0] == "rw.at" and words[2:] else words
+        if _REFUSAL.search(reply, 0, _REFUSAL_BYTES):
+            self.refused[self._bounded("|".join(words[:2]) if words[0] in _WITH_SUBCOMMANDS else words[0])] += 1
+        else:
+            self.failed[self._bounded(words[0])] += 1
+
+    def _bounded(self, name: str) -> str:
+        if name not in GROUPS and name not in self._names:
+            if len(self._names) >= NAMES_MAX or not _NAME.fullmatch(name):
+                return OTHER
+            self._names.add(name)
+        return name
+
+
+class Durations:
+    """Estimates from the commands that runtime/server.py times, each of which stands for some others."""
+
+    def __init__(self) -> None:
+        self.microseconds: Counter[str] = Counter()
+        self.buckets: defaultdict[str, Counter[int]] = defaultdict(Counter)  # by the next power of two of microseconds
+
+    def add(self, name: str, duration_s: float, count: int) -> None:
+        duration_us = max(1, round(duration_s * 1e6))
+        self.microseconds[name] += duration_us * count
+        self.buckets[name][1 << (duration_us - 1).bit_length()] += count
