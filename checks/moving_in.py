@@ -24,7 +24,7 @@ from harness import report, servers
 
 DATABASES = (0, 3)
 KINDS = {"string": 700, "counter": 100, "hash": 80, "set": 55, "zset": 55, "hll": 5, "list": 4, "stream": 1}
-UNSUPPORTED = (b"list", b"stream")
+UNSUPPORTED = (b"stream",)
 DAY_S = 86_400
 
 Contents = dict[bytes, tuple[bytes, Any, int]]  # by key: type, value, expiry in wall ms or -1
@@ -57,7 +57,7 @@ def create(pipe: Any, key: str, chance: random.Random) -> None:
 
 def add_members(pipe: Any, number: int, chance: random.Random) -> None:
     pipe.sadd("large:set", number).hset("large:hash", number, chance.random())
-    pipe.zadd("large:zset", {number: chance.random()})
+    pipe.zadd("large:zset", {number: chance.random()}).lpush("large:list", number)
 
 
 def fill(client: redis.Redis, keys: int, chance: random.Random) -> None:
@@ -97,6 +97,7 @@ def contents(client: Any) -> Contents:
     pipe = client.pipeline(transaction=False)
     reads = {b"string": pipe.get, b"hash": pipe.hgetall, b"set": pipe.smembers}
     reads[b"zset"] = lambda key: pipe.zrange(key, 0, -1, withscores=True)
+    reads[b"list"] = lambda key: pipe.lrange(key, 0, -1)
     for start in range(0, len(keys), 200):
         page = keys[start : start + 200]
         for key in page:
@@ -167,7 +168,7 @@ def run(directory: Path, source_port: int, ports: list[int], keys: int) -> None:
     listed = {(each["bucket"], each["key"]) for each in last["keys"]}
     if listed != unsupported:
         raise servers.BenchmarkError(f"wrongly listed, or not listed: {sorted(listed ^ unsupported)[:10]}")
-    report.say(f"exactly the {len(unsupported):,} lists and streams are listed")
+    report.say(f"exactly the {len(unsupported):,} streams are listed")
 
 
 def work(keys: int) -> None:

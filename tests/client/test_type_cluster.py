@@ -88,6 +88,18 @@ def test_a_leaderboard(shared: Cluster) -> None:
         assert game.remove("ada", "nobody") == 1 and game.size() == 3
 
 
+def test_a_list(shared: Cluster) -> None:
+    with Client(addresses(shared)) as kv:
+        jobs = kv.list("t:jobs")
+        assert len(jobs) == 0 and jobs.pop() is None and jobs.pop(wait=0.01) is None
+        assert jobs.append("c", "d", "c", "e") == 4 and jobs.prepend("a", "b") == 6
+        assert jobs.items(1, 3) == [b"b", b"c", b"d"] and jobs.remove("c") == 2
+        assert jobs.pop(wait=1, level="all") == b"a" and jobs.pop(last=True) == b"e"
+        assert kv.get("t:jobs").value == b'["b","d"]'
+        jobs.trim(1, -1)
+        assert list(jobs) == [b"d"]
+
+
 def test_the_same_on_asyncio(shared: Cluster) -> None:
     async def scenario() -> None:
         async with AsyncClient(addresses(shared)) as kv:

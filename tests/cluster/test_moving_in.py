@@ -79,6 +79,8 @@ def values(salt: int) -> list[tuple[Any, ...]]:
         ("HSET", b"\xfe", b"", "same", salt, salt, "x"),
         ("ZADD", inf, "top", -inf, b"\xfe", 0.1 + salt, "a", -0.0, salt),
         ("ZADD", *(part for number in range(salt, 150) for part in (number / 7e20, number))),
+        ("RPUSH", b"", salt, b"\xfe", salt),
+        ("RPUSH", *range(salt, 501)),
         ("PFADD", *range(50 - 20 * salt)),
     ]
 
@@ -91,7 +93,7 @@ def test_a_catch_up_follows_every_change_of_type_and_expiry(move: Move) -> None:
     count = len(values(0)) + 2
     for step in range(3):
         move.source.flushall()
-        commands = [*values(step), ("RPUSH", "a"), ("DEL",)]
+        commands = [*values(step), ("XADD", "*", "a", "b"), ("DEL",)]
         for number in range(2 * count * count):
             name, *arguments = commands[(number // count if step == 1 else number) % count]
             move.source.execute_command(name, number, *arguments)
@@ -104,8 +106,8 @@ def test_a_catch_up_follows_every_change_of_type_and_expiry(move: Move) -> None:
 
 def test_changes_in_the_cluster_survive_a_catch_up(move: Move) -> None:
     move.source.mset(dict.fromkeys(["both", "changed", "deleted", "extended", "changed here, deleted there"], "redis"))
-    move.source.rpush("list", "a")
-    move.target.mset(dict.fromkeys(["both", "unrelated", "list"], "ours"))
+    move.source.xadd("stream", {"a": "b"})
+    move.target.mset(dict.fromkeys(["both", "unrelated", "stream"], "ours"))
     assert move.run(code=4)["different"] == 1
     move.target.mset({"changed": "ours", "changed here, deleted there": "ours"})
     move.target.delete("deleted")
@@ -115,7 +117,7 @@ def test_changes_in_the_cluster_survive_a_catch_up(move: Move) -> None:
     assert move.run(code=4)["different"] == move.run("--replace", "--compare-only", code=4)["different"] == 5
     assert contents(move.target) == before and move.target.get("both") == b"ours"
     assert move.run("--replace", code=3)["only_in_cluster"] == 1
-    assert move.differences() == {b"unrelated", b"list"}
+    assert move.differences() == {b"unrelated", b"stream"}
 
 
 def test_a_key_that_expired_in_the_cluster_comes_again(move: Move) -> None:
@@ -184,6 +186,19 @@ def test_an_interrupted_import_goes_on(move: Move, monkeypatch: pytest.MonkeyPat
     assert not move.differences()
 
 
+def test_a_push_that_is_sent_twice_leaves_its_elements_once(move: Move, monkeypatch: pytest.MonkeyPatch) -> None:
+    ask = BucketClient._ask
+
+    def repeated(client: BucketClient, requests: list[Words]) -> list[Any]:
+        ask(client, [words for words in requests if words[0] == b"RPUSH"])
+        return ask(client, requests)
+
+    move.source.rpush("list", *range(700))
+    monkeypatch.setattr(BucketClient, "_ask", repeated)
+    move.run()
+    assert not move.differences()
+
+
 @pytest.mark.parametrize("first_page", [True, False])
 def test_a_key_changes_its_type_while_it_is_read(move: Move, monkeypatch: pytest.MonkeyPatch, first_page: bool) -> None:
     ask = RedisSource._ask
@@ -240,7 +255,7 @@ def test_an_export_comes_back_with_its_bucket(move: Move, rules: str) -> None:
     move.command("bucket", "drop", "named", "--yes")
     with pytest.raises(TransferError, match="no bucket"):
         move.command("export", "file", "--bucket", "named")  # must leave the file as it is
-    assert "14 written" in move.command("import", "file")
+    assert f"{len(before)} written" in move.command("import", "file")
     with redis.Redis(port=move.cluster.port, db=name) as client:
         assert contents(client) == before
     assert move.command("bucket", "show", "named") == table

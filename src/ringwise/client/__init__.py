@@ -6,10 +6,10 @@ that differs between the two.
 """
 
 from ringwise.client.asynchronous.client import AsyncClient
-from ringwise.client.asynchronous.handles import AsyncCounter, AsyncLeaderboard, AsyncMap, AsyncSet
+from ringwise.client.asynchronous.handles import AsyncCounter, AsyncLeaderboard, AsyncList, AsyncMap, AsyncSet
 from ringwise.client.asynchronous.lock import AsyncKeyLock
 from ringwise.client.blocking.client import Client
-from ringwise.client.blocking.handles import Counter, Leaderboard, Map, Set
+from ringwise.client.blocking.handles import Counter, Leaderboard, List, Map, Set
 from ringwise.client.blocking.lock import KeyLock
 from ringwise.client.errors import (
     BadContext,
@@ -37,6 +37,7 @@ __all__ = [
     "AsyncCounter",
     "AsyncKeyLock",
     "AsyncLeaderboard",
+    "AsyncList",
     "AsyncMap",
     "AsyncSet",
     "BadContext",
@@ -47,6 +48,7 @@ __all__ = [
     "InvalidRequest",
     "KeyLock",
     "Leaderboard",
+    "List",
     "LockTaken",
     "Map",
     "NoSuchBucket",

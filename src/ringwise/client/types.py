@@ -1,4 +1,4 @@
-"""Requests about counters, sets, maps and leaderboards, and the numbers of increments.
+"""Requests about counters, sets, maps, lists and leaderboards, and the numbers of increments.
 
 Numbers make an increment count once however often it is sent: the node remembers the last of each session.
 
@@ -13,10 +13,20 @@ from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 from ringwise.client import errors
-from ringwise.client.commands import Command, Text, as_bytes, checked_count, mapping, milliseconds, request
+from ringwise.client.commands import (
+    Command,
+    Text,
+    as_bytes,
+    checked_count,
+    checked_timeout,
+    mapping,
+    milliseconds,
+    request,
+)
 
 AMOUNT_MAX = 2**63 - 1
 SEQ_MAX = 2**32 - 1
+WAIT_SLACK_S = 5.0  # for the answer to a pop that has waited
 SESSION_BYTES = 12  # no two handles draw the same
 
 
@@ -194,6 +204,40 @@ def count_fields(key: bytes, level: str | None) -> Command[int]:
 
 def _unchanged(reply: Any) -> Any:
     return reply
+
+
+# -- lists
+
+
+def push(key: bytes, elements: Iterable[Text], left: bool, level: str | None) -> Command[int]:
+    return request((b"LPUSH" if left else b"RPUSH", key, *_named(elements, "element")), level, True, int)
+
+
+def pop_element(key: bytes, last: bool, wait: float, level: str | None) -> Command[bytes | None]:
+    name = b"RPOP" if last else b"LPOP"
+    if checked_timeout(wait) <= 0:
+        return request((name, key), level, True, _unchanged)
+    return request((b"B" + name, key, b"%r" % float(wait)), level, True, lambda reply: reply and reply[1])
+
+
+def elements(key: bytes, first: int, last: int, level: str | None) -> Command[list[bytes]]:
+    return request((b"LRANGE", key, _index(first), _index(last)), level, False, list)
+
+
+def trim(key: bytes, first: int, last: int, level: str | None) -> Command[None]:
+    return request((b"LTRIM", key, _index(first), _index(last)), level, True, lambda _: None)
+
+
+def remove_element(key: bytes, element: Text, level: str | None) -> Command[int]:
+    return request((b"LREM", key, b"0", as_bytes(element, "element")), level, True, int)
+
+
+def count_elements(key: bytes, level: str | None) -> Command[int]:
+    return request((b"LLEN", key), level, False, int)
+
+
+def _index(number: int) -> bytes:
+    return b"%d" % checked_count(number, "an index", -AMOUNT_MAX, AMOUNT_MAX)
 
 
 # -- leaderboards

@@ -47,7 +47,7 @@ def test_any_entry_comes_back(key: bytes, kind: str, data: st.DataObject) -> Non
         (b'{"key":"k","value":"v","ttl":1}', "unknown field `ttl`"),
         (b'{"key":{"base64":"?"},"value":"v"}', "base64"),
         (b'{"key":"k","value":"v","bucket":"16"}', "below 16"),
-        (b'{"key":"k","value":[],"type":"list"}', "'list'"),
+        (b'{"key":"k","value":[],"type":"stream"}', "'stream'"),
         (b'{"key":"k","value":[],"type":"set"}', "no members"),
         (b'{"key":"k","value":[["a","nan"]],"type":"zset"}', "no zset"),
         (b'{"key":"k","value":"HYLL\\u0001","type":"hyperloglog"}', "no hyperloglog"),

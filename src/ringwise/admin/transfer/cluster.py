@@ -124,13 +124,15 @@ class BucketClient(Client):
         return Entry(key, versions, context)
 
     def _members(self, key: bytes, kind: str) -> Members:
+        """A list is read at once, because a pop between two pages would move an element past the reader."""
         members: Members = {}
         cursor = b""
         while cursor != b"0":
-            (reply,) = self._ask([(COLLECTIONS[kind].scan, key, cursor or b"0", b"COUNT", b"%d" % PAGE_MEMBERS)])
+            words = (b"0", b"-1") if kind == "list" else (cursor or b"0", b"COUNT", b"%d" % PAGE_MEMBERS)
+            (reply,) = self._ask([(COLLECTIONS[kind].scan, key, *words)])
             if isinstance(reply, InvalidRequest) and str(reply).startswith("WRONGTYPE"):
                 return {}
-            cursor, page = self._checked(reply)
+            cursor, page = (b"0", self._checked(reply)) if kind == "list" else self._checked(reply)
             members |= members_of(kind, page)
         return members
 
@@ -170,6 +172,8 @@ class BucketClient(Client):
                 yield delete
             if isinstance(visible.value, bytes):
                 yield (b"RW.PFLOAD", key, visible.value)
+            elif visible.type == "list":
+                yield from _element_commands(key, visible.value)
             else:
                 yield from _member_commands(key, visible.type, members, visible.value)
             if visible.expiry_ms:
@@ -178,7 +182,7 @@ class BucketClient(Client):
             yield (b"PERSIST", key)
 
     def _ask(self, requests: list[Words]) -> list[Any]:
-        """The reply to each request, or its InvalidRequest. All requests here do no harm if they are applied twice."""
+        """The reply to each request, or its InvalidRequest. No harm stays if a request here is applied twice."""
         prepared = [
             commands.request(words, self._level, True, lambda reply: reply, idempotent=True) for words in requests
         ]
@@ -211,7 +215,7 @@ class BucketClient(Client):
 def _reusable_members(old: Entry, kind: str) -> Members:
     """The members that need not be written again. A collection with an expiry has none: it could expire during the write."""
     match old.versions:
-        case [Version(type=old_kind, value=dict(members), expiry_ms=0)] if old_kind == kind:
+        case [Version(type=old_kind, value=dict(members), expiry_ms=0)] if old_kind == kind != "list":
             return members
     return {}
 
@@ -224,6 +228,15 @@ def _member_commands(key: bytes, kind: str, old: Members, new: Members) -> Itera
         if old.get(name) != value
     )
     yield from _in_parts((COLLECTIONS[kind].add, key), added)
+
+
+def _element_commands(key: bytes, elements: Members) -> Iterator[Words]:
+    """If a push is applied twice, the command after it removes the repetition."""
+    length = 0
+    for words in _in_parts((COLLECTIONS["list"].add, key), ((element,) for element in elements.values())):
+        yield words
+        length += len(words) - 2
+        yield (COLLECTIONS["list"].remove, key, b"0", b"%d" % (length - 1))
 
 
 def _in_parts(head: Words, members: Iterator[Words]) -> Iterator[Words]:

@@ -18,7 +18,8 @@ EXPIRY_TOLERANCE_MS = 1000
 
 Words: TypeAlias = tuple[bytes, ...]  # a command
 Rules: TypeAlias = dict[str, str | int]  # of a bucket, named as RW.BUCKET names them
-Members: TypeAlias = dict[bytes, bytes]  # by name: the value of a field, a score as `score_text`, or b"" in a set
+# By name: the value of a field, a score as `score_text`, or b"" in a set. The name of a list's element is its index.
+Members: TypeAlias = dict[bytes, bytes]
 
 
 class TransferError(StartError):
@@ -35,6 +36,7 @@ COLLECTIONS = {
     "set": CollectionCommands(b"SSCAN", b"SADD", b"SREM"),
     "hash": CollectionCommands(b"HSCAN", b"HSET", b"HDEL"),
     "zset": CollectionCommands(b"ZSCAN", b"ZADD", b"ZREM"),
+    "list": CollectionCommands(b"LRANGE", b"RPUSH", b"LTRIM"),
 }
 
 
@@ -123,8 +125,10 @@ class Source(Protocol):
         """Those of the keys that do not exist."""
 
 
-def members_of(kind: str, page: list[bytes]) -> Members:
-    """The members in a reply of SSCAN, HSCAN or ZSCAN."""
+def members_of(kind: str, page: list[bytes], first: int = 0) -> Members:
+    """The members in a reply of SSCAN, HSCAN or ZSCAN, or of LRANGE from the index `first`."""
+    if kind == "list":
+        return {at.to_bytes(4, "big"): element for at, element in enumerate(page, first)}
     if kind == "set":
         return dict.fromkeys(page, b"")
     values = page[1::2] if kind == "hash" else [score_text(float(score)) for score in page[1::2]]

@@ -12,7 +12,17 @@ import msgspec
 from msgspec import Meta
 
 from ringwise.admin.node_client import json_value
-from ringwise.admin.transfer.entry import PAGE_KEYS, Entry, Members, Rules, TransferError, Version, score_text, wall_ms
+from ringwise.admin.transfer.entry import (
+    PAGE_KEYS,
+    Entry,
+    Members,
+    Rules,
+    TransferError,
+    Version,
+    members_of,
+    score_text,
+    wall_ms,
+)
 from ringwise.admin.transfer.importer import Findings
 from ringwise.client.commands import FLAGS_MAX
 from ringwise.core.cluster.bucket_rules import is_name
@@ -49,7 +59,7 @@ class _Sibling(_Object, kw_only=True):
 class _KeyLine(_Sibling):
     key: _Text
     bucket: str = "0"
-    type: Literal["string", "hyperloglog", "set", "hash", "zset"] = "string"
+    type: Literal["string", "hyperloglog", "set", "hash", "zset", "list"] = "string"
     siblings: tuple[_Sibling, ...] = ()
 
 
@@ -77,6 +87,8 @@ def _fields_of(version: Version) -> dict[str, object]:
         value = version.value
     elif version.type == "set":
         value = sorted(version.value)
+    elif version.type == "list":
+        value = list(version.value.values())
     elif version.type == "hash":
         value = sorted(map(list, version.value.items()))
     else:  # JSON has no infinity
@@ -225,6 +237,8 @@ def _value_of(kind: str, value: object) -> bytes | Members:
         raise ValueError("it has no members")
     if kind == "set":
         return {_bytes_of(name): b"" for name in msgspec.convert(value, list[_Text])}
+    if kind == "list":
+        return members_of(kind, list(map(_bytes_of, msgspec.convert(value, list[_Text]))))
     if kind == "hash":
         return {_bytes_of(name): _bytes_of(each) for name, each in msgspec.convert(value, list[tuple[_Text, _Text]])}
     scores = msgspec.convert(value, list[tuple[_Text, float | Literal["inf", "-inf"]]])

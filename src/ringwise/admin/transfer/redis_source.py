@@ -14,6 +14,7 @@ from ringwise.admin.transfer.entry import (
     PAGE_MEMBERS,
     Entry,
     Limits,
+    Members,
     Rules,
     TransferError,
     Version,
@@ -130,13 +131,13 @@ class RedisSource:
             return Entry(key, [Version("hyperloglog" if dense else kind, dense or reply, expiry_ms)])
         if kind not in COLLECTIONS:
             return Entry(key, refusal=f"the type {kind} is not supported")
-        cursor, members, size_bytes = reply[0], members_of(kind, reply[1]), 0
+        (cursor, members), size_bytes = _page(kind, b"0", reply), 0
         while cursor != b"0" and size_bytes <= self._limits.collection_bytes:  # a larger one is refused anyway
             ((server, (kind_now, _, _, reply)),) = self._ask([_scan(key, kind, cursor)], bucket)
             if kind_now.decode() != kind or server is not first.server:  # a cursor means nothing to another server
                 return None
-            cursor = reply[0]
-            for name, value in members_of(kind, reply[1]).items():
+            cursor, page = _page(kind, cursor, reply)
+            for name, value in page.items():
                 if name not in members:
                     members[name] = value
                     size_bytes += len(name) + len(value)
@@ -176,7 +177,17 @@ def milliseconds_of(clock: Any) -> int:
 
 
 def _scan(key: bytes, kind: str, cursor: bytes) -> Words:
-    return (COLLECTIONS[kind].scan, key, cursor, b"COUNT", b"%d" % PAGE_MEMBERS)
+    """The cursor of a list is an index."""
+    words = (b"%d" % (int(cursor) + PAGE_MEMBERS - 1),) if kind == "list" else (b"COUNT", b"%d" % PAGE_MEMBERS)
+    return (COLLECTIONS[kind].scan, key, cursor, *words)
+
+
+def _page(kind: str, cursor: bytes, reply: Any) -> tuple[bytes, Members]:
+    """The next cursor and the members, in the reply to `_scan`."""
+    if kind != "list":
+        return reply[0], members_of(kind, reply[1])
+    following = int(cursor) + PAGE_MEMBERS if len(reply) == PAGE_MEMBERS else 0
+    return b"%d" % following, members_of(kind, reply, int(cursor))
 
 
 def _bucket_of(database: str) -> str:

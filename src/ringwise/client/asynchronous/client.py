@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack
 
@@ -12,7 +12,7 @@ import hiredis
 
 from ringwise.client import commands
 from ringwise.client.access import Access, AccessOptions
-from ringwise.client.asynchronous.handles import AsyncCounter, AsyncLeaderboard, AsyncMap, AsyncSet
+from ringwise.client.asynchronous.handles import AsyncCounter, AsyncLeaderboard, AsyncList, AsyncMap, AsyncSet
 from ringwise.client.asynchronous.lock import AsyncKeyLock
 from ringwise.client.asynchronous.pool import AsyncPool
 from ringwise.client.backends.asynchronous import MAX_CONNECTIONS, Connection, current_owner, sleep
@@ -217,6 +217,10 @@ class AsyncClient:
         """A hash that any node changes, each field by itself."""
         return AsyncMap(self._one, self._stored(key), self._level)
 
+    def list(self, key: Text) -> AsyncList:
+        """Elements in an order, such as a queue."""
+        return AsyncList(self._one, self._stored(key), self._level)
+
     def leaderboard(self, key: Text) -> AsyncLeaderboard:
         """Members ranked by their scores."""
         return AsyncLeaderboard(self._one, self._stored(key), self._level)
@@ -250,7 +254,7 @@ class AsyncClient:
             outcomes += exchange.outcomes
         return results_by_key(list(requests), outcomes)
 
-    async def _run(self, batch: list[Command[T]], deadline: float) -> Exchange[T]:
+    async def _run(self, batch: Sequence[Command[T]], deadline: float) -> Exchange[T]:
         exchange = Exchange(batch, self._routing, deadline)
         while exchange.pending:
             pause = exchange.begin(time.monotonic())

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Self, TypeVar, Unpack
 
@@ -14,7 +14,7 @@ import hiredis
 from ringwise.client import commands
 from ringwise.client.access import Access, AccessOptions
 from ringwise.client.backends.blocking import MAX_CONNECTIONS, Connection, current_owner, sleep
-from ringwise.client.blocking.handles import Counter, Leaderboard, Map, Set
+from ringwise.client.blocking.handles import Counter, Leaderboard, List, Map, Set
 from ringwise.client.blocking.lock import KeyLock
 from ringwise.client.blocking.pool import Pool
 from ringwise.client.commands import Command, Text
@@ -218,6 +218,10 @@ class Client:
         """A hash that any node changes, each field by itself."""
         return Map(self._one, self._stored(key), self._level)
 
+    def list(self, key: Text) -> List:
+        """Elements in an order, such as a queue."""
+        return List(self._one, self._stored(key), self._level)
+
     def leaderboard(self, key: Text) -> Leaderboard:
         """Members ranked by their scores."""
         return Leaderboard(self._one, self._stored(key), self._level)
@@ -251,7 +255,7 @@ class Client:
             outcomes += exchange.outcomes
         return results_by_key(list(requests), outcomes)
 
-    def _run(self, batch: list[Command[T]], deadline: float) -> Exchange[T]:
+    def _run(self, batch: Sequence[Command[T]], deadline: float) -> Exchange[T]:
         exchange = Exchange(batch, self._routing, deadline)
         while exchange.pending:
             pause = exchange.begin(time.monotonic())

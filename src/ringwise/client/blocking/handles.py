@@ -1,5 +1,5 @@
 # Generated from ../asynchronous/handles.py by scripts/generate_blocking_client.py: change that file.
-"""Counters, sets, maps and leaderboards: each handle is a key, and what can be done with it.
+"""Counters, sets, maps, lists and leaderboards: each handle is a key, and what can be done with it.
 
 A handle holds no state of the key; every call asks the cluster. `timeout` and `level` are as for the client's own methods.
 Operators cannot be awaited, so only the blocking handles have them.
@@ -167,6 +167,51 @@ class Map(Handle):
 
     def __len__(self) -> int:
         return self.size()
+
+
+class List(Handle):
+    """A list that any node changes: a partition loses no element, and one may be popped on both sides."""
+
+    def append(self, *elements: Text, level: str | None = None, timeout: float | None = None) -> int:
+        """Adds elements at the end, and returns the length."""
+        return self._run(types.push(self._key, elements, False, level or self._level), timeout)
+
+    def prepend(self, *elements: Text, level: str | None = None, timeout: float | None = None) -> int:
+        """Adds elements at the front, where they stand in this order, and returns the length."""
+        return self._run(types.push(self._key, elements[::-1], True, level or self._level), timeout)
+
+    def pop(
+        self, *, last: bool = False, wait: float = 0, level: str | None = None, timeout: float | None = None
+    ) -> bytes | None:
+        """Removes the first or the last element, and returns it; None if there is none within `wait` seconds.
+
+        Without a `timeout`, a call that waits may take five seconds more than `wait`.
+        """
+        command = types.pop_element(self._key, last, wait, level or self._level)
+        return self._run(command, wait + types.WAIT_SLACK_S if timeout is None and wait > 0 else timeout)
+
+    def items(
+        self, first: int = 0, last: int = -1, *, level: str | None = None, timeout: float | None = None
+    ) -> list[bytes]:
+        """The elements from `first` to `last`, both included; -1 is the last index."""
+        return self._run(types.elements(self._key, first, last, level or self._level), timeout)
+
+    def trim(self, first: int, last: int, *, level: str | None = None, timeout: float | None = None) -> None:
+        """Keeps only the elements from `first` to `last`."""
+        self._run(types.trim(self._key, first, last, level or self._level), timeout)
+
+    def remove(self, element: Text, *, level: str | None = None, timeout: float | None = None) -> int:
+        """Removes all equal elements, and returns how many there were."""
+        return self._run(types.remove_element(self._key, element, level or self._level), timeout)
+
+    def size(self, *, level: str | None = None, timeout: float | None = None) -> int:
+        return self._run(types.count_elements(self._key, level or self._level), timeout)
+
+    def __len__(self) -> int:
+        return self.size()
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self.items())
 
 
 class Leaderboard(Handle):
