@@ -18,19 +18,21 @@ EXPIRY_MS_MAX = 2_000
 RACE_MS = 1_000.0
 GAPS_MS = (3.0, 100.0, 1_500.0, 3_000.0, 3_000.0)  # mean times between two commands on a key
 LINEARIZABLE_SHARE = 0.1  # of the commands on collections, which have no conditional ones
-TYPES = {"string": 5, "hash": 2, "set": 1, "counter": 1}
-READS = {"string": "GET", "counter": "GET", "hash": "HGETALL", "set": "SMEMBERS"}
+TYPES = {"string": 5, "hash": 2, "set": 1, "counter": 1, "list": 2}
+READS = {"string": "GET", "counter": "GET", "hash": "HGETALL", "set": "SMEMBERS", "list": "LRANGE 0 -1"}
 _ANY_TYPE = {"DEL": 4, "PEXPIRE {ms}": 1, "EXPIRE 864000": 1}
 # By type: commands without their key, and their weights. The first command of a key is one of the first two.
 COMMANDS = {
     "string": {"SET {new}": 8, "SET {new} NX": 4, "SET {new} XX": 2, "SET {new} PX {ms}": 1, "SET {new} NX PX {ms}": 1},
     "hash": {"HSET {new} {new} f {new}": 6, "HSET {new} {new}": 6, "HDEL {old}": 3, "HDEL f": 1},
     "set": {"SADD {new} {new}b": 6, "SADD {new}": 6, "SREM {old}": 4},
+    "list": {"RPUSH {new} {new}b": 6, "LPUSH {new}": 4, "LPOP": 4, "RPOP": 3, "LINSERT AFTER {old} {new}": 2},
     "counter": {"INCRBY {bit}": 12, "SET {bit} NX": 2, "SET {bit}": 2},
 }
 RACING = {
     "string": ("GETSET {}00", "GETDEL", "INCR", "APPEND {}", "DEL", "MULTI {}000", "WATCH {}0000"),
     "set": ("SADD a", "SADD {}", "DEL"),
+    "list": ("RPUSH {0} {0}b", "LPUSH {}", "LPOP", "RPOP", "BLPOP 0.5"),
 }
 TRANSACTIONS = {  # each counts as one command, whose reply is the list of all replies
     "MULTI": "MULTI; GET {key}; SET {key} {rest}; EXEC",
@@ -98,7 +100,7 @@ def plan_key(cluster: Cluster, rng: random.Random, bucket: str, number: int, at_
         words = _draw(rng, commands if step else commands[:2]).format(
             new=f"v{step}", old=f"v{rng.randrange(step or 1)}", bit=1 << 2 * step, ms=rng.randint(50, EXPIRY_MS_MAX)
         )
-        agreed = kind in ("hash", "set") and rng.random() < LINEARIZABLE_SHARE
+        agreed = kind in ("hash", "set", "list") and rng.random() < LINEARIZABLE_SHARE
         if at_ms < until_ms:
             cluster.scheduler.at(at_ms, send, words, "linearizable" if agreed else "default")
         at_ms += rng.expovariate(1 / rng.choice(GAPS_MS))
@@ -107,7 +109,7 @@ def plan_key(cluster: Cluster, rng: random.Random, bucket: str, number: int, at_
 
 def plan_race(cluster: Cluster, rng: random.Random, bucket: str, number: int, conditional: bool) -> bytes:
     """Draws a key, updates of it within some milliseconds through the nodes of one data centre, and a later read."""
-    kind, datacenter = rng.choice(("string", "string", "set")), rng.choice(cluster.members).datacenter
+    kind, datacenter = rng.choice(("string", "string", "set", "list")), rng.choice(cluster.members).datacenter
     key = f"{bucket}:{kind}:{number}".encode()
     at_ms = cluster.scheduler.now_ms + rng.uniform(0, RACE_MS)
     commands = RACING[kind] + (("SETNX {}7",) * 3 if conditional and kind == "string" else ())

@@ -3,8 +3,8 @@
     last       each part of a key shows its last acknowledged write, or one that was concurrent with it or unknown
     partial    a key of a cache may be absent, or have begun anew. But if it shows a write, it lacks no later one
 
-The *parts* of a key are the value of a string, the fields of a hash, the members of a set, and the increments of a counter, each
-of which adds a bit of its own. docs/internals/testing.md lists what this check lets pass.
+The *parts* of a key are the value of a string, the fields of a hash, the members of a set, the elements of a list, and the
+increments of a counter, each of which adds a bit of its own. docs/internals/testing.md lists what this check lets pass.
 """
 
 from collections.abc import Iterator, Sequence
@@ -16,6 +16,7 @@ from ringwise.sim.history import Operation, Violation
 
 VALUE = b"the value"
 PRESENT = b"present"
+POPS = b"LPOP", b"RPOP"
 
 Parts = dict[bytes, bytes]
 
@@ -44,6 +45,10 @@ def check_last_write(
         return
     writes = [each for each in operations if _may_have_written(each)]
     shown = _shown(reading.kind, reading.reply)
+    if reading.kind == "list" and len(shown) < len(reading.reply):
+        yield Violation("last", reading.key, "it has an element twice", (reading,))
+        return
+    unknown_pops = [each for each in writes if each.call[0] in POPS and each.outcome != "ok"]
     kept: list[Effect] = []
     evicted: list[list[Effect]] = []
     for part in sorted({*shown, *(part for write in writes for part in _written(write))}):
@@ -54,6 +59,8 @@ def check_last_write(
             kept += fitting if value is not None else []
         elif cache and value is None:
             evicted.append(last)
+        elif value is None and unknown_pops:  # each may have taken one element
+            unknown_pops.pop()
         else:
             right = " or ".join(sorted({_show(effect.value) for effect in last}))
             text = f"{part.decode()} is {_show(value)}, and should be {right}"
@@ -70,6 +77,8 @@ def _may_have_written(operation: Operation) -> bool:
     """A reply of nil or 0 says that a condition did not hold. DEL has none."""
     if operation.outcome != "ok":
         return operation.outcome != "refused"
+    if operation.call[0] == b"LINSERT":
+        return bool(operation.reply > 0)
     return bool(operation.reply) or operation.call[0] in (b"DEL", b"HSET", b"SADD")
 
 
@@ -92,6 +101,8 @@ def _effects(writes: Sequence[Operation], part: bytes, skew_ms: float) -> Iterat
             if write.kind != "string":  # members that come meanwhile expire, too
                 ended_ms += int(arguments[0])
             yield Effect(write, None, began_ms, ended_ms, certain and len(found) == 1 and not prolonged)
+        elif name in POPS and certain and write.reply == part:
+            yield Effect(write, None, began_ms, ended_ms, True)
         elif name in (b"HDEL", b"SREM") and part in arguments:
             yield Effect(write, None, began_ms, ended_ms, certain and sum(part in parts for parts in found) == 1)
             # It may have removed a later value of the field, whose node had not seen an earlier one (V9).
@@ -133,7 +144,9 @@ def _written(write: Operation) -> Parts:
     name, *arguments = write.call
     if name in (b"SET", b"INCRBY"):
         return _shown(write.kind, arguments[0])
-    return _shown(write.kind, arguments) if name in (b"HSET", b"SADD") else {}
+    if name == b"LINSERT":
+        return {arguments[-1]: PRESENT}
+    return _shown(write.kind, arguments) if name in (b"HSET", b"SADD", b"LPUSH", b"RPUSH") else {}
 
 
 def _shown(kind: str, reply: Any) -> Parts:
@@ -143,7 +156,7 @@ def _shown(kind: str, reply: Any) -> Parts:
         return {b"+%d" % (1 << bit): PRESENT for bit in range(64) if int(reply) >> bit & 1}
     if kind == "hash":
         return dict(zip(reply[::2], reply[1::2], strict=True))
-    return dict.fromkeys(reply, PRESENT) if kind == "set" else {VALUE: reply}
+    return dict.fromkeys(reply, PRESENT) if kind in ("set", "list") else {VALUE: reply}
 
 
 def _operations(effects: Sequence[Effect]) -> list[Operation]:

@@ -22,6 +22,8 @@ def _fits(state: Any, operations: Sequence[Operation]) -> bool:
         if first.call[0] == b"WATCH" and first.reply[-1] is None:  # the transaction did not run
             after, reply = state, first.reply
         shown = sorted(first.reply) if first.call[0] == b"SMEMBERS" else first.reply
+        if first.call[0] == b"BLPOP" and shown:
+            _key, shown = shown
         if reply == shown and not any(each.before(first) for each in others) and _fits(after, others):
             return True
     return not operations
@@ -52,4 +54,14 @@ def _run(state: Any, call: tuple[bytes, ...]) -> tuple[Any, Any]:
             return (value := (state or b"") + suffix), len(value)
         case b"SADD", member:
             return {*(state or ()), member}, int(member not in (state or ()))
+        case b"LRANGE", *_:
+            return state, state or []
+        case b"RPUSH", *elements:
+            return (longer := [*(state or ()), *elements]), len(longer)
+        case b"LPUSH", element:
+            return (longer := [element, *(state or ())]), len(longer)
+        case b"LPOP" | b"BLPOP", *_:
+            return (state[1:], state[0]) if state else (None, None)
+        case (b"RPOP",):
+            return (state[:-1], state[-1]) if state else (None, None)
     raise ValueError(f"no model of {call}")
