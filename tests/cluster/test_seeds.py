@@ -76,6 +76,24 @@ def test_a_first_node_with_an_empty_disk_waits_for_its_place(tmp_path, stack, se
     assert nodes.ask(0, "INFO", "ringwise")["cluster_id"] == info["cluster_id"] and nodes.ask(0, "GET", "k") == "v"
 
 
+def test_hosts_with_several_processes_found_one_cluster_and_pass_sighup_on(tmp_path, stack):
+    base, password = free_base(8), tmp_path / "password"
+    password.write_text("old")
+    options = ["--processes=2", "--expect=4", f"--password-file={password}"]
+    options += [f"--join=127.0.0.1:{base + 2000},127.0.0.1:{base + 2004}"]
+    hosts = []
+    for port in (base, base + 4):
+        command = [RINGWISE, "serve", *ports(port), f"--data-dir={tmp_path / str(port)}", *options]
+        hosts.append(Process(command, tmp_path / f"{port}.log"))
+        stack.callback(hosts[-1].stop)
+    until(lambda: all(host.log.read_text().count(" ready ") == 2 for host in hosts), "all four to be members")
+    password.write_text("old\nnew")
+    hosts[0].popen.send_signal(signal.SIGHUP)
+    until(lambda: hosts[0].log.read_text().count("passwords_reloaded") == 2, "both processes to read the file")
+    with redis.Redis(port=base, password="new") as client:
+        until(lambda: client.info("ringwise")["members_up"] == 4, "all links")
+
+
 def test_sighup_changes_the_password_of_clients_and_peers(tmp_path, stack, monkeypatch):
     systemd = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
     systemd.bind(str(tmp_path / "notify"))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import ssl
 import time
-from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple, TypeAlias
 
@@ -56,8 +55,8 @@ class Credentials(NamedTuple):
 
     password: str | None = None
     tls: ssl.SSLContext | None = None
-    # For a caller on the inner side of a port mapping: by an address that clients are told, the one to dial.
-    inner: Mapping[tuple[str, int], tuple[str, int]] = {}
+    # For a caller on the inner side of a port mapping: pairs of an address that clients are told, and the one to dial.
+    inner: tuple[tuple[tuple[str, int], tuple[str, int]], ...] = ()
 
 
 @dataclass(frozen=True)
@@ -73,7 +72,7 @@ class NodeClient:
         """
         address = f"{self.host}:{self.port}"
         password, tls, inner = self.credentials
-        target = inner.get((self.host, self.port), (self.host, self.port))
+        target = dict(inner).get((self.host, self.port), (self.host, self.port))
         sent = False
         try:
             connection = _Connection.open(target, time.monotonic() + timeout_s, tls)

@@ -43,7 +43,7 @@ def overview(document: Document, me: Member, password: str | None, tls_ca: Path 
         tls.check_hostname = False  # as among peers: the authority makes a member, whatever its address is
         tls.load_verify_locations(tls_ca)
     mapped = [member for member in document.members if member.inner_port]
-    inner = {(each.public_host, each.cluster_port): (each.host, each.inner_port) for each in mapped}
+    inner = tuple(((each.public_host, each.cluster_port), (each.host, each.inner_port)) for each in mapped)
     credentials = Credentials(password, tls, inner)
     cluster, infos = survey(NodeClient(me.public_host, me.cluster_port or me.port, credentials))
     hot = most_used([member.own_address for member in cluster.members if member.answers], credentials, HOT_KEYS)

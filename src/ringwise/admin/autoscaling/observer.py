@@ -8,6 +8,7 @@ from typing import TypeAlias
 
 from ringwise.admin.autoscaling.policy import Resources
 from ringwise.admin.node_client import DECISION_TIMEOUT_S, CallError, NodeClient
+from ringwise.client.routing import parse_address
 from ringwise.core.cluster.copies import UNNAMED, Copies, parse_copies
 
 Info: TypeAlias = dict[str, str]
@@ -76,8 +77,7 @@ class Observer:
             except CallError as error:
                 errors.append(error)
             else:
-                addresses = (address.rpartition(":") for address in members)
-                self._members = [NodeClient(host, int(port), node.credentials) for host, _, port in addresses]
+                self._members = [NodeClient(*parse_address(address), node.credentials) for address in members]
                 return info
         raise errors[0]
 

@@ -132,7 +132,8 @@ class ProcessSupervisor(Supervisor[MemberProcess]):
             arguments = self._arguments(directory, join, {**own, **self._advertised(number - 1)})
             self._nodes[number] = MemberProcess(directory, arguments)
             if len(self._nodes) == 1:
-                join = (self._first_address(own["peer_port"]),)
+                # With the seeds, because behind a wildcard the route to them tells each process its address.
+                join = (self._first_address(own["peer_port"]), *join)
         if len(set(ports)) < len(ports) or max(ports) > 65535:
             raise StartError(f"the ports of {self._count} processes must differ: {', '.join(map(str, sorted(ports)))}")
 

@@ -64,7 +64,8 @@ def _addresses(node: Node) -> list[list[Value]]:
     """Those of the members, by data centre. Clients try them in this order, so the data centre of this node comes first."""
     addresses: dict[str, list[Value]] = {node.topology.datacenter: []}
     for member in node.topology.members.values():
-        addresses.setdefault(member.dc, []).append(f"{member.public_host}:{member.port}")
+        host = f"[{member.public_host}]" if ":" in member.public_host else member.public_host  # IPv6
+        addresses.setdefault(member.dc, []).append(f"{host}:{member.port}")
     return list(addresses.values())
 
 
