@@ -1,0 +1,120 @@
+{{- $name := include "ringwise.name" . }}
+{{- $domain := include "ringwise.domain" . }}
+{{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.tls.existingSecret) }}
+{{- $replicas := int .Values.replicas }}
+{{- if .Values.autoscaler.enabled }}
+{{- /* An upgrade must not undo what the autoscaler has done: that would stop nodes which have data. */}}
+{{- $replicas = dig "spec" "replicas" $replicas (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) | int }}
+{{- end }}
+{{- if lt $replicas (int .Values.expect) }}
+{{- fail "replicas is below expect, so the cluster would never begin" }}
+{{- end }}
+{{- if not (has .Values.antiAffinity (list "required" "preferred")) }}
+{{- fail "antiAffinity is required or preferred" }}
+{{- end }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {{- include "ringwise.nodeLabels" . | nindent 4 }}
+spec:
+  replicas: {{ $replicas }}
+  serviceName: {{ $name }}-nodes
+  # No pod is ready without the others.
+  podManagementPolicy: Parallel
+  minReadySeconds: 10
+  selector:
+    matchLabels: {{- include "ringwise.nodeLabels" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "ringwise.nodeLabels" . | nindent 8 }}
+      annotations: {{ toJson .Values.podAnnotations }}
+    spec:
+      {{- include "ringwise.pod" . | nindent 6 }}
+      automountServiceAccountToken: false
+      terminationGracePeriodSeconds: 120
+      affinity:
+        podAntiAffinity:
+          {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "ringwise.nodeLabels" . | fromYaml)) }}
+          {{- if eq .Values.antiAffinity "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $term }}]
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, podAffinityTerm: {{ toJson $term }}}]
+          {{- end }}
+      containers:
+        - name: ringwise
+          {{- include "ringwise.container" . | nindent 10 }}
+          args:
+            - serve
+            - --name=$(POD_NAME)
+            - "--host={{ .Values.listen }}"
+            - --advertise=$(POD_NAME).{{ $domain }}
+            {{- range until (int .Values.expect) }}
+            - --join={{ $name }}-{{ . }}.{{ $domain }}:9379
+            {{- end }}
+            - --expect={{ int .Values.expect }}
+            - --data-dir=/var/lib/ringwise/node
+            - --password-file=/run/secrets/ringwise/password
+            - --admin-password-file=/run/secrets/ringwise/admin-password
+            {{- if .Values.tls.existingSecret }}
+            - --tls-cert=/run/secrets/ringwise/tls.crt
+            - --tls-key=/run/secrets/ringwise/tls.key
+            - --tls-ca=/run/secrets/ringwise/ca.crt
+            {{- end }}
+          env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - {name: RINGWISE_HOST, value: "$(POD_NAME).{{ $domain }}"}
+            {{- include "ringwise.clientVariables" . | nindent 12 }}
+            {{- range $option, $value := .Values.options }}
+            - name: RINGWISE_SERVE_{{ $option | upper | replace "-" "_" }}
+              value: {{ include "ringwise.value" $value | quote }}
+            {{- end }}
+          ports:
+            - {name: redis, containerPort: 7379}
+            - {name: http, containerPort: 8379}
+            - {name: peers, containerPort: 9379}
+            - {name: gossip, containerPort: 9379, protocol: UDP}
+            - {name: cluster, containerPort: 10379}
+          # The ports open when the log is replayed. /health does not depend on other nodes, so no outage restarts all pods.
+          startupProbe:
+            httpGet: {path: /health, port: http, scheme: {{ $scheme }}}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 900
+          livenessProbe:
+            httpGet: {path: /health, port: http, scheme: {{ $scheme }}}
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /ready, port: http, scheme: {{ $scheme }}}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 3
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/ringwise}
+            - {name: secrets, mountPath: /run/secrets/ringwise, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ .Values.storage.size }}}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+  labels: {{- include "ringwise.labels" . | nindent 4 }}
+spec:
+  # Two of the three copies of each key stay up.
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- include "ringwise.nodeLabels" . | nindent 6 }}

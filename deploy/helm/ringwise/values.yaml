@@ -1,0 +1,46 @@
+# Build the image from deploy/Containerfile, and push it to a registry of yours.
+image:
+  repository: ringwise
+  tag: ""  # default: the version of the chart
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# Raise it to add nodes. Before you lower it, let the last pods leave: ringwise leave POD.
+replicas: 3
+# So many pods found the cluster, and are its seeds. Do not change it later.
+expect: 3
+
+# Applications get `password`. Only `admin-password` may change members and buckets, or back up.
+passwords:
+  existingSecret: ""  # with these two keys. Default: random passwords, in a secret with the name of the StatefulSet
+tls:
+  existingSecret: ""  # with the keys tls.crt, tls.key and ca.crt, as cert-manager makes them
+
+# Any other option of `ringwise serve`, such as {sync: batch, cache-mb: 1024}.
+options: {}
+listen: 0.0.0.0  # "::" in a cluster with IPv6
+clusterDomain: cluster.local
+
+storage:
+  size: 20Gi
+  className: ""
+# A node uses one core, and sizes its caches by the limit of its memory.
+resources:
+  requests: {cpu: "1", memory: 2Gi}
+  limits: {memory: 2Gi}
+
+# required: never two pods on one machine. preferred: for a trial on fewer machines than pods.
+antiAffinity: required
+nodeSelector: {}
+tolerations: []
+podAnnotations: {}
+
+# While it is enabled, it owns the number of replicas. It deletes the volume of each node that it has drained.
+autoscaler:
+  enabled: false
+  min: 3
+  max: 9
+  options: {}  # of `ringwise autoscale`, such as {node-requests: 30000}
+  resources:
+    requests: {cpu: 50m, memory: 192Mi}
+    limits: {memory: 384Mi}
