@@ -284,6 +284,12 @@ PORT = click.IntRange(1, 65535)
     help="Send MOVED on the cluster port, so that clients in cluster mode learn of new nodes.",
 )
 @click.option(
+    "--standalone",
+    is_flag=True,
+    help="--port says that it is a single server, for libraries that detect cluster mode and then refuse MGET and databases "
+    "(StackExchange.Redis). Cluster clients can still begin there.",
+)
+@click.option(
     "--multi/--no-multi", default=True, show_default=True, help="Serve MULTI, as an ordered batch without isolation."
 )
 @click.option("--debug-commands", is_flag=True, help="Serve DEBUG SLEEP, for tests of clients.")

@@ -237,6 +237,7 @@ class Process:
             report=lambda error, address: log.error("request_failed", error, client=address),
             slow_log=SlowLog(elapsed_ms),
             multi=settings.multi,
+            standalone=settings.standalone,
             next_sample_ms=0.0 if settings.redirects else float("inf"),
             debug=settings.debug_commands,
             passwords=credentials.passwords,

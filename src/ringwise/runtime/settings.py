@@ -70,6 +70,7 @@ class Settings:
     key_bytes_max: int = 256
     value_bytes_max: int = MEBIBYTE
     collection_bytes_max: int = 32 * MEBIBYTE
+    standalone: bool = False  # the ordinary port says that it is a single server
     redirects: bool = True  # the cluster port may answer MOVED
     multi: bool = True  # MULTI is served, as an ordered batch
     debug_commands: bool = False  # DEBUG SLEEP is served, for tests of clients
