@@ -113,10 +113,12 @@ class Run(View):
         self.arguments = function.resolve(call.client, call.arguments) if function.resolve else call.arguments
         self.now_ms = node.now.wall_ms
         self._values = function.parse(self)
-        if (self.bucket.grouped or call.command.keys[1] != 1) and (keys := keys_of_step(call)):
-            GroupCall(call, keys, [self.arguments], self.level, apart=self._run).begin()
-        else:
+        if not ((self.bucket.grouped or call.command.keys[1] != 1) and (keys := keys_of_step(call))):
             self._run()
+        elif call.command.keys[1] == 1 and "write" in call.command.flags:
+            _start(call, keys[0], Commands(node, call.table, self.protocol, self.now_ms, self.arguments))
+        else:
+            GroupCall(call, keys, [self.arguments], self.level, apart=self._run).begin()
 
     def _run(self) -> bytes | None:
         """Calls the command. Returns the reply if it has ended. Raises a Failure. HOT"""

@@ -150,8 +150,10 @@ class GroupTurn(Drafts):
         step = step if isinstance(step, WideStep) else OnOneKey(self._turn.key, step)
         try:
             outcome = step.run_in(self)
-            size = sum([_size_of_change(*each) for each in self.used(mark).values()])
-            if size > CHANGES_BYTES_MAX and not isinstance(step, OnOneKey):
+            if isinstance(step, OnOneKey):
+                draft, before = self._drafts[step.key], self._keys[step.key].record
+                size = 0 if draft.sum or type(draft.record) is not bytes else _size_of_change(before, draft.record)
+            elif (size := sum([_size_of_change(*each) for each in self.used(mark).values()])) > CHANGES_BYTES_MAX:
                 raise NoStep(f"a step may change {CHANGES_BYTES_MAX} bytes, and this one would change {size}")
         except (Failure, Interrupted, *MISTAKES) as error:
             self.undo(mark)

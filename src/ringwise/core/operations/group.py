@@ -118,7 +118,8 @@ class OnOneKey(WideStep):
         return self._step.parts()
 
     def run_in(self, drafts: Drafts) -> Outcome:
-        draft = drafts.draft(self.key, changes=True)
+        """It needs no undo, so successive increments or pushes still become one change (B5)."""
+        draft = drafts.open(self.key, changes=True)
         before = b"" if self.name == COMMANDS else draft.record
         reply = self._step.run(draft)
         return (before, draft.record) if reply is None else reply
