@@ -24,6 +24,9 @@ PADDING = {  # that makes a collection an indexed one
     "ZADD": " ".join(f"50 {name}" for name in _NAMES),
 }
 RELEASE, RELEASE_SHA = quote(Lock.LUA_RELEASE_SCRIPT), sha1(Lock.LUA_RELEASE_SCRIPT.encode()).hexdigest()
+SWAP = quote(
+    "#!lua name=race\nredis.register_function('swap', function(k, v) return redis.call('getset', k[1], v[1]) end)"
+)
 DENSE = quote(hyperloglog.as_redis(hyperloglog.of_elements([b"e1"])))
 
 NO_UPDATES = {"mset", "setex", "psetex", "flushdb", "flushall"}  # neither reply nor result depends on a key
@@ -42,6 +45,7 @@ CASES = {
     "exec": [(ABSENT, "MULTI; INCR $k; APPEND $k 0; GET $k; EXEC"), (HASH, "MULTI; HLEN $k; HSET $k n$i v; EXEC")],
     "expire": [(TEXT, "EXPIRE $k ${j}000 NX"), (SET, "EXPIRE $k 0", "SADD $k m$j")],
     "expireat": [(EXPIRING, "EXPIREAT $k 180000${j}000 GT")],
+    "fcall": [(f"FUNCTION LOAD REPLACE {SWAP}", "FCALL swap 1 $k $i")],
     "getdel": [(TEXT, "GETDEL $k"), (NUMBER, "GETDEL $k", "INCR $k")],
     "getex": [(TEXT, "GETEX $k EX ${j}000", "PERSIST $k"), (TEXT, "GETEX $k PXAT 1")],
     "getset": [(TEXT, "GETSET $k $i")],
@@ -54,6 +58,7 @@ CASES = {
     "incr": [(ABSENT, "INCR $k"), ("SETNX $k 5", "INCR $k")],
     "incrby": [(NUMBER, "INCRBY $k $j"), (ABSENT, f"INCRBY $k {2**61}")],
     "incrbyfloat": [(NUMBER, "INCRBYFLOAT $k $j.5")],
+    "move": [(TEXT, "MOVE $k 1")],
     "msetnx": [(ABSENT, "MSETNX $k $i")],
     "persist": [(EXPIRING, "PERSIST $k")],
     "pexpire": [(HASH, "PEXPIRE $k ${j}000000 NX")],

@@ -11,6 +11,7 @@ import pytest
 from tests.server.differential import RealRedis
 from tests.server.differential import redis as redis_fixture
 from tests.server.fake import Connection, FakeNode, request
+from tests.server.redis_client import Client
 
 from ringwise.core.errors import QuorumNotReached, UnknownOutcome
 
@@ -208,3 +209,14 @@ def test_a_copy_goes_to_another_bucket() -> None:
         b"+OK\r\n", b":1\r\n", b"-ERR source and destination objects are the same\r\n", b"+OK\r\n", b"$1\r\n1\r\n", b"+OK\r\n",
         b":0\r\n", b":1\r\n", b"+OK\r\n", b"$1\r\n2\r\n",
     ]  # fmt: skip
+
+
+def test_move_takes_a_key_to_a_bucket_that_lacks_it():
+    client = Client()
+    client("SET k v EX 100")
+    assert [client("MOVE k 1"), client("EXISTS k"), client("MOVE k 1")] == [1, 0, 0]
+    client("SET k other")
+    assert [client("MOVE k 1"), client("GET k")] == [0, b"other"]
+    assert client("MOVE k 0") == "ERR source and destination objects are the same"
+    client("SELECT 1")
+    assert [client("GET k"), client("TTL k")] == [b"v", 100]

@@ -172,3 +172,52 @@ def test_no_increment_is_lost_during_an_upgrade(cluster):
         node.topology.format = 10
     counts = [each.reply for each in cluster.race(says(*[line(ADD_TO_PRESENT, "1 k 1")] * 2) for _ in range(8))]
     assert sorted(counts) == [*range(1, 17)]
+
+
+LIBRARY = """#!lua name=counters
+local calls = 0
+redis.register_function('add', function(keys, amounts)
+  calls = calls + 1 return redis.call('incrby', keys[1], amounts[1] * calls) end)
+redis.register_function{function_name = 'ok', flags = {'no-writes'},
+  callback = function(keys) return redis.call('del', keys[1]) end}
+"""
+
+
+def test_all_members_have_a_library_until_it_is_deleted(cluster):
+    first, second = map(cluster.client, cluster.nodes[:2])
+    assert first(f"FUNCTION LOAD {quote(LIBRARY)}") == "counters"
+    assert sorted(each.reply for each in cluster.race(says("FCALL add 1 k 2") for _ in range(5))) == [2, 4, 6, 8, 10]
+    assert second("MULTI; FCALL ADD 1 k 1; GET k; EXEC") == [11, "11"]
+    assert second("FCALL ok 1 k").startswith("-ERR Write commands are not allowed")
+    assert second("FCALL_RO add 1 k 1").startswith("-ERR Can not execute a script with write flag")
+    assert second(f"FUNCTION LOAD {quote(LIBRARY)}") == "-ERR Library 'counters' already exists"
+    assert second(f"FUNCTION LOAD {quote(LIBRARY.replace('counters', 'other'))}") == "-ERR Function add already exists"
+    assert second(f"FUNCTION LOAD REPLACE {quote(LIBRARY.replace('no-writes', 'allow-oom'))}") == "counters"
+    functions = [
+        ["name", "add", "description", None, "flags", []],
+        ["name", "ok", "description", None, "flags", ["allow-oom"]],
+    ]
+    assert first("FUNCTION LIST LIBRARYNAME c*") == [
+        ["library_name", "counters", "engine", "LUA", "functions", functions]
+    ]
+    assert first("FUNCTION DELETE counters") == "OK"
+    assert second("FCALL add 1 k 1") == "-ERR Function not found"
+
+
+@pytest.mark.parametrize(
+    ("code", "reply"),
+    [
+        ("return 1", "ERR No functions registered"),
+        ("redis.call('ping')", "ERR the code of a library can run commands only in its functions"),
+        ("redis.register_function('a b', type)", "ERR Function names can only contain"),
+        ("redis.register_function{function_name = 'f', callback = type, flags = {'x'}}", "ERR unknown flag given"),
+        (
+            "redis.register_function{function_name = 'f', callback = type, description = ('x'):rep(3e5)}",
+            "ERR all libraries",
+        ),
+    ],
+)
+def test_a_wrong_library_is_refused(code, reply):
+    client = Client()
+    assert client("FUNCTION LOAD", f"#!lua name=wrong\n{code}").startswith(reply)
+    assert client("FUNCTION LIST") == [] and client("EVAL", "return redis.call('ping')", "0") == b"PONG"

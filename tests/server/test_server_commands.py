@@ -9,6 +9,7 @@ from typing import Any
 import hiredis
 import pytest
 from tests.server.fake import Connection, FakeNode, request
+from tests.server.redis_client import Client
 
 from ringwise.server.clients import Clients, Usage
 from ringwise.server.commands.server_info import KEYSPACE_MS
@@ -314,3 +315,10 @@ class TestReplace:
         assert (told[b"lost"], told[b"filling"], told[b"percent"], told[b"sources"]) == ([], [], 100, [])
         text = both("INFO ringwise")
         assert b"filling:0\r\n" in text and b"under_replicated_slots:" in text and b"lost_members:\r\n" in text
+
+
+def test_settings_of_encodings_are_accepted():
+    client = Client()
+    assert client("CONFIG SET hash-max-listpack-entries 7") == b"OK"
+    assert client("CONFIG GET hash-max-listpack-entries") == {b"hash-max-listpack-entries": b"7"}
+    assert "integer" in client("CONFIG SET hash-max-listpack-entries many")

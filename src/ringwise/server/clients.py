@@ -324,6 +324,7 @@ class Clients:
     save: Callable[[Callable[[BaseException | None], None]], None] = lambda done: done(OSError("it has no files"))
     report: Callable[[Exception, str], None] = _raise  # logs a mistake of the program, with the address of the client
     multi: bool = True  # whether MULTI is served
+    encodings: dict[str, str] = field(default_factory=dict)  # that CONFIG SET has accepted
     standalone: bool = False  # whether the ordinary port says that it is a single server
     debug: bool = False  # whether DEBUG is served
     passwords: Passwords | None = None  # None: clients need none

@@ -12,7 +12,6 @@ LATER: dict[str, str] = {
 
 _ORDER = "needs one order of all changes; Ringwise keeps such an order only for linearizable keys (docs/use/locks.md)"
 _SORT = "sorts in the node; read the members, and sort them in the client"
-_SCRIPTS = "needs libraries that the cluster stores; send the code with EVAL or SCRIPT LOAD"
 _REPLICATION = (
     "belongs to replication from a primary; here every node is a replica and `ringwise status` shows the cluster"
 )
@@ -28,14 +27,12 @@ def _groups(reason: str, *groups: str) -> dict[str, str]:
 NEVER: dict[str, str] = {
     **_groups(_ORDER, "stream"),
     "monitor": "shows the commands of all clients, which no single node sees",
-    **dict.fromkeys(("fcall", "fcall_ro", "function"), _SCRIPTS),
     **dict.fromkeys(("sort", "sort_ro"), _SORT),
     **dict.fromkeys(("pfdebug", "pfselftest"), "tests the HyperLogLogs of Redis itself"),
     "lcs": "compares two values; read both, and compare them in the client",
     **_groups(_GEO, "geo"),
     **dict.fromkeys(("failover", "psync", "replconf", "replicaof", "slaveof", "sync"), _REPLICATION),
     **dict.fromkeys(("dump", "migrate", "restore", "restore-asking"), _FORMAT),
-    "move": "needs one order of all changes to two keys; use COPY with DB, then DEL",
     "swapdb": "needs one order of all changes to two buckets",
     **dict.fromkeys(("bgrewriteaof", "bgsave", "lastsave"), _DISK),
     "module": "loads compiled code into the node, which Ringwise does not do",
@@ -56,6 +53,7 @@ SUBCOMMANDS: dict[str, dict[str, str]] = {
     ),
     "command": {"getkeysandflags": "tells how keys are locked, and nothing is locked"},
     "latency": dict.fromkeys(("doctor", "graph"), "needs the latency monitor, which is off; see SLOWLOG"),
+    "function": dict.fromkeys(("dump", "restore"), "uses Redis's own format; use FUNCTION LIST WITHCODE, and FUNCTION LOAD"),
     "memory": dict.fromkeys(
         ("doctor", "malloc-stats", "purge", "stats"), "is about an allocator of Redis's; INFO memory shows what this node uses"
     ),

@@ -183,6 +183,14 @@ class Former(msgspec.Struct, array_like=True, frozen=True):
         return f"{self.name} {ends[self.how]}, at epoch {self.epoch} of the topology"
 
 
+class Library(msgspec.Struct, array_like=True, frozen=True):
+    """Functions in Lua (server/commands/functions.py)."""
+
+    name: bytes
+    code: bytes
+    functions: list[tuple[bytes, bytes, list[bytes]]]  # each with its name, description and flags
+
+
 class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
     """The members, the owners and the rules in one epoch. `dict` makes room for the cached properties."""
 
@@ -210,6 +218,7 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
     restoring: str = ""  # the backup from which this cluster is being filled (restoring.py)
     # After the removal of a data centre: the owners that may have writes which too few of the others have (T7).
     survivors: list[NodeId] = []
+    libraries: list[Library] = []  # by name
 
     def encode(self) -> bytes:
         return _encoder.encode(self)

@@ -1,4 +1,4 @@
-"""COPY and RENAME: a read of one key, then a write of another (core/operations/copy.py).
+"""COPY, RENAME and MOVE: a read of one key, then a write of another (core/operations/copy.py).
 
 In one group, that is one step (R12). Otherwise, writes to the source between the two steps are not in the copy. RENAME then
 deletes what it has read, and nothing else; only after increments does it take everything, and write the target again. The RENAMEs
@@ -85,13 +85,32 @@ def rename(view: View, source: Key, target: Key) -> Value:
     if version is None:
         raise CommandError("ERR no such key")
     if is_moved := source != target and _write(view, target, replaces, record, version):
-        if view.node.topology.format < FORMAT_STEPS:
-            view.send(source, forget, read_context(record))
-        else:
-            record = view.apply(source, move_out, read_context(record))
-            if (version := versions.visible_version(record, view.wall_ms)) is not None:
-                _write(view, target, True, record, version)
+        _leave(view, source, target, record)
     return DONE if replaces else int(is_moved)
+
+
+@partial(Function, start=in_turn)
+def move(view: View, key: Key, number: bytes) -> Value:
+    """MOVE key db; in between, both buckets have the key."""
+    view.target = numbered_bucket(view, number)
+    if view.target.bucket is view.bucket:
+        raise CommandError("ERR source and destination objects are the same")
+    record, version = _source(view, key)
+    if is_moved := version is not None and _write(view, key, False, record, version):
+        _leave(view, key, key, record)
+    return int(is_moved)
+
+
+def _leave(view: View, source: Key, target: Key, record: bytes) -> None:
+    """Removes the source, whose record is in the target."""
+    other_bucket, view.target = view.target, None
+    if view.node.topology.format < FORMAT_STEPS:
+        view.send(source, forget, read_context(record))
+        return
+    record = view.apply(source, move_out, read_context(record))
+    if (version := versions.visible_version(record, view.wall_ms)) is not None:
+        view.target = other_bucket
+        _write(view, target, True, record, version)
 
 
 def _source(view: View, key: Key) -> tuple[bytes, Sibling | None]:

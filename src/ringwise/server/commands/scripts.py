@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from weakref import WeakKeyDictionary
 
@@ -32,12 +32,23 @@ _PACING: WeakKeyDictionary[Scripts, Pacing] = WeakKeyDictionary()  # for each no
 
 
 def _eval(view: GroupView, text: bytes, key_count: int, *arguments: bytes) -> Value:
-    """HOT"""
+    return run_script(view, text, key_count, arguments, flags_of(text))
+
+
+def run_script(
+    view: GroupView,
+    text: bytes,
+    key_count: int,
+    arguments: Sequence[bytes],
+    flags: set[bytes] | None,
+    function: bytes | None = None,
+) -> Value:
+    """`flags`: None for a script that declares none. HOT"""
     if not 0 <= key_count <= len(arguments):
         raise CommandError(
             f"ERR Number of keys can't be {'negative' if key_count < 0 else 'greater than number of args'}"
         )
-    node, line, protocol, flags = view.node, view.arguments, view.protocol, flags_of(text)
+    node, line, protocol = view.node, view.arguments, view.protocol
     is_read_only = line[0][-3:].lower() == b"_ro"
     if flags is not None:
         if is_read_only and b"no-writes" not in flags:
@@ -49,7 +60,9 @@ def _eval(view: GroupView, text: bytes, key_count: int, *arguments: bytes) -> Va
         raise Later
     lua, calls, mark = interpreter(), ScriptCalls(view, not is_read_only), view.mark()
     try:
-        reply = lua.run(text, arguments, key_count, calls.run, protocol, node.rng.getrandbits(31), allowance_ms)
+        reply = lua.run(
+            text, arguments, key_count, calls.run, protocol, node.rng.getrandbits(31), allowance_ms, function
+        )
     except Overtime:
         raise Later from None
     except ScriptLimit:

@@ -134,6 +134,24 @@ APPENDFSYNC = {"periodic": "everysec", "batch": "always", "off": "no"}
 _SLOW_LOG_RANGES = {"slowlog-log-slower-than": (-1, 2**63 - 1), "slowlog-max-len": (0, 1024)}
 
 
+# With these, a program tunes how Redis lays small collections out in memory. They are accepted, and change nothing.
+ENCODING_SETTINGS = {
+    **{
+        f"{kind}-max-{form}-{limit}": value
+        for form in ("listpack", "ziplist")
+        for kind in ("hash", "zset")
+        for limit, value in (("entries", "128"), ("value", "64"))
+    },
+    "list-max-listpack-size": "-2",
+    "list-max-ziplist-size": "-2",
+    "list-compress-depth": "0",
+    "set-max-intset-entries": "512",
+    "set-max-listpack-entries": "128",
+    "set-max-listpack-value": "64",
+    "hll-sparse-max-bytes": "3000",
+}
+
+
 def config_get(call: Call) -> None:
     """The settings that clients and tools read."""
     patterns = [pattern.decode("utf-8", "replace").lower() for pattern in call.arguments[2:]]
@@ -162,9 +180,13 @@ def config_set(call: Call) -> None:
         elif name in _SLOW_LOG_RANGES:
             least, most = _SLOW_LOG_RANGES[name]
             integer_of(value_, f"{failed}argument must be between {least} and {most} inclusive", least, most)
+        elif name in ENCODING_SETTINGS:
+            if not (value.removeprefix("-").isdecimal() and len(value) < 20):
+                raise CommandError(failed + "argument couldn't be parsed into an integer")
         elif value != settings[name]:
             raise CommandError(failed + "it is set when the node starts, by options of ringwise serve")
         changes[name] = value
+    call.client.clients.encodings |= {name: value for name, value in changes.items() if name in ENCODING_SETTINGS}
     if "rw.multi" in changes:
         call.client.clients.multi = changes["rw.multi"] == "yes"
     slow_log = call.client.clients.slow_log
@@ -236,6 +258,8 @@ def _settings(call: Call) -> dict[str, str]:
         "slowlog-log-slower-than": str(call.client.clients.slow_log.slower_than_us),
         "slowlog-max-len": str(call.client.clients.slow_log.entries.maxlen),
         "lazyfree-lazy-user-del": "no",
+        **ENCODING_SETTINGS,
+        **call.client.clients.encodings,
         "rw.default-level": default_level(call.node).name,
         "rw.replicas": str(document.copies(document.replicas) if document is not None else config.replicas),
         "rw.request-timeout-ms": str(config.request_timeout_ms),

@@ -20,6 +20,7 @@ from ringwise.server.commands import (
     dump,
     expiry,
     explain,
+    functions,
     hashes,
     hot,
     hyperloglog,
@@ -118,6 +119,13 @@ CONFIG = (
          "Refused: it needs a settings file; the settings of a node are options of `ringwise serve`"),
     _row("set", -4, "admin loading stale", NO_KEYS, server_info.config_set,
          "Changes rw.multi, slowlog-log-slower-than or slowlog-max-len, on this node and until it ends"),
+)
+FUNCTION = (
+    _row("load", -3, "write noscript", NO_KEYS, functions.load, "Stores a library of functions on all nodes: [REPLACE] code"),
+    _row("delete", 3, "write noscript", NO_KEYS, functions.delete, "Deletes a library"),
+    _row("flush", -2, "write noscript", NO_KEYS, functions.flush, "Deletes all libraries"),
+    _row("list", -2, "noscript", NO_KEYS, functions.list_, "Lists the libraries: [LIBRARYNAME pattern] [WITHCODE]"),
+    _row("kill", 2, ABOUT, NO_KEYS, scripts.script_kill, "Does what SCRIPT KILL does"),
 )
 SCRIPT = (
     _row("load", 3, ABOUT, NO_KEYS, scripts.script_load, "Gives a script to all nodes, and returns its SHA-1"),
@@ -269,6 +277,11 @@ TABLE = CommandTable((
     _row("expire", -3, "write fast", ONE_KEY, expiry.expire, "Sets the time to live in seconds: key seconds [NX | XX | GT | LT]"),
     _row("expireat", -3, "write fast", ONE_KEY, expiry.expire, "Sets the expiry as a Unix time in seconds"),
     _row("expiretime", 2, "readonly fast", ONE_KEY, expiry.ttl, "Returns the expiry as a Unix time in seconds"),
+    _row("fcall", -3, "write movablekeys noscript", NO_KEYS, functions.fcall,
+         "Runs a function of a library as one step: function numkeys [key ...] [argument ...]", find_keys=_OF_SCRIPT),
+    _row("fcall_ro", -3, "readonly movablekeys noscript", NO_KEYS, functions.fcall,
+         "Does what FCALL does, for a function with the flag no-writes", find_keys=_OF_SCRIPT),
+    _family("function", "noscript", FUNCTION, "Commands about libraries of functions"),
     _row("flushall", -1, "write", NO_KEYS, buckets.flushall, "Empties all buckets, on every node", barrier=True),
     _row("flushdb", -1, "write", NO_KEYS, buckets.flushdb,
          "Empties the selected bucket, on every node: [ASYNC | SYNC], which do the same", barrier=True),
@@ -321,6 +334,7 @@ TABLE = CommandTable((
     _family("memory", "readonly", MEMORY, "Commands about memory"),
     _row("lolwut", -1, "readonly fast", NO_KEYS, server_info.lolwut, "Draws the ring"),
     _row("mget", -2, "readonly fast", ALL_KEYS, strings.mget, "Returns the newest values of several keys"),
+    _row("move", 3, "write fast", ONE_KEY, copy.move, "Copies a key to a bucket that lacks it, then deletes it here: key db"),
     _row("mset", -3, "write denyoom", PAIRS, strings.mset, "Sets several keys; those of one group in one step"),
     _row("msetnx", -3, "write denyoom", PAIRS, strings.set_all_new,
          "Sets several keys of one group, if none of them exists"),

@@ -21,6 +21,7 @@ function bounded.unpack(table, first, last)
   first, last = first == nil and 1 or integer(first, 2, "unpack"), last == nil and count or integer(last, 3, "unpack")
   if first > last then return end
   if not (last - first < RESULTS_MAX and first > -2 ^ 31 and last < 2 ^ 31) then error("too many results to unpack") end
+  if first == 1 and last == count then return unpack(table) end -- arguments count towards Lua's limit
   return unpack(table, first, last)
 end
 

@@ -78,10 +78,12 @@ class Interpreter:
         protocol: int,
         seed: int,
         allowance_ms: float = inf,
+        function: bytes | None = None,
     ) -> bytes:
         """Returns the encoded reply, which is an error if the script has one. HOT
 
         `arguments`: KEYS, then ARGV. `seed`: of `math.random`. Without `call`, the script is only compiled.
+        With `function`, the text is a library, and this function of it runs.
         Raises ScriptLimit, Overtime after `allowance_ms`, or what `call` raises.
         """
         assert not self._ticker.running, "a script runs no script"
@@ -95,7 +97,8 @@ class Interpreter:
         self._ticker.start()
         try:
             reply: bytes | None
-            reply, limit = self._enter(digest_of(text), call is not None, protocol, seed, key_count, len(arguments))
+            mode = call is not None, function, protocol
+            reply, limit = self._enter(digest_of(text), *mode, seed, key_count, len(arguments))
         finally:
             self._ticker.running = False
             self.spent_ms = 1000 * (thread_time() - self._began_s)
@@ -114,11 +117,12 @@ class Interpreter:
         finally:
             del raised  # or it would form a circle with its traceback
 
-    def check(self, text: bytes) -> None:
-        """Raises CommandError if the script cannot be compiled."""
-        reply = self.run(text, (), 0, None, 2, 0)
+    def check(self, text: bytes, is_library: bool = False) -> bytes:
+        """Raises CommandError if it cannot be compiled. Returns the functions of a library, as an encoded reply."""
+        reply = self.run(text, (), 0, None, 2, 0, function=b"" if is_library else None)
         if reply[:1] == b"-":
             raise CommandError(reply[1:-2].decode("utf-8", "backslashreplace"))
+        return reply
 
     @property
     def memory_bytes(self) -> int:

@@ -1,12 +1,13 @@
 -- Runs one script for interpreter.py. All run in one coroutine, because ticker.py needs the address of a thread.
 
 local host, guard, globals = require "host", require "guard", require "globals"
+local functions = require "functions"
 local compile, random, redis, resp = require "compile", require "random", require "redis", require "resp"
 local find, sub, next, pcall, rawget, type, xpcall = string.find, string.sub, next, pcall, rawget, type, xpcall
 local get_arguments, limit_memory, SLICE = host.arguments, host.limit_memory, host.SLICE
 
 local compiled, on_one_line = {}, {} -- by digest
-local digest, runs, protocol, key_count, count -- of the present script
+local digest, runs, name, protocol, key_count, count -- of the present script
 
 local function compile_script()
   local text = guard.received(host.text())
@@ -17,7 +18,7 @@ local function compile_script()
   return script, problem
 end
 
-local function set_arguments()
+local function arguments()
   local keys, others = {}, {}
   for start = 0, count - 1, SLICE do
     local slice = { get_arguments(start) }
@@ -27,16 +28,21 @@ local function set_arguments()
       if position <= key_count then keys[position] = slice[at] else others[position - key_count] = slice[at] end
     end
   end
-  globals.contents.KEYS, globals.contents.ARGV = keys, others
+  return keys, others
 end
 
 local function evaluate()
   local script, problem = compiled[digest]
   if not script then script, problem = compile_script() end
   if not script then return resp.error("ERR Error compiling script (new function): " .. problem) end
-  if not runs then return "+OK\r\n" end
-  set_arguments()
-  local value = script()
+  local value
+  if name then
+    value = functions.of(script)
+    if runs then value = value[name](arguments()) end
+  elseif runs then
+    globals.contents.KEYS, globals.contents.ARGV = arguments()
+    value = script()
+  end
   return resp.encode(value, protocol, redis.protocol())
 end
 
@@ -51,7 +57,7 @@ local function explain(problem)
     text = "ERR " .. tostring(guard.caught(problem))
   end
   local line = guard.line() or on_one_line[digest] and 1
-  return resp.error(text .. " script: " .. digest .. ", on @user_script" .. (line and ":" .. line or "") .. ".")
+  return resp.error(text .. " script: " .. (runs and name or digest) .. ", on @user_script" .. (line and ":" .. line or "") .. ".")
 end
 
 -- The hook raises its error only while `running` is set, so only in here.
@@ -67,7 +73,7 @@ end
 -- Returns the reply, or nil and the limit at which the script was stopped.
 local function run(...)
   local seed
-  digest, runs, protocol, seed, key_count, count = ...
+  digest, runs, name, protocol, seed, key_count, count = ...
   random.start(seed)
   guard.stopped = false
   local ok, reply = pcall(guarded)

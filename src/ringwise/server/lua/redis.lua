@@ -7,6 +7,7 @@ local byte, find, format, sub, select, type, unpack = string.byte, string.find, 
 
 local ERROR = byte("-")
 local protocol = 2
+local module = { is_loading = false } -- a library (functions.lua)
 local redis = {
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
   REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
@@ -20,6 +21,7 @@ end
 -- Returns the encoded reply. HOT
 local function run(...)
   local line, count, bytes = { ... }, select("#", ...), 0
+  if module.is_loading then fail("the code of a library can run commands only in its functions") end
   if count == 0 then return "-ERR Please specify at least one argument for this redis lib call\r\n" end
   for at = 1, count do
     local argument = line[at]
@@ -110,4 +112,7 @@ function redis.replicate_commands() return true end
 function redis.breakpoint() return false end
 function redis.debug() end
 
-return { library = redis, protocol = function() return protocol end }
+function module.protocol() return protocol end
+
+module.library = redis
+return module

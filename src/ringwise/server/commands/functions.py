@@ -1,0 +1,141 @@
+"""FUNCTION and FCALL. Libraries are in the topology document, so they are stored, and every member has them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import cast
+
+import hiredis
+
+from ringwise.core.cluster.document import FORMAT_STEPS, Document, Library
+from ringwise.core.cluster.document_changes import ChangeRefused
+from ringwise.core.errors import Refused
+from ringwise.server.call import Call
+from ringwise.server.clients import Client
+from ringwise.server.commands.scripts import run_script
+from ringwise.server.errors import SYNTAX, CommandError, printable
+from ringwise.server.function import Function
+from ringwise.server.gather import when_done
+from ringwise.server.group_call import NOT_YET, as_script
+from ringwise.server.group_step import GroupView
+from ringwise.server.lua.interpreter import interpreter
+from ringwise.server.node_interface import document_of
+from ringwise.server.pages import matcher_of
+from ringwise.server.view import DONE
+from ringwise.wire.replies import Value
+from ringwise.wire.resp import Request
+
+LIBRARIES_BYTES_MAX = 256 * 1024  # together. Every change of the topology carries them to all members
+_FIRST_LINE = re.compile(rb"#!(?i:lua) +(?i:name)=(\w+)[ \r]*\n")
+
+
+def _fcall(view: GroupView, code: bytes, key_count: int, *rest: bytes) -> Value:
+    *arguments, name, flags = rest
+    return run_script(view, code, key_count, arguments, set(flags.split()), name)
+
+
+def _with_code(client: Client, line: Request) -> Request:
+    """With the code of the library in place of the name, and the name and the flags at the end."""
+    for library in document_of(client.node).libraries:
+        for name, _, flags in library.functions:
+            if name.lower() == line[1].lower():
+                return [line[0], library.code, *line[2:], name, b" ".join(flags)]
+    raise CommandError("ERR Function not found")
+
+
+fcall = Function(_fcall, as_script, _with_code)
+
+
+def load(call: Call) -> None:
+    """FUNCTION LOAD [REPLACE] code."""
+    *options, code = call.arguments[2:]
+    if [each.upper() for each in options] not in ([], [b"REPLACE"]):
+        raise CommandError(f"ERR Unknown option given: {printable(options[0])}")
+    new = _library_of(code)
+    names = {name.lower() for name, _, _ in new.functions}
+
+    def add(libraries: list[Library]) -> list[Library]:
+        others = [each for each in libraries if each.name != new.name]
+        if len(others) < len(libraries) and not options:
+            raise ChangeRefused(f"Library '{printable(new.name)}' already exists")
+        if taken := [name for each in others for name, _, _ in each.functions if name.lower() in names]:
+            raise ChangeRefused(f"Function {printable(taken[0])} already exists")
+        return sorted([*others, new], key=lambda each: each.name)
+
+    _change(call, add, new.name)
+
+
+def _library_of(code: bytes) -> Library:
+    first_line = _FIRST_LINE.match(code)
+    if first_line is None:
+        raise CommandError("ERR Missing library metadata: the first line must be like #!lua name=mylib")
+    reader = hiredis.Reader()
+    reader.feed(interpreter().check(code, is_library=True))
+    functions = cast("list[tuple[bytes, bytes, list[bytes]]]", [*map(tuple, reader.gets())])
+    if not functions:
+        raise CommandError("ERR No functions registered")
+    return Library(first_line[1], code, functions)
+
+
+def delete(call: Call) -> None:
+    def remove(libraries: list[Library]) -> list[Library]:
+        if all(each.name != call.arguments[2] for each in libraries):
+            raise ChangeRefused("Library not found")
+        return [each for each in libraries if each.name != call.arguments[2]]
+
+    _change(call, remove, DONE)
+
+
+def flush(call: Call) -> None:
+    if [each.upper() for each in call.arguments[2:]] not in ([], [b"SYNC"], [b"ASYNC"]):
+        raise CommandError("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
+    _change(call, lambda _: [], DONE)
+
+
+def _change(call: Call, change: Callable[[list[Library]], list[Library]], reply: Value) -> None:
+    """The members may be asked more than once, so a change that has taken effect must then find nothing to do."""
+    made: list[list[Library]] = []
+
+    def following(document: Document) -> Document | None:
+        if document.libraries in made:
+            return None
+        libraries = change(document.libraries)
+        if sum(len(each.code) + len(repr(each.functions)) for each in libraries) > LIBRARIES_BYTES_MAX:
+            raise ChangeRefused(f"all libraries together have at most {LIBRARIES_BYTES_MAX} bytes")
+        made.append(libraries)
+        return None if libraries == document.libraries else document.successor(libraries=libraries)
+
+    document = document_of(call.node)
+    if document.format < FORMAT_STEPS:
+        raise CommandError(NOT_YET)
+    try:
+        following(document)
+    except ChangeRefused as refusal:
+        raise Refused(refusal.reason) from None
+    made.clear()
+    call.hold_back_others()
+    call.node.change_buckets(following, when_done(call, lambda _: reply))
+
+
+def list_(call: Call) -> None:
+    """FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]."""
+    with_code, matches, options = False, None, iter(call.arguments[2:])
+    for option in options:
+        if option.upper() == b"WITHCODE":
+            with_code = True
+        elif option.upper() == b"LIBRARYNAME" and (pattern := next(options, None)) is not None:
+            matches = matcher_of(pattern)
+        else:
+            raise CommandError(SYNTAX)
+    libraries = document_of(call.node).libraries
+    call.answer([_described(each, with_code) for each in libraries if matches is None or matches(each.name)])
+
+
+def _described(library: Library, with_code: bool) -> Value:
+    functions: list[Value] = [
+        {"name": name, "description": description or None, "flags": set(flags)}
+        for name, description, flags in library.functions
+    ]
+    fields: dict[bytes | str, Value] = {"library_name": library.name, "engine": "LUA", "functions": functions}
+    return {**fields, "library_code": library.code} if with_code else fields
