@@ -109,5 +109,5 @@ def test_expired_keys_are_named_and_seconds_are_suspected() -> None:
         source.load([GOOD, b'{"key":"old","value":"v","expires_at_ms":1700000000000}'])
         assert source.expired.listed == [("0", b"old", "its time was over on 2023-11-14 at 22:13:20 UTC")]
         assert not source.warnings()
-        source.load([b'{"key":"k","value":"v","expires_at_ms":4102444800}'])
+        source.load([b'{"key":"k","value":"v","expires_at_ms":4102444800.0}'])
         assert source.expired.count == 2 and "1 expired key looks like seconds" in source.warnings()[0]

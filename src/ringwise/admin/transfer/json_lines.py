@@ -47,11 +47,12 @@ class _Binary(_Object):
 
 
 _Text: TypeAlias = str | _Binary
+_Whole: TypeAlias = Annotated[float, Meta(ge=0, le=2**53, multiple_of=1)]  # as pandas writes a column that has gaps
 
 
 class _Sibling(_Object, kw_only=True):
     value: Any
-    expires_at_ms: Annotated[int, Meta(ge=0, le=2**63 - 1)] | None = None
+    expires_at_ms: Annotated[int, Meta(ge=0, le=2**63 - 1)] | _Whole | None = None
     content_type: Annotated[str, Meta(pattern=r"^[ -~]{0,255}\Z")] | None = None
     flags: Annotated[int, Meta(ge=0, le=FLAGS_MAX)] | None = None
 
@@ -168,7 +169,7 @@ class FileSource:
                 row = (parsed.bucket, entry.key, line)
                 if not self._database.execute("INSERT OR IGNORE INTO lines VALUES (?, ?, ?)", row).rowcount:
                     raise ValueError("an earlier line has the same key")
-                if not entry.versions and (expiry_ms := parsed.expires_at_ms):
+                if not entry.versions and (expiry_ms := int(parsed.expires_at_ms or 0)):
                     moment = datetime.fromtimestamp(expiry_ms / 1000, UTC)
                     self.expired.add(
                         parsed.bucket, entry.key, f"its time was over on {moment:%Y-%m-%d at %H:%M:%S} UTC"
@@ -221,7 +222,7 @@ def _entry_of(line: _KeyLine) -> Entry:
 def _version_of(kind: str, fields: _Sibling) -> Version:
     try:
         value = _value_of(kind, fields.value)
-        return Version(kind, value, fields.expires_at_ms or 0, fields.content_type or "", fields.flags or 0)
+        return Version(kind, value, int(fields.expires_at_ms or 0), fields.content_type or "", fields.flags or 0)
     except (ValueError, msgspec.ValidationError) as error:
         raise ValueError(f"the value is no {kind}: {error}") from error
 
