@@ -221,9 +221,12 @@ def test_a_full_disk(n1: Node, n3: Node, disk: FileSystem) -> None:
 
 @long
 def test_a_start_on_a_full_disk(n3: Node, disk: FileSystem) -> None:
-    disk.fill()
+    filler = disk.fill()
     line = n3.start_error()
     assert "No space left" in line and "free some space" in line and REPLACE not in line
+    filler.unlink()
+    n3.start()
+    check_mended(n3)
 
 
 @pytest.fixture
@@ -426,6 +429,9 @@ def test_a_file_of_another_user(n3: Node, pattern: str) -> None:
     file.chmod(0o600)
     line = n3.start_error("setpriv", "--bounding-set=-all", "--inh-caps=-all")
     assert "Permission denied" in line and f"chown -R USER {n3.data}" in line and REPLACE not in line
+    subprocess.run(["chown", "-R", "0", n3.data], check=True)
+    assert n3.launch("setpriv", "--bounding-set=-all", "--inh-caps=-all")
+    check_mended(n3)
 
 
 def test_a_second_process_is_refused_even_if_the_lock_file_is_deleted(n1: Node, tmp_path: Path) -> None:

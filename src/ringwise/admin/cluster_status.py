@@ -100,7 +100,8 @@ def cluster_status(node: NodeClient) -> ClusterStatus:
 def survey(node: NodeClient) -> tuple[ClusterStatus, dict[str, dict[str, str]]]:
     """As `cluster_status`, and by id the INFO of each member, which is empty if it does not answer."""
     info = node.info()
-    settings, lines = node.json("CONFIG", "GET", "rw.replicas"), node.json("CLUSTER", "NODES")
+    settings = node.json("CONFIG", "GET", "rw.replicas")
+    lines = node.json("CLUSTER", "NODES") if int(info["epoch"]) else ""
     with ThreadPoolExecutor(ASKED_AT_ONCE) as pool:
         asked = list(pool.map(lambda line: _member_status(node, info, line), lines.splitlines()))
     members = [member for member, _ in asked]

@@ -32,8 +32,10 @@ def status(watch: bool, node: NodeClient, as_json: bool) -> None:
     cluster = cluster_status(node)
     if as_json:
         print_json(asdict(cluster))
-    else:
+    elif cluster.members:
         _print(cluster)
+    else:
+        click.echo(f"attention: {cluster.attention[0]}")
     if cluster.attention:
         sys.exit(ATTENTION)
 

@@ -1,0 +1,239 @@
+"""Follows the remedies of conditions that real processes show only on a bad disk, or after a bug (tests/remedies.toml)."""
+
+import pytest
+from tests.core.nodes import Heard
+from tests.core.rebalancing.moves import KEY, NEW, SLOT, Moves
+from tests.core.replacing import LIVE, lose
+
+from ringwise.core.cluster.document_changes import ChangeRefused, join
+from ringwise.core.consistency import ALL
+from ringwise.core.data.keys import HINTS
+from ringwise.core.data.record import alarms
+from ringwise.core.operations.table import Step
+from ringwise.core.replica.late_writes import LATE
+from ringwise.core.topology_requests import LostMember
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture
+def cluster():
+    cluster = Moves()
+    assert cluster.write(cluster.owners[0], NEW, ALL)
+    return cluster
+
+
+def remedy(cluster, node, name):
+    for _ in range(600):
+        if found := [each.remedy for each in node.conditions.all() if each.name == name]:
+            return found[0]
+        cluster.pass_time(100)
+    raise AssertionError(f"{node.name} has {node.conditions.all()}")
+
+
+def replace(cluster, node):
+    """Returns the empty node, which is being filled."""
+    number = cluster.nodes.index(node)
+    cluster.die(number)
+    assert isinstance(lose(cluster, cluster.nodes[0], node.name), LostMember)
+    new = cluster.start_empty(number, node.member)
+    new.store.sync_mode = "off"
+    cluster.ask_to_join(new, cluster.nodes[number - 1])
+    return new
+
+
+def restart(cluster, node):
+    node = cluster.restart(node, node.member.peer_port)
+    cluster.heal()
+    return node
+
+
+def expect_healthy(cluster):
+    def is_healthy():
+        return cluster.is_quiescent() and not any(
+            each.conditions.all() or each.topology.bootstrapping for each in cluster.nodes
+        )
+
+    for _ in range(1_000):
+        if is_healthy():
+            break
+        cluster.pass_time(100)
+    assert is_healthy(), [each.conditions.all() for each in cluster.nodes]
+    assert cluster.shows(NEW, cluster.nodes[0], ALL)
+
+
+def damage_a_record(_cluster, node):
+    node.store.damaged.add(LIVE.row_key(KEY))
+    node.get(KEY, ALL, Heard(), 0)
+    node.store.loaded()
+    return node
+
+
+def damage_the_hints(cluster, node):
+    node.store.fail_walks = True
+    return restart(cluster, node)
+
+
+def damage_a_late_write(cluster, node):
+    key = LATE + bytes(8) + LIVE.row_key(KEY)
+    node.store.damaged.add(HINTS.row_key(key))
+    node.late_writes.add(key)
+    cluster.pass_time(10)
+    node.store.loaded()
+    return node
+
+
+def damage_surplus_copies(cluster, node):
+    names = node.store.names
+    node.store.names = lambda bucket, start, end, limit, then: (
+        names(bucket, start, end, limit, then) if bucket else then(None, start) or True
+    )
+    return restart(cluster, node)
+
+
+@pytest.mark.parametrize(
+    ("damage", "condition"),
+    [
+        (damage_a_record, "records_damaged"),
+        (damage_the_hints, "hints_unreadable"),
+        (damage_a_late_write, "hints_unreadable"),
+        (damage_surplus_copies, "copies_unreadable"),
+    ],
+)
+def test_a_node_with_a_bad_disk_is_replaced(cluster, damage, condition):
+    node = damage(cluster, cluster.owners[0])
+    assert "run 'ringwise replace' for this node" in remedy(cluster, node, condition)
+    replace(cluster, node)
+    expect_healthy(cluster)
+
+
+def test_a_node_with_an_old_directory_is_replaced(cluster, monkeypatch):
+    monkeypatch.setitem(alarms, "dot_collision", 1)
+    told = remedy(cluster, cluster.nodes[0], "dot_collisions")
+    assert "'ringwise replace' for its node" in told and "restart" in told
+    monkeypatch.setitem(alarms, "dot_collision", 0)  # each process has its own
+    replace(cluster, cluster.owners[0])
+    for node in list(cluster.nodes):
+        restart(cluster, node)
+    expect_healthy(cluster)
+
+
+def test_a_restart_ends_the_note_of_a_bug(cluster, monkeypatch):
+    node = cluster.owners[0]
+    with monkeypatch.context() as patch:
+        patch.setattr(Step, "run", lambda *_: 1 / 0)
+        node.update(KEY, "increment", (b"1", 0), ALL, Heard(), 0)
+        assert "restart" in remedy(cluster, node, "step_failed")
+    restart(cluster, node)
+    expect_healthy(cluster)
+
+
+def test_a_donor_with_a_bad_disk_is_replaced_next(cluster):
+    lost, donor, _ = cluster.owners
+    names, damaged = donor.store.names, donor.store.position_of(LIVE.row_key(KEY))
+    donor.store.names = lambda bucket, start, end, limit, then: (
+        then(None, start) or True if not bucket and start <= damaged < end else names(bucket, start, end, limit, then)
+    )
+    new = replace(cluster, lost)
+    assert (
+        "check the disks of the other owners" in (told := remedy(cluster, new, "fill_unreadable")) and "restart" in told
+    )
+    for _ in range(1_000):
+        if not any(each.topology.bootstrapping for each in cluster.nodes):
+            break
+        cluster.pass_time(100)
+    replace(cluster, donor)
+    restart(cluster, new)
+    expect_healthy(cluster)
+
+
+@pytest.mark.parametrize("is_back", [True, False])
+def test_a_filling_node_gets_its_donor_back_or_goes_on_without(cluster, is_back):
+    lost, donor, other = cluster.owners
+    new = replace(cluster, lost)
+    cluster.split(donor)
+    assert f"start {donor.name} again; if that is impossible, run 'ringwise recover'" in remedy(
+        cluster, new, "fill_waits"
+    )
+    if is_back:
+        cluster.heal()
+    else:
+        cluster.die(cluster.nodes.index(donor))
+        other.recover([donor.name], lambda _: None)
+        cluster.until(lambda: donor.id in other.topology.former)
+    expect_healthy(cluster)
+
+
+@pytest.mark.parametrize("way", ["start", "abort", "bad disk"])
+def test_an_owner_that_cannot_give_up_its_slot(cluster, way):
+    first, second, leaving = cluster.owners
+    cluster.until(lambda: leaving.hints.ready)
+    leaving.store.fail_walks = way == "bad disk"
+    if way != "bad disk":
+        cluster.split(second)
+    cluster.move(first, second)
+    told = remedy(cluster, leaving, "slots_wait")
+    assert (
+        "run 'ringwise abort'" in told
+        and ("check the disk" if way == "bad disk" else f"start {second.name} again") in told
+    )
+    if way != "start":
+        first.abort(lambda _: None)
+        cluster.until(lambda: leaving.id in leaving.topology.owners[SLOT])
+        cluster.pass_time(100)
+        assert "slots_wait" not in [each.name for each in leaving.conditions.all()]
+    cluster.heal()
+    if way == "bad disk":
+        replace(cluster, leaving)
+    expect_healthy(cluster)
+
+
+def wait_to_join(cluster, new, refusal):
+    """Asks again and again, as `ringwise serve` does. Meanwhile the other disks become fast again."""
+    cluster.ask_to_join(new, cluster.others[-1])
+    assert refusal in new.paxos.refused.reason and new.paxos.refused.again
+    for node in cluster.nodes:
+        node.store.sync_mode = "off"
+    for _ in range(200):
+        if not new.topology.epoch:
+            cluster.pass_time(500)
+            cluster.ask_to_join(new, cluster.others[-1])
+    assert new.id in new.topology.members
+    expect_healthy(cluster)
+
+
+def test_the_name_of_a_removed_member_is_free_after_the_moves(cluster):
+    old, asked = cluster.die(cluster.nodes.index(cluster.owners[0])), cluster.others[-1]
+    for node in cluster.nodes:
+        node.store.sync_mode = "periodic"  # so no copying ends
+    asked.remove(old.name, lambda _: None)
+    cluster.until(lambda: old.id in asked.topology.former)
+    with pytest.raises(ChangeRefused, match="start it on an empty directory"):
+        join(asked.topology.document, old.member)
+    wait_to_join(cluster, cluster.start_empty(0, old.member), "its slots still move: wait for them")
+
+
+def test_an_empty_node_waits_until_no_slot_moves(cluster):
+    first, _, third = cluster.owners
+    arriving, asked = cluster.others
+    cluster.die(cluster.nodes.index(third))
+    arriving.store.sync_mode = "periodic"
+    assert isinstance(lose(cluster, asked, third.name), LostMember)
+    cluster.move(first, third, arriving)
+    cluster.until(lambda: arriving.bootstrap.active)
+    wait_to_join(cluster, cluster.start_empty(0, third.member), "slots are moving to other members: wait for them")
+
+
+def test_an_empty_node_waits_for_the_one_before(cluster):
+    old, asked = cluster.die(cluster.nodes.index(cluster.owners[0])), cluster.others[-1]
+    assert isinstance(lose(cluster, asked, old.name), LostMember)
+    new = cluster.start_empty(0, old.member)
+    cluster.ask_to_join(new, asked)
+    second = cluster.owners[1]
+    cluster.split(second)
+    assert "is being filled, and one is replaced at a time: wait for it" in str(lose(cluster, asked, second.name))
+    cluster.heal()
+    new.store.sync_mode = "off"
+    expect_healthy(cluster)
+    replace(cluster, second)
+    expect_healthy(cluster)
