@@ -2,11 +2,13 @@
 
 import random
 import socket
+from urllib.parse import quote
 
 import pytest
 from tests.server.compare_replies import split_replies
 from tests.server.differential import redis as redis_fixture
 from tests.server.fake import Connection, FakeNode, older_topology, request
+from tests.server.racing import Racing
 
 from ringwise.server.clients import Clients
 from ringwise.server.cluster_session import ClusterSession
@@ -192,3 +194,25 @@ def test_a_cluster_with_older_members_refuses():
     (client,) = connections(1, FakeNode(topology=older_topology()))
     assert b"upgraded" in client.run("SUBSCRIBE", "a")
     assert b"upgraded" in client.run("PUBLISH", "a", "x")
+
+
+SAYS = quote("return redis.call('publish', 'news', ARGV[1])")
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        [f"EVAL {SAYS} 1 k{number} {number}" for number in range(8)],
+        [f"EVAL {SAYS} 1 k 0", f"EVAL {SAYS} 0 1", "PUBLISH news 2"],
+        [f"EVAL {SAYS} 1 k 0", "MULTI", "PUBLISH news 1", "EXEC"],
+        ["MULTI", *(f"EVAL {SAYS} 1 k{number} {number}" for number in range(8)), "EXEC"],
+        ["MULTI", "PUBLISH news 0", f"EVAL {SAYS} 1 k 1", "PUBLISH news 2", f"EVAL {SAYS} 1 k 3", "EXEC"],
+    ],
+    ids=["scripts", "script without keys", "transaction", "batch", "one step"],
+)
+def test_messages_of_scripts_and_transactions_keep_the_order_of_their_connection(lines):
+    cluster, heard = Racing(5), []
+    client = cluster.client()
+    client.node.pubsub.publish = lambda _channel, message, _sharded: heard.append(int(message)) or 0
+    client(";".join(lines))
+    assert heard == list(range(sum(line.startswith(("EVAL", "PUBLISH")) for line in lines)))

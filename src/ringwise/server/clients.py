@@ -180,6 +180,9 @@ class Client:
     def flush(self) -> None:
         raise NotImplementedError
 
+    def after_earlier(self, batch: object, index: int, answer: Callable[[], None]) -> None:
+        raise NotImplementedError
+
     def push(self, message: bytes) -> None:
         raise NotImplementedError
 

@@ -46,6 +46,13 @@ def _keys_of(call: Call) -> list[bytes]:
     return [key for key in distinct(call.command.keys_of(call.arguments)) if can_be(call, key)]
 
 
+def finish(call: Call, result: Result, at: int) -> bytes:
+    """Runs what a line of a stored step has left for this node, and returns the reply to that line."""
+    for line in result.later[at]:
+        call.table.run(call.client, line, call.level, ReplyBatch(call.client, 1), 0)
+    return result.replies[at]
+
+
 class GroupCall(Sink):
     """`apart` runs the lines one after another, if they turn out to be no step. Without it, the call fails then."""
 
@@ -83,12 +90,12 @@ class GroupCall(Sink):
 
     def _end(self, result: Result) -> None:
         call = self._call
-        for line in result.later:
-            call.table.run(call.client, line, call.level, ReplyBatch(call.client, 1), 0)
-        if self._done is None:
-            call.reply(result.replies[0])
-        else:
+        if self._done is not None:
             self._done(result)
+        elif result.later[0]:  # its messages must not overtake those of an earlier script on another key
+            call.client.after_earlier(call.batch, call.index, lambda: call.reply(finish(call, result, 0)))
+        else:
+            call.reply(result.replies[0])
 
     def failed(self, index: int, error: Failure) -> None:
         if self._apart is not None and (error.code == NoStep.code or self._is_for_fallbacks(error)):

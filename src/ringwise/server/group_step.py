@@ -53,7 +53,7 @@ class Task(NamedTuple):
 class Result(NamedTuple):
     fingerprints: dict[bytes, bytes]  # of the watched keys
     replies: list[bytes]
-    later: list[Request]  # for the node of the client to run
+    later: list[list[Request]]  # by line: commands for the node of the client to run
 
 
 _TASK, RESULT = msgpack.Decoder(Task), msgpack.Decoder(Result)
@@ -119,15 +119,16 @@ class GroupCommands(WideStep):
         task, mark = self._task, drafts.mark()
         view = GroupView(self._node, self._table, drafts, task.sent_ms)
         fingerprints = {key: _fingerprint(drafts.draft(key)) for key in task.watched}
-        room, replies = REPLIES_BYTES_MAX, []
+        room, replies, later = REPLIES_BYTES_MAX, [], []
         for line in task.lines if fingerprints == task.watched else ():
-            view.protocol = task.protocol
+            view.protocol, view.later = task.protocol, []
             replies.append(reply_to(view, function_of(self._table, line), line))
+            later.append(view.later)
             if (room := room - len(replies[-1])) < 0:
                 raise NoStep(TooLong.text) if task.is_optional and len(task.lines) == 1 else TooLong()
         if view.is_conditional and drafts.bucket.rules.conditions == "agreed" and not drafts.in_register:
             self._ask_for_agreement(drafts, mark)
-        return msgpack.encode((fingerprints, replies, view.later))
+        return msgpack.encode((fingerprints, replies, later))
 
     def _ask_for_agreement(self, drafts: Drafts, mark: int) -> None:
         """Only one key can be agreed on. Conditions on several are ordered, unless their commands can do without a step."""

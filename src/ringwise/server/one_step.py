@@ -17,7 +17,7 @@ from ringwise.server.command_queue import Watch
 from ringwise.server.errors import CommandError
 from ringwise.server.function import function_of
 from ringwise.server.gather import Gather
-from ringwise.server.group_call import GroupCall, is_one_group
+from ringwise.server.group_call import GroupCall, finish, is_one_group
 from ringwise.server.group_step import ABSENT, Result
 from ringwise.server.steps import ARGUMENTS_MAX, BYTES_MAX, COMMANDS_MAX, Probe, RecordView, reply_to
 from ringwise.wire.replies import NULL_ARRAY, error
@@ -102,7 +102,7 @@ class OneStep:
                 return
             count()
             done(
-                self._replies | {at: partial(bytes, each) for at, each in zip(self._lines, result.replies, strict=True)}
+                self._replies | {position: partial(finish, call, result, at) for at, position in enumerate(self._lines)}
             )
 
         needs_merge = node.bucket.merge and probe.reads and not watch  # a merge function runs outside the event loop

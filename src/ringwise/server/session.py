@@ -26,7 +26,7 @@ from ringwise.server.command_queue import CommandQueue
 from ringwise.server.errors import printable
 from ringwise.server.node_interface import Node
 from ringwise.server.reply_batch import Pushes, ReplyBatch
-from ringwise.server.transaction import queue_up
+from ringwise.server.transaction import keeps_its_place, queue_up
 from ringwise.wire.replies import error
 from ringwise.wire.resp import Limits, Request, RequestParser
 
@@ -113,6 +113,7 @@ class Session(Client):
         self._close = close
         self._unsent_bytes = unsent_bytes
         self._pushes: Pushes | None = None  # the newest
+        self._deferred: dict[tuple[object, int], Callable[[], None]] = {}  # by batch and index
         self._pushes_room = 0  # bytes that it may have
         self._pause_reading = pause_reading
         self._resume_reading = resume_reading
@@ -171,6 +172,20 @@ class Session(Client):
             self.clients.slow_subscribers += 1
             self.kill()
 
+    def after_earlier(self, batch: object, index: int, answer: Callable[[], None]) -> None:
+        """Calls `answer`, which fills that slot, when all earlier commands are answered, or the connection ends."""
+        if batch in self._batches and self._first_unanswered() != (batch, index):
+            self._deferred[batch, index] = answer
+        else:
+            answer()
+
+    def _first_unanswered(self) -> tuple[object, int]:
+        return next(((each, each.replies.index(None)) for each in self._batches if None in each.replies), (None, 0))
+
+    def _run_deferred(self) -> None:
+        while answer := self._deferred.pop(self._first_unanswered(), None):
+            answer()
+
     # What the shell calls.
 
     def receive(self, data: bytes) -> None:
@@ -211,6 +226,8 @@ class Session(Client):
             data = b"".join(batch.replies)  # type: ignore[arg-type]
         else:
             data = self._ready_prefix()
+            if self._deferred:
+                self.in_next_turn(self._run_deferred)
         if data:
             self._write(data)
         if self._backlog:
@@ -275,6 +292,10 @@ class Session(Client):
         """The connection is closed. The node finishes the operations that are under way, without a reply."""
         self.clients.remove(self)
         self.unsubscribe_all()
+        for batch in self._batches if self._deferred else ():
+            for index in range(len(batch.replies)):
+                if answer := self._deferred.pop((batch, index), None):
+                    answer()
         self.node.bucket.watchers.discard(self._update_level)
         self._batches.clear()
         self._backlog.clear()
@@ -374,8 +395,12 @@ class Session(Client):
         self.last_active_ms = self.node.now.wall_ms
 
     def _run_queued(self, queue: CommandQueue, requests: list[Request], batch: ReplyBatch) -> None:
-        """Between MULTI and EXEC."""
+        """Between MULTI and EXEC. A barrier also waits for the commands before MULTI."""
+        follows_others = not self._is_answered_before(requests, batch, 0)
         for index, arguments in enumerate(requests):
+            if follows_others and keeps_its_place(self._table, arguments):
+                self._put_back(requests, batch, index)
+                break
             self.clients.commands_total += 1
             self.last_command = arguments[0]
             self.last_argument = b"".join(arguments[1:2])[:ARGUMENT_SHOWN]
