@@ -33,6 +33,7 @@ from typing import Any
 import redis
 from harness import report, servers
 from harness.servers import Node
+from redis.lock import Lock
 
 from checks import releases
 from checks.chaos import read_all, read_all_counters
@@ -142,6 +143,12 @@ class Upgrade:
             together.wait()
             return list(run(node.port, [f"0 {each}" for each in commands]).values())
 
+        def release(node: Node, key: str) -> int:
+            with redis.Redis(port=node.port, socket_timeout=READABLE_S) as client:
+                client.set(f"{key}:released", "token", nx=True)
+                together.wait()
+                return client.register_script(Lock.LUA_RELEASE_SCRIPT)([f"{key}:released"], ["token"])
+
         expected: dict[str, Any] = {}
         with ThreadPoolExecutor(NODES) as pool:
             for key in keys:
@@ -150,6 +157,8 @@ class Upgrade:
                 in_turn = sorted(counts) == list(range(1, NODES + 1)) and set(popped) == set(names)
                 if not (in_turn or is_mixed) or len(holders) != 1 or set(others) != {(1,) * NODES}:
                     self.failures.append(f"{key}: INCR {counts}, SET NX {locks}, SPOP {popped}, the others {others}")
+                if sum(released := list(pool.map(release, self._nodes, [key] * NODES))) != 1:
+                    self.failures.append(f"{key}: the script that releases a lock has answered {released}")
                 expected |= {f"0 GET {key}:count": str(NODES), f"0 GET {key}:lock": ",".join(holders)}
                 expected |= {f"0 HLEN {key}:hash": NODES, f"0 SMEMBERS {key}:pool": sorted(set(names) - set(popped))}
                 expected |= {f"0 SMEMBERS {key}:{name}": ["new"] for name in names}

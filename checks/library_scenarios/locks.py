@@ -33,7 +33,7 @@ def walrus(urls):
 
     databases = [Database.from_url(url) for url in urls]
     together(lambda each: each.Array("array").append("x"), databases, 5)
-    together(lambda each: each.counter("counter").incr(), databases, 5)
+    together(lambda counter: counter.incr(), [each.counter("counter") for each in databases], 5)
     databases[0].set("swapped", "old")
     index = databases[0].autocomplete()
     for title in ("ring buffer", "ring of nodes", "hinted handoff"):

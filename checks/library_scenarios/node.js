@@ -19,7 +19,7 @@ const scenarios = {
     const stores = clients.map((client) => new RedisStore({ client }));
     const wander = async (_, number) => {
       for (const store of stores) {
-        const session = (await store.get(`user${number}`)) ?? { cookie: {}, visits: 0 };
+        const session = (await store.get(`user${number}`, (_, found) => found)) ?? { cookie: {}, visits: 0 };
         await store.set(`user${number}`, { ...session, visits: session.visits + 1 });
       }
     };

@@ -94,7 +94,7 @@ def test_slow_scripts_leave_turns_to_other_clients(monkeypatch):
     cluster.until(lambda: ends)
     assert other(line(RELEASE_LOCK, "1 lock mine")) == 1 and len(ends) == 1
     cluster.finish([hog])
-    assert len(ends) == 3 and min(ends[1] - ends[0], ends[2] - ends[1]) >= 50
+    assert len(ends) == 3 and min(ends[1] - ends[0], ends[2] - ends[1]) >= 26
 
 
 @pytest.mark.parametrize(

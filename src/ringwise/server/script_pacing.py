@@ -1,19 +1,20 @@
 """Keeps many scripts from holding the event loop much longer than one may.
 
 Scripts get a share of each turn. A client's request needs several turns, so after a slow script there is also a pause of the same
-length, in which a script is put off as soon as it turns out not to be quick.
+length. In it, a script is put off if it was slow the last time, or as soon as it turns out not to be quick.
 """
 
 from __future__ import annotations
 
+from functools import partial
 from math import inf
 
 from ringwise.server.node_interface import Node
 
 TURN_MS = 30.0  # no script begins in a turn in which scripts have taken so long
 URGENT_TURN_MS = 150.0  # the same for one that cannot wait, and would fail
-SLOW_MS = 25.0
-QUICK_MS = 2.0
+QUICK_MS, SLOW_MS = 2.0, 25.0
+REMEMBERED_MAX = 10_000  # scripts
 
 
 class Pacing:
@@ -22,19 +23,30 @@ class Pacing:
     def __init__(self) -> None:
         self._turn_ms = 0.0
         self._pause_end_ms = 0.0
+        self._slow: set[int] = set()  # hashes of texts
 
-    def allowance_ms(self, node: Node, is_urgent: bool) -> float:
+    def allowance_ms(self, node: Node, text: bytes, is_urgent: bool) -> float:
         """How long a script may run now. After that it has to be undone, and run in a later turn."""
-        if self._turn_ms > (URGENT_TURN_MS if is_urgent else TURN_MS):
-            return 0.0
-        return QUICK_MS if node.now.now_ms < self._pause_end_ms or self._turn_ms > TURN_MS else inf
+        if self._turn_ms <= TURN_MS and node.now.now_ms >= self._pause_end_ms:
+            return inf
+        has_room = self._turn_ms <= (URGENT_TURN_MS if is_urgent else TURN_MS)
+        return QUICK_MS if has_room and hash(text) not in self._slow else 0.0
 
-    def count(self, node: Node, spent_ms: float) -> None:
+    def count(self, node: Node, text: bytes, spent_ms: float, allowance_ms: float) -> None:
         if not self._turn_ms:
             node.dirty.append(self)
         self._turn_ms += spent_ms
+        if spent_ms > min(SLOW_MS, allowance_ms):
+            self._slow = set() if len(self._slow) == REMEMBERED_MAX else self._slow
+            self._slow.add(hash(text))
+        elif self._slow:
+            self._slow.discard(hash(text))
         if spent_ms > SLOW_MS:
-            self._pause_end_ms = node.now.now_ms + self._turn_ms + spent_ms
+            self._pause_end_ms = inf  # until the node has read its clock again
+            node.after(0.1, partial(self._begin_pause, node, spent_ms))
+
+    def _begin_pause(self, node: Node, length_ms: float) -> None:
+        self._pause_end_ms = node.now.now_ms + length_ms
 
     def flush(self) -> None:
         """The turn ends."""

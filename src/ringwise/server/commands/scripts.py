@@ -55,7 +55,7 @@ def run_script(
             raise CommandError("ERR Can not execute a script with write flag using *_ro command.")
         is_read_only = b"no-writes" in flags
     pacing = _PACING.get(node.scripts) or _PACING.setdefault(node.scripts, Pacing())
-    allowance_ms = pacing.allowance_ms(node, view.in_register)
+    allowance_ms = pacing.allowance_ms(node, text, view.in_register)
     if not allowance_ms:
         raise Later
     lua, calls, mark = interpreter(), ScriptCalls(view, not is_read_only), view.mark()
@@ -70,7 +70,7 @@ def run_script(
         raise
     finally:
         view.arguments, view.protocol = line, protocol
-        pacing.count(node, lua.spent_ms)
+        pacing.count(node, text, lua.spent_ms, allowance_ms)
     view.is_conditional |= calls.is_conditional
     return Encoded(reply)
 
