@@ -75,7 +75,7 @@ test:
 	$(PYTEST)
 
 long: $(VENV)/.test test-programs
-	@scripts/debian-packages libfaketime iproute2 prometheus-redis-exporter
+	@scripts/debian-packages libfaketime iproute2 prometheus-redis-exporter chromium
 	$(PYTEST) --long
 
 bench: $(VENV)/.test

@@ -130,6 +130,14 @@ def test_the_page_follows_the_cluster(cluster, browser, tmp_path):
     assert all("75%" in row for row in browser.texts("#members tr"))
     assert browser.texts("#ring .node text") == ["n1", "n2", "n3", "n4"]
 
+    assert not browser.errors
+    cluster.kill(1)
+    browser.wait_for("#lost", "n1 does not tell")
+    browser.click("#lost a")
+    browser.wait_for("#summary", "seen from n2")
+    assert all(error["entry"]["source"] == "network" for error in browser.errors)
+    browser.errors.clear()
+
 
 def test_a_hundred_nodes_fit_on_the_page(browser, tmp_path):
     """The planner computes the topology; no node runs."""

@@ -40,7 +40,7 @@ function drawRing() {
         ...(radius >= 5 * member.name.length + 3 ? [label([cx, cy], member.name)] : []),
       );
     }),
-    ...(flows.length ? [] : [label([0, -8], `${up} of ${cluster.members.length}`, "large"), label([0, 18], "nodes are up", "small")]),
+    ...(flows.length || key ? [] : [label([0, -8], `${up} of ${cluster.members.length}`, "large"), label([0, 18], "nodes are up", "small")]),
   );
   highlight(ring.pointedAt);
   show("ring-caption",
