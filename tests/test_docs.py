@@ -6,9 +6,11 @@ import re
 from pathlib import Path
 
 import pytest
+from scripts.generate_reference import cli_page
 
 ROOT = Path(__file__).parent.parent
-PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
+MANUAL = sorted((ROOT / "docs").rglob("*.md"))
+PAGES = [*sorted(ROOT.glob("*.md")), ROOT / "examples" / "README.md", *MANUAL]
 LINK = re.compile(r"\]\((?!https?:)([^)#\s]*)(?:#([^)\s]+))?\)")
 # The target of links such as [V5], which stands once on a page.
 TARGET = re.compile(r"^\[\w+\]: (?!https?:)([^#\s]*)(?:#(\S+))?$", re.MULTILINE)
@@ -37,3 +39,18 @@ def test_links_lead_somewhere(page: Path) -> None:
 def test_files_are_there(page: Path) -> None:
     for file in FILE.findall(page.read_text()):
         assert (ROOT / file).exists() or (ROOT / "src" / "ringwise" / file).exists(), file
+
+
+def test_the_readme_lists_every_page() -> None:
+    listed = {ROOT / file for file, _ in LINK.findall((ROOT / "README.md").read_text())}
+    assert set(MANUAL) - listed == {ROOT / "docs" / "README.md"}
+
+
+def test_the_code_names_only_pages_that_are_there() -> None:
+    for file in (file for folder in ("src", "bench", "checks", "examples") for file in (ROOT / folder).rglob("*.py")):
+        for page in re.findall(r"\bdocs/[\w/-]+\.md", file.read_text()):
+            assert (ROOT / page).exists(), f"{file}: {page}"
+
+
+def test_the_page_of_the_command_line_is_its_help() -> None:
+    assert (ROOT / "docs" / "reference" / "cli.md").read_text() == cli_page(), "run: make docs"

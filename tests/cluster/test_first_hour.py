@@ -1,4 +1,4 @@
-"""README.md and docs/start/first-hour.md, as their readers go through them."""
+"""The README, the tutorial, the recipes and other pages, as their readers go through them."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ from .conftest import free_base
 @pytest.mark.parametrize(
     ("page", "commands"),
     [
-        ("README.md", 10),
+        ("README.md", 5),
         ("docs/operate/datacenters.md", 14),
         ("docs/start/first-hour.md", 26),
         ("docs/operate/resize.md", 8),
+        ("docs/use/recipes.md", 24),
         ("docs/use/locks.md", 11),
         ("docs/internals/pictures.md", 25),
     ],
