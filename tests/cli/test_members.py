@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from threading import Lock
 
 import hiredis
 import pytest
@@ -20,10 +21,12 @@ def node(monkeypatch: pytest.MonkeyPatch) -> FakeNode:
     node = FakeNode(topology=formed_topology(4))
     connection = Connection(node)
     connection.run("HELLO", "3")
+    one_at_a_time = Lock()  # `status` asks the members in threads
 
     def call(_node: NodeClient, *arguments: str, **_: object) -> Reply:
         reader = hiredis.Reader()
-        reader.feed(connection.run(*arguments))
+        with one_at_a_time:
+            reader.feed(connection.run(*arguments))
         reply: Reply = reader.gets()
         if isinstance(reply, hiredis.ReplyError):
             raise NodeError(str(reply))

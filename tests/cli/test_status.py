@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from tests.server.fake import Connection, FakeNode
 
 from ringwise import __version__
-from ringwise.admin.cluster_status import ChangeStatus, ClusterStatus, MemberStatus
+from ringwise.admin.cluster_status import ChangeStatus, ClusterStatus, MemberStatus, _add_slots
 from ringwise.admin.node_client import NodeClient, NodeError, Reply
 from ringwise.cli import cli
 from ringwise.cli.status import ATTENTION, status
@@ -115,3 +115,27 @@ def test_versions_are_told_apart(monkeypatch):
     assert f"version {__version__}," in CliRunner().invoke(status).output
     monkeypatch.setattr("ringwise.server.commands.server_info.__version__", "0.1.0")
     assert json.loads(CliRunner().invoke(status, ["--json"]).output)["members"][0]["version"] == "0.1.0+10cd5ed"
+
+
+def test_slots_that_are_being_copied_count_as_far_as_they_are():
+    member = MemberStatus("4", "", "", 0, True, name="n4", filling=True, fill_percent=65)
+    cluster = ClusterStatus("c", 1, True, 3, 0, 0, [member], [])
+    reply = {
+        "changing": 1,
+        "joining": ["n4"],
+        "leaving": [],
+        "removed": [],
+        "weights": [],
+        "planning": 0,
+        "members": [],
+    }
+    _add_slots(cluster, {**reply, "moves": 4_000, "moves_left": 4_000, "arriving": {"n4": 2_000}, "switched": 700})
+    assert str(cluster.change) == "n4 joins: 2,000 of 4,000 slots moved (50%)"
+
+
+def test_no_address_is_cut_off_in_a_pipe(monkeypatch):
+    address = "ringwise-0.ringwise.a-long-namespace.svc.cluster.local:7379"
+    members = [MemberStatus("1", address, address, 9379, True, answers=True, name="ringwise-0")]
+    cluster = ClusterStatus("c", 1, True, 3, 0, 0, members, [])
+    monkeypatch.setattr(import_module("ringwise.cli.status"), "cluster_status", lambda _node: cluster)
+    assert address in CliRunner().invoke(status).output

@@ -62,6 +62,11 @@ class ChangeStatus:
     moves: int  # of slots
     moves_left: int
     slot_bytes: float = 0.0  # the data in one slot, by an estimate
+    copied: int = 0  # of `moves_left`: slots whose data have arrived, by an estimate
+
+    @property
+    def moved(self) -> int:
+        return min(self.moves, self.moves - self.moves_left + self.copied)
 
     def __str__(self) -> str:
         parts = [f"{name} joins" for name in self.joining] + [f"{name} leaves" for name in self.leaving]
@@ -72,7 +77,7 @@ class ChangeStatus:
         what = ", ".join(parts) or "slots get other owners"
         if self.planning:
             return f"{what}: the moves of slots are not planned yet"
-        moved = self.moves - self.moves_left
+        moved = self.moved
         text = f"{what}: {moved:,} of {self.moves:,} slots moved ({100 * moved // max(1, self.moves)}%)"
         done, total = (size_text(round(slots * self.slot_bytes)) for slots in (moved, self.moves))
         return f"{text}, about {done} of {total}" if self.slot_bytes else text
@@ -124,6 +129,11 @@ def survey(node: NodeClient) -> tuple[ClusterStatus, dict[str, dict[str, str]]]:
 
 def _add_slots(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
     cluster.change = change_status(reply)
+    if cluster.change is not None:
+        percents = {member.name: member.fill_percent for member in cluster.members if member.filling}
+        cluster.change.copied += sum(
+            count * percents.get(name, 0) // 100 for name, count in reply.get("arriving", {}).items()
+        )
     cluster.needs_recovery = bool(reply.get("needs_recovery"))
     slots = {member["node"]: member for member in reply["members"]}
     for member in cluster.members:
@@ -141,6 +151,7 @@ def change_status(reply: dict[str, Any]) -> ChangeStatus | None:
         **{name: reply[name] for name in names},
         planning=bool(reply["planning"]),
         slot_bytes=reply.get("slot_bytes", 0.0),
+        copied=reply.get("switched", 0),
     )
 
 

@@ -11,7 +11,7 @@ from ringwise.admin.bucket_defaults import UNCHANGED
 from ringwise.admin.node_client import DECISION_TIMEOUT_S, NodeClient
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
-from ringwise.cli.output import aligned, print_json
+from ringwise.cli.output import aligned, confirm, print_json
 from ringwise.core.cluster.copies import least_copies, parse_copies
 
 F = TypeVar("F", bound=Callable[..., object])
@@ -139,7 +139,7 @@ def set_(name: str, node: NodeClient, as_json: bool, **rules: str | int | None) 
 def drop(name: str, yes: bool, node: NodeClient) -> None:
     """Drop bucket NAME with all its keys, at once and for good."""
     if not yes:
-        click.confirm(f"drop bucket {name} with all its keys?", abort=True, err=True)
+        confirm(f"drop bucket {name} with all its keys?")
     _call(node, "DROP", name)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
@@ -40,6 +41,21 @@ def readable(value: bytes) -> str:
     return text if text.isprintable() else repr(text)
 
 
+def confirm(question: str) -> None:
+    """Asks on stderr, which leaves stdout to the result. Raises ClickException unless the answer is yes."""
+    click.echo(f"{question} [y/N]: ", nl=False, err=True)
+    answer = sys.stdin.readline()
+    if not (answer.endswith("\n") and sys.stdin.isatty()):
+        click.echo(err=True)
+    if answer.strip().lower() not in ("y", "yes"):
+        raise click.ClickException("nothing was changed; to go on, answer y, or give --yes")
+
+
+def counted(number: int, noun: str) -> str:
+    """`1 record`, `1,000 records`."""
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
 def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
     """A line for each row, with each column as wide as its longest text."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
@@ -55,12 +71,16 @@ def terminal() -> Console:
 
 
 def print_table(console: Console, columns: Iterable[str], rows: Iterable[Sequence[str]], *, wrap: bool = False) -> None:
-    """Columns under their names; with `wrap`, long cells are broken into lines."""
+    """Columns under their names; with `wrap`, long cells are broken into lines. No cell is cut off, however narrow the screen."""
+    if not wrap:
+        for number, line in enumerate(aligned([tuple(columns), *rows])):
+            console.print(line, style=None if number else "bold", soft_wrap=True)
+        return
     from rich.table import Table
 
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0))
     for column in columns:
-        table.add_column(column, no_wrap=not wrap)
+        table.add_column(column, overflow="fold")
     for row in rows:
         table.add_row(*row)
     console.print(table)

@@ -5,7 +5,6 @@ Both give data up. So the command says which, and asks.
 
 from __future__ import annotations
 
-import sys
 import time
 from contextlib import closing
 from datetime import UTC, datetime
@@ -18,7 +17,7 @@ from ringwise.admin.node_client import DECISION_TIMEOUT_S, CallError, NodeClient
 from ringwise.cli.jobs import POLL_S, TIMEOUT_S, clients_of, document_in, patiently
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
-from ringwise.cli.output import print_json
+from ringwise.cli.output import confirm, print_json
 from ringwise.core.cluster.document import Document, Member, TopologyDamaged, TopologyTooNew
 from ringwise.core.cluster.losses import Loss, losses, needs_recovery
 from ringwise.core.cluster.paxos import PaxosStateDamaged, saved_document
@@ -172,12 +171,6 @@ def _describe(loss: Loss) -> list[str]:
 
 
 def _confirm(lines: list[str], question: str, yes: bool) -> None:
-    """Shows the lines on stderr, which leaves stdout to the result. Raises ClickException unless the operator agrees."""
     click.echo("\n".join(lines), err=True)
     if not yes:
-        click.echo(f"{question} [y/N]: ", nl=False, err=True)
-        answer = sys.stdin.readline()
-        if not (answer.endswith("\n") and sys.stdin.isatty()):
-            click.echo(err=True)
-        if answer.strip().lower() not in ("y", "yes"):
-            raise click.ClickException("nothing was changed; to go on, answer y, or give --yes")
+        confirm(question)

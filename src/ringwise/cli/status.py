@@ -15,7 +15,7 @@ from ringwise.admin.cluster_status import ClusterStatus, change_status, cluster_
 from ringwise.admin.node_client import CallError, NodeClient
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
-from ringwise.cli.output import print_json, print_table, terminal
+from ringwise.cli.output import counted, print_json, print_table, terminal
 
 ATTENTION = 3
 WATCH_S = 1.0
@@ -44,11 +44,13 @@ def _watch(node: NodeClient) -> NodeClient:
     """Shows the progress of a change until it is over. Returns a node that answers: the one that was asked may leave."""
     live = sys.stderr.isatty()
     others: list[NodeClient] = []
-    began: tuple[int, float, int] | None = None  # the number of planned moves, the time, and the moves that were left
+    began: tuple[int, float, int] | None = None  # the number of planned moves, the time, and the slots that had moved
     shown = ""
     while True:
         try:
             reply = node.json("RW.MEMBERS", "STATUS")
+            # Only the nodes that copy know how far they are.
+            change = cluster_status(node).change if reply.get("arriving") else change_status(reply)
         except CallError:
             if not others:
                 raise
@@ -61,13 +63,12 @@ def _watch(node: NodeClient) -> NodeClient:
             # Several processes may share the address of the node that was asked.
             if (host, int(port)) != (node.host, node.port) or addresses.count(f"{host}:{port}") > 1
         ]
-        change = change_status(reply)
         if change is None:
             break
         now_s = time.monotonic()
         if began is None or began[0] != change.moves:
-            began = change.moves, now_s, change.moves_left
-        text = str(change) + _pace(began[2] - change.moves_left, now_s - began[1], change.moves_left)
+            began = change.moves, now_s, change.moved
+        text = str(change) + _pace(change.moved - began[2], now_s - began[1], change.moves - change.moved)
         if live:
             click.echo(f"\r{text}\033[K", nl=False, err=True)
         elif str(change) != shown:
@@ -91,7 +92,7 @@ def _pace(moved: int, seconds: float, left: int) -> str:
 def _print(cluster: ClusterStatus) -> None:
     console = terminal()
     state = "formed" if cluster.formed else "forming"
-    named = f", {cluster.named_buckets} named buckets" if cluster.named_buckets else ""
+    named = f", {counted(cluster.named_buckets, 'named bucket')}" if cluster.named_buckets else ""
     versions = sorted({member.version for member in cluster.members if member.answers})
     common = f", version {versions[0]}" if len(versions) == 1 else ""
     console.print(
@@ -119,8 +120,8 @@ def _print(cluster: ClusterStatus) -> None:
     waiting = sum(member.reap_waiting for member in cluster.members)
     if waiting:
         blockers = sorted({name for member in cluster.members for name in member.reap_waits_for.split(",") if name})
-        held_up = f", and wait for {', '.join(blockers)}" if blockers else ""
-        console.print(f"deleted or expired, and not gone yet: {waiting:,} records{held_up}", soft_wrap=True)
+        held_up = f", waiting for {', '.join(blockers)}" if blockers else ""
+        console.print(f"deleted or expired, and not gone yet: {counted(waiting, 'record')}{held_up}", soft_wrap=True)
     if cluster.change is not None:
         console.print(f"change under way: {cluster.change}", soft_wrap=True)
     for line in cluster.attention:

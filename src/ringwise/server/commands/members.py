@@ -11,12 +11,13 @@ RW.MEMBERS RECOVER name …                             goes on without the memb
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
 from ringwise.core.cluster.change_preview import Preview, count_slots, preview, requested_change
 from ringwise.core.cluster.copies import datacenter_named, label_of
-from ringwise.core.cluster.document import Document
+from ringwise.core.cluster.document import COPYING, SWITCHED, Document
 from ringwise.core.cluster.document_changes import MEMBERS_MAX, ChangeRefused
 from ringwise.core.cluster.losses import needs_recovery
 from ringwise.core.cluster.ring import SLOTS
@@ -125,10 +126,23 @@ def _status(node: Node) -> Value:
         "planning": int(document.unplanned),
         "moves": moves_made(document) + document.moves_left(),
         "moves_left": document.moves_left(),
+        **_under_way(node, document),
         "slot_bytes": _keys_in_slot(node) * node.key_estimate.record_bytes,
         "members": members,
         "copying": copying(node),
     }
+
+
+def _under_way(node: Node, document: Document) -> dict[bytes | str, Value]:
+    """Of the moves that are left: the slots that each member copies now, and those that new owners have already."""
+    arriving, switched = Counter[str](), 0
+    for number, size in document.route_sizes.items() if document.table.routes else ():
+        lists, phase = document.routes[number]
+        if phase == SWITCHED:
+            switched += size
+        elif phase == COPYING:
+            arriving.update({node.topology.name_of(new): size for new in lists[1] if new not in lists[0]})
+    return {"arriving": {name.encode(): size for name, size in arriving.items()}, "switched": switched}
 
 
 def moves_made(document: Document) -> int:

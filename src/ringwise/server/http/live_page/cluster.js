@@ -41,7 +41,7 @@ function showChange(change) {
   byId("change").hidden = !change;
   if (!change) return;
   show("change-text", change.text);
-  byId("change-progress").value = change.planning || !change.moves ? 0 : 1 - change.moves_left / change.moves;
+  byId("change-progress").value = change.planning || !change.moves ? 0 : 1 - (change.moves_left - change.copied) / change.moves;
 }
 
 // Those that are not simply up come first, so that they are in sight among a hundred.
