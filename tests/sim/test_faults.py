@@ -225,9 +225,9 @@ def shadowed_write_not_repeated(patch: Patch) -> None:
     """V5: the coordinator ignores greater stamps, so a SET stays hidden by one from a faster clock."""
     count = WriteQuorum._count
 
-    def deaf(self: WriteQuorum, batch: WriteBatch, positions: Sequence[int]) -> None:
+    def deaf(self: WriteQuorum, batch: WriteBatch, owner: bytes, positions: Sequence[int]) -> None:
         batch.greater_stamps = {}
-        count(self, batch, positions)
+        count(self, batch, owner, positions)
 
     patch.setattr(WriteQuorum, "_count", deaf)
 
