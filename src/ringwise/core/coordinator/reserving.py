@@ -21,7 +21,7 @@ from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
 
-KEYS_MAX = 1_000  # in a frame (B3)
+KEYS_MAX = 500  # that a frame reserves, and as many that it releases (B3)
 CHOICE_MS = 1_000  # for so long, an owner in another data centre stays the nearest
 
 
@@ -61,10 +61,10 @@ class Claim:
 class _Request(Request):
     """What one turn asks of one owner."""
 
-    __slots__ = ("id", "peer", "released", "room", "slots", "started_ms")
+    __slots__ = ("id", "peer", "released", "slots", "started_ms")
 
     def __init__(self, peer: NodeId) -> None:
-        self.peer, self.room, self.id, self.started_ms = peer, KEYS_MAX, 0, 0.0
+        self.peer, self.id, self.started_ms = peer, 0, 0.0
         self.slots: dict[bytes, int] = {}
         self.released: dict[bytes, bytes] = {}
 
@@ -140,8 +140,10 @@ class Reserving(NodeProtocol):
         for owner in claim.owners[claim.asked :]:
             claim.asked += 1
             if owner != self._me:
-                claim.request = request = self._request_to(owner)
-                request.slots[rkey] = claim.slot
+                request = self.open.get(owner)
+                if request is None or len(request.slots) >= KEYS_MAX:
+                    request = self._new_request(owner)
+                claim.request, request.slots[rkey] = request, claim.slot
                 return
             if not self._local.reserve(claim, claim.slot, rkey):
                 claim.request = None
@@ -149,14 +151,11 @@ class Reserving(NodeProtocol):
         del self._claims[rkey]
         claim.held()
 
-    def _request_to(self, owner: NodeId) -> _Request:
-        """With room for one more key."""
-        request = self.open.get(owner)
-        if request is None or not request.room:
-            if request is not None:
-                self._send(request)
-            request = self.open[owner] = _Request(owner)
-        request.room -= 1
+    def _new_request(self, owner: NodeId) -> _Request:
+        """In the place of the open one, which is full."""
+        if owner in self.open:
+            self._send(self.open[owner])
+        request = self.open[owner] = _Request(owner)
         return request
 
     def release(self, claim: Claim, written: bytes = b"") -> None:
@@ -165,7 +164,11 @@ class Reserving(NodeProtocol):
         for owner in claim.owners[:asked]:
             if owner == self._me:
                 self._local.release(owner, 0, rkey, written)
-            elif rkey in (request := self._request_to(owner)).slots:
+                continue
+            request = self.open.get(owner)
+            if request is None or len(request.released) >= KEYS_MAX:
+                request = self._new_request(owner)
+            if rkey in request.slots:
                 del request.slots[rkey]
             else:
                 request.released[rkey] = written

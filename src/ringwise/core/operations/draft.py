@@ -7,8 +7,9 @@ executor stores the record when the step has ended, so all operations of a step 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass
 from typing import Concatenate, ParamSpec, Protocol, TypeVar
+
+from msgspec import Struct
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import FORMAT, FORMAT_LATE_WRITES
@@ -36,8 +37,7 @@ class Sum(Protocol):
     def write(self, draft: Draft) -> None: ...
 
 
-@dataclass(eq=False, slots=True)
-class Draft:
+class Draft(Struct, eq=False):
     """The record of a key, with the changes so far."""
 
     _record: bytes
