@@ -651,3 +651,18 @@ def test_owners_refuse_given_up_frames_from_the_second_check_on():
     collector._drop = lambda: floors.extend(node.clock.floor for node in cluster.nodes)
     until(cluster, lambda: floors)
     assert min(floors) == collector._stamp > 0
+
+
+def test_a_key_that_is_written_after_the_last_check_stays():
+    cluster = cluster_of()
+    set_and_delete(cluster)
+    first = first_of(cluster)
+    drop = first.tombstones._drop
+
+    def write_and_drop():
+        first.put(b"k", b"again", ALL, Heard(), 0)
+        drop()
+
+    first.tombstones._drop = write_and_drop
+    until(cluster, lambda: first.tombstones.rounds)
+    assert {versions.value_of(record, cluster.wall_ms) for record in held(cluster)} == {b"again"}
