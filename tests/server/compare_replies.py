@@ -1,6 +1,7 @@
 """Replies of real nodes beside those of a real redis-server: the same random commands, the same bytes.
 
     .venv/bin/python -m tests.server.compare_replies --commands 100000 --nodes 1 3 --protocols 2 3
+    .venv/bin/python -m tests.server.compare_replies --commands 50000 --nodes 4 --kinds steps grouped
 
 Each pipeline goes to one of the nodes, chosen at random, and to the connection of the redis-server that belongs to it. Where the
 replies are not equal the difference must be one of `DIFFERENCES`, each with its reason; test_differences.py has a test for each.
@@ -20,6 +21,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from itertools import product
 from pathlib import Path
 from typing import Self
 
@@ -35,6 +37,7 @@ from tests.server.differential import (
 )
 from tests.server.fake import request
 from tests.server.map_commands import random_unordered_hash_command, random_unordered_sorted_command
+from tests.server.step_commands import random_pipeline
 
 Arguments = list[bytes]
 
@@ -65,7 +68,7 @@ DIFFERENCES = (
     Difference("uses are not noted", (b"OBJECT", b"IDLETIME", b"a"), b"-ERR no node notes", b":"),
     Difference("uses are not counted", (b"OBJECT", b"FREQ", b"a"), b"-ERR no node counts", b"-ERR An LFU"),
     Difference("records carry clocks", (b"MEMORY", b"USAGE", b"a"), b":", b":"),
-    Difference("several keys have no common order", (b"MSETNX", b"a", b"1", b"b", b"2"), b"-ERR MSETNX takes one", sent=False),
+    Difference("several keys have no common order", (b"MSETNX", b"a", b"1", b"b", b"2"), b"-CROSSSLOT MSETNX", sent=False),
     Difference("several keys have no common order", (b"WATCH", b"a", b"b"), b"-CROSSSLOT watched keys", sent=False),
     Difference("Redis has it since 8.4", (b"DELEX", b"absent"), b":0", b"-ERR unknown command"),
     Difference("Valkey has it since 9.0", (b"DELIFEQ", b"absent", b"1"), b":0", b"-ERR unknown command"),
@@ -76,7 +79,6 @@ DIFFERENCES = (
     Difference("decimal sums are exact", (b"INCRBYFLOAT", b"big", b"123456789012345678901.5"), b"$", b"$"),
     Difference("scores are written as Redis 7.2 writes them", (b"ZINCRBY", b"tenths", b"0.1", b"m"), b""),
     Difference("it needs one order", (b"XLEN", b"stream"), b"-ERR XLEN is not served: it needs", sent=False),
-    Difference("there is no Lua", (b"EVAL", b"return 1", b"0"), b"-ERR this script is not served", sent=False),
     Difference(
         "keys are not tracked", (b"CLIENT", b"TRACKING", b"on"), b"-ERR client-side caching is not served", sent=False
     ),
@@ -131,6 +133,13 @@ def random_steps(rng: random.Random) -> list[Step]:
     if rng.random() < 0.15:
         return [Step(command) for command in [*random_batch(rng), [b"DISCARD"]]]
     return [_random_step(rng) for _ in range(rng.choice((1, 1, 5, 20, 50)))]
+
+
+KINDS = {
+    "all": random_steps,
+    "steps": lambda rng: list(map(Step, random_pipeline(rng, grouped=False))),
+    "grouped": lambda rng: list(map(Step, random_pipeline(rng, grouped=True))),
+}
 
 
 def _random_step(rng: random.Random) -> Step:
@@ -280,13 +289,13 @@ def _elements(array: bytes) -> list[bytes]:
 
 
 def compare(
-    nodes: list[Peer], redis: list[Peer], rng: random.Random, commands: int, counted: Counter[str]
+    nodes: list[Peer], redis: list[Peer], rng: random.Random, commands: int, counted: Counter[str], kind: str = "all"
 ) -> list[tuple[Step, bytes, bytes]]:
     """Sends at least so many commands; what nobody has explained."""
     sent = 0
     wrong: list[tuple[Step, bytes, bytes]] = []
     while sent < commands and not wrong:
-        steps = random_steps(rng)
+        steps = KINDS[kind](rng)
         which = rng.randrange(len(nodes))
         ours = nodes[which].send([step.command for step in steps])
         theirs = redis[which].send([step.to_redis() for step in steps])
@@ -303,6 +312,7 @@ def compare(
 def redis_server(directory: Path) -> Iterator[str]:
     path = directory / "s"
     options = ["--port", "0", "--unixsocket", str(path), "--save", "", "--databases", "16", "--dir", str(directory)]
+    options += ["--hz", "500"]  # or a short wait would last a tenth of a second
     process = subprocess.Popen(["redis-server", *options], stdout=subprocess.DEVNULL)
     try:
         while process.poll() is None and not path.exists():
@@ -314,7 +324,7 @@ def redis_server(directory: Path) -> Iterator[str]:
 
 
 def run(
-    count: int, protocol: int, commands: int, seed: int
+    count: int, protocol: int, commands: int, seed: int, kind: str = "all"
 ) -> tuple[int, Counter[str], list[tuple[Step, bytes, bytes]]]:
     """One comparison, on a new cluster of so many nodes; how many commands it took."""
     counted: Counter[str] = Counter()
@@ -326,10 +336,12 @@ def run(
         cluster.start()
         nodes = [Peer(("127.0.0.1", cluster.port + number)) for number in range(count)]
         redis = [Peer(path) for _ in nodes]
+        for peer in nodes if kind == "grouped" else ():
+            assert not peer.send([b"RW.BUCKET SET 1 grouped yes".split()])[0].startswith(b"-")
         for peer in (*nodes, *redis):
             stack.callback(peer.close)
-            peer.send([[b"HELLO", b"%d" % protocol]])
-        wrong = compare(nodes, redis, random.Random(seed), commands, counted)
+            peer.send([[b"HELLO", b"%d" % protocol], [b"SELECT", b"%d" % (kind == "grouped")]])
+        wrong = compare(nodes, redis, random.Random(seed), commands, counted, kind)
     return counted.total(), counted, wrong
 
 
@@ -339,21 +351,25 @@ def main() -> int:
     parser.add_argument("--nodes", type=int, nargs="+", default=[1, 3])
     parser.add_argument("--protocols", type=int, nargs="+", default=[2, 3], choices=(2, 3))
     parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument(
+        "--kinds",
+        nargs="+",
+        default=["all"],
+        choices=KINDS,
+        help="steps: those of step_commands.py; grouped: in such a bucket",
+    )
     options = parser.parse_args()
-    for count in options.nodes:
-        for protocol in options.protocols:
-            started = time.monotonic()
-            total, counted, wrong = run(count, protocol, options.commands, options.seed)
-            took_s = time.monotonic() - started
-            print(
-                f"{count} nodes, RESP{protocol}: {total} commands, {len(counted)} names, {len(wrong)} unexplained, {took_s:.0f} s"
-            )
-            for step, mine, other in wrong[:10]:
-                print(
-                    f"  {[each[:60] for each in step.command]}\n    ours   {mine[:200]!r}\n    theirs {other[:200]!r}"
-                )
-            if wrong:
-                return 1
+    for kind, count, protocol in product(options.kinds, options.nodes, options.protocols):
+        started = time.monotonic()
+        total, counted, wrong = run(count, protocol, options.commands, options.seed + protocol, kind)
+        figures = (
+            f"{total} commands, {len(counted)} names, {len(wrong)} unexplained, {time.monotonic() - started:.0f} s"
+        )
+        print(f"{kind}, {count} nodes, RESP{protocol}: {figures}")
+        for step, mine, other in wrong[:10]:
+            print(f"  {[each[:60] for each in step.command]}\n    ours   {mine[:600]!r}\n    theirs {other[:600]!r}")
+        if wrong:
+            return 1
     return 0
 
 

@@ -17,9 +17,13 @@ from ringwise.core.data import hyperloglog
 TEXT, NUMBER, EXPIRING, ABSENT = "SET $k v", "SET $k 5", "SET $k v EX 9000", "PING"
 SET, HASH, SORTED = "SADD $k m1 m2 m3 m4", "HSET $k m1 1 m2 2 m3 3", "ZADD $k 1 m1 2 m2 3 m3 4 m4"
 SETS, SORTED_SETS = f"{SET}; SADD $a m1 m2; SADD $b m2 m5", f"{SORTED}; ZADD $a 1 m1 2 m2; ZADD $b 2 m2 5 m5"
+_TWELVE = range(1, 13)  # one for each client, so that none blocks
+LIST, SHORT_LIST = (f"{name} $k {' '.join(f'm{at}' for at in _TWELVE)}" for name in ("RPUSH", "LPUSH"))
+RANKING = "ZADD $k " + " ".join(f"{at} m{at}" for at in _TWELVE)
 _NAMES = [f"p{number:0>200}" for number in range(24)]
 PADDING = {  # that makes a collection an indexed one
     "SADD": " ".join(_NAMES),
+    "RPUSH": " ".join(_NAMES),
     "HSET": " ".join(f"{name} v" for name in _NAMES),
     "ZADD": " ".join(f"50 {name}" for name in _NAMES),
 }
@@ -34,6 +38,14 @@ CASES = {
     "append": [(TEXT, "APPEND $k $i,"), (ABSENT, "APPEND $k $i,")],
     "bitfield": [(ABSENT, "BITFIELD $k INCRBY u8 #1 1 SET u4 0 $j")],
     "bitop": [("SET $a v", "BITOP XOR $k $k $a", "APPEND $k $i")],
+    "blmove": [(SHORT_LIST, "BLMOVE $k $a LEFT RIGHT 0")],
+    "blmpop": [(SHORT_LIST, "BLMPOP 0 2 $a $k LEFT")],
+    "blpop": [(SHORT_LIST, "BLPOP $k 0")],
+    "brpop": [(SHORT_LIST, "BRPOP $a $k 0", "RPOP $k")],
+    "brpoplpush": [(SHORT_LIST, "BRPOPLPUSH $k $k 0")],
+    "bzmpop": [(RANKING, "BZMPOP 0 1 $k MAX")],
+    "bzpopmax": [(RANKING, "BZPOPMAX $k $a 0")],
+    "bzpopmin": [(RANKING, "BZPOPMIN $k 0")],
     "copy": [("SET $a v", "COPY $a $k"), ("SET $a 50", "COPY $a $k REPLACE", "INCR $k")],
     "decr": [(NUMBER, "DECR $k")],
     "decrby": [(NUMBER, "DECRBY $k $j")],
@@ -58,6 +70,15 @@ CASES = {
     "incr": [(ABSENT, "INCR $k"), ("SETNX $k 5", "INCR $k")],
     "incrby": [(NUMBER, "INCRBY $k $j"), (ABSENT, f"INCRBY $k {2**61}")],
     "incrbyfloat": [(NUMBER, "INCRBYFLOAT $k $j.5")],
+    "linsert": [(LIST, "LINSERT $k AFTER m1 n$j")],
+    "lmove": [(SHORT_LIST, "LMOVE $k $a RIGHT LEFT", "LMOVE $k $b RIGHT LEFT")],
+    "lmpop": [(SHORT_LIST, "LMPOP 2 $a $k RIGHT COUNT 2")],
+    "lpop": [(LIST, "LPOP $k"), (ABSENT, "LPOP $k", "RPUSH $k $i")],
+    "lpush": [(LIST, "LPUSH $k $i")],
+    "lpushx": [("LPUSH $k m1", "LPUSHX $k n", "LPOP $k")],
+    "lrem": [(SHORT_LIST, "LREM $k 1 m$j")],
+    "lset": [(SHORT_LIST, "LSET $k 0 n", "LPOP $k")],
+    "ltrim": [(SHORT_LIST, "LTRIM $k 1 -1", "LPOP $k")],
     "move": [(TEXT, "MOVE $k 1")],
     "msetnx": [(ABSENT, "MSETNX $k $i")],
     "persist": [(EXPIRING, "PERSIST $k")],
@@ -77,6 +98,10 @@ CASES = {
         ("MSET $a 1 $b 2", "RENAMENX $a $k", "RENAMENX $b $k", *["SETNX $k 3"] * 10),
         (SET, "RENAMENX $k $a", "RENAMENX $k $b"),
     ],
+    "rpop": [(SHORT_LIST, "RPOP $k 2")],
+    "rpoplpush": [(LIST, "RPOPLPUSH $k $a")],
+    "rpush": [(ABSENT, "RPUSH $k $i $i")],
+    "rpushx": [(SHORT_LIST, "RPUSHX $k $i")],
     "rw.at": [(NUMBER, "RW.AT strong INCR $k", "INCR $k"), (NUMBER, "RW.AT linearizable INCR $k")],
     "rw.cas": [(TEXT, "RW.CAS $k $version $i")],
     "rw.del": [(NUMBER, "RW.DEL $k", "INCR $k")],
@@ -108,6 +133,7 @@ CASES = {
     ],
     "zincrby": [(SORTED, "ZINCRBY $k $j m1")],
     "zinterstore": [(SORTED_SETS, "ZINTERSTORE $k 2 $a $b", "ZINCRBY $k 1 n"), (SORTED_SETS, "ZINTERSTORE $k 2 $k $a")],
+    "zmpop": [(SORTED, "ZMPOP 2 $a $k MIN")],
     "zpopmax": [(SORTED, "ZPOPMAX $k 2")],
     "zpopmin": [(SORTED, "ZPOPMIN $k"), (SORTED, "ZPOPMIN $k", "ZADD $k 0 n$j")],
     "zrangestore": [(SORTED_SETS, "ZRANGESTORE $k $a 0 0", "ZINCRBY $k 1 n"), (SORTED, "ZRANGESTORE $k $k 1 -1")],
@@ -122,5 +148,5 @@ CASES = {
 def in_both_sizes(cases):
     for prepare, *lines in cases:
         yield prepare, *lines
-        if (name := prepare[:4]) in PADDING:
+        if (name := prepare.split()[0]) in PADDING:
             yield f"{prepare}; {name} $k {PADDING[name]}", *lines

@@ -37,9 +37,11 @@ def prepared(ask, case, keys):
 
 
 def comparable(line, reply):
-    """Without the names of versions, which differ from node to node."""
+    """Without the names of versions and keys, which differ from node to node."""
     if isinstance(reply, str) and reply.startswith("-"):
         return reply[:16]
+    if reply and line.startswith(("BLPOP", "BRPOP ", "BZ", "BLMPOP", "LMPOP", "ZMPOP")):
+        return repr(reply[1:])
     return bool(reply) if line.startswith(("RW.CAS", "RW.PUT", "RW.DEL")) else repr(reply)
 
 

@@ -376,5 +376,9 @@ class TestTable:
             names = [[command.name], *([command.name, sub.name] for sub in command.subcommands)]
             for name in names:
                 for count in range(2 if command.name.endswith("subscribe") else 6 - len(name)):  # a reply a channel
-                    reply = Client()("", *name, *["1"] * count)
+                    client = Client()
+                    reply = client("", *name, *["1"] * count)
+                    if client.connection.session.is_blocked:
+                        client.node.pass_time(1000)
+                        reply = client.parse(client.connection.settle())
                     assert reply is not False, (name, count)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import cProfile
 import random
 import time
 
@@ -62,3 +63,19 @@ def test_each_element_is_popped_once_through_any_node(seed):
     for name in "abcd":
         numbers = [int(each[1:]) for each in left if each[0] == name]
         assert numbers == list(range(15 - len(numbers), 15))
+
+
+@pytest.mark.parametrize("length", [1_000, pytest.param(100_000, marks=pytest.mark.long)])
+def test_a_push_and_a_pop_take_about_as_many_calls_at_any_length(length):
+    cluster = Racing()
+    ready_ms = cluster.now_ms + 4_000  # a node that has just started sends no deltas (V3)
+    cluster.until(lambda: cluster.now_ms > ready_ms)
+    client, calls = cluster.client(), {}
+    for key, size in (("short", 10), ("long", length)):
+        for at in range(0, size, 500):
+            client(f"RPUSH {key}" + " element" * min(500, size - at))
+        cluster.run()  # the third owner catches up
+        with cProfile.Profile() as profile:
+            assert [client(f"LPUSH {key} x; RPOP {key}") for _ in range(10)] == ["element"] * 10
+        calls[key] = sum(each.callcount for each in profile.getstats())
+    assert calls["long"] < 1.5 * calls["short"]

@@ -1,0 +1,51 @@
+"""Random pipelines of lists, pops, bits, and transactions and scripts on several keys (compare_replies.py)."""
+
+from __future__ import annotations
+
+from tests.server import bit_commands
+from tests.server.list_commands import LISTS, SORTED_SETS, random_list_command, random_pop_command
+
+KEYS = [*LISTS, *SORTED_SETS, *dict.fromkeys(bit_commands.KEYS)]
+TAGGED = {key: b"{q}%d" % (1 + at % 2) for at, key in enumerate(LISTS)}
+TAGGED |= {key: b"{q}%d" % (3 + at % 2) for at, key in enumerate(SORTED_SETS)}
+TAGGED |= {key: b"{q}%d" % (5 + at % 2) for at, key in enumerate(bit_commands.KEYS) if key != b"a"}
+# ARGV has commands, each behind the number of its words.
+SCRIPT = b"""local replies, at = {}, 1
+while at <= #ARGV do
+  local words = tonumber(ARGV[at])
+  replies[#replies + 1], at = redis.pcall(unpack(ARGV, at + 1, at + words)), at + words + 1
+end
+return replies"""
+BLOCKING = b"BL", b"BR", b"BZ"  # Redis 7.0 refuses these in scripts
+
+
+def random_pipeline(rng, grouped):
+    """Outside a grouped bucket, scripts and watched transactions keep to one hash tag."""
+    chance = rng.random()
+    if chance < 0.4:
+        return [_command(rng) for _ in range(rng.choice((1, 5, 20)))]
+    commands = [_command(rng) for _ in range(rng.randint(1, 8))]
+    keys = KEYS
+    if chance > 0.5 and not grouped:
+        commands, keys = list(map(_tagged, commands)), sorted({*TAGGED.values()})
+    if chance < 0.65:
+        return [[b"MULTI"], *commands, [b"EXEC"]]
+    if chance < 0.75:
+        watched = rng.sample(keys, 2)
+        meanwhile = [[b"SET", rng.choice(keys), b"1"]] * rng.randint(0, 1)
+        return [[b"WATCH", *watched], *meanwhile, [b"MULTI"], *commands, [b"EXEC"], [b"DEL", *watched]]
+    allowed = [each for each in commands if each[0][:2].upper() not in BLOCKING]
+    words = [word for each in allowed for word in (b"%d" % len(each), *each)]
+    declared = rng.sample(keys, rng.randint(1, 3))
+    script = [b"EVAL", SCRIPT, b"%d" % len(declared), *declared, *words]
+    return [script] if chance < 0.95 else [[b"MULTI"], script, *commands, [b"EXEC"]]
+
+
+def _command(rng):
+    return rng.choices([random_list_command, random_pop_command, bit_commands.random_bit_command], [4, 3, 2])[0](rng)
+
+
+def _tagged(command):
+    """`a` is a key of the bit commands, but an element of lists."""
+    is_on_bits = b"BIT" in command[0].upper() or command[1:2] == [b"a"]
+    return [b"{q}5" if word == b"a" and is_on_bits else TAGGED.get(word, word) for word in command]
