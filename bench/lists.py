@@ -1,0 +1,141 @@
+"""Lists and a script, beside Redis with two replicas in one run.
+
+    python -m bench.lists [--turns 5] [--seconds 2] [--handovers 2000]
+
+`redis-benchmark` sends each load to one node, on 50 connections. The hand-over is the time from an LPUSH at one node until a
+client that is blocked in BRPOP at another node has the element. On Redis, both use the primary.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from statistics import median
+
+import redis
+from harness import redis_benchmark, report, servers
+from harness.latency import Histogram
+from harness.servers import BenchmarkError, System
+from harness.turns import Compared, Result, Turns
+
+CONNECTIONS = 50
+ELEMENT = "e" * 20
+LIST, LIMITED = "list:__rand_int__", "limit:__rand_int__"
+LISTS, LIMITED_KEYS = 1_000, 10_000
+FILL_MAX = 500  # elements in a command
+BLOCK_S = 0.003  # for a BRPOP to begin its wait
+# A fixed window, as the library `limits` has it.
+LIMITER = """local count = redis.call('incrby', KEYS[1], ARGV[2])
+if count == tonumber(ARGV[2]) then redis.call('expire', KEYS[1], ARGV[1]) end
+return count"""
+
+
+def _measured(client: redis.Redis, words: list[str], keys: int, requests: int) -> Result:
+    port = client.connection_pool.connection_kwargs["port"]
+    figures = redis_benchmark.run_command(port, words, requests=requests, numbers=keys, connections=CONNECTIONS)
+    return Result(requests, figures.rps, figures.p50_ms, figures.p99_ms, 0)  # it ends at the first error
+
+
+def _fill(client: redis.Redis, keys: int, length: int) -> None:
+    client.flushdb()
+    for number in range(keys):
+        for at in range(0, length, FILL_MAX):
+            client.rpush(f"list:{number:012}", *[ELEMENT] * min(FILL_MAX, length - at))
+
+
+def push(keys: int, client: redis.Redis, requests: int) -> Result:
+    _fill(client, keys, 0)
+    return _measured(client, ["LPUSH", LIST, ELEMENT], keys, requests)
+
+
+def pop(keys: int, client: redis.Redis, requests: int) -> Result:
+    """The lists are so long that hardly a pop finds one empty."""
+    mean = requests // keys + 1
+    _fill(client, keys, mean + 3 * round(mean**0.5))
+    return _measured(client, ["LPOP", LIST], keys, requests)
+
+
+def limit(client: redis.Redis, requests: int) -> Result:
+    words = ["EVALSHA", str(client.script_load(LIMITER)), "1", LIMITED, "60", "1"]
+    return _measured(client, words, LIMITED_KEYS, requests)
+
+
+LOADS: dict[str, Callable[[redis.Redis, int], Result]] = {
+    "LPUSH, one list": partial(push, 1),
+    "LPOP, one list": partial(pop, 1),
+    f"LPUSH, {LISTS:,} lists": partial(push, LISTS),
+    f"LPOP, {LISTS:,} lists": partial(pop, LISTS),
+    f"rate limiter's script, {LIMITED_KEYS:,} keys": limit,
+}
+
+
+def hand_over(system: System, count: int) -> Histogram:
+    ports = system.ports if system.key.startswith("ringwise") else system.ports[:1]
+    connections = [redis.Connection(port=port, socket_timeout=10) for port in ports * 2]
+    times = Histogram()
+    for number in range(count):
+        producer, consumer = connections[number % len(ports)], connections[number % len(ports) + 1]
+        consumer.send_command("BRPOP", "handed", 0)
+        time.sleep(BLOCK_S)
+        began = time.perf_counter()
+        producer.send_command("LPUSH", "handed", number)
+        _, element = consumer.read_response()
+        times.add(time.perf_counter() - began)
+        if producer.read_response() != 1 or int(element) != number:
+            raise BenchmarkError(f"{system.title} handed over {element!r} in the place of {number}")
+    for each in connections:
+        each.disconnect()
+    return times
+
+
+def _rows(each: Compared) -> list[list[str]]:
+    return [
+        [
+            each.title,
+            system,
+            f"{each.median(system, 'rate'):,.0f}",
+            f"{median(each.ratios(system)):.2f}",
+            *(f"{each.median(system, name):.2f}" for name in ("p50_ms", "p99_ms")),
+        ]
+        for system in each.results
+    ]
+
+
+def run(turns: Turns, handovers: int, only: str) -> None:
+    rows = []
+    with tempfile.TemporaryDirectory(prefix="ringwise-lists-") as name, ExitStack() as stack:
+        systems = [
+            servers.redis_replicated(stack, Path(name, "redis")),
+            servers.ringwise(stack, Path(name, "ringwise"), "quorum", "lan"),
+        ]
+        clients = [stack.enter_context(redis.Redis(port=each.ports[0], socket_timeout=60)) for each in systems]
+        for system in systems:
+            times = hand_over(system, handovers)
+            rows.append(
+                ["hand-over of BRPOP", system.title, "", "", *(f"{times.percentile_ms(p):.2f}" for p in (50, 99))]
+            )
+        for title, load in LOADS.items():
+            if only in title:
+                loads = [(system, partial(load, client)) for system, client in zip(systems, clients, strict=True)]
+                rows += _rows(turns.compare(title, CONNECTIONS, loads))
+    print(report.markdown_table(("load", "system", "a second", "of Redis", "p50 ms", "p99 ms"), rows))
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m bench.lists", description=(__doc__ or "").partition("\n")[0])
+    parser.add_argument("--turns", type=int, default=5)
+    parser.add_argument("--seconds", type=float, default=2.0, help="of one run")
+    parser.add_argument("--handovers", type=int, default=2_000)
+    parser.add_argument("--only", default="", help="the loads whose title has this text")
+    given = parser.parse_args()
+    return servers.run_to_the_end(lambda: run(Turns(given.turns, given.seconds), given.handovers, given.only))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
