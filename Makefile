@@ -15,7 +15,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help docs setup up check test long lint test-programs test-bytecode bench cost chaos grow hostile sim spread mutants clean
+.PHONY: help docs setup up check test long lint test-programs test-bytecode bench cost chaos grow hostile deploy-checks sim spread mutants clean
 
 help:
 	@echo "make up       set-up, then a three-node cluster on this machine"
@@ -28,6 +28,7 @@ help:
 	@echo "make chaos    what clients see while a node fails, eight ways (about ten minutes)"
 	@echo "make grow     what clients notice while members join, leave and lose a disk (about four minutes)"
 	@echo "make hostile  what clients see while others do their worst (about fifteen minutes)"
+	@echo "make deploy-checks  the files in deploy/, in network namespaces; needs root and micromamba (about ten minutes)"
 	@echo "make mutants  whether the tests notice small mistakes in the files that keep data (hours; goes on where it stopped)"
 	@echo "make docs     writes the pages of commands, options and metrics from the code"
 	@echo "make spread   how evenly keys are placed  make lint            lint and types alone"
@@ -95,6 +96,13 @@ grow: $(VENV)/.test
 hostile: $(VENV)/.test
 	@scripts/debian-packages redis-server redis-tools libfaketime
 	$(BIN)/python -m checks.hostile
+
+deploy-checks: $(VENV)/.test
+	@scripts/debian-packages iproute2 python3-venv systemd
+	@scripts/deploy-tools
+	$(BIN)/python -m checks.deployment
+	$(BIN)/python -m checks.compose --installed
+	$(BIN)/python -m checks.chart --installed --tls --ipv6
 
 sim: setup
 	$(BIN)/python -m ringwise.sim --seeds $(SEEDS) $(if $(RESUME),--resume $(RESUME))

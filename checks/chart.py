@@ -12,6 +12,7 @@ import argparse
 import base64
 import json
 import sys
+import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
@@ -27,6 +28,7 @@ from checks.ledger import PATIENCE_S, Ledger
 CHART = machines.ROOT / "deploy" / "helm" / "ringwise"
 STEPS = ("evict", "grow", "shrink", "roll")
 NAMESPACE = "shop"
+POLL_S = 0.5
 CORE, APPS = f"/api/v1/namespaces/{NAMESPACE}", f"/apis/apps/v1/namespaces/{NAMESPACE}"
 HASTE = {"interval-s": 1, "grow-after-s": 2, "shrink-after-s": 2, "cool-down-s": 2, "node-cores": 100}
 
@@ -103,6 +105,8 @@ class Release:
         return f"{self._replicas()} pods, {self.ledger.verify()}"
 
     def _is_content(self) -> bool:
+        if self.ledger.ask((self._nodes()[0].address, 7379), "RW.MEMBERS", "STATUS")["changing"]:
+            return False
         status = json.loads(self._nodes()[0].run("ringwise", "status", "--json", codes=(0, 3)))
         names = [f"ringwise-{number}" for number in range(self._replicas())]
         return [each["name"] for each in status["members"]] == names and not (status["attention"] or status["change"])
@@ -133,6 +137,7 @@ class Release:
         def is_done() -> bool:
             if self._kubelet.error is not None:
                 raise self._kubelet.error
+            time.sleep(POLL_S)
             return done()
 
         until(is_done, what, PATIENCE_S)

@@ -18,6 +18,7 @@ import urllib.error
 import urllib.request
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cached_property
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -30,7 +31,7 @@ from harness.servers import BenchmarkError, Process, wait_until_ready
 
 PORT = 6443
 START_S = 240.0
-TICK_S = 0.5
+TICK_S = 1.0
 RESTART_S = 10.0  # the kubelet's first back-off
 CONTROLLERS = "statefulset,deployment,replicaset,disruption,serviceaccount,root-ca-cert-publisher,pvc-protection"
 
@@ -88,7 +89,7 @@ class ControlPlane:
         headers = {"Authorization": f"Bearer {token or self._token}", "Content-Type": kind}
         data = None if body is None else json.dumps(body).encode()
         request = urllib.request.Request(f"https://{BRIDGE}:{PORT}{path}", data, headers, method=method)
-        return fetch(request, ssl.create_default_context(cafile=self.authority), 60)
+        return fetch(request, self._tls, 60)
 
     def call(self, method: str, path: str, body: object = None) -> Any:
         status, answer = self.ask(method, path, body)
@@ -102,6 +103,11 @@ class ControlPlane:
 
     def helm(self, *words: str | Path) -> str:
         return run(TOOLS / "helm", *words, env={"KUBECONFIG": str(self._config), "HOME": str(self._directory)})
+
+    @cached_property
+    def _tls(self) -> ssl.SSLContext:
+        """Raises OSError until the server has made its certificate."""
+        return ssl.create_default_context(cafile=self.authority)
 
     def _start(self, program: str, **options: object) -> Process:
         words = [f"--{name.replace('_', '-')}={value}" for name, value in options.items()]
@@ -175,6 +181,8 @@ class Kubelet:
             )
             self._pods[metadata["uid"]] = self._prepare(described)
         elif pod.machine.process is None or pod.machine.process.popen.poll() is not None:
+            if pod.machine.process is not None and "Traceback" in (log := pod.machine.process.log.read_text()):
+                raise BenchmarkError(f"{pod.machine.name} has crashed:\n{log[-1500:]}")
             self._report(path, pod, False)
             if now_s - pod.started_s > RESTART_S:
                 pod.started_s, pod.has_started = now_s, False

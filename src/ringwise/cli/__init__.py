@@ -81,8 +81,8 @@ def _misuse(error: click.UsageError) -> str:
     """What was wrong, named as the user has written it, and where to read how it is right."""
     if isinstance(error, click.BadParameter) and error.ctx is not None and error.param is not None:
         source = error.ctx.get_parameter_source(error.param.name or "")
-        if source is click.core.ParameterSource.ENVIRONMENT and isinstance(error.param.envvar, str):
-            error.param_hint = error.param.envvar
+        if source is click.core.ParameterSource.ENVIRONMENT:
+            error.param_hint = str(error.param.envvar or f"{error.ctx.auto_envvar_prefix}_{error.param.name}".upper())
         elif source is click.core.ParameterSource.DEFAULT_MAP:
             error.param_hint = f"'{(error.param.name or '').replace('_', '-')}' in the file of --config"
     message = error.format_message().rstrip(".")

@@ -96,14 +96,11 @@ class Admission:
         refused, seeds, callers = self._node.paxos.refused, self._peers.seeds, self._peers.callers()
         if refused is not None:
             return f"the cluster does not admit this node yet: {refused.reason}"
-        if silent := [
-            f"{address_text(seed.address)} ({seed.failure or 'no answer'})" for seed in seeds if not seed.found
-        ]:
-            return f"no seed has admitted this node, and a new cluster needs all seeds: {', '.join(silent)}"
-        if callers:
-            return (
-                f"a cluster exists, with a member at {address_text(callers[0].address)}; it has not admitted this node"
-            )
+        if members := [each for each in seeds if each.found and each.found_member] or callers:
+            return f"the cluster of the member at {address_text(members[0].address)} has not admitted this node yet"
+        silent = [f"{address_text(seed.address)} ({seed.failure or 'no answer'})" for seed in seeds if not seed.found]
+        if silent:
+            return f"no seed has admitted this node, and these do not answer: {', '.join(silent)}"
         return (
             f"no seed has admitted this node, and a new cluster needs {self._settings.expect} empty nodes (--expect) "
             f"that all have the seeds {self._seeds_text()}"

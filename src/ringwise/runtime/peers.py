@@ -234,7 +234,7 @@ class PeerLink(asyncio.Protocol):
         if reason is None:
             peers.heard(hello, is_incoming=dialer is None)
             if dialer is not None and dialer.expected is None:
-                dialer.note(hello.node)
+                dialer.note(hello)
                 self.is_probe = not peers.needs_link(hello)
             elif dialer is not None and dialer.expected != hello.node:
                 reason = f"another node answers there: {hello.name} {hello.node.hex()}"
@@ -291,6 +291,7 @@ class Dialer:
         self.address = address
         self.expected = expected  # None: any node, at a seed
         self.found: NodeId = b""  # the node that answers at a seed, as far as this one knows
+        self.found_member = False  # it belonged to a cluster when it last said Hello
         self.failure = ""  # the last one; it is logged once, however often it repeats
         self._was_turned_away = False  # since the last link, as by a node with other credentials
         self.refusal = ""  # why this node has refused the node at that address
@@ -312,9 +313,9 @@ class Dialer:
             self._peers.node.conditions.clear("peer_refused")
         self._peers.clear_refused(self)
 
-    def note(self, node: NodeId) -> None:
+    def note(self, hello: Hello) -> None:
         """This node answers at the seed."""
-        self.found = node
+        self.found, self.found_member = hello.node, bool(hello.cluster)
         self.failure = self.refusal = ""
 
     def peer(self) -> NodeId:
