@@ -41,6 +41,7 @@ class _Commands(click.Group):
             return None
         command = getattr(import_module(f"ringwise.cli.{COMMANDS[name]}"), f"{name}_" if iskeyword(name) else name)
         assert isinstance(command, click.Command)
+        command.short_help = command.get_short_help_str(limit=1_000)  # the whole first sentence
         return command
 
 
