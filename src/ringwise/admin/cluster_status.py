@@ -48,6 +48,7 @@ class MemberStatus:
     conditions: dict[str, str] = field(default_factory=dict)  # by name: what is wrong with it / what to do
     version: str = ""  # of Ringwise
     hints_waiting: int = 0  # writes that it keeps for other owners, or for the register of their key
+    refused_commands: dict[str, int] = field(default_factory=dict)  # that are not served, by name
 
 
 @dataclass
@@ -183,6 +184,8 @@ def _member_status(node: NodeClient, known: dict[str, str], line: str) -> tuple[
     member.reap_waiting = int(info.get("reap_waiting", "0"))
     member.reap_waits_for = info.get("reap_waits_for", "")
     member.hints_waiting = int(info["hints_waiting"]) + int(info.get("late_writes_waiting", "0"))
+    pairs = (pair.partition("=") for pair in info.get("refused_commands", "").split(",") if pair)
+    member.refused_commands = {name: int(count) for name, _, count in pairs}
     prefix = "condition_"
     member.conditions = {name.removeprefix(prefix): text for name, text in info.items() if name.startswith(prefix)}
     return member, info

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sys
 import time
+from collections import Counter
 from dataclasses import asdict
 
 import click
@@ -19,6 +20,7 @@ from ringwise.cli.output import counted, print_json, print_table, terminal
 
 ATTENTION = 3
 WATCH_S = 1.0
+REFUSED_MAX = 10  # commands that are named
 
 
 @click.command()
@@ -122,6 +124,14 @@ def _print(cluster: ClusterStatus) -> None:
         blockers = sorted({name for member in cluster.members for name in member.reap_waits_for.split(",") if name})
         held_up = f", waiting for {', '.join(blockers)}" if blockers else ""
         console.print(f"deleted or expired, and not gone yet: {counted(waiting, 'record')}{held_up}", soft_wrap=True)
+    refused = sum((Counter(member.refused_commands) for member in cluster.members), Counter[str]())
+    del refused["client|maint_notifications"]  # clients try it on each connection, and need only the refusal
+    if refused:
+        names = ", ".join(
+            f"{name.upper().replace('|', ' ')} {count:,}" for name, count in refused.most_common(REFUSED_MAX)
+        )
+        more = f", and {len(refused) - REFUSED_MAX} more in --json" if len(refused) > REFUSED_MAX else ""
+        console.print(f"refused, because they are not served: {names}{more}", soft_wrap=True)
     if cluster.change is not None:
         console.print(f"change under way: {cluster.change}", soft_wrap=True)
     for line in cluster.attention:
