@@ -125,8 +125,13 @@ def start_redis(stack: ExitStack, folder: Path) -> Servers:
     def knows_all(port: int) -> bool:
         return (known := state(port))["num-other-sentinels"] == known["num-slaves"] == 2
 
+    def primary() -> int:
+        """Sentinels learn of a failover one after another."""
+        until(lambda: len({state(port)["port"] for port in ports}) == 1, "the sentinels agree")
+        return state(first)["port"]
+
     until(lambda: all(map(knows_all, ports)), "the sentinels know each other")
-    return Servers(ports, system.pids, lambda: state(first)["port"])
+    return Servers(ports, system.pids, primary)
 
 
 def haproxy() -> str | None:
