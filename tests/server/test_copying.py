@@ -11,6 +11,7 @@ import pytest
 from tests.server.differential import RealRedis
 from tests.server.differential import redis as redis_fixture
 from tests.server.fake import Connection, FakeNode, request
+from tests.server.racing import Racing
 from tests.server.redis_client import Client
 
 from ringwise.core.errors import QuorumNotReached, UnknownOutcome
@@ -220,3 +221,11 @@ def test_move_takes_a_key_to_a_bucket_that_lacks_it():
     assert client("MOVE k 0") == "ERR source and destination objects are the same"
     client("SELECT 1")
     assert [client("GET k"), client("TTL k")] == [b"v", 100]
+
+
+def test_move_leaves_a_grouped_bucket():
+    cluster = Racing()
+    client = cluster.client()
+    client("RW.BUCKET SET 1 GROUPED yes")
+    cluster.run()
+    assert [client("SELECT 1; SET k v; MOVE k 0"), client("GET k"), client("SELECT 0; GET k")] == [1, None, "v"]

@@ -58,7 +58,7 @@ class ScriptCalls:
             if not self._may_write:
                 return READ_ONLY
             self._has_written = True
-        self._first, view.protocol = self._first or line, protocol
+        self._first, view.protocol, view.target = self._first or line, protocol, None
         return reply_to(view, function, line)
 
 
