@@ -20,7 +20,7 @@ from ringwise.server.call import Call
 from ringwise.server.commands.buckets import numbered_bucket
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.function import Function, Key
-from ringwise.server.group_call import keys_of_step
+from ringwise.server.group_call import GroupCall, keys_of_step
 from ringwise.server.run import Run, command
 from ringwise.server.view import DONE, View
 from ringwise.wire.replies import Value
@@ -58,9 +58,10 @@ class _Turn(Call):
 
 
 def in_turn(function: Function, call: Call) -> None:
-    """Starts a command that moves something from its first key to its second one."""
+    """Starts a command that moves something from its first key to its second one. With one hash tag, it may still turn out to be
+    no step, as a RENAMENX does whose condition has to be agreed on. So these take their turn, too."""
     node, source = call.node, call.arguments[1]
-    if node.topology.format < FORMAT_STEPS or not can_be(call, source) or keys_of_step(call):
+    if node.topology.format < FORMAT_STEPS or not can_be(call, source) or (node.bucket.grouped and keys_of_step(call)):
         Run(function, call)
         return
     turn = _Turn(call.client, call.table, call.command, call.arguments, call.level, call.batch, call.index)
@@ -75,6 +76,14 @@ def in_turn(function: Function, call: Call) -> None:
 
     turn.begin_update(call.arguments[1:3])
     node.exclusions.enter(source, call.level, node.bucket, call.client.guarded(start))
+
+
+def in_step_or_turn(function: Function, call: Call) -> None:
+    """The same for a command without a condition, which is one step unless a key is linearizable."""
+    if keys := keys_of_step(call):
+        GroupCall(call, keys, [call.arguments], call.level, apart=partial(in_turn, function, call)).begin()
+    else:
+        in_turn(function, call)
 
 
 @partial(Function, start=in_turn)

@@ -14,7 +14,7 @@ from ringwise.core.data.or_map import LIST, SORTED, Kind
 from ringwise.core.operations import lists, maps
 from ringwise.server.arguments import check_key, distinct, integer_of
 from ringwise.server.blocking import Wait, blocking, timeout_in
-from ringwise.server.commands.copy import in_turn
+from ringwise.server.commands.copy import in_step_or_turn
 from ringwise.server.commands.lists import check_upgraded
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.function import Function, Key
@@ -129,5 +129,5 @@ def _move(view: View, source: bytes, target: bytes, from_left: bool, to_left: bo
     return None
 
 
-move = Function(_move, in_turn, prepare=_moved)
+move = Function(_move, in_step_or_turn, prepare=_moved)
 blocking_move = blocking(move, lambda source, _target, _from, _to, timeout_ms: Wait([source], LIST, timeout_ms))
