@@ -178,6 +178,8 @@ class Cluster:
                     ours, theirs = Link(machine, peer.node.id), Link(peer, machine.node.id)
                     ours.other, theirs.other = theirs, ours
                     machine.node.link_up(ours)
+            while not machine.node.hints.ready:  # until then, the changes of large collections are only offered
+                machine.node.hints.tick()
         self.replies: list[bytes] = []
         clients = Clients()
         first = self.machines[0]
@@ -268,8 +270,11 @@ def cases(only: Collection[str] = ()) -> dict[str, Case]:
         "SET EX": Case("ttl", put_expiring),
         "GET, expiring": Case("ttl", get),
         "SADD": Case("set", lambda key, chance: encoded("SADD", key[:-1], member(chance))),
+        "HSET, large": Case("large", lambda key, chance: encoded("HSET", key[:-2], member(chance), 4 * value)),
         "EXPIRE": Case("aging", command("EXPIRE", 600), before=put),
         "DEL": Case("gone", command("DEL"), before=put),
+        "RPUSH": Case("list", lambda key, _: encoded("RPUSH", key[:-1], value)),
+        "LPOP": Case("queue", command("LPOP"), before=command("RPUSH", *[value] * 6)),
         "SET, 12 nodes": Case("key", put, nodes=LARGE),
         "GET, 12 nodes": Case("key", get, nodes=LARGE),
         "INCR, 12 nodes": Case("counter", command("INCR"), nodes=LARGE),
