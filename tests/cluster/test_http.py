@@ -96,6 +96,14 @@ def test_siblings_of_redis_clients_are_resolved_over_http(shared: Cluster) -> No
         assert len(_pairs(client.execute_command("RW.GET", "cart"))["siblings"]) == 1
 
 
+def test_the_live_page_gets_the_state_of_every_member(shared: Cluster) -> None:
+    _, _, overview = ask(shared, 2, "GET", "/live/cluster")
+    assert overview["node"] == "n2"
+    assert [(each["name"], each["state"]) for each in overview["members"]] == [("n1", "up"), ("n2", "up"), ("n3", "up")]
+    assert all(each["durations"]["read"] and each["counters"]["used_memory"] for each in overview["members"])
+    assert all(sorted(owners) == ["n1", "n2", "n3"] for (owners,) in overview["spokes"])
+
+
 def test_batches_and_listing(shared: Cluster) -> None:
     items = [{"key": f"list:{number}", "value": number} for number in range(60)]
     status, _, put = ask(shared, 1, "POST", "/api/v1/batch/put", {"items": items})

@@ -184,8 +184,9 @@ def test_a_hundred_nodes_fit_on_the_page(browser, tmp_path):
 def test_the_page_needs_the_password_and_asks_the_members_by_tls(tmp_path):
     password = secrets.token_hex()
     (tmp_path / "password").write_text(password)
+    (tmp_path / "admin").write_text(secrets.token_hex())
     tls = ("--tls-cert", "certs/node.pem", "--tls-key", "certs/node-key.pem", "--tls-ca", "certs/ca.pem")
-    cluster = Cluster(tmp_path, "--password-file", "password", *tls, nodes=2)
+    cluster = Cluster(tmp_path, "--password-file", "password", "--admin-password-file", "admin", *tls, nodes=2)
     cluster.command("certs", "certs")
     context = ssl.create_default_context(cafile=tmp_path / "certs" / "ca.pem")
     url = f"https://127.0.0.1:{cluster.port + 1000}"
@@ -197,6 +198,6 @@ def test_the_page_needs_the_password_and_asks_the_members_by_tls(tmp_path):
             refused.value.close()
         login = {"Authorization": "Basic " + b64encode(f"default:{password}".encode()).decode()}
         with urlopen(Request(url + "/live/cluster", headers=login), context=context) as answer:
-            assert [member["answers"] for member in json.load(answer)["members"]] == [True, True]
+            assert [(each["state"], each["slots"]) for each in json.load(answer)["members"]] == [("up", 16384)] * 2
     finally:
         cluster.abandon()

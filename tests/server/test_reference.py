@@ -13,7 +13,7 @@ from tests.server.fake import Connection, FakeNode
 from ringwise.server.commands.table import TABLE
 from ringwise.server.redis_commands import REDIS_COMMANDS
 from ringwise.server.reference import GROUPS, reference
-from ringwise.server.unsupported import LATER, NEVER
+from ringwise.server.unsupported import NEVER
 
 redis = redis_fixture
 DOCUMENT = Path(__file__).parents[2] / "docs" / "reference" / "commands.md"
@@ -25,8 +25,8 @@ def test_the_document_is_up_to_date() -> None:
 
 def test_every_command_of_redis_is_served_or_comes_later_or_is_refused_and_only_one_of_these() -> None:
     for name in GROUPS:
-        assert (name in TABLE.commands) + (name in LATER) + (name in NEVER) == 1, name
-    assert set(LATER) | set(NEVER) <= set(GROUPS)
+        assert (name in TABLE.commands) + (name in NEVER) == 1, name
+    assert set(NEVER) <= set(GROUPS)
     own = {name for name in TABLE.commands if name.startswith("rw.")}
     newer = {"delex", "delifeq"}  # of Redis 8.4 and Valkey 9.0
     assert {name for name in TABLE.commands if name not in GROUPS} == own | newer | {"sentinel"}
@@ -42,8 +42,8 @@ def test_the_list_is_that_of_a_real_redis_server(redis: Path) -> None:
     assert not missing, f"{missing} of this version of Redis; {len(REDIS_COMMANDS)} groups are known"
 
 
-@pytest.mark.parametrize("name", sorted(LATER | NEVER))
+@pytest.mark.parametrize("name", sorted(NEVER))
 def test_a_command_that_is_not_served_says_why(name: str) -> None:
     reply = Connection(FakeNode()).run(name, "a", "b").decode()
-    reason = LATER.get(name) or NEVER[name]
-    assert reply == f"-ERR {name.upper()} is not served{' yet' if name in LATER else ''}: it {reason}\r\n"
+    reason = NEVER[name]
+    assert reply == f"-ERR {name.upper()} is not served: it {reason}\r\n"

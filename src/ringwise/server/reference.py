@@ -10,17 +10,17 @@ from collections.abc import Iterator
 from ringwise.server.call import Command
 from ringwise.server.commands.table import TABLE
 from ringwise.server.redis_commands import GROUPS
-from ringwise.server.unsupported import LATER, NEVER, SUBCOMMANDS
+from ringwise.server.unsupported import NEVER, SUBCOMMANDS
 
 REFUSED = "Refused: it "  # so begin the summaries of commands that the command table has, but refuses
 _HEAD = """# Commands
 
-Every command of Redis 7.0 is on this page: [served](#served), [coming later](#coming-later) or [refused](#refused).
+Every command of Redis 7.0 is on this page: [served](#served) or [refused](#refused).
 A refused command gets an error with the reason that stands here.
 
 [Differences](../use/differences.md#two-clients-at-the-same-time) says what happens if two clients write one key.
 
-`python -m ringwise.server.reference` makes this page from the tables that the node uses.
+`make docs` writes this page from the tables that the node uses.
 
 ## Served
 """
@@ -38,8 +38,6 @@ def _lines() -> Iterator[str]:
         yield f"### {group}\n\n| command | what it does |\n| --- | --- |"
         yield from (f"| `{name.upper()}` | {_cell(each.summary)}. |" for name, each in served if each.group == group)
         yield ""
-    yield from _table("Coming later", LATER)
-    yield ""
     refused = {f"{name} {each}": why for name, inner in SUBCOMMANDS.items() for each, why in inner.items()}
     refused |= {name: each.summary[len(REFUSED) :] for name, each in _by_name() if each.summary.startswith(REFUSED)}
     yield from _table("Refused", NEVER | refused)

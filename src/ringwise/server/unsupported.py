@@ -1,14 +1,10 @@
-"""The commands of Redis that are not served yet, or never, with the reasons. Error replies contain them."""
+"""The commands of Redis that are not served, with the reasons. Error replies contain them."""
 
 from __future__ import annotations
 
 from ringwise.server.errors import printable
 from ringwise.server.redis_commands import GROUPS
 from ringwise.wire.resp import Request
-
-LATER: dict[str, str] = {
-    "acl": "comes with users: so far there is only one, `default`",
-}  # fmt: skip
 
 _ORDER = "needs one order of all changes; Ringwise keeps such an order only for linearizable keys (docs/use/locks.md)"
 _SORT = "sorts in the node; read the members, and sort them in the client"
@@ -25,6 +21,7 @@ def _groups(reason: str, *groups: str) -> dict[str, str]:
 
 
 NEVER: dict[str, str] = {
+    "acl": "manages users, and there are only passwords for applications and for admins (docs/operate/security.md)",
     **_groups(_ORDER, "stream"),
     "monitor": "shows the commands of all clients, which no single node sees",
     **dict.fromkeys(("sort", "sort_ro"), _SORT),
@@ -72,8 +69,6 @@ def unknown_command(arguments: Request) -> str:
     """The error for a command that is not served: with the reason if Redis has the command, else in Redis's words."""
     name = arguments[0][:128].decode("utf-8", "backslashreplace")
     known = name.lower()
-    if known in LATER:
-        return f"ERR {name.upper()} is not served yet: it {LATER[known]}"
     if known in NEVER:
         return f"ERR {name.upper()} is not served: it {NEVER[known]}"
     beginning = ""
