@@ -44,6 +44,10 @@ def test_lists_wait_for_the_upgrade_of_all_members():
     assert client.node.records == {}
 
 
+def test_too_great_a_number_of_keys_does_not_make_keys_of_the_options():
+    assert Racing().client()("WATCH {k}1; MULTI; RPUSH {k}1 a; LMPOP 9 {k}1 LEFT; EXEC") == [1, "-ERR syntax error"]
+
+
 def test_a_list_has_the_limit_of_a_collection():
     client, element = Client(), b"x" * 1_000_000
     replies = [client("RPUSH k", element) for _ in range(34)]

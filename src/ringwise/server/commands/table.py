@@ -209,7 +209,8 @@ def _inner_keys(arguments: list[bytes]) -> list[bytes]:
 def _counted_keys(at: int, arguments: list[bytes], stores: bool = False) -> list[bytes]:
     """The keys behind their number, which is the argument `at`. A command that `stores` names its destination first."""
     count = int(arguments[at]) if len(arguments) > at and arguments[at].isdigit() else 0
-    return arguments[1 : 1 + stores] + arguments[at + 1 : at + 1 + count]
+    keys = arguments[at + 1 : at + 1 + count] if at + count < len(arguments) else []  # else the command is refused
+    return arguments[1 : 1 + stores] + keys
 
 
 _SOURCES, _STORED = partial(_counted_keys, 1), partial(_counted_keys, 2, stores=True)
