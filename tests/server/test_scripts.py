@@ -157,6 +157,16 @@ def test_a_script_that_compares_and_sets_makes_its_key_linearizable(cluster):
     )
 
 
+def test_a_key_with_a_hash_tag_is_not_compared_and_set_without_its_owners(cluster):
+    ask = cluster.client(cluster.owners[0])
+    assert ask(f"SET {{k}}a old; {line(REPLACE, '1 {k}a new old')}") == "OK"
+    assert not is_register(cluster.record("{k}a"))
+    for owner in cluster.owners[1:]:
+        cluster.die(cluster.nodes.index(owner))
+    assert ask("SET {k}a newer; GET {k}a") == "newer"  # by fallback nodes
+    assert ask(line(REPLACE, "1 {k}a newest newer")).startswith("-NOQUORUM")
+
+
 def test_locks_and_counters_go_on_during_an_upgrade():
     client = Client(FakeNode(topology=older_topology()))
     client("SET lock mine NX PX 1000")

@@ -74,7 +74,7 @@ class GroupView(View):
         self.node, self.table, self._drafts = node, table, drafts
         self.bucket, self.wall_ms = drafts.bucket, drafts.wall_ms
         self.now_ms = max(drafts.now_ms, sent_ms)  # by neither clock does a lock end early
-        self.keys, self.in_register = drafts.keys, drafts.in_register
+        self.keys, self.in_register, self.sloppy = drafts.keys, drafts.in_register, drafts.is_sloppy
         self.later: list[Request] = []  # commands without keys, which run once the step is stored
 
     def read_all(self, keys: Sequence[bytes], names: Names = None) -> Sequence[bytes]:

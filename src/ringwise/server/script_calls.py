@@ -36,12 +36,12 @@ class ScriptCalls:
     def is_conditional(self) -> bool:
         """Whether it began by looking at a value, as scripts do that release a lock or compare and set (R7).
 
-        A key with a hash tag is not made linearizable by that, since it could then share no step with others.
+        A linearizable key shares no step with others. So one with a hash tag asks for agreement only if owners are missing.
         """
         first = self._first
         if first is None or first[0].lower() not in (b"get", b"exists"):
             return False
-        return not (self._has_written and HASHTAG in first[1])
+        return self._view.sloppy or not (self._has_written and HASHTAG in first[1])
 
     def run(self, line: Request, protocol: int) -> bytes:
         """Returns the encoded reply. HOT"""
