@@ -93,14 +93,14 @@ def test_a_counter_repeats_no_number_at_any_moment_of_a_move(seed):
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
-@pytest.mark.parametrize("rounds", [5, long(100)])
-def test_updates_take_turns_while_a_condition_makes_their_key_linearizable(nodes, rounds):
+@pytest.mark.parametrize(("rounds", "tag"), [(3, ""), (3, "{k}"), long(100, ""), long(100, "{k}")])
+def test_updates_take_turns_while_a_condition_makes_their_key_linearizable(nodes, rounds, tag):
     cases = [
         ("PING", "SETNX $k 50", *["INCR $k"] * 11),
         ("SET $k 5", "SET $k 50 XX GET", "GETDEL $k"),
         *in_both_sizes([("HSET $k m 1", "HSETNX $k n 50", *["HINCRBY $k n 1"] * 5)]),
     ]
-    assert list(faults(Racing(nodes), cases * rounds)) == []
+    assert list(faults(Racing(nodes), cases * rounds, tag)) == []
 
 
 @pytest.mark.parametrize("nodes", [1, 3, 5])

@@ -30,7 +30,8 @@ class Sink(Protocol):
         return
 
     def found_linearizable(self, index: int) -> None:
-        """The key of a read turns out to be linearizable (V10). On a node that is no owner, this comes before the outcome."""
+        """The key of a read turns out to be linearizable (V10). On a node that is no owner, and for an update, this comes
+        before the outcome."""
         return
 
     def stored(self, index: int, record: bytes) -> None:

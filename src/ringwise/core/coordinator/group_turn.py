@@ -49,7 +49,7 @@ class _Key(HeldKey):
         self._group, self.key, self.rkey = group, key, turn.bucket.row_key(key)
         self.slot, self.bucket, self.level = turn.slot, turn.bucket, turn.level
         self.differs, self.all_answered = False, None
-        self.is_read = False
+        self.is_read = self.has_votes = False
         self.is_target = False  # of an operation that may change it
         self.others = b""  # what other owners have added
         self.local: bytes | None = None  # as the last run has found it; None: on disk
@@ -62,6 +62,9 @@ class _Key(HeldKey):
 
     def fallback_counted(self, index: int) -> None:
         self._group.note_fallback()
+
+    def found_linearizable(self, index: int) -> None:
+        self.has_votes = True
 
     def found(self, index: int, record: bytes) -> None:
         self._group.found(self, record, index == SECOND_READ)
@@ -100,7 +103,7 @@ class GroupTurn(Drafts):
         if draft is None:
             local = held.local = self._shared.store.find(held.slot, held.rkey)
             held.record = versions.merge(local or b"", held.others)
-            if is_register(held.record):
+            if held.has_votes or is_register(held.record):
                 raise InRegister(key)
             draft = self._drafts[key] = self._held.draft_of(held, held.record, bool(held.others))
         held.is_target |= changes
@@ -212,7 +215,7 @@ class GroupTurn(Drafts):
         if record and not _is_same(self._shared.store.find(held.slot, held.rkey) or b"", record):
             held.others, self._is_outdated = record, True
             self._held.holding.add(self)
-        self._is_outdated |= is_second
+        self._is_outdated |= is_second or held.has_votes
         self.ended()
 
     def note_fallback(self) -> None:

@@ -81,7 +81,15 @@ class ReadQuorum(NodeProtocol):
         self._turn += 1
         me, missing, shift = self._peers.me, batch.need - batch.owned, self._turn
         chosen: dict[NodeId, list[int]] = {}
-        for position, replicas in enumerate(batch.sets if batch.is_mixed else batch.sets[:1]) if missing else ():
+        sets = (batch.sets if batch.is_mixed else batch.sets[:1]) if missing else ()
+        if (
+            batch.raw
+        ):  # R11: the owners at which updates reserve, since only these keep a new register from refusing the write
+            for position, replicas in enumerate(sets):
+                for owner in sorted({*replicas.serving} - {me})[:missing]:
+                    chosen.setdefault(owner, []).append(position)
+            sets = ()
+        for position, replicas in enumerate(sets):
             wanted, owners = missing, replicas.serving
             for owner in owners if shift & 1 else reversed(owners):
                 if owner in chosen:

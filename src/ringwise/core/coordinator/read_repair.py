@@ -75,6 +75,8 @@ class ReadRepair(NodeProtocol):
             sink.found_linearizable(index)
             self._registers.read(key_of(rkey), sink, index, batch.bucket, ordered=False)
             return
+        if position in batch.raw and any(map(is_register, others)):  # a merge hides a first state that may still fail
+            sink.found_linearizable(index)
         names = batch.names(position)
         if not batch.owned and names is None:
             self._keep(rkey, record)
