@@ -317,7 +317,7 @@ def test_what_is_refused() -> None:
         assert following is not None
         before = Document.decode(following.encode())
     assert len(before.numbers) == ALL_SLOTS
-    with pytest.raises(ChangeRefused, match="16 buckets have an N of their own"):
+    with pytest.raises(ChangeRefused, match="16 buckets are grouped or have an N of their own"):
         buckets.create(before, "another", Settings(n=1))
     shared = buckets.create(before, "shared", Settings())
     assert shared is not None

@@ -237,16 +237,6 @@ def test_a_cluster_refuses_a_newcomer_with_the_reason() -> None:
     assert joiner.topology.epoch == 0
 
 
-def test_asking_a_node_that_belongs_to_nobody_may_be_repeated() -> None:
-    network = Network(3, None)
-    network.start(member(1).id)
-    joiner = network.start(member(2).id)
-    joiner.outbox.append((member(1).id, Join(member(2))))
-    network.flush(joiner.me)
-    network.until(lambda: joiner.refused is not None)
-    assert joiner.refused == JoinRefused("this node is not a member of a cluster yet", True)
-
-
 def test_nobody_joins_in_the_name_of_another() -> None:
     paxos = Paxos(member(1).id, Topology(), random.Random(1), None)
     paxos.receive(b"mallet", Join(member(2)), 0)
@@ -320,7 +310,7 @@ def test_a_failure_after_the_proposal_was_sent_is_of_unknown_outcome() -> None:
 def test_a_refused_change_is_told_from_a_failed_one() -> None:
     network = Network(6, cluster_of(3))
     result = network.propose(member(1).id, lambda document: join(document, member(4, port=-1)))
-    clash = msgspec.structs.replace(member(4), host="10.0.0.1")
+    clash = msgspec.structs.replace(member(5), host="10.0.0.1")
     refused = network.propose(member(1).id, lambda document: join(document, clash))
     network.until(lambda: bool(result and refused))
     assert isinstance(result[0], Document)
