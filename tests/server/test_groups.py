@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from tests.server.fake import Connection, FakeNode, request
 from tests.server.racing import Racing, says
 
 from ringwise.core.coordinator import group_turn
@@ -225,3 +226,10 @@ def test_a_bucket_is_grouped_while_it_is_empty():
     assert "bucket 0" in ask("RW.BUCKET SET 0 GROUPED yes")
     assert ask("RW.BUCKET CREATE jobs GROUPED yes; SELECT jobs; MSETNX a 1 b 2") == 1
     assert ask("COPY a a DB 2; SELECT 2; GET a") == "1"
+
+
+def test_no_command_leaves_its_connection_waiting():
+    ask = Racing(3).client()
+    assert ask("SET m 1; MOVE m 1; MOVE nothing 2; GET 2; MULTI; INCR a; INCR a; EXEC") == [1, 2]
+    client = Connection(FakeNode())
+    assert client.send(request("MULTI") + request("EXISTS", "a", "") + request("EXEC")).endswith(b"*1\r\n:0\r\n")

@@ -8,6 +8,7 @@ from tests.server.differential import ADD_TO_PRESENT, EXTEND_LOCK, RELEASE_LOCK,
 from tests.server.fake import FakeNode, older_topology
 from tests.server.racing import Racing, says
 from tests.server.redis_client import Client
+from tests.server.test_groups import Grouped
 
 from ringwise.core.data.register import is_register
 from ringwise.core.peers import scripts
@@ -165,6 +166,22 @@ def test_a_key_with_a_hash_tag_is_not_compared_and_set_without_its_owners(cluste
         cluster.die(cluster.nodes.index(owner))
     assert ask("SET {k}a newer; GET {k}a") == "newer"  # by fallback nodes
     assert ask(line(REPLACE, "1 {k}a newest newer")).startswith("-NOQUORUM")
+
+
+def test_a_pipeline_keeps_its_order_around_keys_that_a_script_does_not_name(cluster):
+    write, read = "return redis.call('set', '{k}z', 'first')", "return redis.call('get', '{k}y')"
+    for number, node in enumerate(cluster.nodes):
+        ask = cluster.client(node)
+        assert ask(f"PING; {line(write, '1 k')}; SET {{k}}z second; GET {{k}}z") == ask("GET {k}z") == "second"
+        for named in ("{k}c", "k"):
+            ask(f"SET {{k}}x {number}{named}")
+            assert ask(f"PING; RENAME {{k}}x {{k}}y; {line(read, f'1 {named}')}") == f"{number}{named}"
+
+
+def test_a_script_without_keys_does_not_make_its_bucket_a_register():
+    ask = Grouped("grouped", 3).client()
+    assert ask("RW.CONSISTENCY linearizable; " + line("return 1")) == 1
+    assert ask("RW.CONSISTENCY strong; " + line("return redis.call('incr', 'n')")) == 1
 
 
 def test_locks_and_counters_go_on_during_an_upgrade():

@@ -45,7 +45,7 @@ class Call(Sink):
 
     def begin_update(self, keys: list[bytes]) -> None:
         """B2: later commands of this connection on these keys wait until this one is answered."""
-        self.updating = keys
+        self.updating = [*self.updating, *keys] if self.updating else keys
         self.client.updating.update(keys)
 
     def hold_back_others(self) -> None:
@@ -165,6 +165,12 @@ class CommandTable:
         if command is not None and command.name == "rw.at" and len(arguments) > 2:
             command = self.find(arguments[2])
         return command is not None and "readonly" in command.flags
+
+    def is_script(self, arguments: Request) -> bool:
+        """Whether a command line may use keys that it does not name."""
+        name = arguments[2] if len(arguments) > 2 and arguments[0].lower() == b"rw.at" else arguments[0]
+        command = self.find(name)
+        return command is not None and command.group == "scripting" and not command.subcommands
 
     def is_barrier(self, arguments: Sequence[bytes]) -> bool:
         """Whether a command line waits until everything before it on the connection is answered."""

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol, TypeVar
 
 from ringwise.core.cluster.document import BucketRules, Document
+from ringwise.core.cluster.ring import HASHTAG, tag_of
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure
 from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
@@ -252,9 +253,16 @@ class Client:
         if level is not self.level:
             self._note_level(level)
 
-    def is_updating(self, keys: list[bytes]) -> bool:
-        """Whether one of these keys has an unfinished multi-phase operation."""
-        return not self.updating.isdisjoint(keys)
+    def is_updating(self, keys: list[bytes], is_script: bool) -> bool:
+        """Whether a command on these keys has to wait for an unfinished multi-phase operation. A script may use other keys of
+        its group, too (R12), and so may one that is under way on the key with the name of the group."""
+        updating = self.updating
+        if is_script and (not keys or HASHTAG in b"".join([*keys, *updating])):
+            return any(updating)
+        for key in keys:  # noqa: SIM110 - faster than `any`
+            if key and (key in updating or (HASHTAG in key and tag_of(key) in updating)):
+                return True
+        return False
 
     def in_next_turn(self, callback: Callable[[], None]) -> None:
         """Runs a callback after what other connections have to do; not at all once this one is closed."""

@@ -8,7 +8,7 @@ from functools import partial
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.cluster.ring import HASHTAG
-from ringwise.core.consistency import Level
+from ringwise.core.consistency import STRONG, Level
 from ringwise.core.errors import Busy, Failure, QuorumNotReached
 from ringwise.core.operations.group import Drafts, Later, NoStep, OutsideGroup, refusal_of
 from ringwise.core.sink import Sink
@@ -66,6 +66,7 @@ class GroupCall(Sink):
         apart: Callable[[], object] | None = None,
         watched: Mapping[bytes, bytes] | None = None,
     ) -> None:
+        level = STRONG if level.linearizable and not keys else level  # there is no key to agree on
         self._call, self._keys, self._level, self._done, self._apart = call, keys, level, done, apart
         node, key, is_optional = call.node, keys[0] if keys else b"", apart is not None
         task = Task(key, len(keys) > 1, call.client.protocol, node.now.wall_ms, lines, dict(watched or {}), is_optional)

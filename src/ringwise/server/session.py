@@ -412,8 +412,9 @@ class Session(Client):
         self.last_active_ms = self.node.now.wall_ms
 
     def _follows_read(self, arguments: Request) -> bool:
-        """Whether a key of this command has an unanswered read. MULTI may be about any key."""
-        keys = self._reading if arguments[0].lower() == b"multi" else self._table.keys_of(arguments)
+        """Whether a key of this command has an unanswered read. MULTI and scripts may be about any key."""
+        is_about_any = arguments[0].lower() == b"multi" or self._table.is_script(arguments)
+        keys = self._reading if is_about_any else self._table.keys_of(arguments)
         return any(batch.replies for batch in map(self._reading.get, keys) if batch is not None)
 
     def _put_back(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
@@ -438,8 +439,8 @@ class Session(Client):
             if room <= 0:
                 return
             if self.updating:
-                keys = self._table.keys_of(backlog[0])
-                if b"" in self.updating or self.queue is not None or self.is_updating(keys):
+                keys, is_script = self._table.keys_of(backlog[0]), self._table.is_script(backlog[0])
+                if b"" in self.updating or self.queue is not None or self.is_updating(keys, is_script):
                     return
                 room = 1
             before = len(backlog)

@@ -218,7 +218,7 @@ class TransactionBatch(ReplyBatch):
             if under_way >= UNDER_WAY_MAX or (under_way and (barrier or self._last_is_barrier)):
                 break
             keys = table.keys_of(arguments)
-            if client.is_updating(keys):
+            if client.is_updating(keys, table.is_script(arguments)):
                 break
             if table.only_reads(arguments):
                 for key in keys:

@@ -74,7 +74,7 @@ def in_turn(function: Function, call: Call) -> None:
         except Failure as failure:
             turn.fail(failure)
 
-    turn.begin_update(call.arguments[1:3])
+    turn.begin_update([key for key in call.command.keys_of(call.arguments) if key])
     node.exclusions.enter(source, call.level, node.bucket, call.client.guarded(start))
 
 
