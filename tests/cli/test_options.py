@@ -58,7 +58,7 @@ def test_the_command_line_wins_over_the_file(served: list[Settings], tmp_path: P
     (settings,) = served
     assert (settings.name, settings.data_dir, settings.sync) == ("n7", Path("/srv/ringwise"), "batch")
     assert settings.membership == "wan"
-    assert (settings.port, settings.join) == (7001, (("10.0.0.1", 9379),))
+    assert (settings.port, settings.join) == (7001, ("10.0.0.1", 9379))
 
 
 @pytest.mark.parametrize(
@@ -124,7 +124,7 @@ def test_processes_get_ports_and_directories_of_their_own(monkeypatch: pytest.Mo
 def test_addresses_may_be_ipv6(served: list[Settings]) -> None:
     serve("--join", "[::1]:9379")
     serve("--advertise", "fd00::1", "--advertise-clients", "[fd00::2]:7000")
-    assert served[0].join == (("::1", 9379),)
+    assert served[0].join == ("::1", 9379)
     assert (served[1].advertise, served[1].advertise_clients) == (("fd00::1", None), ("fd00::2", 7000))
 
 
@@ -134,7 +134,7 @@ def test_seeds_may_be_repeated_or_listed(served: list[Settings], tmp_path: Path,
     serve("--config", str(tmp_path / "node.toml"))
     monkeypatch.setenv("RINGWISE_SERVE_JOIN", "a:1, b:2")
     serve()
-    assert [settings.join for settings in served] == [(("a", 1), ("b", 2))] * 3
+    assert [settings.seeds for settings in served] == [(("a", 1), ("b", 2))] * 3
 
 
 def test_variables_stand_between_the_file_and_the_command_line(served: list[Settings], tmp_path, monkeypatch) -> None:

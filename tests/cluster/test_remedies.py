@@ -208,7 +208,7 @@ def test_two_of_three_are_lost(three):
 
     for answer in ("n\n", "\n", ""):
         asked = CliRunner().invoke(cli, ["recover", *map(str, at)], input=answer)
-        assert asked.exit_code == 1 and "nothing was changed" in asked.output and "16,384 of 16,384" in asked.output
+        assert asked.exit_code == 130 and "nothing was changed" in asked.output and "16,384 of 16,384" in asked.output
     assert "goes on with n1" in follow(told, "recover", "--yes", *at)
     n1.write(after="recovery")
     assert "start more nodes with --join" in attention(n1, "under-replicated")

@@ -1,5 +1,6 @@
 """What a node tells its peers and its clients."""
 
+import asyncio
 from pathlib import Path
 
 import pytest
@@ -27,7 +28,7 @@ def settings(**options):
 def test_a_wildcard_is_never_told_to_others(monkeypatch, seeds, routes, host):
     monkeypatch.setattr(addresses.socket, "gethostname", lambda: "machine")
     monkeypatch.setattr(addresses, "_sources", lambda address, _: [routes[address[0]]] if address[0] in routes else [])
-    assert own_host(settings(host="0.0.0.0", join=tuple((seed, 9379) for seed in seeds))) == host
+    assert own_host(settings(host="0.0.0.0", more_seeds=tuple((seed, 9379) for seed in seeds))) == host
 
 
 def test_a_host_that_is_named_needs_no_route():
@@ -49,3 +50,11 @@ def test_the_other_ports_follow_a_mapped_one():
 def test_a_wildcard_cannot_be_advertised(option):
     with pytest.raises(StartError, match="no address that others could reach"):
         check_addresses(settings(**{option: ("0.0.0.0", None)}))
+
+
+def test_a_member_starts_although_the_names_of_its_seeds_are_gone(monkeypatch, tmp_path):
+    monkeypatch.setattr(addresses, "ROUTE_PAUSE_S", 0)
+    monkeypatch.setattr(addresses, "_sources", lambda address, _: [] if address[0] == "gone" else ["192.168.0.5"])
+    (tmp_path / addresses.TOPOLOGY_FILE).touch()
+    member = Settings(tmp_path, host="0.0.0.0", join=("gone", 9379))
+    assert asyncio.run(addresses.wait_for_own_host(member, asyncio.Event())) == "192.168.0.5"

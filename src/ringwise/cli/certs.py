@@ -72,4 +72,6 @@ def password() -> None:
 
 
 def _first_line() -> str:
-    return text_of(sys.stdin.buffer.read()).partition("\n")[0]
+    """The writer may keep the pipe open. In UTF-16, half of the line's end is behind its first byte."""
+    line = sys.stdin.buffer.readline()
+    return text_of(line + sys.stdin.buffer.read() if b"\0" in line else line).partition("\n")[0]

@@ -41,6 +41,10 @@ def readable(value: bytes) -> str:
     return text if text.isprintable() else repr(text)
 
 
+class _Declined(click.ClickException):
+    exit_code = 130  # as after Ctrl-C
+
+
 def confirm(question: str) -> None:
     """Asks on stderr, which leaves stdout to the result. Raises ClickException unless the answer is yes."""
     click.echo(f"{question} [y/N]: ", nl=False, err=True)
@@ -48,7 +52,7 @@ def confirm(question: str) -> None:
     if not (answer.endswith("\n") and sys.stdin.isatty()):
         click.echo(err=True)
     if answer.strip().lower() not in ("y", "yes"):
-        raise click.ClickException("nothing was changed; to go on, answer y, or give --yes")
+        raise _Declined("nothing was changed; to go on, answer y, or give --yes")
 
 
 def counted(number: int, noun: str) -> str:

@@ -336,6 +336,7 @@ def serve(
     from ringwise.runtime.serve import run
 
     options["membership"] = options["membership"] or ("wan" if options["datacenter"] else "lan")
+    options["join"], options["more_seeds"] = next(iter(options["join"]), None), options["join"][1:]
     settings = Settings(
         data_dir=data_dir.absolute(),
         name=name or "",

@@ -7,16 +7,20 @@ import ipaddress
 import socket
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import replace
 from itertools import count
 
 from ringwise.core.cluster.copies import datacenter_named
 from ringwise.core.cluster.document import Member, NodeId
 from ringwise.core.gossip.packets import HOST_BYTES_MAX
-from ringwise.runtime import log
+from ringwise.runtime import log, systemd
 from ringwise.runtime.settings import Settings, StartError
 from ringwise.runtime.sockets import check_ports
+from ringwise.storage.identity import TOPOLOGY_FILE
 
 ROUTE_PAUSE_S = 0.5
+MEMBER_ATTEMPTS = 20  # after a boot, the network may take so long
+NO_ROUTE = "no seed has an address of the family of --host with a route yet, which would tell this node its own; see --advertise"
 
 
 def check_addresses(settings: Settings) -> None:
@@ -48,13 +52,20 @@ def is_wildcard(host: str) -> bool:
 
 
 async def wait_for_own_host(settings: Settings, stop: asyncio.Event) -> str | None:
-    """That of `own_host`, as soon as there is one. None if `stop` is set before."""
+    """That of `own_host`, as soon as there is one. None if `stop` is set before.
+
+    A member does not wait for long: its seeds may be gone for good, and only a running node can recover the cluster (T8).
+    """
+    is_member = (settings.data_dir / TOPOLOGY_FILE).exists()
     for attempt in count():
+        if is_member and attempt == MEMBER_ATTEMPTS:
+            settings = replace(settings, join=None, more_seeds=())
         host = await asyncio.to_thread(own_host, settings)
         if host is not None or stop.is_set():
             break
         if not attempt:
-            log.warning("waiting", reason="no seed has an address with a route yet, which would tell this node its own")
+            log.warning("waiting", reason=NO_ROUTE)
+            systemd.notify(f"waiting: {NO_ROUTE}")
         await asyncio.sleep(ROUTE_PAUSE_S)
     return host
 
@@ -70,8 +81,8 @@ def own_host(settings: Settings) -> str | None:
     if not is_wildcard(settings.host):
         return settings.host
     family = socket.AF_INET6 if ":" in settings.host else socket.AF_INET
-    sources = [source for seed in settings.join for source in _sources(seed, family)]
-    if settings.join and not sources:
+    sources = [source for seed in settings.seeds for source in _sources(seed, family)]
+    if settings.seeds and not sources:
         return None
     name = socket.gethostname()
     named = list(_sources((name, settings.peer_port), family))

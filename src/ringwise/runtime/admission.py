@@ -41,10 +41,10 @@ class Admission:
     async def run(self) -> None:
         """Returns when the node is a member; raises StartError."""
         node, settings = self._node, self._settings
-        self._peers.dial_seeds(settings.join)
+        self._peers.dial_seeds(settings.seeds)
         if node.topology.document is not None:
             await self._check_seeds()
-        elif settings.join:
+        elif settings.seeds:
             await self._join()
         else:
             self._turn.enter()
@@ -125,7 +125,7 @@ class Admission:
             raise StartError(f"{self._settings.data_dir} cannot join {address}: {refusal}")
 
     def _seeds_text(self) -> str:
-        return ", ".join(map(address_text, self._settings.join))
+        return ", ".join(map(address_text, self._settings.seeds))
 
     def _update_address(self, document: Document) -> None:
         """Proposes a topology with the address of this node, if the document has another. Raises ChangeRefused."""

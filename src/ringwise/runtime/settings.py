@@ -43,13 +43,8 @@ class Settings:
     http_port: int = HTTP_PORT
     peer_port: int = PEER_PORT
     cluster_port: int = CLUSTER_PORT
-    advertise: tuple[str, int | None] | None = None  # host and peer port, as the other nodes reach them
-    advertise_clients: tuple[str, int | None] | None = None  # host and port, as clients reach them
-    advertise_http_port: int | None = None
-    advertise_cluster_port: int | None = None
-    join: tuple[tuple[str, int], ...] = ()  # the seeds
+    join: tuple[str, int] | None = None  # the first seed
     password_file: Path | None = None
-    admin_password_file: Path | None = None
     tls_cert: Path | None = None
     tls_key: Path | None = None
     tls_ca: Path | None = None
@@ -70,14 +65,24 @@ class Settings:
     key_bytes_max: int = 256
     value_bytes_max: int = MEBIBYTE
     collection_bytes_max: int = 32 * MEBIBYTE
-    standalone: bool = False  # the ordinary port says that it is a single server
-    redirects: bool = True  # the cluster port may answer MOVED
     multi: bool = True  # MULTI is served, as an ordered batch
     debug_commands: bool = False  # DEBUG SLEEP is served, for tests of clients
     stop_with_stdin: bool = False  # the node ends with its stdin, so that it does not outlive its supervisor
     # With `--processes`: this node shares `port` and `http_port` with others of its host, and this HTTP port is its own.
     own_http_port: int | None = None
     process_count: int = 1  # with `--processes`: for how many nodes this one votes when a cluster is founded
+    more_seeds: tuple[tuple[str, int], ...] = ()
+    advertise: tuple[str, int | None] | None = None  # host and peer port, as the other nodes reach them
+    advertise_clients: tuple[str, int | None] | None = None  # host and port, as clients reach them
+    advertise_http_port: int | None = None
+    advertise_cluster_port: int | None = None
+    admin_password_file: Path | None = None
+    standalone: bool = False  # the ordinary port says that it is a single server
+    redirects: bool = True  # the cluster port may answer MOVED
+
+    @property
+    def seeds(self) -> tuple[tuple[str, int], ...]:
+        return (self.join, *self.more_seeds) if self.join else self.more_seeds
 
     @property
     def shares_ports(self) -> bool:

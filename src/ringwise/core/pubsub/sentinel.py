@@ -76,6 +76,9 @@ class Sentinel:
 
     def _probe(self) -> None:
         others = self.others() if self._topology.format >= FORMAT_PUBSUB else []
+        me = self._topology.members.get(self._peers.me)
+        # With `--processes`, members share an address, and hang together.
+        others.sort(key=lambda each: me is not None and _address(each) == _address(me))
         up = [each.id for each in others if each.weight and self._peers.is_up(each.id)]  # without weight, it leaves
         named = [peer for peer in up if self._named is not None and peer == self._named.id]
         candidates = [*named, *islice((peer for peer in up if peer not in named), CANDIDATES)]
