@@ -35,7 +35,7 @@ An error is one line on stderr, which says what to do.
 | 3 | `get`: there is no such key. `status`: something needs attention. `check`: damage. `import`: keys left out, or a warning |
 | 4 | `get`: the key has siblings. `import`: keys differ |
 | 78 | `serve`: this node was replaced or removed |
-| 130 | Ctrl-C |
+| 130 | Ctrl-C, or a question was not answered with yes |
 """
 
 METRICS_HEAD = """# Metrics
