@@ -48,7 +48,7 @@ def check_last_write(
     if reading.kind == "list" and len(shown) < len(reading.reply):
         yield Violation("last", reading.key, "it has an element twice", (reading,))
         return
-    unknown_pops = [each for each in writes if each.call[0] in POPS and each.outcome != "ok"]
+    unknown_pops = [each for each in writes if each.call[0] in POPS and each.outcome != "ok" and not each.reply]
     kept: list[Effect] = []
     evicted: list[list[Effect]] = []
     for part in sorted({*shown, *(part for write in writes for part in _written(write))}):
@@ -67,7 +67,10 @@ def check_last_write(
             yield Violation("last", reading.key, text, (*_operations(last), reading))
             return
     for lost in (effect for last in evicted for effect in last if effect.replaces):
-        if earlier := [one for one in kept if one.operation is lost.operation or is_before(one, lost)]:
+        earlier = [one for one in kept if one.operation is lost.operation or is_before(one, lost)]
+        if earlier and unknown_pops:
+            unknown_pops.pop()
+        elif earlier:
             text = f"it shows {earlier[0].operation} without all of {lost.operation}"
             yield Violation("partial", reading.key, text, (*_operations([earlier[0], lost]), reading))
             return
@@ -101,8 +104,8 @@ def _effects(writes: Sequence[Operation], part: bytes, skew_ms: float) -> Iterat
             if write.kind != "string":  # members that come meanwhile expire, too
                 ended_ms += int(arguments[0])
             yield Effect(write, None, began_ms, ended_ms, certain and len(found) == 1 and not prolonged)
-        elif name in POPS and certain and write.reply == part:
-            yield Effect(write, None, began_ms, ended_ms, True)
+        elif name in POPS and write.reply == part:  # it is not certain for a backup that it has overlapped
+            yield Effect(write, None, began_ms, ended_ms, certain)
         elif name in (b"HDEL", b"SREM") and part in arguments:
             yield Effect(write, None, began_ms, ended_ms, certain and sum(part in parts for parts in found) == 1)
             # It may have removed a later value of the field, whose node had not seen an earlier one (V9).
