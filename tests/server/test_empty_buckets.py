@@ -5,6 +5,7 @@ import random
 import pytest
 from tests.core.rebalancing.moves import Moves
 from tests.server.fake import Connection, request
+from tests.server.racing import Racing
 
 from ringwise.core.cluster import bucket_rules
 from ringwise.core.cluster.bucket_catalog import BucketCatalog
@@ -87,3 +88,25 @@ def test_a_purge_takes_all_earlier_incarnations_and_never_a_later_one():
         assert void == sorted(void) and all(any(low <= each < high for low, high in void) for each in prefixes)
         assert not any(low <= catalog.home.prefix < high for low, high in purged)
         prefixes.append(catalog.home.prefix)
+
+
+def test_a_cache_does_not_make_its_first_agreed_state_of_an_old_copy():
+    """S7: an owner proposes while it is cut off. It misses a write, which the others evict."""
+    cluster = Racing(3)
+    assert cluster.client()("RW.BUCKET SET 1 ENGINE memory; SELECT 1; SET k old") == "OK"
+    cluster.run()
+    old, *others = cluster.owners
+    cluster.frozen.update(node.id for node in others)
+    assert cluster.client(old)("SELECT 1; RW.AT linearizable APPEND k x").startswith("-")
+    cluster.frozen.clear()
+    for node in others:
+        cluster.cut(old, node)
+    assert cluster.client(others[0])("SELECT 1; SET k new") == "OK"
+    cluster.run()
+    for node in others:
+        del node.store.records[node.select("1").bucket.row_key(b"k")]
+        cluster.connect(old, node)
+        cluster.connect(node, old)
+    end_ms = cluster.now_ms + 3_000
+    cluster.until(lambda: cluster.now_ms > end_ms)
+    assert cluster.client(old)("SELECT 1; RW.AT linearizable GET k") is None

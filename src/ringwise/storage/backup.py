@@ -283,7 +283,8 @@ class Backup:
             found = [(node, record) for _, _, _, node, record in rows]
             copies = {node: record for node, record in found if node}
             late = [record for node, record in found if not node]
-            is_cached = is_memory_row(rkey) and not any(map(register.is_register, copies.values()))
+            accepted = (register.decode(each).accepted != register.NO_BALLOT for each in copies.values())
+            is_cached = is_memory_row(rkey) and not any(accepted)
             if is_cached and topology.may_be_alone(slot, self.snapshots.keys() - copies.keys()):
                 continue  # S7: the others may have evicted a later write
             if record := merge_copies(copies, topology.sets[topology.owner_set[slot]], self.snapshots, late):

@@ -125,6 +125,10 @@ class RegisterProposer(NodeProtocol):
         known = NO_BALLOT if is_fast(accepted) else accepted  # with a fast ballot, the owners tell their bases, too
         state = register.ordinary if known == NO_BALLOT else register.state
         is_first = not (registers.is_register(record) or key.runs or key.tries or isinstance(record, records.Indexed))
+        if (
+            record and key.bucket.rules.evicts
+        ):  # S7: the others may have evicted a newer one, which only their votes tell
+            is_first = False
         if reads:
             self._ask(key, Question(key.slot, key.rkey, b"", known=known), state)
         elif is_first and not self._acceptor.reservations.is_held(key.rkey) and self._has_all_owners(key):

@@ -23,7 +23,7 @@ from ringwise.core.data import collection_sync, deltas, versions
 from ringwise.core.data import indexed_collection as rows
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, is_whole_slot
 from ringwise.core.data.record import UNKNOWN, size_of
-from ringwise.core.data.register import is_register
+from ringwise.core.data.register import NO_BALLOT, decode, is_register
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
@@ -130,6 +130,8 @@ class Replica(NodeProtocol):
             again = partial(self._write_loaded, link, message, chunk, position)
             self._loader.load(slot, rkey, again, partial(self._refuse_write, link, message.id, position))
         elif is_register(local) and not is_register(record):
+            if not record and is_memory_row(rkey):
+                self._evict_ordinary(slot, rkey, local)
             self._refuse_ordinary(link, rkey)
             reply.refused.append((position, messages.LINEARIZABLE))
         elif collection_sync.is_stub(record):
@@ -140,6 +142,13 @@ class Replica(NodeProtocol):
                 self._merge(link, slot, rkey, local, record, position, reply.higher)
             return True
         return False
+
+    def _evict_ordinary(self, slot: int, rkey: bytes, local: bytes) -> None:
+        """S7: this node has missed a write, which the sender has evicted since. It keeps its promise, but not the old value."""
+        register = decode(local)
+        if register.accepted == NO_BALLOT and register.state:
+            self._dots.retire(register.state)
+            self._journal.store(slot, rkey, local[:8], register._replace(state=b"").encode())
 
     def _refuse_ordinary(self, link: Link, rkey: bytes) -> None:
         """V10: the sender does not know that the key is linearizable. If it is an owner, it gets the record by a hint."""
