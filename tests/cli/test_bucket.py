@@ -83,7 +83,7 @@ def test_a_write_is_not_sent_before_its_bucket_is_selected(served: Served) -> No
 
 def test_a_drop_is_asked_about(served: Served) -> None:
     served.run("bucket", "create", "a")
-    assert served.run("bucket", "drop", "a").exit_code == 1  # nobody answers
+    assert served.run("bucket", "drop", "a").exit_code == 130  # nobody answers
     assert served.run("bucket", "show", "a").exit_code == 0
 
 

@@ -166,3 +166,33 @@ class Racing(Moves):
                 node.tick()
                 self.step(node)
         self.deliver_datagrams()
+
+
+class Grouped(Racing):
+    """Its clients use a grouped bucket, or else the keys have a hash tag."""
+
+    def __init__(self, kind, count=5, seed=0, rules=""):
+        super().__init__(count, seed)
+        self.kind, self.selects = kind, ""
+        if kind == "grouped" or rules:
+            reply = self.client()(f"RW.BUCKET SET 1 {rules}" + " GROUPED yes" * (kind == "grouped"))
+            assert isinstance(reply, list), reply
+            self.run()
+            self.selects = "SELECT 1"
+
+    def client(self, node=None):
+        client = super().client(node)
+        if self.selects:
+            client(self.selects)
+            client.history.clear()
+        return client
+
+    def line(self, text):
+        return text.replace("{k}", "") if self.kind == "grouped" else text
+
+    def ask(self, text, node=None):
+        return self.client(node)(self.line(text))
+
+    def racing(self, lines, times):
+        history = self.race(says(*[self.line(line)] * times) for line in lines)
+        return [[each.reply for each in history if each.line == self.line(line)] for line in dict.fromkeys(lines)]

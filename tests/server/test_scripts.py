@@ -6,9 +6,8 @@ from urllib.parse import quote
 import pytest
 from tests.server.differential import ADD_TO_PRESENT, EXTEND_LOCK, RELEASE_LOCK, REPLACE
 from tests.server.fake import FakeNode, older_topology
-from tests.server.racing import Racing, says
+from tests.server.racing import Grouped, Racing, says
 from tests.server.redis_client import Client
-from tests.server.test_groups import Grouped
 
 from ringwise.core.data.register import is_register
 from ringwise.core.peers import scripts
