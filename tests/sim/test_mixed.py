@@ -76,6 +76,12 @@ def test_a_mixed_history_passes_and_counts(seed):
     assert not report.violations and report.counts, str(report)
 
 
+@pytest.mark.long
+def test_slots_are_given_up_with_a_tiny_cache():
+    assert MixedSimulation(231).scenario.cache_bytes <= 1_000
+    assert not run_mixed(231).violations
+
+
 def test_a_history_leaves_nothing_behind_in_its_process():
     first, other, again = (run_mixed(seed).digest for seed in (1, 2, 1))
     assert first == again != other

@@ -19,6 +19,7 @@ from itertools import compress
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.cluster.slot_moves import is_to_plan
+from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.register import is_register
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.peers.messages import NodeId
@@ -101,8 +102,8 @@ class GivenUpSlots(CopySearch):
             return  # there is still a hint
         slot = slot_of_row(rkey)
         own = self._store.find(slot, rkey)
-        if own is None:  # the search asks again
-            self._loader.load(slot, rkey, lambda: None, lambda _: None)
+        if own is None:  # if that fails, the search asks again
+            self._loader.load(slot, rkey, partial(self._has_loaded, self._epoch, rkey, theirs), lambda _: None)
         elif is_register(own) or is_register(theirs):  # repair brings no state below a promise, or with a fast ballot
             self._settle(
                 rkey, Then(partial(self._has_settled, self._epoch, rkey))
@@ -110,6 +111,11 @@ class GivenUpSlots(CopySearch):
         else:
             self._hints.offer(rkey)
             self._brought.add(rkey)
+
+    def _has_loaded(self, epoch: int, rkey: bytes, theirs: bytes) -> None:
+        """At once, because a small cache would have lost the record before the search asks again."""
+        if epoch == self._epoch and rkey[:BUCKET_BYTES] in self._live:
+            self._differs(rkey, theirs)
 
     def _has_settled(self, epoch: int, rkey: bytes, _state: bytes) -> None:
         if epoch == self._epoch:
