@@ -9,6 +9,7 @@ import socket
 import sys
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from types import SimpleNamespace
 
 import pytest
 import uvloop
@@ -173,6 +174,27 @@ def test_a_broken_link_goes_down_once_and_is_dialled_again() -> None:
         assert not lost.flush()
         await until(lambda: pair.first.ups == 2)
         assert pair.first.links[0] is not lost
+
+    with_pair(scenario)
+
+
+def test_a_transport_that_was_closed_in_silence_ends_its_link_and_not_the_node() -> None:
+    def write(_data: bytes) -> None:
+        raise RuntimeError("the handler is closed")
+
+    async def scenario(pair: Pair) -> None:
+        pair.a.update_dialers()
+        await until(lambda: pair.first.ups == 1)
+        lost = pair.first.links[0]
+        real, lost._file = lost._transport, -1
+        lost._transport = SimpleNamespace(is_closing=lambda: False, get_write_buffer_size=lambda: 0, write=write)
+        lost.outbox.append(encode(EpochReport(1, True)))
+        try:
+            assert not lost.flush()
+            await until(lambda: pair.first.ups == 2)
+        finally:
+            real.abort()
+        assert lost not in pair.first.links
 
     with_pair(scenario)
 

@@ -107,6 +107,11 @@ class PeerLink(asyncio.Protocol):
             if self._peers.partition == "out":
                 self.has_gap = True
                 return True  # in a real partition, the sender does not notice either
+            try:
+                transport.write(b"")  # before its file is used, whose number may be that of another file by now
+            except RuntimeError as error:  # uvloop can close a transport without `is_closing` and `connection_lost`
+                self._peers.loop.call_soon(self.connection_lost, error)
+                return False
             data = b"".join(frames)
             if self._authenticator is not None:
                 data = self._authenticator.wrap(data)
