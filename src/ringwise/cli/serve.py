@@ -290,7 +290,7 @@ PORT = click.IntRange(1, 65535)
     "(StackExchange.Redis). Cluster clients can still begin there.",
 )
 @click.option(
-    "--multi/--no-multi", default=True, show_default=True, help="Serve MULTI, as an ordered batch without isolation."
+    "--multi/--no-multi", default=True, show_default=True, help="Serve MULTI. Only keys of one group are isolated."
 )
 @click.option("--debug-commands", is_flag=True, help="Serve DEBUG SLEEP, for tests of clients.")
 @click.option("--own-http-port", type=PORT, hidden=True)

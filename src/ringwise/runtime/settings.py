@@ -65,7 +65,7 @@ class Settings:
     key_bytes_max: int = 256
     value_bytes_max: int = MEBIBYTE
     collection_bytes_max: int = 32 * MEBIBYTE
-    multi: bool = True  # MULTI is served, as an ordered batch
+    multi: bool = True  # MULTI is served
     debug_commands: bool = False  # DEBUG SLEEP is served, for tests of clients
     stop_with_stdin: bool = False  # the node ends with its stdin, so that it does not outlive its supervisor
     # With `--processes`: this node shares `port` and `http_port` with others of its host, and this HTTP port is its own.

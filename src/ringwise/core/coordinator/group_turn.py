@@ -34,9 +34,8 @@ from ringwise.core.operations.group import (
 from ringwise.core.operations.table import MISTAKES, failure_of
 from ringwise.core.replica.shared_state import SharedState
 
-CHANGES_BYTES_MAX = (
-    16 * 1024 * 1024
-)  # of a step. No step follows when a turn has so many, and a frame has room for both
+# Of one step. A turn takes no further step once it has so many, so its frame has at most twice as many.
+CHANGES_BYTES_MAX = 16 * 1024 * 1024
 LISTED_MAX, PAGE_NAMES = 10_000, 250  # keys of a bucket that a step can list, deleted ones included
 ROUNDS_SHARE = 0.75  # of the time for which the reservation lasts. Afterwards, no further keys are read
 TOO_SLOW = "the step has not found all its keys while they were reserved, nothing was done; try again"
@@ -233,7 +232,7 @@ class GroupTurn(Drafts):
             if page.cursor and count <= LISTED_MAX:
                 self._list(keys, page.cursor, count)
                 return
-            too_many = Refused(f"a script can list a bucket of {LISTED_MAX} keys, and this one has more; use SCAN")
+            too_many = Refused(f"a script can list at most {LISTED_MAX} keys; send SCAN outside the script")
             self._listed = too_many if page.cursor else keys
         else:
             self._listed = page
@@ -269,7 +268,7 @@ class GroupTurn(Drafts):
         self.ended()
 
     def ended(self) -> None:
-        """A read, a load or a write has."""
+        """Counts one read, load or write as ended, and goes on after the last one."""
         self._open -= 1
         if not self._open:
             (self._end if self._is_writing else self._go_on)()
