@@ -65,6 +65,10 @@ def test_the_values_that_a_string_may_show(commands, right):
         ("list", "RPUSH a b; LPOP > a", [b"b"], [b"a", b"b"]),
         ("list", "RPUSH a b; LPOP > a &; LPOP > a @", [b"b"], []),
         ("list", "RPUSH a b; LPOP > unknown", [b"b"], []),
+        ("list", "RPUSH a b; LPOP > unknown", [b"a", b"b"], [b"a"]),
+        ("list", "LPUSH a b; RPOP > unknown; RPOP > unknown", [], [b"a"]),
+        ("list", "RPUSH a b; RPUSH c d; LPOP > unknown; RPOP > unknown", [b"a", b"d"], [b"b", b"d"]),
+        ("list", "RPUSH a b; LPOP > refused", [b"a", b"b"], [b"b"]),
         ("list", "RPUSH a; LINSERT AFTER c b > -1", [b"a"], [b"a", b"b"]),
         ("hash", "HSET f a; HSET f b > 0", [b"f", b"b"], [b"f", b"a"]),
         ("hash", "HSET f a; DEL; HSET g b", [b"g", b"b"], [b"f", b"a", b"g", b"b"]),
@@ -75,6 +79,11 @@ def test_the_values_that_a_string_may_show(commands, right):
 def test_each_part_of_a_key_counts(kind, commands, right, wrong):
     assert violations(kind, commands, right) == []
     assert violations(kind, commands, wrong) == ["last"]
+
+
+def test_a_pop_gets_nothing_of_a_refused_push():
+    assert violations("list", "RPUSH a > unknown; LPOP > a", []) == []
+    assert violations("list", "RPUSH a > refused; LPOP > a", []) == ["last"]
 
 
 def test_writes_closer_than_the_skew_are_concurrent():

@@ -17,7 +17,7 @@ from ringwise.core.data.keys import BTREE, MEMORY
 from ringwise.sim import transfers
 from ringwise.sim.backups import Backups, restore
 from ringwise.sim.checks.anti_entropy import ROUNDS_MAX, run_round
-from ringwise.sim.checks.last_write import check_last_write
+from ringwise.sim.checks.last_write import check_last_write, may_have_written
 from ringwise.sim.checks.members import unsettled
 from ringwise.sim.checks.serial_order import check_serial_order
 from ringwise.sim.cluster import Cluster
@@ -75,6 +75,9 @@ class MixedSimulation(Simulation):
         self._ordered = self._buckets[1:] if seed % 3 == 0 else []  # their conditions need no agreement
         self._keys: list[bytes] = []
         self._grouped = seed % 3 == 1  # else the accounts have a hash tag
+        self._has_one_down = (
+            seed % 2 == 0 and self.scenario.datacenters == 1 and not self.scenario.spares
+        )  # in the races
         chance = random.Random(-seed)
         self._banks = [transfers.Bank(self.cluster, chance, name, self._grouped) for name in ("faults", "calm")]
 
@@ -188,16 +191,19 @@ class MixedSimulation(Simulation):
         saved = [
             replace(each, outcome="unknown") if each.outcome == "ok" and each.ended_ms >= backups.began_ms else each
             for each in self.history.operations
-            if each.began_ms <= backups.ended_ms and each.kind != "bank"
+            if each.began_ms <= backups.ended_ms and each.kind != "bank" and may_have_written(each)
         ]
         self.violations += [replace(each, check="restored") for each in self._read_and_check(new.cluster, saved)]
         self.violations += new.violations
 
     def _check_races(self) -> None:
-        """No fault is active any more, but slots may move."""
+        """No fault is active any more, but slots may move, or one node is down."""
         cluster, scheduler, rng = self.cluster, self._scheduler, self._rng
         if self.scenario.spares:
             Nemesis(cluster, rng, False).begin(MemberChanges(cluster, rng, None).draw())
+        elif self._has_one_down:
+            rng.choice(cluster.members).crash(power=False)
+            scheduler.run(scheduler.now_ms + CALM_MS)
         buckets = [name for name in self._buckets if name != MEMORY]
         keys = [
             plan_race(cluster, rng, bucket, number, bucket in self._ordered)
@@ -219,6 +225,7 @@ class MixedSimulation(Simulation):
             "collection": self.scenario.collection,
             "ordered": self._ordered,
             "grouped": self._grouped,
+            "one down": self._has_one_down,
             "skew": self._skew_ms,
             "backup": self._backups,
         }

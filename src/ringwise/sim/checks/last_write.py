@@ -9,6 +9,7 @@ increments of a counter, each of which adds a bit of its own. docs/internals/tes
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from itertools import permutations
 from math import inf
 from typing import Any
 
@@ -43,46 +44,66 @@ def check_last_write(
     if reading.outcome != "ok":
         yield Violation("last", reading.key, "it cannot be read, although all faults are over", (reading,))
         return
-    writes = [each for each in operations if _may_have_written(each)]
+    writes = [each for each in operations if may_have_written(each)]
     shown = _shown(reading.kind, reading.reply)
     if reading.kind == "list" and len(shown) < len(reading.reply):
         yield Violation("last", reading.key, "it has an element twice", (reading,))
         return
+    pushed = {part for write in writes for part in _written(write)}
+    for pop in writes:
+        if pop.call[0] in POPS and pop.reply and pop.reply not in pushed:
+            yield Violation("last", reading.key, f"{pop} has got an element that nobody has pushed", (pop,))
+            return
     unknown_pops = [each for each in writes if each.call[0] in POPS and each.outcome != "ok" and not each.reply]
+    popped: list[bytes] = []
+
+    def is_popped(part: bytes) -> bool:
+        """Counts an element as taken, if there is a pop with an unknown outcome for it, and for each one so far."""
+        popped.append(part)
+        return any(
+            all(_can_reach(pop, each, writes, shown) for pop, each in zip(pops, popped, strict=True))
+            for pops in permutations(unknown_pops, len(popped))
+        )
+
     kept: list[Effect] = []
-    evicted: list[list[Effect]] = []
-    for part in sorted({*shown, *(part for write in writes for part in _written(write))}):
+    evicted: list[tuple[bytes, list[Effect]]] = []
+    for part in sorted({*shown, *pushed}):
         effects = list(_effects(writes, part, skew_ms))
         last = [one for one in effects if not any(other.replaces and is_before(one, other) for other in effects)]
         value = shown.get(part)
         if fitting := [effect for effect in last if effect.value == value]:
             kept += fitting if value is not None else []
         elif cache and value is None:
-            evicted.append(last)
-        elif value is None and unknown_pops:  # each may have taken one element
-            unknown_pops.pop()
-        else:
+            evicted.append((part, last))
+        elif value is not None or not is_popped(part):
             right = " or ".join(sorted({_show(effect.value) for effect in last}))
             text = f"{part.decode()} is {_show(value)}, and should be {right}"
             yield Violation("last", reading.key, text, (*_operations(last), reading))
             return
-    for lost in (effect for last in evicted for effect in last if effect.replaces):
+    for part, lost in ((part, effect) for part, last in evicted for effect in last if effect.replaces):
         earlier = [one for one in kept if one.operation is lost.operation or is_before(one, lost)]
-        if earlier and unknown_pops:
-            unknown_pops.pop()
-        elif earlier:
+        if earlier and not is_popped(part):
             text = f"it shows {earlier[0].operation} without all of {lost.operation}"
             yield Violation("partial", reading.key, text, (*_operations([earlier[0], lost]), reading))
             return
 
 
-def _may_have_written(operation: Operation) -> bool:
+def may_have_written(operation: Operation) -> bool:
     """A reply of nil or 0 says that a condition did not hold. DEL has none."""
     if operation.outcome != "ok":
         return operation.outcome != "refused"
     if operation.call[0] == b"LINSERT":
         return bool(operation.reply > 0)
     return bool(operation.reply) or operation.call[0] in (b"DEL", b"HSET", b"SADD")
+
+
+def _can_reach(pop: Operation, element: bytes, writes: Sequence[Operation], shown: Parts) -> bool:
+    """A pop may have missed other writes. But it does not pass an element that came with this one, and is still there."""
+    name, *pushed = next(each.call for each in writes if element in _written(each))
+    if name == b"LINSERT":
+        return True
+    from_its_end = pushed if name[0] != pop.call[0][0] else pushed[::-1]
+    return shown.keys().isdisjoint(from_its_end[: from_its_end.index(element)])
 
 
 def _effects(writes: Sequence[Operation], part: bytes, skew_ms: float) -> Iterator[Effect]:

@@ -1,12 +1,16 @@
 """Transfers between the accounts of a group, at `strong` (R12). Each has a power of three as its amount, so the balances tell for
 each transfer whether its source and its target have it.
 
-* Always: a read shows all of a transfer that was acknowledged before, and nothing of one that was refused or sent later.
-* Without faults: a read shows all of a transfer or nothing, so the total stays. No later read shows less.
-* Under faults, a read may show a part of a transfer that is under way or has an unknown outcome. After repair, none does.
+* Always: a step shows all of a transfer that was acknowledged before, and nothing of one that was refused or sent later.
+* Without faults, or with one owner down: a step shows all of a transfer or nothing, so the total stays. No later step shows less,
+  and of two reads, one shows all that the other does.
+* Under faults, a step may show a part of a transfer that is under way or has an unknown outcome. After repair, none does.
+
+A read shows all accounts, and the reply of a transfer shows its two.
 """
 
 from collections.abc import Iterator, Sequence
+from itertools import pairwise
 
 from ringwise.sim.history import Operation, Violation
 
@@ -36,32 +40,43 @@ def _violations(
     last: Operation | None,
     has_faults: bool,
 ) -> Iterator[Violation]:
-    seen_by: dict[int, Operation] = {}  # by transfer: the read that has shown it first
-    for read in sorted((each for each in reads if each.outcome == "ok"), key=lambda each: each.ended_ms):
-        if any(isinstance(each, Exception) for each in read.reply):
-            yield Violation("total", read.key, f"{read} was no step: {read.reply}", (read,))
+    steps = [(read, [*range(len(read.reply))]) for read in reads if read.outcome == "ok"]
+    steps += [(transfer, accounts) for transfer, *accounts in transfers if transfer.outcome == "ok"]
+    seen_by: dict[int, Operation] = {}  # by transfer: the step that has shown it first
+    seen_in: dict[frozenset[int], Operation] = {}  # the transfers that each read shows
+    for step, accounts in sorted(steps, key=lambda each: each[0].ended_ms):
+        if any(isinstance(each, Exception) for each in step.reply):
+            yield Violation("total", step.key, f"{step} was no step: {step.reply}", (step,))
             continue
-        digits = [_digits(int(balance or 0)) for balance in read.reply]
+        digits = [_digits(int(balance or 0)) for balance in step.reply]
         if any(any(each[len(transfers) :]) for each in digits):
-            yield Violation("total", read.key, f"{read} shows an amount that nobody has moved", (read,))
+            yield Violation("total", step.key, f"{step} shows an amount that nobody has moved", (step,))
         for number, (transfer, source, target) in enumerate(transfers):
             shown = [each[number] for each in digits]
-            whole = [(account == target) - (account == source) for account in range(len(digits))]
-            earlier = seen_by.get(number)
-            is_due = transfer.before(read) or (not has_faults and earlier is not None and earlier.before(read))
+            whole = [(account == target) - (account == source) for account in accounts]
+            earlier = None if has_faults else seen_by.get(number)
+            is_due = transfer is step or transfer.before(step) or (earlier is not None and earlier.before(step))
             if any(digit not in (0, right) for digit, right in zip(shown, whole, strict=True)):
                 wrong = "shows a wrong amount of"
-            elif any(shown) and (transfer.outcome == "refused" or transfer.began_ms > read.ended_ms):
+            elif any(shown) and (transfer.outcome == "refused" or transfer.began_ms > step.ended_ms):
                 wrong = "shows the refused or later"
             elif shown != whole and is_due:
                 wrong = "lacks"
-            elif shown != whole and any(shown) and (read is last or not has_faults):
+            elif shown != whole and any(shown) and (step is last or not has_faults):
                 wrong = "shows a half of"
             else:
                 if any(shown):
-                    seen_by.setdefault(number, read)
+                    seen_by.setdefault(number, step)
                 continue
-            yield Violation("total", read.key, f"{read} {wrong} {transfer}", (transfer, read))
+            yield Violation("total", step.key, f"{step} {wrong} {transfer}", (transfer, step))
+        if not has_faults and step in reads:
+            seen_in[frozenset(number for number, each in enumerate(zip(*digits, strict=True)) if any(each))] = step
+    for less, more in pairwise(sorted(seen_in, key=len)):
+        if not less <= more:
+            both = seen_in[less], seen_in[more]
+            yield Violation(
+                "total", both[0].key, "{} and {} each lack a transfer that the other shows".format(*both), both
+            )
 
 
 def _digits(number: int) -> list[int]:
