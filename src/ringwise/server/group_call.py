@@ -33,7 +33,7 @@ def keys_of_step(call: Call) -> list[bytes]:
     """The keys of a command, if it runs as one step on their group; else none."""
     node, line = call.node, call.arguments
     bucket = node.bucket
-    if len(line) > ARGUMENTS_MAX or not (bucket.grouped or HASHTAG in b"".join(call.command.keys_of(line)[:2])):
+    if len(line) > ARGUMENTS_MAX or not (bucket.grouped or HASHTAG in b"".join(call.command.keys_of(line))):
         return []
     if node.topology.format < FORMAT_STEPS or call.level.linearizable or bucket.merge or call.command.name[:3] == "rw.":
         return []
