@@ -124,6 +124,7 @@ class FakeKeyEstimate:
 
     def __init__(self, node: FakeNode) -> None:
         self._node = node
+        self.elsewhere = {}
 
     @property
     def buckets(self) -> dict[int, BucketKeys]:
@@ -136,6 +137,8 @@ class FakeKeyEstimate:
 
     def update(self, done: Callable[[], None]) -> None:
         done()
+
+    update_all = update
 
 
 class NoFallbacks:

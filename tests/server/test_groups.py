@@ -6,7 +6,7 @@ import pytest
 from tests.server.fake import Connection, FakeNode, request
 from tests.server.racing import Grouped, Racing, says
 
-from ringwise.core.coordinator import group_turn
+from ringwise.core.coordinator import group_turn, key_estimate
 from ringwise.core.coordinator.held_keys import HeldKeys
 from ringwise.core.peers import messages
 from ringwise.server import steps
@@ -65,6 +65,13 @@ def test_steps_on_one_key_take_turns_with_those_on_several(cluster):
 def test_a_key_is_in_the_group_of_its_name():
     alone, both = Grouped("tagged").racing(["INCR k", "MULTI; INCR k; INCR {k}b; EXEC"] * 5, 4)
     assert sorted(alone + [first for first, _ in both]) == [*range(1, 41)]
+
+
+def test_a_command_is_one_step_wherever_its_first_tag_comes():
+    cluster = Grouped("tagged", 3)
+    adding = [says(*(f"MULTI; SADD k {n}{m}; SADD {{k}}b {n}{m}; EXEC" for m in range(5))) for n in range(3)]
+    cluster.race([*adding, *(says(*["SINTERSTORE k k {k}b"] * 5) for _ in range(3))])
+    assert cluster.ask("SCARD k") == 15
 
 
 def test_mset_is_seen_whole(cluster):
@@ -196,6 +203,19 @@ def test_a_bucket_is_grouped_while_it_is_empty():
     assert "bucket 0" in ask("RW.BUCKET SET 0 GROUPED yes")
     assert ask("RW.BUCKET CREATE jobs GROUPED yes; SELECT jobs; MSETNX a 1 b 2") == 1
     assert ask("COPY a a DB 2; SELECT 2; GET a") == "1"
+
+
+def test_every_node_counts_the_keys_of_a_grouped_bucket():
+    cluster = Grouped("grouped")
+    cluster.ask("MSET a 1 b 2; SET c 3 EX 100")
+    cluster.run()
+    for node in cluster.nodes:
+        info = cluster.ask("INFO keyspace ringwise", node)
+        assert "db1:keys=3,expires=1," in info and "named_buckets:0\r" in info
+    cluster.ask("DEL a b c")
+    cluster.run()
+    cluster.now_ms += key_estimate.SAMPLE_AGE_MS
+    assert not any("db1" in cluster.ask("INFO keyspace", node) for node in cluster.nodes)
 
 
 def test_no_command_leaves_its_connection_waiting():

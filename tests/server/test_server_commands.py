@@ -231,7 +231,7 @@ def test_info_has_what_monitoring_tools_read() -> None:
 def test_info_does_not_wait_for_a_slow_disk() -> None:
     both = Two()
     waiting: list[Callable[[], None]] = []
-    both.node.key_estimate.update = waiting.append
+    both.node.key_estimate.update_all = waiting.append
     assert both.first.run("INFO") == b""
     both.node.pass_time(KEYSPACE_MS)
     assert b"redis_version" in both.first.settle()

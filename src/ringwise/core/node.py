@@ -242,6 +242,7 @@ class Node:
             messages.Granted: self.reserving.receive,
             messages.Awaiting: self.waiters.receive,
             messages.Wake: self.waiters.woken,
+            messages.KeyCounts: self.key_estimate.receive,
             messages.Fetch: self.catch_up.serve,
             messages.AskRegisters: self.acceptor.answer,
             messages.AcceptStates: self.acceptor.accept_from,

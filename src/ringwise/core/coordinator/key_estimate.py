@@ -2,17 +2,22 @@
 
 Keys are evenly spread over the positions by their hashes (core/data/keys.py). So the keys up to some position tell how many there
 are in all. If this node has fewer than `SAMPLE_ROWS` keys, the sample has all of them. DBSIZE is exact: it reads every key.
+For a bucket of which this node has no slot, such as a grouped one, it asks an owner.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import NamedTuple
 
+from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.cluster.ring import SLOTS, own_range, slots_of_bucket
 from ringwise.core.data import versions
 from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, POSITION_BITS
 from ringwise.core.data.record import CHECKSUM_BYTES
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import KeyCounts, NodeId
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 SAMPLE_ROWS = 500  # takes about a millisecond, and errs by 5%
@@ -36,6 +41,46 @@ class KeyEstimate(NodeProtocol):
         self.record_bytes = 0  # the mean size of a record
         self._sampled_ms = -SAMPLE_AGE_MS
         self._waiting: list[Callable[[], None]] = []
+        self.elsewhere: dict[int, BucketKeys] = {}  # like `buckets`, of those of which this node has no slot
+        self._asked: dict[NodeId, list[int]] = {}  # for these buckets
+        self._asked_ms = -SAMPLE_AGE_MS
+        self._asking: list[Callable[[], None]] = []
+
+    def update_all(self, done: Callable[[], None]) -> None:
+        """Calls `done` when `elsewhere` is up to date, too. If an owner is silent, that may never happen."""
+        if self._now.now_ms >= self._asked_ms + SAMPLE_AGE_MS and self._topology.format >= FORMAT_STEPS:
+            self._ask_owners()
+        if self._asked:
+            self._asking.append(done)
+        else:
+            self.update(done)
+
+    def _ask_owners(self) -> None:
+        self._asked_ms, self._asked, self._asking = self._now.now_ms, {}, []
+        before, self.elsewhere = self.elsewhere, {}
+        for number in self._own_buckets():
+            owners = {owner for slot in slots_of_bucket(number) for owner in self._topology.serving[slot]}
+            if self._peers.me not in owners:
+                if number in before:
+                    self.elsewhere[number] = before[number]
+                for owner in self._nearest(self._peers.up(sorted(owners)))[:1]:
+                    self._asked.setdefault(owner, []).append(number)
+        for owner in self._asked:
+            self._peers.post_over_any_link(owner, KeyCounts())
+
+    def receive(self, link: Link, message: KeyCounts) -> None:
+        if message.buckets is None:
+            self.update(partial(self._tell, link.peer))
+            return
+        for number in self._asked.pop(link.peer, ()):
+            self.elsewhere.pop(number, None)
+            if number in message.buckets:
+                self.elsewhere[number] = BucketKeys(*message.buckets[number])
+        while self._asking and not self._asked:
+            self.update(self._asking.pop(0))
+
+    def _tell(self, peer: NodeId) -> None:
+        self._peers.post_over_any_link(peer, KeyCounts({**self.buckets}))
 
     def update(self, done: Callable[[], None]) -> None:
         """Calls `done` when `buckets` is up to date: now, or after a worker has read the disk."""

@@ -462,6 +462,12 @@ class Wake(msgspec.Struct, array_like=True, frozen=True, tag=61):
     lines: list[Line]
 
 
+class KeyCounts(msgspec.Struct, array_like=True, frozen=True, tag=75):
+    """The sender's estimate of keys (core/coordinator/key_estimate.py), by bucket number. Without one, it asks for that."""
+
+    buckets: dict[int, tuple[int, int, int]] | None = None
+
+
 Message: TypeAlias = (
     Hello
     | Write
@@ -498,6 +504,7 @@ Message: TypeAlias = (
     | Granted
     | Awaiting
     | Wake
+    | KeyCounts
     | RelayWrite
     | RelayReply
     | PaxosMessage

@@ -288,8 +288,8 @@ def info(call: Call) -> None:
             answered = True
             call.client.guarded(partial(_answer_info, call))(names)
 
-    call.node.key_estimate.update(answer)
-    if not answered:  # on a slow disk INFO answers with the previous estimate
+    call.node.key_estimate.update_all(answer)
+    if not answered:  # with a slow disk or a silent owner, INFO answers with the previous estimate
         call.node.after(KEYSPACE_MS, answer)
 
 
@@ -320,7 +320,8 @@ def _bytes(name: str, size: int) -> dict[str, object]:
 def _keyspace(call: Call) -> dict[str, object]:
     """Of the whole cluster, as DBSIZE; on the cluster port a share, since its clients add up the replies."""
     nodes = max(1, len(call.node.topology.members)) if call.client.on_cluster_port else 1
-    document, estimates = call.node.topology.document, call.node.key_estimate.buckets
+    document, counted = call.node.topology.document, call.node.key_estimate
+    estimates = counted.elsewhere | counted.buckets
     return {
         f"db{rules.label}": f"keys={estimate.keys // nodes},expires={estimate.expires // nodes},avg_ttl={estimate.ttl_ms}"
         for rules in (document.all_buckets() if document is not None else ())
@@ -430,7 +431,9 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             "stand_in_writes": node.fallbacks.writes,
             "stand_in_reads": node.fallbacks.reads,
             **{f"hints_for_{member.hex()}": count for member, count in node.hints.waiting_for().items()},
-            "named_buckets": sum(bool(rules.name) for rules in topology.document.buckets) if topology.document else 0,
+            "named_buckets": sum(not each.is_numbered for each in topology.document.buckets)
+            if topology.document
+            else 0,
             "merges": node.merging.merged,
             "merges_failed": node.merging.failed,
             "under_replicated_slots": under_replicated(node),
