@@ -4,7 +4,7 @@ from hashlib import sha1
 from urllib.parse import quote
 
 import pytest
-from tests.server.differential import ADD_TO_PRESENT, EXTEND_LOCK, RELEASE_LOCK, REPLACE
+from tests.server.differential import ADD, ADD_TO_PRESENT, EXTEND_LOCK, RELEASE_LOCK, REPLACE
 from tests.server.fake import FakeNode, older_topology
 from tests.server.racing import Grouped, Racing, says
 from tests.server.redis_client import Client
@@ -155,6 +155,25 @@ def test_a_script_that_compares_and_sets_makes_its_key_linearizable(cluster):
         is_register(node.store.find(node.bucket.slot_of(b"k"), node.bucket.row_key(b"k")) or b"")
         for node in cluster.nodes
     )
+
+
+@pytest.mark.parametrize("before", ["PING", "SET k 0", "SET k 0 EX 300", "SET k 0; EXPIRE k 300", "INCR k; DEL k"])
+def test_a_script_that_only_draws_a_number_is_linearizable(cluster, before):
+    first, second = map(cluster.client, cluster.owners[:2])
+    first(before)
+    assert [first(line(ADD, "1 k 5")), second("EXPIRE k 60; " + line(ADD, "1 k 1"))] == [5, 6]
+    for owner in cluster.owners[1:]:
+        cluster.die(cluster.nodes.index(owner))
+    assert first(line(ADD, "1 k 1")).startswith("-NOQUORUM")
+    assert first("GET k").startswith("-NOQUORUM")
+
+
+def test_a_rate_limiter_goes_on_without_its_owners(cluster):
+    ask = cluster.client(cluster.owners[0])
+    assert [ask(each) for each in [line(LIMIT, "1 k"), line(LIMIT, "1 k"), "DEL k", line(LIMIT, "1 k")]] == [1, 2, 1, 1]
+    for owner in cluster.owners[1:]:
+        cluster.die(cluster.nodes.index(owner))
+    assert ask(line(LIMIT, "1 k")) == 2
 
 
 def test_a_key_with_a_hash_tag_is_not_compared_and_set_without_its_owners(cluster):

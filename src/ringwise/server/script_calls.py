@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ringwise.core.cluster.ring import HASHTAG
+from ringwise.core.cluster.ring import tag_of
 from ringwise.core.errors import Failure
 from ringwise.server.commands import pubsub
 from ringwise.server.commands.string_parts import type_of
@@ -30,18 +30,25 @@ class ScriptCalls:
     def __init__(self, view: GroupView, may_write: bool) -> None:
         self._view, self._may_write = view, may_write
         self._first: Request | None = None  # of the commands on keys
-        self._has_written = False
+        self._has_written = self._has_several = False
+        view.counter = None
 
     @property
     def is_conditional(self) -> bool:
-        """Whether it began by looking at a value, as scripts do that release a lock or compare and set (R7).
+        """Whether it began by looking at a value, as scripts do that release a lock or compare and set, or only drew a number (R7).
 
+        A counter that began at zero and expires is the window of a rate limiter, whose script mostly does nothing but count, too.
         A linearizable key shares no step with others. So one with a hash tag asks for agreement only if owners are missing.
         """
-        first = self._first
-        if first is None or first[0].lower() not in (b"get", b"exists"):
+        first, counter = self._first, self._view.counter
+        if first is None:
             return False
-        return self._view.sloppy or not (self._has_written and HASHTAG in first[1])
+        if counter is not None and not self._has_several:
+            if counter.expiry_ms and (counter.base is None or counter.base.tombstone):
+                return False
+        elif first[0].lower() not in (b"get", b"exists"):
+            return False
+        return self._view.sloppy or not (self._has_written and tag_of(first[1]) != first[1])
 
     def run(self, line: Request, protocol: int) -> bytes:
         """Returns the encoded reply. HOT"""
@@ -58,6 +65,7 @@ class ScriptCalls:
             if not self._may_write:
                 return READ_ONLY
             self._has_written = True
+        self._has_several = self._first is not None
         self._first, view.protocol, view.target = self._first or line, protocol, None
         return reply_to(view, function, line)
 

@@ -19,6 +19,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
 from ringwise.core.data import versions
+from ringwise.core.data.counter import VisibleValue
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import WrittenBeside, WrongType
@@ -55,6 +56,7 @@ class View:
     sloppy = False  # a fallback node has counted (R2)
     is_random = False
     is_atomic = False  # nothing comes between the uses of several keys (R12)
+    counter: VisibleValue | None = None  # that the last INCR or its kin has added to
     needs_members = True  # False: a read may return only the outline of a collection (core/data/outline.py)
 
     @property

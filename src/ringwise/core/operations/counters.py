@@ -50,14 +50,15 @@ class _Sum(Struct, gc=False):
         draft.write_each(new, replaced, origin=draft.origin(actor, value.base, value.contributions))
 
 
-def increment(draft: Draft, amount: bytes, is_decimal: bool = False) -> None:
-    """INCRBY and INCRBYFLOAT. Raises a Failure if there is no sum."""
+def increment(draft: Draft, amount: bytes, is_decimal: bool = False) -> VisibleValue:
+    """INCRBY and INCRBYFLOAT. Returns what the increments of this draft add to. Raises a Failure if there is no sum."""
     added, pending = decimal_of(amount) if is_decimal else int(amount), draft.sum
     if type(pending) is _Sum and isinstance(pending.number, int):
         pending.number, pending.amount = checked_sum(pending, added), add(pending.amount, added)
-        return
+        return pending.value
     siblings, value = _number(draft)
     draft.sum = _Sum(siblings, value, checked_sum(value, added), added)
+    return value
 
 
 def increment_once(draft: Draft, amount: int, session: bytes, counter: int) -> bool:

@@ -43,7 +43,7 @@ def incrbyfloat(view: View, key: Key, amount: bytes) -> Value:
 
 
 def _add(view: View, key: Key, amount: int) -> int:
-    view.change(key, counters.increment, (b"%d" % amount,), {}, False)
+    view.counter = view.change(key, counters.increment, (b"%d" % amount,), {}, False)
     return int(view.number(key))
 
 
