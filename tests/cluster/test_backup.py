@@ -25,6 +25,7 @@ from ringwise.storage.entries import header
 from ringwise.storage.errors import BackupUnusable
 
 VALUES = {f"k{number}": value_of(number) for number in range(1500)}
+LIBRARY = "#!lua name=pages\nredis.register_function('read', function(keys) return redis.call('get', keys[1]) end)"
 NAME = "20260101-000000.000"
 
 
@@ -38,6 +39,8 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
         for bucket in (0, "pages", "cache"):
             with connect(cluster.port, bucket) as client:
                 client.mset(VALUES)
+        with connect(cluster.port) as client:
+            client.function_load(LIBRARY)
         ringwise("backup", directory / "backups", "--port", cluster.port)
         cluster.kill(2)
         assert "--partial" in ringwise("backup", directory / "partial", "--port", cluster.port, code=1)
@@ -76,6 +79,7 @@ def test_a_restore_that_fails_is_run_again(source: Path, tmp_path: Path, monkeyp
         for bucket in (0, "pages", "cache"):
             with connect(cluster.port, bucket) as client:
                 assert client.mget(list(VALUES)) == list(VALUES.values())
+                assert client.fcall("read", 1, "k1") == VALUES["k1"]
         assert "start a new one" in ringwise("restore", source / "partial", "--partial", *at, code=1)
 
 

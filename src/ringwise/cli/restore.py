@@ -75,7 +75,7 @@ def _restore(backup: Backup, node: NodeClient, as_json: bool) -> None:
     # Other snapshots give other records, which a second run must not mix with those of the first.
     name = f"{backup.name}-{xxh32_hexdigest(b''.join(sorted(backup.snapshots)))}"
     saved = backup.document
-    buckets = msgspec.msgpack.encode(SavedBuckets(saved.buckets, saved.named, saved.own_named))
+    buckets = msgspec.msgpack.encode(SavedBuckets.of(saved))
     document = document_in(node.call("RW.RESTORE", "BEGIN", name, buckets, timeout_s=TIMEOUT_S))
     for before, rules in zip(saved.buckets, document.buckets, strict=True):
         if before.n != rules.n:

@@ -75,7 +75,7 @@ class Backups:
 
 def restore(backup: Backup, cluster: Cluster) -> None:
     """Fills a cluster that was never written to."""
-    saved = SavedBuckets(backup.document.buckets, backup.document.named, backup.document.own_named)
+    saved = SavedBuckets.of(backup.document)
     cluster.change_buckets(partial(begin_restore, backup=NAME, saved=saved, members_expected=1))
     records = list(backup.records())
     for node in cluster.nodes:

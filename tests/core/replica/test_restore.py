@@ -13,7 +13,7 @@ from tests.core.roles import parts
 from tests.core.tombstones.deletions import ROW, cluster_of, first_of, gone, held, idle, set_and_delete, until
 
 from ringwise.core.cluster.bucket_rules import Settings, create, flush_all
-from ringwise.core.cluster.document import BucketRules, Document
+from ringwise.core.cluster.document import BucketRules, Document, Library
 from ringwise.core.cluster.document_changes import ChangeRefused, first_document, form, join
 from ringwise.core.cluster.paxos import Change
 from ringwise.core.cluster.quorum import Replicas
@@ -126,6 +126,16 @@ def test_buckets_keep_their_numbers_and_get_an_n_that_fits() -> None:
     assert begin_restore(document, "b", SAVED, 1) is None
     with pytest.raises(ChangeRefused, match="a part of backup b"):
         begin_restore(document, "c", SAVED, 1)
+
+
+def test_libraries_are_taken_over_and_replace_none() -> None:
+    saved = NEW_CLUSTER.successor(libraries=[Library(b"counters", b"code", [(b"add", b"", [b"no-writes"])])])
+    sent = msgspec.msgpack.decode(msgspec.msgpack.encode(SavedBuckets.of(saved)), type=SavedBuckets)
+    assert begin_restore(NEW_CLUSTER, "b", sent, 1).libraries == saved.libraries
+    with pytest.raises(ChangeRefused, match="start a new one"):
+        begin_restore(saved, "b", SAVED, 1)
+    with pytest.raises(ChangeRefused, match="at most"):
+        begin_restore(NEW_CLUSTER, "b", msgspec.structs.replace(sent, libraries=saved.libraries * 10_000), 1)
 
 
 @pytest.mark.parametrize("change", [form, flush_all, partial(create, name="a", settings=Settings())])

@@ -25,6 +25,7 @@ from ringwise.core.cluster.document import (
     BucketRules,
     Document,
     Former,
+    Library,
     Member,
     NodeId,
     PackedRoute,
@@ -43,6 +44,7 @@ FORMER_MAX = 256  # the document remembers so many former members, in 20 KB
 VOTERS_MAX = 7  # three may be down; more voters would only make every change slower
 WEIGHT_MAX = 100.0  # 25,600 virtual nodes
 NAME_CHARACTERS_MAX = 64
+LIBRARIES_BYTES_MAX = 256 * 1024  # together. Every change of the topology carries them to all members
 INCARNATION_MAX = FLUSHES_MASK  # enough for a flush a second for 34 years
 
 
@@ -315,3 +317,8 @@ def make_table_of_routes(
 
 def _runs(changed: Sequence[int]) -> list[tuple[int, int]]:
     return [(len(list(run)), epoch) for epoch, run in groupby(changed)]
+
+
+def check_libraries(libraries: Sequence[Library]) -> None:
+    if sum(len(each.code) + len(repr(each.functions)) for each in libraries) > LIBRARIES_BYTES_MAX:
+        raise ChangeRefused(f"all libraries together have at most {LIBRARIES_BYTES_MAX} bytes")

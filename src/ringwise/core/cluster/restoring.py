@@ -11,8 +11,8 @@ import msgspec
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_rules import Settings, copies_decided_by, is_name, with_settings
-from ringwise.core.cluster.document import FORMAT, NUMBERED_BUCKETS, BucketRules, Document
-from ringwise.core.cluster.document_changes import ChangeRefused, make_table, with_planned_table
+from ringwise.core.cluster.document import FORMAT, NUMBERED_BUCKETS, BucketRules, Document, Library
+from ringwise.core.cluster.document_changes import ChangeRefused, check_libraries, make_table, with_planned_table
 from ringwise.core.cluster.ring import OWN_NUMBERS, OWN_NUMBERS_EACH, OWN_RANGES, OWN_SLOTS, SLOTS, own_range
 from ringwise.core.data.keys import ENGINES, first_incarnation
 
@@ -23,6 +23,11 @@ class SavedBuckets(msgspec.Struct, frozen=True):
     buckets: list[BucketRules]
     named: int
     own_named: list[int]
+    libraries: list[Library] = []
+
+    @staticmethod
+    def of(document: Document) -> SavedBuckets:
+        return SavedBuckets(document.buckets, document.named, document.own_named, document.libraries)
 
 
 def begin_restore(document: Document, backup: str, saved: SavedBuckets, members_expected: int) -> Document | None:
@@ -35,11 +40,12 @@ def begin_restore(document: Document, backup: str, saved: SavedBuckets, members_
     if document.restoring:
         raise ChangeRefused(f"this cluster has a part of backup {document.restoring}: restore that, or start a new one")
     was_flushed = any(rules.incarnation != 1 for rules in document.buckets)
-    if document.formed or document.named or document.own_named or was_flushed:
+    if document.formed or document.named or document.own_named or document.libraries or was_flushed:
         raise ChangeRefused("this cluster was written to, or has buckets: start a new one, on empty directories")
     if len(document.members) < members_expected:
         raise ChangeRefused(f"{len(document.members)} of {members_expected} expected members are there: wait for all")
     _check_numbers(saved)
+    check_libraries(saved.libraries)
     slots = SLOTS + OWN_SLOTS * len(saved.own_named)
     unplanned = structs.replace(
         document,
@@ -48,6 +54,7 @@ def begin_restore(document: Document, backup: str, saved: SavedBuckets, members_
         buckets=[_fitted(document, rules) for rules in saved.buckets],
         named=saved.named,
         own_named=saved.own_named,
+        libraries=saved.libraries,
         table=make_table(document.members, [()] * slots, [0] * slots),
     )
     return with_planned_table(unplanned, document.members)

@@ -9,7 +9,7 @@ from typing import cast
 import hiredis
 
 from ringwise.core.cluster.document import FORMAT_STEPS, Document, Library
-from ringwise.core.cluster.document_changes import ChangeRefused
+from ringwise.core.cluster.document_changes import ChangeRefused, check_libraries
 from ringwise.core.errors import Refused
 from ringwise.server.call import Call
 from ringwise.server.clients import Client
@@ -26,7 +26,6 @@ from ringwise.server.view import DONE
 from ringwise.wire.replies import Value
 from ringwise.wire.resp import Request
 
-LIBRARIES_BYTES_MAX = 256 * 1024  # together. Every change of the topology carries them to all members
 _FIRST_LINE = re.compile(rb"#!(?i:lua) +(?i:name)=(\w+)[ \r]*\n")
 
 
@@ -101,8 +100,7 @@ def _change(call: Call, change: Callable[[list[Library]], list[Library]], reply:
         if document.libraries in made:
             return None
         libraries = change(document.libraries)
-        if sum(len(each.code) + len(repr(each.functions)) for each in libraries) > LIBRARIES_BYTES_MAX:
-            raise ChangeRefused(f"all libraries together have at most {LIBRARIES_BYTES_MAX} bytes")
+        check_libraries(libraries)
         made.append(libraries)
         return None if libraries == document.libraries else document.successor(libraries=libraries)
 
