@@ -75,6 +75,12 @@ def test_refused_commands_are_counted_by_name(ask):
     assert ask.info("commandstats")["cmdstat_xadd"].endswith("rejected_calls=2,failed_calls=0")
 
 
+def test_the_error_of_a_script_counts_by_its_own_code():
+    errors = Errors()
+    errors.note(b"-OUT_OF_STOCK_2 no more\r\n", [b"EVAL"])
+    assert errors.by_code == {"OUT_OF_STOCK_2": 1}
+
+
 def test_clients_cannot_make_names_without_end():
     errors = Errors()
     for number in range(1_000):

@@ -16,7 +16,7 @@ NAMES_MAX = 64  # beside those of Redis's commands
 CODES_MAX = 128  # as in Redis
 
 _NAME = re.compile(r"[a-z][a-z._]{0,23}(\|[a-z][a-z_-]{0,23})?")
-_CODE = re.compile(rb"-([A-Z]{1,24})[ \r]")
+_CODE = re.compile(rb"-([A-Z][A-Z0-9_]{0,31})[ \r]")
 # What Redis would have served, or may serve in another version.
 _REFUSAL = re.compile(rb"not served|not supported|[Uu]nknown (Redis |sub)?command|^-CROSSSLOT")
 _REFUSAL_BYTES = 200  # of an error, in which it says so
