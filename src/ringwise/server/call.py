@@ -167,10 +167,10 @@ class CommandTable:
         return command is not None and "readonly" in command.flags
 
     def is_script(self, arguments: Request) -> bool:
-        """Whether a command line may use keys that it does not name."""
+        """Whether a command line runs a script, which may publish and use keys that it does not name, or is about scripts."""
         name = arguments[2] if len(arguments) > 2 and arguments[0].lower() == b"rw.at" else arguments[0]
         command = self.find(name)
-        return command is not None and command.group == "scripting" and not command.subcommands
+        return command is not None and command.group == "scripting"
 
     def is_barrier(self, arguments: Sequence[bytes]) -> bool:
         """Whether a command line waits until everything before it on the connection is answered."""

@@ -34,6 +34,7 @@ class Function:
     # Rewrites a command line that depends on the connection or its node, so that it means the same on every node.
     resolve: Callable[[Client, Request], Request] | None = None
     prepare: Callable[..., Sequence[Any]] | None = None  # takes the arguments of the line, and returns those of `body`
+    has_two_buckets: bool = False  # it names one key, but uses the key of that name in another bucket, too
 
     def __post_init__(self) -> None:
         parameters = list(inspect.signature(self.prepare or self.body).parameters.values())[1:]

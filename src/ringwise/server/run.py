@@ -115,7 +115,7 @@ class Run(View):
         self._values = function.parse(self)
         if not ((self.bucket.grouped or call.command.keys[1] != 1) and (keys := keys_of_step(call))):
             self._run()
-        elif call.command.keys[1] == 1 and "write" in call.command.flags and call.command.name != "move":  # it has two
+        elif call.command.keys[1] == 1 and "write" in call.command.flags and not function.has_two_buckets:
             _start(call, keys[0], Commands(node, call.table, self.protocol, self.now_ms, self.arguments))
         else:
             GroupCall(call, keys, [self.arguments], self.level, apart=self._run).begin()

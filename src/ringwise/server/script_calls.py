@@ -35,7 +35,7 @@ class ScriptCalls:
 
     @property
     def is_conditional(self) -> bool:
-        """Whether it began by looking at a value, as scripts do that release a lock or compare and set, or only drew a number (R7).
+        """Whether it began by looking at a value, as those of locks and compare-and-set do, or only drew a number (R7).
 
         A counter that began at zero and expires is the window of a rate limiter, whose script mostly does nothing but count, too.
         A linearizable key shares no step with others. So one with a hash tag asks for agreement only if owners are missing.

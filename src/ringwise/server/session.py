@@ -26,7 +26,7 @@ from ringwise.server.command_queue import CommandQueue
 from ringwise.server.errors import printable
 from ringwise.server.node_interface import Node
 from ringwise.server.reply_batch import Pushes, ReplyBatch
-from ringwise.server.transaction import keeps_its_place, queue_up
+from ringwise.server.transaction import queue_up
 from ringwise.wire.replies import error
 from ringwise.wire.resp import Limits, Request, RequestParser
 
@@ -398,7 +398,7 @@ class Session(Client):
         """Between MULTI and EXEC. A barrier also waits for the commands before MULTI."""
         follows_others = not self._is_answered_before(requests, batch, 0)
         for index, arguments in enumerate(requests):
-            if follows_others and keeps_its_place(self._table, arguments):
+            if follows_others and (self._table.is_barrier(arguments) or self._table.is_script(arguments)):
                 self._put_back(requests, batch, index)
                 break
             self.clients.commands_total += 1

@@ -71,12 +71,6 @@ def queue_up(
     return True
 
 
-def keeps_its_place(table: CommandTable, arguments: Request) -> bool:
-    """Whether a command of a batch waits for all before it. A script does, because it may publish."""
-    command = table.find(arguments[0])
-    return table.is_barrier(arguments) or (command is not None and command.group == "scripting")
-
-
 def _check(client: Client, table: CommandTable, arguments: Request) -> None:
     """Raises Failure if it is certain already that the command cannot run."""
     command = table.find(arguments[0])
@@ -213,12 +207,13 @@ class TransactionBatch(ReplyBatch):
                 client.in_next_turn(self._resume)
                 break
             arguments = self._commands[self._next]
-            barrier = keeps_its_place(table, arguments)
+            is_script = table.is_script(arguments)
+            barrier = is_script or table.is_barrier(arguments)
             under_way = self._next - len(self._commands) + self._unanswered
             if under_way >= UNDER_WAY_MAX or (under_way and (barrier or self._last_is_barrier)):
                 break
             keys = table.keys_of(arguments)
-            if client.is_updating(keys, table.is_script(arguments)):
+            if client.is_updating(keys, is_script):
                 break
             if table.only_reads(arguments):
                 for key in keys:

@@ -98,7 +98,7 @@ def rename(view: View, source: Key, target: Key) -> Value:
     return DONE if replaces else int(is_moved)
 
 
-@partial(Function, start=in_turn)
+@partial(Function, start=in_turn, has_two_buckets=True)
 def move(view: View, key: Key, number: bytes) -> Value:
     """MOVE key db; in between, both buckets have the key."""
     view.target = numbered_bucket(view, number)
