@@ -16,7 +16,7 @@ from ringwise.server.arguments import can_be, distinct
 from ringwise.server.call import Call
 from ringwise.server.errors import CommandError, is_refusal
 from ringwise.server.function import Function
-from ringwise.server.group_step import RESULT, GroupCommands, Result, Task
+from ringwise.server.group_step import PACKED, GroupCommands, Result, Task, result_of
 from ringwise.server.reply_batch import ReplyBatch
 from ringwise.server.steps import ARGUMENTS_MAX, BYTES_MAX
 from ringwise.wire.resp import Request
@@ -87,16 +87,17 @@ class GroupCall(Sink):
         node.run(self.step.key, self.step, self._level, self, 0)
 
     def replied(self, index: int, reply: bytes) -> None:
-        self.guarded(partial(self._end, RESULT.decode(reply)))
+        if self._done is None and reply[0] != PACKED:
+            self._call.reply(reply)
+        else:
+            self.guarded(partial(self._end, result_of(reply)))
 
     def _end(self, result: Result) -> None:
         call = self._call
         if self._done is not None:
             self._done(result)
-        elif result.later[0]:  # its messages must not overtake those of an earlier script on another key
+        else:  # its messages must not overtake those of an earlier script on another key
             call.client.after_earlier(call.batch, call.index, lambda: call.reply(finish(call, result, 0)))
-        else:
-            call.reply(result.replies[0])
 
     def failed(self, index: int, error: Failure) -> None:
         if self._apart is not None and (error.code == NoStep.code or self._is_for_fallbacks(error)):

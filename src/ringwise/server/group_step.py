@@ -5,22 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, TypeVar
 
-from msgspec import msgpack
+from msgspec import Struct, msgpack
 from xxhash import xxh3_128_digest
 
 from ringwise.core.data import versions
 from ringwise.core.data.versions import Write
-from ringwise.core.errors import Busy, Refused
+from ringwise.core.errors import Refused
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import (
     Drafts,
     InRegister,
-    Interrupted,
-    Later,
     NoStep,
     OutsideGroup,
     WideStep,
-    refusal_of,
 )
 from ringwise.core.operations.table import COMMANDS, Arguments, Step
 from ringwise.server.arguments import can_be
@@ -35,10 +32,9 @@ T = TypeVar("T")
 
 REPLIES_BYTES_MAX = 32 * 1024 * 1024  # they go to another node in one frame
 ABSENT = b"-"  # begins the fingerprint of a key without a record
-NOT_NOW = "other scripts have used up the time of this turn, nothing was done; try again"
 
 
-class Task(NamedTuple):
+class Task(Struct, array_like=True, gc=False):
     """What a step is to do."""
 
     key: bytes
@@ -56,7 +52,13 @@ class Result(NamedTuple):
     later: list[list[Request]]  # by line: commands for the node of the client to run
 
 
-_TASK, RESULT = msgpack.Decoder(Task), msgpack.Decoder(Result)
+_TASK, _RESULT = msgpack.Decoder(Task), msgpack.Decoder(Result)
+PACKED = msgpack.encode(Result({}, [], []))[0]  # the first byte of a result, and of no reply
+
+
+def result_of(outcome: bytes) -> Result:
+    """A step of one line that leaves nothing else has only its reply."""
+    return _RESULT.decode(outcome) if outcome[0] == PACKED else Result({}, [outcome], [[]])
 
 
 class TooLong(Refused):
@@ -73,7 +75,7 @@ class GroupView(View):
     def __init__(self, node: Node, table: CommandTable, drafts: Drafts, sent_ms: int) -> None:
         self.node, self.table, self._drafts = node, table, drafts
         self.bucket, self.wall_ms = drafts.bucket, drafts.wall_ms
-        self.now_ms = max(drafts.now_ms, sent_ms)  # by neither clock does a lock end early
+        self.now_ms = drafts.now_ms if drafts.now_ms > sent_ms else sent_ms  # by neither clock does a lock end early
         self.keys, self.in_register, self.sloppy = drafts.keys, drafts.in_register, drafts.is_sloppy
         self.later: list[Request] = []  # commands without keys, which run once the step is stored
 
@@ -85,6 +87,10 @@ class GroupView(View):
             raise OutsideGroup(b"")
         self.is_conditional |= conditional
         return self._drafts.draft(key, changes=True).apply(operation, *arguments, **named)
+
+    def number(self, key: bytes) -> bytes:
+        pending = self._drafts.open(key, False).sum
+        return b"%d" % pending.number if pending and isinstance(pending.number, int) else super().number(key)
 
     def write(self, key: bytes, write: Write) -> bytes:
         if write.context is not None and not write.if_current:
@@ -101,7 +107,7 @@ class GroupView(View):
 
 
 class GroupCommands(WideStep):
-    """Its reply is an encoded `Result`."""
+    """`result_of` reads its outcome."""
 
     __slots__ = ("_node", "_table", "_task")
 
@@ -118,7 +124,7 @@ class GroupCommands(WideStep):
     def run_in(self, drafts: Drafts) -> bytes:
         task, mark = self._task, drafts.mark()
         view = GroupView(self._node, self._table, drafts, task.sent_ms)
-        fingerprints = {key: _fingerprint(drafts.draft(key)) for key in task.watched}
+        fingerprints = {key: _fingerprint(drafts.draft(key)) for key in task.watched} if task.watched else task.watched
         room, replies, later = REPLIES_BYTES_MAX, [], []
         for line in task.lines if fingerprints == task.watched else ():
             view.protocol, view.later = task.protocol, []
@@ -128,7 +134,7 @@ class GroupCommands(WideStep):
                 raise NoStep(TooLong.text) if task.is_optional and len(task.lines) == 1 else TooLong()
         if view.is_conditional and drafts.bucket.rules.conditions == "agreed" and not drafts.in_register:
             self._ask_for_agreement(drafts, mark)
-        return msgpack.encode((fingerprints, replies, later))
+        return replies[0] if later == [[]] and not fingerprints else msgpack.encode((fingerprints, replies, later))
 
     def _ask_for_agreement(self, drafts: Drafts, mark: int) -> None:
         """Only one key can be agreed on. Conditions on several are ordered, unless their commands can do without a step."""
@@ -138,32 +144,6 @@ class GroupCommands(WideStep):
                 raise InRegister(b"")
         elif drafts.is_sloppy or used[self.key][0] is not used[self.key][1]:
             raise InRegister(self.key)
-
-    def run(self, draft: Draft) -> bytes:
-        """In a register."""
-        drafts = _Register(self.key, draft)
-        try:
-            return self.run_in(drafts)
-        except Later:
-            drafts.undo(0)
-            raise Busy(NOT_NOW) from None
-        except Interrupted:
-            drafts.undo(0)
-            raise refusal_of(draft.bucket, InRegister(self.key)) from None
-        except Exception:
-            drafts.undo(0)
-            raise
-
-
-class _Register(Drafts):
-    in_register = True
-
-    def __init__(self, key: bytes, draft: Draft) -> None:
-        super().__init__(draft.bucket, draft.wall_ms, draft.now_ms)
-        self._key, self._draft = key, draft
-
-    def open(self, key: bytes, changes: bool) -> Draft:
-        return self._draft if key == self._key else super().open(key, changes)
 
 
 def forwarded(table: CommandTable, node: Node, arguments: Any) -> Step:

@@ -20,7 +20,7 @@ from ringwise.core.sink import Sink
 from ringwise.server.call import Call
 from ringwise.server.errors import CommandError
 from ringwise.server.group_call import NOT_YET, GroupCall
-from ringwise.server.group_step import RESULT
+from ringwise.server.group_step import result_of
 from ringwise.wire.resp import Request
 
 TRIES_MAX = 100
@@ -69,7 +69,7 @@ class ScriptByCondition(Sink):
         wall_ms = node.now.wall_ms
         draft = Draft(record, wall_ms, wall_ms, DotSource(bytes(6), bytes(4)), HybridClock(0), node.bucket, 0)
         old = draft.visible()
-        self._reply = RESULT.decode(self._group_call.step.run(draft)).replies[0]
+        self._reply = result_of(self._group_call.step.run(draft)).replies[0]
         new = draft.visible()
         if draft.record == record or (old is None and new is None):
             self._end()

@@ -14,8 +14,8 @@ from functools import partial
 from ringwise.core.coordinator.held_keys import HeldKeys
 from ringwise.core.coordinator.scan import Page
 from ringwise.core.coordinator.turn import SECOND_READ, HeldKey, Turn, Turns, Waiting
-from ringwise.core.data import collection_sync, versions
-from ringwise.core.data.record import CHECKSUM_BYTES, size_of
+from ringwise.core.data import versions
+from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.data.register import is_register
 from ringwise.core.errors import Busy, Failure, Refused, as_unknown
 from ringwise.core.operations.draft import Draft
@@ -30,6 +30,7 @@ from ringwise.core.operations.group import (
     OutsideGroup,
     WideStep,
     refusal_of,
+    size_of_change,
 )
 from ringwise.core.operations.table import MISTAKES, failure_of
 from ringwise.core.replica.shared_state import SharedState
@@ -154,8 +155,8 @@ class GroupTurn(Drafts):
             outcome = step.run_in(self)
             if isinstance(step, OnOneKey):
                 draft, before = self._drafts[step.key], self._keys[step.key].record
-                size = 0 if draft.sum or type(draft.record) is not bytes else _size_of_change(before, draft.record)
-            elif (size := sum([_size_of_change(*each) for each in self.used(mark).values()])) > CHANGES_BYTES_MAX:
+                size = 0 if draft.sum or type(draft.record) is not bytes else size_of_change(before, draft.record)
+            elif (size := sum([size_of_change(*each) for each in self.used(mark).values()])) > CHANGES_BYTES_MAX:
                 raise NoStep(f"a step may change {CHANGES_BYTES_MAX} bytes, and this one would change {size}")
         except (Failure, Interrupted, *MISTAKES) as error:
             self.undo(mark)
@@ -277,6 +278,7 @@ class GroupTurn(Drafts):
         self._held.holding.discard(self)
         for held in self._keys.values() if self._rounds else ():
             self._shared.store.unpin(held.rkey)
+        self._keys = {}  # they refer to this object, which only the garbage collector could free then
 
     def _end(self) -> None:
         turn = self._turn
@@ -293,10 +295,3 @@ class GroupTurn(Drafts):
 def _is_same(record: bytes | None, other: bytes) -> bool:
     """A record on disk counts as the same, until it is loaded."""
     return record is None or record is other or (type(record) is bytes and record == other)
-
-
-def _size_of_change(before: bytes, after: bytes) -> int:
-    if after is before:
-        return 0
-    changes = collection_sync.changes_since(before[:CHECKSUM_BYTES], after)
-    return sum(map(len, changes)) if changes else size_of(after)

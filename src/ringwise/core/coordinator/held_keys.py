@@ -67,7 +67,7 @@ class HeldKeys(NodeProtocol):
             self._clock.follow(versions.max_stamp(record), wall_ms)
         evicted_stamp = 0 if held.all_answered is None else self._eviction.may_lack_upto(held.slot)
         return Draft(
-            record, wall_ms, wall_ms, self._dots, self._clock, held.bucket, self._topology.format, evicted_stamp
+            record, wall_ms, wall_ms, self._dots, self._clock, held.bucket, self._topology.format, evicted_stamp, True
         )
 
     def with_tombstone(self, held: HeldKey, record: bytes) -> bytes:

@@ -9,6 +9,7 @@ from ringwise.core.consistency import Level
 from ringwise.core.coordinator.read_batch import Names
 from ringwise.core.coordinator.reserving import Claim, Reserving
 from ringwise.core.errors import Failure
+from ringwise.core.operations.group import WideStep
 from ringwise.core.operations.table import Step
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.sink import Sink
@@ -68,7 +69,7 @@ class Turn(Claim, HeldKey):
         self, updates: Turns, me: NodeId, key: bytes, slot: int, rkey: bytes, bucket: Bucket, waiting: list[Waiting]
     ) -> None:
         self._updates, self.reserving, self.tries = updates, updates.reserving, 0
-        self.is_wide = False  # a step may use another key than the one whose name is reserved (R12)
+        self.is_wide = False  # its steps need more than the key whose name is reserved (R12)
         self.key, self.slot, self.rkey, self.bucket = key, slot, rkey, bucket
         self.peer, self.waiting = me, waiting
         self.running: list[Waiting] = []
@@ -90,6 +91,10 @@ class Turn(Claim, HeldKey):
         self.differs, self.all_answered = False, None
         self.written, self.writes = b"", 0  # the checksum, and how many writes have still to end
         self.failure: Failure | None = None
+
+    def may_widen(self) -> bool:
+        """Whether a step could use other keys of the group."""
+        return any(isinstance(step, WideStep) for step, _, _, _, _ in self.running)
 
     def names(self) -> Names:
         each = [step.names() for step, _, _, _, _ in self.running]

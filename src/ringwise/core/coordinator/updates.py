@@ -4,7 +4,8 @@
         ─▶ each step runs on the record that the one before has left ─▶ write.py: one write to W owners ─▶ release, and replies
 
 A node takes one turn at a time on a key. Steps that come meanwhile share the next one, so a hot key costs few writes.
-The keys of a group (R12) have one name and take their turns together; group_turn.py runs their steps.
+The keys of a group (R12) have one name and take their turns together; group_turn.py runs their steps. A script on a
+key without a hash tag could use such keys, too, but hardly ever does. So it runs here, until it needs more.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, UNKNOWN
 from ringwise.core.data.register import is_register
 from ringwise.core.errors import Busy, Failure, Overloaded, QuorumNotReached, as_unknown
-from ringwise.core.operations.group import OnOneKey, WideStep
+from ringwise.core.operations.group import Interrupted, OnOneKey, WideStep
 from ringwise.core.operations.table import COMMANDS, Step, outcome_of
 from ringwise.core.replica.reservations import IN_REGISTER, Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
@@ -70,14 +71,13 @@ class Updates(NodeProtocol):
             return
         slot = bucket.slot_of(key)
         name, rkey = key, bucket.heads[len(key)] + key
-        reserved, waits = rkey, step
-        is_wide = step.name == COMMANDS and isinstance(step, WideStep)
+        reserved, waits, is_wide = rkey, step, step.is_several
         if HASHTAG in key or bucket.grouped:
-            name = bucket.group_of(key)
-            reserved, waits, is_wide = bucket.row_key(name), step if is_wide else OnOneKey(key, step), True
+            name, waits = bucket.group_of(key), step if isinstance(step, WideStep) else OnOneKey(key, step)
+            reserved, is_wide = bucket.row_key(name), True
         turn, is_owner = self._turns.get(reserved), self._me in self._topology.serving[slot]
         record = self._store.find(slot, rkey) if is_owner and (turn is None or name != key) else None
-        if (level.linearizable or (record and record[FORM_AT] == REGISTER)) and not _is_several(step):
+        if (level.linearizable or (record and record[FORM_AT] == REGISTER)) and not step.is_several:
             self._registers.update(key, step, sink, index, bucket)
         elif not is_owner or bucket.dropped:
             self._forwarding.send_step(key, step, level, sink, index, bucket)
@@ -125,16 +125,21 @@ class Updates(NodeProtocol):
         agree = turn.told.count(checksum) == len(turn.told) and checksum != UNKNOWN
         if not turn.running:  # they are past their deadline
             self.end(turn)
-        elif turn.is_wide:
-            GroupTurn(self, self._keys, self._shared, turn, agree and checksum is not None).run()
+        elif agree and checksum is not None and checksum != IN_REGISTER and not turn.is_wide:
+            self.apply(turn, b"")
+        elif turn.is_wide or turn.may_widen():
+            self._widen(turn, agree and checksum is not None)
         elif checksum is None:
             self._loader.load(turn.slot, turn.rkey, partial(self.read, turn), partial(turn.failed, 0))
         elif checksum == IN_REGISTER or IN_REGISTER in turn.told:
             self.begin_again(turn, in_register=True)
-        elif agree:
-            self.apply(turn, b"")
         else:
             self._keys.ask_owners(turn)
+
+    def _widen(self, turn: Turn, is_read: bool) -> None:
+        """Runs the steps, from the first, on the whole group."""
+        turn.outcomes = []
+        GroupTurn(self, self._keys, self._shared, turn, is_read).run()
 
     def apply(self, turn: Turn, found: bytes) -> None:
         """Runs the steps on this node's record, merged with what the other owners have. HOT"""
@@ -149,16 +154,24 @@ class Updates(NodeProtocol):
             return
         record = versions.merge(local, found) if found else local
         if not record and bucket.rules.evicts and turn.all_answered is None:
-            self._keys.ask_owners(turn, again=True)
+            if turn.may_widen():
+                self._widen(turn, is_read=True)
+            else:
+                self._keys.ask_owners(turn, again=True)
             return
         batch = self._writes.batch_for(slot, rkey, turn.level, False, turn.held, turn, 0, bucket)
         if batch is None:
             return
         draft = self._keys.draft_of(turn, record, bool(found))
-        for step, _, _, _, _ in turn.running:
-            before = b"" if step.name == COMMANDS else draft.record
-            outcome = outcome_of(step, draft, self._conditions)
-            turn.outcomes.append((before, draft.record) if outcome is None else outcome)
+        try:
+            for step, _, _, _, _ in turn.running:
+                before = b"" if step.name == COMMANDS else draft.record
+                outcome = outcome_of(step, draft, self._conditions)
+                turn.outcomes.append((before, draft.record) if outcome is None else outcome)
+        except Interrupted:
+            turn.is_wide = True
+            self._widen(turn, is_read=True)
+            return
         after = draft.record or self._keys.with_tombstone(turn, b"")
         # R2: W owners must have what the replies rest on. A write has all of a small record, but only the changes of a large one.
         confirms = (
@@ -213,7 +226,3 @@ class Updates(NodeProtocol):
         step, _, _, _, arrived_ms = waiting
         timeout_ms = self._config.request_timeout_ms if step.name == "delete" else self._timeout_ms
         return arrived_ms + DEADLINE_TIMEOUTS * timeout_ms <= self._now.now_ms
-
-
-def _is_several(step: Step) -> bool:
-    return isinstance(step, WideStep) and step.is_several

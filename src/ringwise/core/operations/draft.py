@@ -48,6 +48,7 @@ class Draft(Struct, eq=False):
     bucket: Bucket
     format: int = FORMAT  # that all members know (T6)
     evicted_stamp: int = 0  # an absent key may have had writes up to this one (S7)
+    is_reserved: bool = False  # else it is in a register
     sum: Sum | None = None  # that is not in the record yet
 
     @property

@@ -7,13 +7,19 @@ may use any of them, and need not name them first.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import cast
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.errors import Refused
+from ringwise.core.data import collection_sync
+from ringwise.core.data.record import CHECKSUM_BYTES, size_of
+from ringwise.core.errors import Busy, Refused
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import COMMANDS, Step
 
 Outcome = bytes | tuple[bytes, bytes]  # a reply, or the records before and after an operation
+
+ALONE_BYTES_MAX = 64 * 1024  # of the change of a step that runs without a count of the bytes in its turn
+NOT_NOW = "other scripts have used up the time of this turn, nothing was done; try again"
 
 
 class Interrupted(BaseException):
@@ -89,17 +95,57 @@ class Drafts:
         return {key: (record, draft.record) for key, draft, record in reversed(self._uses[mark:])}
 
 
+class OneDraft(Drafts):
+    """Of a step that has only one key at hand."""
+
+    def __init__(self, key: bytes, draft: Draft) -> None:
+        self.bucket, self.wall_ms, self.now_ms, self._uses = draft.bucket, draft.wall_ms, draft.now_ms, []
+        self._key, self._draft, self.in_register = key, draft, not draft.is_reserved
+
+    def open(self, key: bytes, changes: bool) -> Draft:
+        if key != self._key:
+            raise OutsideGroup(key)
+        return self._draft
+
+    def size(self) -> int:
+        """Of the change so far."""
+        after = self._draft.record
+        return len(after) if type(after) is bytes else size_of_change(self._uses[0][2] if self._uses else after, after)
+
+
+def size_of_change(before: bytes, after: bytes) -> int:
+    """About how many bytes go to the other owners."""
+    if after is before:
+        return 0
+    changes = collection_sync.changes_since(before[:CHECKSUM_BYTES], after)
+    return sum(map(len, changes)) if changes else size_of(after)
+
+
 class WideStep(Step):
     """A step that may use any key of its group."""
 
     __slots__ = ("is_several", "key")
 
     key: bytes  # one of the group
-    is_several: bool  # it names other keys, too, so it cannot run in a register
 
     def run_in(self, drafts: Drafts) -> Outcome:
         """If it raises anything, the caller drops its changes."""
         raise NotImplementedError
+
+    def run(self, draft: Draft) -> bytes:
+        """On `key` alone. If it needs more, it raises Interrupted where the key is reserved, and is refused in a register."""
+        drafts = OneDraft(self.key, draft)
+        try:
+            reply = cast("bytes", self.run_in(drafts))
+            if draft.is_reserved and drafts.size() > ALONE_BYTES_MAX:
+                raise Interrupted
+        except BaseException as error:
+            drafts.undo(0)
+            if draft.is_reserved or not isinstance(error, Interrupted):
+                raise
+            refusal = Busy(NOT_NOW) if isinstance(error, Later) else refusal_of(draft.bucket, InRegister(self.key))
+            raise refusal from None
+        return reply
 
     def sent(self) -> Step:
         """As it came."""

@@ -84,6 +84,8 @@ class Step:
 
     __slots__ = ("_arguments", "name", "outcome")
 
+    is_several = False  # it names several keys (group.py), so it cannot run in a register
+
     def __init__(self, name: str, arguments: Arguments = ()) -> None:
         self.name = name
         self._arguments = arguments

@@ -59,7 +59,7 @@ class Interpreter:
 
     def __init__(self) -> None:
         self._ticker = Ticker()
-        self._text = b""
+        self._text, self._digest = b"", digest_of(b"")  # of the last script
         self._arguments: Sequence[bytes] = ()
         self._call: RunCommand | None = None
         self._raised: BaseException | None = None  # by `_call`
@@ -89,7 +89,9 @@ class Interpreter:
         assert not self._ticker.running, "a script runs no script"
         if len(text) + sum(map(len, arguments)) > MEMORY_BYTES_MAX:
             raise ScriptLimit(b"memory")
-        self._text, self._arguments, self._call = text, arguments, call
+        if text != self._text:
+            self._text, self._digest = text, digest_of(text)
+        self._arguments, self._call = arguments, call
         self._bytes_max = self._lua.get_memory_used() + MEMORY_BYTES_MAX
         collects = gc.isenabled()
         gc.disable()  # or a script could be stopped for the time of Python's garbage collector
@@ -97,14 +99,16 @@ class Interpreter:
         self._ticker.start()
         try:
             reply: bytes | None
-            mode = call is not None, function, protocol
-            reply, limit = self._enter(digest_of(text), *mode, seed, key_count, len(arguments))
+            first = arguments[:_SLICE]
+            reply, limit = self._enter(
+                self._digest, call is not None, function, protocol, seed, key_count, len(arguments), *first
+            )
         finally:
             self._ticker.running = False
             self.spent_ms = 1000 * (thread_time() - self._began_s)
             if collects:
                 gc.enable()
-            self._text, self._arguments, self._call, self._line = b"", (), None, []
+            self._arguments, self._call, self._line = (), None, []
         if self._lua.get_memory_used() > _KEPT_BYTES_MAX:
             self._collect()
         if reply is not None:

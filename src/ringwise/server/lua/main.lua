@@ -3,11 +3,11 @@
 local host, guard, globals = require "host", require "guard", require "globals"
 local functions = require "functions"
 local compile, random, redis, resp = require "compile", require "random", require "redis", require "resp"
-local find, sub, next, pcall, rawget, type, xpcall = string.find, string.sub, next, pcall, rawget, type, xpcall
+local find, sub, next, pcall, rawget, select, type, xpcall = string.find, string.sub, next, pcall, rawget, select, type, xpcall
 local get_arguments, limit_memory, SLICE = host.arguments, host.limit_memory, host.SLICE
 
 local compiled, on_one_line = {}, {} -- by digest
-local digest, runs, name, protocol, key_count, count -- of the present script
+local digest, runs, name, protocol, key_count, count, first_slice -- of the present script
 
 local function compile_script()
   local text = guard.received(host.text())
@@ -19,10 +19,12 @@ local function compile_script()
 end
 
 local function arguments()
-  local keys, others = {}, {}
+  local keys, others, slice = {}, {}, first_slice
   for start = 0, count - 1, SLICE do
-    local slice = { get_arguments(start) }
-    limit_memory()
+    if start > 0 then
+      slice = { get_arguments(start) }
+      limit_memory()
+    end
     for at = 1, #slice do
       local position = start + at
       if position <= key_count then keys[position] = slice[at] else others[position - key_count] = slice[at] end
@@ -74,12 +76,13 @@ end
 local function run(...)
   local seed
   digest, runs, name, protocol, seed, key_count, count = ...
+  first_slice = { select(8, ...) }
   random.start(seed)
   guard.stopped = false
   local ok, reply = pcall(guarded)
   guard.running = false
   host.lift_limit()
-  globals.contents.KEYS, globals.contents.ARGV = nil, nil
+  globals.contents.KEYS, globals.contents.ARGV, first_slice = nil, nil, nil
   for reset in next, guard.resets do
     guard.resets[reset] = reset()
   end
