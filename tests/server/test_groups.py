@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from tests.core.nodes import Heard
 from tests.server.fake import Connection, FakeNode, request
 from tests.server.racing import Grouped, Racing, says
 
@@ -72,6 +73,34 @@ def test_a_command_is_one_step_wherever_its_first_tag_comes():
     adding = [says(*(f"MULTI; SADD k {n}{m}; SADD {{k}}b {n}{m}; EXEC" for m in range(5))) for n in range(3)]
     cluster.race([*adding, *(says(*["SINTERSTORE k k {k}b"] * 5) for _ in range(3))])
     assert cluster.ask("SCARD k") == 15
+
+
+def stranger(cluster):
+    """A node that owns none of the keys."""
+    slot = cluster.nodes[0].buckets.find("1" if cluster.selects else "0").slot_of(b"k")
+    return next(node for node in cluster.nodes if node.id not in node.topology.owners[slot])
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "SET {k}b 1; EVAL return(redis.call('get','{k}b')) 1 {k}a",
+        "PING; EVAL redis.call('set','{k}a',1) 1 {k}b; GET {k}a",
+    ],
+)
+def test_a_pipeline_keeps_its_order_in_a_group_while_another_client_reads(cluster, line):
+    node = stranger(cluster)
+    client = cluster.client(node)
+    slow_read = node.forwarding.read(cluster.line("{k}b").encode(), client.session.node.bucket, Heard(), None)
+    node.after(50, lambda: slow_read.found(0, b""))
+    assert client(cluster.line(line)) == "1"
+
+
+def test_a_step_does_not_pass_a_large_write_of_its_group(cluster):
+    node = stranger(cluster)
+    client = cluster.client(node)
+    line = "".join(f"SET {{k}}{n} {'x' * node.config.frame_bytes_max};" for n in range(12)) + "EXISTS {k}a {k}11"
+    assert client(cluster.line(line)) == 1
 
 
 def test_mset_is_seen_whole(cluster):

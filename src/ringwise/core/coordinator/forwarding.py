@@ -17,7 +17,7 @@ from typing import TypeAlias
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.ring import slot_in
+from ringwise.core.cluster.ring import GROUPED, OWN_NUMBERS, slot_in, tag_of
 from ringwise.core.consistency import LINEARIZABLE, LOCAL, Level, level_named
 from ringwise.core.errors import (
     ClockSkewed,
@@ -30,6 +30,7 @@ from ringwise.core.errors import (
     WritesStopped,
     as_unknown,
 )
+from ringwise.core.operations.group import WideStep
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
@@ -44,6 +45,7 @@ SILENT_TIMEOUTS = 1.25  # request timeouts. The owner has a deadline of its own,
 OWNER_TROUBLE = frozenset((WritesStopped.code, TooLate.code, ClockSkewed.code))  # another owner may take the operation
 
 WRITE, READ = 1, -1  # `Forwarding._unfinished` counts writes of a key upwards from 0, and reads downwards
+_FIRST_GROUPED = OWN_NUMBERS + GROUPED  # number of a bucket
 
 
 @dataclass(eq=False)
@@ -66,8 +68,8 @@ class ForwardBatch(Request):
 
     @property
     def rkeys(self) -> list[bytes]:
-        """The keys of its operations, in any bucket."""
-        return [operation.key for operation in self.operations]
+        """The groups of its operations, in any bucket: a step may use any key of its group."""
+        return [b"" if each.bucket >= _FIRST_GROUPED else tag_of(each.key) for each in self.operations]
 
     def answer(self, link: Link, message: Answer) -> None:
         if isinstance(message, ForwardReply):
@@ -144,8 +146,9 @@ class Forwarding(NodeProtocol):
         self.open: dict[tuple[NodeId, bool], ForwardBatch] = {}
         self._full: list[ForwardBatch] = []  # batches of this turn that fill a frame
         self._sent: dict[int, ForwardBatch] = {}  # unanswered, by id
-        self._unfinished: dict[bytes, int] = {}  # by key: operations under way
-        self._waiting: dict[bytes, deque[Callable[[], None]]] = {}  # by key: operations that start after these
+        # By key. All keys of a grouped bucket count as the empty one.
+        self._unfinished: dict[bytes, int] = {}  # operations under way
+        self._waiting: dict[bytes, deque[Callable[[], None]]] = {}  # operations that start after these
 
     def send_step(
         self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket, ordered: bool = True
@@ -158,7 +161,20 @@ class Forwarding(NodeProtocol):
             return
         arguments, stamp = list(step.arguments()), self._clock.issue()
         update = ForwardedUpdate(key, level.name.encode(), step.name, arguments, stamp, False, bucket.number)
-        self.send(update, bucket.slot_of(key), sink, index, ordered=ordered)
+        if self._waiting and ordered and isinstance(step, WideStep):
+            name = bucket.group_of(key)
+            others = [each for each in self._waiting if tag_of(each) == name]
+            self._behind(others, partial(self.send, update, bucket.slot_of(key), sink, index))
+        else:
+            self.send(update, bucket.slot_of(key), sink, index, ordered=ordered)
+
+    def _behind(self, keys: list[bytes], then: Callable[[], None]) -> None:
+        """B1: calls `then` when the operations that wait for these keys have started."""
+        while keys:
+            if (waiting := self._waiting.get(keys.pop())) is not None:
+                waiting.append(partial(self._behind, keys, then))
+                return
+        then()
 
     def send(self, operation: Operation, slot: int, sink: Sink, index: int, *, ordered: bool = True) -> None:
         """Sends an operation to an owner of its slot. HOT
@@ -166,7 +182,7 @@ class Forwarding(NodeProtocol):
         `ordered`: reads and forwarded writes reach the owners by different ways (B1). So a write waits for the reads of its key
         that are under way, a read waits for the writes, and later operations wait behind them.
         """
-        key = operation.key
+        key = operation.key if operation.bucket < _FIRST_GROUPED else b""
         if ordered:
             unfinished = self._unfinished.get(key, 0)
             if unfinished < 0 or key in self._waiting:
@@ -176,13 +192,15 @@ class Forwarding(NodeProtocol):
             sink = _InOrder(self, key, sink, WRITE)
         self._add(operation, slot, sink, index, None)
 
-    def is_busy(self, key: bytes) -> bool:
+    def is_busy(self, key: bytes, bucket: Bucket) -> bool:
         """Whether operations on a key are under way, or wait for these."""
-        return key in self._unfinished
+        return (b"" if bucket.grouped else key) in self._unfinished
 
-    def read(self, key: bytes, sink: Sink, again: Callable[[], None]) -> Sink | None:
+    def read(self, key: bytes, bucket: Bucket, sink: Sink, again: Callable[[], None]) -> Sink | None:
         """The sink for a read of a key that this node does not own, or for another operation that it does not forward. None if
         it has to wait: `again` will start it."""
+        if bucket.grouped:
+            key = b""
         unfinished = self._unfinished.get(key, 0)
         if unfinished > 0 or key in self._waiting:
             self._waiting.setdefault(key, deque()).append(again)

@@ -71,7 +71,7 @@ class Registers(NodeProtocol):
             return
         if self._has_key(slot, bucket.row_key(key)):
             again = partial(self._send, key, step, sink, index, bucket)
-            in_order = self._forwarding.read(key, sink, again) if ordered else sink
+            in_order = self._forwarding.read(key, bucket, sink, again) if ordered else sink
             if in_order is not None:
                 self.run(key, step, in_order, index, bucket)
             return
@@ -90,9 +90,8 @@ class Registers(NodeProtocol):
         slot, rkey = bucket.slot_of(key), bucket.row_key(key)
         found = _Found(sink, self._now)
         ask_proposer = partial(self._send, key, Step(READ_LATEST), found, index, bucket, ordered)
-        record = (
-            None if rkey in self.proposer.keys or self._forwarding.is_busy(key) else self._unexpired_record(slot, rkey)
-        )
+        is_busy = rkey in self.proposer.keys or self._forwarding.is_busy(key, bucket)
+        record = None if is_busy else self._unexpired_record(slot, rkey)
         if record is None or not self._agreed_reads.add(slot, rkey, record, (found, index, ask_proposer)):
             ask_proposer()
 

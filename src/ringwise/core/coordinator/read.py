@@ -96,7 +96,7 @@ class ReadCoordinator(NodeProtocol):
                 return
         if not batch.owned and ordered:
             again = partial(self.get, key, level, sink, index, bucket, about, ordered, raw)
-            in_order = self._forwarding.read(key, sink, again)
+            in_order = self._forwarding.read(key, bucket, sink, again)
             if in_order is None:
                 return
             sink, ordered = in_order, False
