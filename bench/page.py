@@ -50,7 +50,8 @@ def write(found: Findings, root: Path) -> None:
             (root / PAGE).with_name(name).write_text(plot.bars(title, groups, digits))
             text += f"![{title}]({name})\n\n"
         share = turns.others_share(found.parts[part])
-        return f"{text}{turns.table(found.parts[part], ratio)}\nOther processes took {share:.0%} of the machine.\n"
+        table, failures = _table(found.parts[part], ratio), _failures(found.parts[part])
+        return f"{text}{table}\n{failures} Other processes took {share:.0%} of the machine.\n"
 
     rate, p99 = ("rate", "Requests a second, 50 connections", 0), ("p99_ms", "p99 in ms, 50 connections", 1)
     page = Template(TEMPLATE.read_text()).substitute(
@@ -69,6 +70,35 @@ def write(found: Findings, root: Path) -> None:
     for name, text in zip(MARKED, (_headlines(found), _cores(found)), strict=True):
         before, begin, end, after = MARKS.split((root / name).read_text())
         (root / name).write_text(f"{before}{begin}\n{text}\n{end}{after}")
+
+
+def _table(found: list[Compared], ratio: str) -> str:
+    """A row for each load and system, with many connections. Of a single connection it has the latency, if that was measured."""
+    single = {each.title: each for each in found if each.connections == 1}
+    rows = []
+    for each in (each for each in found if each.connections > 1):
+        for number, system in enumerate(each.results):
+            rate, cpu = (f"{each.median(system, figure):,.0f}" for figure in ("rate", "cpu_us"))
+            latencies = [_latency(load, system) for load in (each, single.get(each.title)) if load]
+            rows.append(
+                ["" if number else each.title, system, rate, f"{median(each.ratios(system)):.2f}", cpu, *latencies]
+            )
+    headings = ["load", "system", "a second", ratio, "CPU µs", "p50/p99 ms"] + ["with one connection"] * bool(single)
+    return report.markdown_table(headings, rows)
+
+
+def _latency(load: Compared, system: str) -> str:
+    return "/".join(f"{load.median(system, figure):.2f}" for figure in ("p50_ms", "p99_ms"))
+
+
+def _failures(found: list[Compared]) -> str:
+    failed = [
+        f"{each.failures(system):,} of {each.title} ({system}, {each.connections} connections)"
+        for each in found
+        for system in each.results
+        if each.failures(system)
+    ]
+    return f"**Requests failed:** {'; '.join(failed)}." if failed else "No request failed."
 
 
 def _commands(found: list[Compared]) -> str:

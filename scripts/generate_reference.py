@@ -44,8 +44,6 @@ METRICS_HEAD = """# Metrics
 
 Names with `_total` are counters, which start at 0 with the node. Labels name no keys or buckets, except for five hot keys.
 
-| metric | meaning |
-| --- | --- |
 """
 
 
@@ -62,10 +60,9 @@ def _command(parent: click.Context, name: str, path: str, described: set[str]) -
     context = click.Context(command, parent, name)
     arguments = [each.make_metavar(context) for each in command.params if isinstance(each, click.Argument)]
     yield f"{'#' * (2 + path.count(' '))} {path}\n"
-    if arguments:
-        yield f"`ringwise {path} {' '.join(arguments)}`\n"
-    for paragraph in (command.help or "").strip().split("\n\n"):
-        yield (_verbatim(paragraph) if "\b" in paragraph else _text(paragraph)) + "\n"
+    text = [_text(each) for each in (command.help or "").strip().split("\n\n")]
+    usage = [f"`{path} {' '.join(arguments)}`:"] if arguments else []
+    yield " ".join([*usage, *text]) + "\n"
     asks_a_node = any(each.name == "password" for each in command.params)
     rows, repeated = [], []
     for option in command.params:
@@ -73,32 +70,28 @@ def _command(parent: click.Context, name: str, path: str, described: set[str]) -
             continue
         if asks_a_node and option.name in SHARED:
             continue
-        names = " / ".join(f"`{each}`" for each in (*option.opts, *option.secondary_opts))
+        names = ", ".join(f"`{each}`" for each in (*option.opts, *option.secondary_opts))
         choices = ", ".join(option.type.choices) if isinstance(option.type, click.Choice) else ""
         value = f" {option.metavar or choices}".rstrip().replace("|", ", ")
         default = option.get_help_extra(context).get("default", "").strip("()")
-        meaning = _text(option.help or "").replace("|", "\\|") + (f" Default: {default}." if default else "")
-        row = f"| {names}{value} | {meaning} |"
+        meaning = _text(option.help or "") + (f" Default: {default}." if default else "")
+        row = f"- {names}{value}: {meaning}"
         if row in described:
             repeated.append(names)
         else:
             described.add(row)
             rows.append(row)
-    if rows:
-        yield "\n".join(["| option | meaning |", "| --- | --- |", *rows, ""])
     if repeated:
-        yield f"As above: {', '.join(repeated)}.\n"
+        rows.append(f"- As above: {', '.join(repeated)}.")
+    if rows:
+        yield "\n".join([*rows, ""])
     for inner in command.list_commands(context) if isinstance(command, click.Group) else ():
         yield from _command(context, inner, f"{path} {inner}", described)
 
 
 def _text(text: str) -> str:
     text = re.sub(r"\[default: (.*)\]", r"Default: \1.", text)
-    return re.sub(r"<(?=\w)", "&lt;", " ".join(text.split()))
-
-
-def _verbatim(paragraph: str) -> str:
-    return "\n".join(["```", *(line.strip() for line in paragraph.splitlines() if "\b" not in line), "```"])
+    return re.sub(r"<(?=\w)", "&lt;", " ".join(text.replace("\b", "").split()))
 
 
 def metrics_page(scraped: str) -> str:
@@ -107,7 +100,7 @@ def metrics_page(scraped: str) -> str:
         name = family.name + ("_total" if family.type == "counter" else "")
         labels = sorted({label for sample in family.samples for label in sample.labels if label != "le"})
         name += "{" + ",".join(labels) + "}" if labels else ""
-        rows.append(f"| `{name}` | {'Histogram. ' * (family.type == 'histogram')}{family.documentation} |\n")
+        rows.append(f"- `{name}`: {'Histogram. ' * (family.type == 'histogram')}{family.documentation}\n")
     return METRICS_HEAD + "".join(rows)
 
 

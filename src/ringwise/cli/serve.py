@@ -127,7 +127,7 @@ PORT = click.IntRange(1, 65535)
     "--name",
     type=_member_name,
     metavar="NAME",
-    help="Name of this member, kept when its directory is replaced.  [default: the next free one: n1, n2, n3 …]",
+    help="Name of this member, kept when its directory is replaced.  [default: the first free one of n1, n2 and so on]",
 )
 @click.option(
     "--host",
@@ -275,7 +275,7 @@ PORT = click.IntRange(1, 65535)
     type=click.IntRange(1, 60 << 20),
     default=32 << 20,
     show_default=True,
-    help="Largest set, hash or sorted set.",
+    help="Largest set, hash, list or sorted set.",
 )
 @click.option(
     "--redirects/--no-redirects",

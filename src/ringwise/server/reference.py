@@ -15,15 +15,21 @@ from ringwise.server.unsupported import NEVER, SUBCOMMANDS
 REFUSED = "Refused: it "  # so begin the summaries of commands that the command table has, but refuses
 _HEAD = """# Commands
 
-Every command of Redis 7.0 is on this page: [served](#served) or [refused](#refused).
-A refused command gets an error with the reason that stands here.
-
-[Differences](../use/differences.md#two-clients-at-the-same-time) says what happens if two clients write one key.
-
-`make docs` writes this page from the tables that the node uses.
+Every command of Redis 7.0 is on this page: [served](#served) or [refused](#refused). `make docs` writes it from the tables that
+the node uses. `COMMAND DOCS NAME` describes any served command.
 
 ## Served
+
+These take the arguments that they take in Redis. [Differences](../use/differences.md) has the limits, and says what happens if
+two clients write one key.
 """
+# Commands of Redis that do less or something else here, so that the page shows their summaries.
+_DIFFERENT = (
+    *("asking", "client no-evict", "client no-touch", "client reply", "client tracking", "client unpause"),
+    *("cluster replicas", "config set", "dbsize", "debug sleep", "exec", "flushall", "flushdb", "keys"),
+    *("latency histogram", "latency history", "latency latest", "memory usage", "move", "msetnx", "object encoding"),
+    *("rename", "role", "save", "script kill", "select", "set", "setbit", "slowlog get"),
+)
 
 
 def reference() -> str:
@@ -33,14 +39,21 @@ def reference() -> str:
 
 def _lines() -> Iterator[str]:
     yield _HEAD
-    served = [(name, each) for name, each in _by_name() if not each.summary.startswith(REFUSED)]
-    for group in sorted({each.group for _, each in served}):
-        yield f"### {group}\n\n| command | what it does |\n| --- | --- |"
-        yield from (f"| `{name.upper()}` | {_cell(each.summary)}. |" for name, each in served if each.group == group)
-        yield ""
+    served = {name: each for name, each in _by_name() if not each.summary.startswith(REFUSED) and not each.subcommands}
+    own = [name for name in served if name.split()[0] not in GROUPS]
+    yield "| group | commands |\n| --- | --- |"
+    groups: dict[str, list[str]] = {}
+    for name, each in served.items():
+        if name not in own:
+            groups.setdefault(each.group, []).append(name)
+    yield from (f"| {group} | {_names(names)} |" for group, names in sorted(groups.items()))
+    for title, names in (("Commands that differ", sorted(_DIFFERENT)), ("Commands that Redis 7.0 lacks", own)):
+        yield f"\n### {title}\n"
+        yield from (f"- `{name.upper()}`: {served[name].summary}." for name in names)
+    yield ""
     refused = {f"{name} {each}": why for name, inner in SUBCOMMANDS.items() for each, why in inner.items()}
     refused |= {name: each.summary[len(REFUSED) :] for name, each in _by_name() if each.summary.startswith(REFUSED)}
-    yield from _table("Refused", NEVER | refused)
+    yield from _refused(NEVER | refused)
 
 
 def _by_name() -> list[tuple[str, Command]]:
@@ -49,17 +62,25 @@ def _by_name() -> list[tuple[str, Command]]:
     return sorted((TABLE.commands | inner).items())
 
 
-def _table(title: str, commands: dict[str, str]) -> Iterator[str]:
+def _names(names: list[str]) -> str:
+    """Subcommands stand behind one name of their command."""
+    inner: dict[str, list[str]] = {}
+    for name in names:
+        command, *rest = name.upper().split()
+        inner.setdefault(command, []).extend(rest)
+    return ", ".join(
+        f"`{command}` (`{'`, `'.join(rest)}`)" if len(rest) > 1 else f"`{' '.join([command, *rest])}`"
+        for command, rest in inner.items()
+    )
+
+
+def _refused(commands: dict[str, str]) -> Iterator[str]:
     """Commands with the same reason in one row."""
-    yield f"## {title}"
-    yield ""
-    yield "| group | commands | reason |"
-    yield "| --- | --- | --- |"
-    alike: dict[tuple[str, str], list[str]] = {}
+    yield "## Refused\n\nThe error gives the same reason.\n\n| command | it is refused because it |\n| --- | --- |"
+    alike: dict[str, list[str]] = {}
     for name in sorted(commands):
-        alike.setdefault((GROUPS.get(name.split()[0], "other"), commands[name]), []).append(f"`{name.upper()}`")
-    for (group, reason), names in sorted(alike.items()):
-        yield f"| {group} | {' '.join(names)} | {_cell(reason)} |"
+        alike.setdefault(commands[name], []).append(name)
+    yield from (f"| {_names(names)} | {_cell(reason)} |" for reason, names in alike.items())
 
 
 def _cell(text: str) -> str:

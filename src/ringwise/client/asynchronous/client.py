@@ -89,7 +89,7 @@ class AsyncClient:
         """Writes a value. With the `context` of a read it replaces exactly what that read showed. `ttl` is in seconds.
 
         `if_current`: raises `ContextOvertaken`, and writes nothing, where the key was written or deleted after that read, as far
-        as the owners that are read first can tell. Two such puts at the same moment may both succeed.
+        as the owners that are read first can tell. Of two such puts, one succeeds, except in a partition.
         """
         options: dict[str, Any] = {"ttl": ttl, "context": context, "content_type": content_type, "flags": flags}
         command = commands.put(self._stored(key), value, level or self._level, if_current=if_current, **options)

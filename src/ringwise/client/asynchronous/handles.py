@@ -101,7 +101,7 @@ class AsyncSet(AsyncHandle):
         return await self._run(types.size(self._key, level or self._level), timeout)
 
     async def pop(self, count: int = 1, *, level: str | None = None, timeout: float | None = None) -> set[bytes]:
-        """Removes up to `count` random members, and returns them. Two calls at the same time may get the same member."""
+        """Removes up to `count` random members, and returns them. In a partition, two calls may get the same member."""
         return await self._run(types.pop(self._key, count, level or self._level), timeout)
 
     # blocking: def __len__(self) -> int:

@@ -37,7 +37,7 @@ IfCurrent = Annotated[
     bool,
     _meta(
         "Refuse the write (412) if the key was written or deleted after the context was read, as far as the owners that are read "
-        "first know. Two such writes at the same moment may both succeed"
+        "first know. Of two such writes, one succeeds, except in a partition"
     ),
 ]
 Ignored = Annotated[str, _meta("Ignored, so that the reply to a GET can be changed and sent back")]
