@@ -9,7 +9,6 @@ import socket
 import sys
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from types import SimpleNamespace
 
 import pytest
 import uvloop
@@ -23,10 +22,11 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Hello, Message, encode
 from ringwise.core.status_conditions import Conditions
-from ringwise.runtime import peers
+from ringwise.runtime import peer_dialer, peer_link
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.peer_authentication import Authenticator, PasswordAuthenticator
 from ringwise.runtime.peers import SEND_BUFFER_BYTES_MAX, Dialer, PeerLink, Peers
+from ringwise.runtime.sockets import unix_socket_name
 from ringwise.runtime.turn import Turn
 
 CLUSTER = bytes(16)
@@ -178,25 +178,35 @@ def test_a_broken_link_goes_down_once_and_is_dialled_again() -> None:
     with_pair(scenario)
 
 
-def test_a_transport_that_was_closed_in_silence_ends_its_link_and_not_the_node() -> None:
-    def write(_data: bytes) -> None:
-        raise RuntimeError("the handler is closed")
+@pytest.mark.skipif(sys.platform != "linux", reason="the abstract name space is Linux's")
+def test_a_dialer_that_is_stopped_while_it_connects_gives_the_node_no_link(monkeypatch) -> None:
+    """uvloop closes that connection in silence, one round of the loop later. A Hello can arrive in between."""
+    make_link, dialers, failures = Dialer._make_link, [], []
 
     async def scenario(pair: Pair) -> None:
-        pair.a.update_dialers()
-        await until(lambda: pair.first.ups == 1)
-        lost = pair.first.links[0]
-        real, lost._file = lost._transport, -1
-        lost._transport = SimpleNamespace(is_closing=lambda: False, get_write_buffer_size=lambda: 0, write=write)
-        lost.outbox.append(encode(EpochReport(1, True)))
-        try:
-            assert not lost.flush()
-            await until(lambda: pair.first.ups == 2)
-        finally:
-            real.abort()
-        assert lost not in pair.first.links
+        def make_link_and_stop(dialer: Dialer) -> PeerLink:
+            stack.enter_context(listener.accept()[0]).sendall(pair.b.hello())
+            pair.a.loop.call_soon(dialer.stop)
+            dialers.append(dialer)
+            return make_link(dialer)
 
-    with_pair(scenario)
+        def end_turn() -> None:
+            for link in pair.first.links:
+                link.outbox.append(encode(EpochReport(1, True)))
+                link.flush()
+
+        monkeypatch.setattr(Dialer, "_make_link", make_link_and_stop)
+        pair.first.end_turn, pair.a.turn._fail = end_turn, failures.append
+        address = pair.first.moved_to[pair.second.id] = "127.0.0.1", free_ports(1)[0]
+        listener.bind(unix_socket_name(*address))
+        listener.listen()
+        pair.a.update_dialers()
+        await until(lambda: bool(dialers))
+        await dialers[0].stopped()
+        assert (failures, pair.first.ups, pair.a.links) == ([], 0, set())
+
+    with contextlib.ExitStack() as stack, socket.socket(socket.AF_UNIX) as listener:
+        with_pair(scenario)
 
 
 def test_a_change_of_the_topology_during_the_stop_dials_nobody() -> None:
@@ -223,7 +233,7 @@ def test_a_link_that_connects_after_the_timeout_is_not_used(monkeypatch: pytest.
         return dials[-1]
 
     monkeypatch.setattr(Dialer, "_connect", late)
-    monkeypatch.setattr(peers, "DIAL_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(peer_dialer, "DIAL_TIMEOUT_S", 0.5)
 
     async def scenario(pair: Pair) -> None:
         pair.a.update_dialers()
@@ -400,7 +410,7 @@ def test_a_link_with_a_full_buffer_refuses_frames_until_it_has_drained() -> None
 
 
 def test_a_peer_that_does_not_keep_up_is_a_condition_until_it_does(monkeypatch):
-    monkeypatch.setattr(peers, "FULL_S", 0.0)
+    monkeypatch.setattr(peer_link, "FULL_S", 0.0)
 
     async def scenario(pair):
         pair.a.update_dialers()

@@ -1,0 +1,167 @@
+"""Keeps a link to one address.
+
+When a link ends or fails, the address is dialled again after a pause. The pause grows, and is random, so that many nodes do not
+dial at one moment.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import random
+from contextlib import suppress
+from typing import Protocol
+
+from ringwise.core.peers.messages import Hello, NodeId
+from ringwise.runtime import log
+from ringwise.runtime.peer_link import Address, LocalNode, PeerLink
+from ringwise.runtime.sockets import address_text, connect_unix_socket, unix_socket_name
+
+DIAL_TIMEOUT_S = 1.0
+PAUSE_MIN_S = 0.05
+PAUSE_MAX_S = 1.0
+FOREIGN_PAUSE_S = 60.0  # a member dials a seed that belongs to another cluster so seldom
+
+
+class DialerOwner(Protocol):
+    """What a dialer needs of `Peers`."""
+
+    loop: asyncio.AbstractEventLoop
+    node: LocalNode
+    partition: str
+
+    @property
+    def is_member(self) -> bool: ...
+    def is_settled(self, found: NodeId) -> bool: ...
+    def make_link(self, dialer: Dialer) -> PeerLink: ...
+    def check_tried(self) -> None: ...
+    def clear_refused(self, dialer: Dialer) -> None: ...
+
+
+class Dialer:
+    """Dials, waits until the link ends, pauses, and dials again."""
+
+    def __init__(self, peers: DialerOwner, address: Address, expected: NodeId | None, rng: random.Random) -> None:
+        self.address = address
+        self.expected = expected  # None: any node, at a seed
+        self.found: NodeId = b""  # the node that answers at a seed, as far as this one knows
+        self.found_member = False  # it belonged to a cluster when it last said Hello
+        self.failure = ""  # the last one; it is logged once, however often it repeats
+        self._was_turned_away = False  # since the last link, as by a node with other credentials
+        self.refusal = ""  # why this node has refused the node at that address
+        self._peers = peers
+        self._rng = rng
+        self._pause_s = PAUSE_MIN_S
+        self._wake = asyncio.Event()
+        self._detour: Address | None = None  # for the next attempt
+        self._link: PeerLink | None = None
+        self._newest_link: PeerLink | None = None  # may be connected before `_connect` returns it as `_link`
+        self._task = peers.loop.create_task(self._run())
+
+    def link_up(self) -> None:
+        """The peer has accepted the link, and was accepted."""
+        self._pause_s = PAUSE_MIN_S
+        self.failure = ""
+        if self._was_turned_away:  # the credentials fit now. Another stranger brings the condition back
+            self._was_turned_away = False
+            self._peers.node.conditions.clear("peer_refused")
+        self._peers.clear_refused(self)
+
+    def note(self, hello: Hello) -> None:
+        """This node answers at the seed."""
+        self.found, self.found_member = hello.node, bool(hello.cluster)
+        self.failure = self.refusal = ""
+
+    def peer(self) -> NodeId:
+        """The node at the other end, or b"" without a link."""
+        link = self._newest_link
+        return link.peer if link is not None and link.ready() else b""
+
+    def dial_now(self, detour: Address | None = None) -> None:
+        """Ends the pause. With `detour`, the next attempt goes there, if there is no link."""
+        if not self.peer():
+            self._detour = detour
+        self._wake.set()
+
+    def fail(self, reason: str) -> None:
+        self.found = b""
+        if reason != self.failure:
+            self.failure, self.refusal = reason, ""
+            self._peers.check_tried()
+            self._peers.clear_refused(self)
+            log.warning("peer_unreachable", address=address_text(self.address), reason=reason)
+
+    def stop(self) -> None:
+        """From now on, the node gets no link of this dialer, not even one that waits for its Hello."""
+        self._task.cancel()
+        if self._newest_link is not None:
+            self._newest_link.abort()
+
+    async def stopped(self) -> None:
+        """Returns after `stop`, when the link is closed."""
+        await asyncio.gather(self._task, return_exceptions=True)
+        if self._link is not None:
+            await self._link.closed.wait()
+
+    def _end_unreturned(self) -> None:
+        """Ends a link that was connected, but not returned by `_connect`, because the task was cancelled just then. uvloop closes
+        such a connection without `connection_lost` or `is_closing`, and a write to it raises. So no turn may come in between."""
+        if self._newest_link is not None and self._newest_link is not self._link:
+            self._newest_link.abort()
+            self._newest_link.connection_lost(None)
+
+    async def _run(self) -> None:
+        while True:
+            address, self._detour = self._detour or self.address, None
+            if self.expected is not None or not self._peers.is_settled(self.found):
+                await self._keep_link(address)
+            self._wake.clear()
+            pause_s = self._pause_s * self._rng.uniform(0.5, 1.0)
+            self._pause_s = min(PAUSE_MAX_S, self._pause_s * 2)
+            if self.expected is None and self.refusal and self._peers.is_member:
+                pause_s = FOREIGN_PAUSE_S
+            if self._detour in (None, address):
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(pause_s):
+                        await self._wake.wait()
+
+    async def _keep_link(self, address: Address) -> None:
+        """Dials, and waits until the link ends."""
+        try:
+            async with asyncio.timeout(DIAL_TIMEOUT_S):
+                try:
+                    self._link = await self._connect(address)
+                finally:
+                    self._end_unreturned()
+            await self._link.closed.wait()
+            if self._link.hello is not None:
+                self.found = b""
+            elif not self._link.is_probe:
+                self._was_turned_away = True
+                self.fail(self._link.close_reason or "closed before its Hello; does it want credentials?")
+        except OSError as error:  # or TimeoutError, which is a subclass
+            self.fail(error.strerror or "no answer")
+        except ValueError as error:  # gossip has brought an impossible host
+            self.fail(str(error))
+
+    async def _connect(self, address: Address) -> PeerLink:
+        if self._peers.partition:
+            raise ConnectionError(errno.ENETUNREACH, "cut off by 'ringwise dev partition'")
+        loop, name = self._peers.loop, unix_socket_name(*address)
+        sock = connect_unix_socket(name) if name is not None else None
+        if sock is None:
+            return (await loop.create_connection(self._make_link, *address))[1]
+        # If the connection ends at once, uvloop closes the file but leaves the socket object open. The object would later
+        # close the same file number again, which may belong to a client by then. So it is detached.
+        try:
+            transport, link = await loop.create_unix_connection(self._make_link, sock=sock)
+        except BaseException:
+            sock.detach()
+            raise
+        if transport.is_closing():
+            sock.detach()
+        return link
+
+    def _make_link(self) -> PeerLink:
+        self._newest_link = self._peers.make_link(self)
+        return self._newest_link

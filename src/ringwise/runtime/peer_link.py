@@ -1,0 +1,259 @@
+"""One connection between two nodes: its handshake, its frames and its send buffer.
+
+If the cluster has credentials, both ends first prove that they have them (peer_authentication.py). A peer that cannot gets no
+answer, and becomes a condition for the operator. Then each end sends a Hello, which peers.py judges. A link is closed if its
+Hello is late.
+
+The send buffer of a link is limited (B3). When it is full, `flush` refuses frames, and their requests count as unanswered.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Protocol, cast
+
+from ringwise.core.cluster.topology import Topology
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import Hello, Message, NodeId, decode
+from ringwise.core.status_conditions import Conditions
+from ringwise.runtime import log
+from ringwise.runtime.peer_authentication import PREFIX, Authenticator, NotAMember
+from ringwise.runtime.sockets import address_text, keep_alive, send_at_once
+from ringwise.runtime.turn import Turn
+from ringwise.wire.frame import FrameDamaged, FrameReader
+
+# A fast network sends this in a tenth of a second. Requests behind more data would miss their deadlines.
+SEND_BUFFER_BYTES_MAX = 8 * 1024 * 1024
+HELLO_TIMEOUT_S = 2.0  # a node that accepts connections has recovered its log, and has no reason to be late
+SILENCE_MS_MAX = 10_000  # without acknowledgements, before TCP ends a connection; requests miss their deadlines earlier
+FULL_S = 2.0  # a buffer that is full for so long has more than a burst
+
+Address = tuple[str, int]
+
+
+class LocalNode(Protocol):
+    """What links need of the node in this process."""
+
+    id: NodeId
+    topology: Topology
+    conditions: Conditions
+
+    def addresses(self) -> Mapping[NodeId, Address]: ...
+    def hello(self) -> Hello: ...
+    def check_hello(self, hello: Hello) -> str | None: ...
+    def set_dialing(self, is_dialing: bool) -> None: ...
+    def link_up(self, link: Link) -> None: ...
+    def link_down(self, link: Link) -> None: ...
+    def receive(self, link: Link, message: Message) -> None: ...
+
+
+class LinkOwner(Protocol):
+    """What a link needs of `Peers`."""
+
+    loop: asyncio.AbstractEventLoop
+    node: LocalNode
+    turn: Turn
+    authenticator: Callable[[bool], Authenticator] | None
+    links: set[PeerLink]
+    partition: str
+
+    def hello(self) -> bytes: ...
+    def report_stranger(self, name: str, reason: str) -> None: ...
+
+
+class PeerLink(asyncio.Protocol):
+    """`dialled` is None if the peer has dialled. `judge` gets the peer's Hello, and calls `accept`, `refuse` or `end_probe`."""
+
+    def __init__(self, peers: LinkOwner, dialled: Address | None, judge: Callable[[PeerLink, Hello], None]) -> None:
+        self.peer: NodeId = b""
+        self.outbox: list[bytes] = []
+        self.hello: Hello | None = None  # of the peer
+        self.closed = asyncio.Event()
+        self.close_reason = ""
+        self.is_probe = False  # it was closed after the Hello, which is all that was needed
+        self.has_gap = False  # a partition has dropped frames, so the rest of the stream is useless
+        self._peers = peers
+        self._dialled = dialled
+        self._judge = judge
+        self._authenticator = peers.authenticator(dialled is not None) if peers.authenticator is not None else None
+        self._frames = FrameReader(decode)
+        self._transport: asyncio.Transport | None = None
+        self._file = -1  # of the connected socket
+        self._is_full = False
+        self._is_aborted = False
+        self._full_timer: asyncio.TimerHandle
+        self._hello_timer: asyncio.TimerHandle
+
+    # -- called by the node
+
+    def flush(self) -> bool:
+        """Sends all frames of the outbox with one write; False if the link is broken or its buffer full."""
+        frames, self.outbox = self.outbox, []
+        transport = self._transport
+        if transport is None or self._is_full or transport.is_closing():  # `connection_lost` follows later
+            return False
+        if frames:
+            if self._peers.partition == "out":
+                self.has_gap = True
+                return True  # in a real partition, the sender does not notice either
+            data = b"".join(frames)
+            if self._authenticator is not None:
+                data = self._authenticator.wrap(data)
+            if not transport.get_write_buffer_size():
+                # The transport would wait for the end of the loop's iteration, but a long turn sends in between (`cut_turn`).
+                with suppress(OSError):  # if the socket is full or broken, the transport finds out
+                    data = data[os.write(self._file, data) :]
+            if data:
+                transport.write(data)
+        return True
+
+    def connected(self) -> bool:
+        transport = self._transport
+        return self.hello is not None and transport is not None and not transport.is_closing()
+
+    def ready(self) -> bool:
+        return not self._is_full and self.connected()
+
+    # -- called by the event loop
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        transport = cast(asyncio.Transport, transport)  # uvloop's transports are no subclass
+        # The names are equal if TCP has connected the socket to itself: nobody listens there, and this port was free.
+        is_to_itself = transport.get_extra_info("sockname") == transport.get_extra_info("peername")
+        if self._is_aborted or self._peers.partition or is_to_itself:
+            transport.abort()
+            self.closed.set()
+            return
+        self._transport = transport
+        transport.set_write_buffer_limits(high=SEND_BUFFER_BYTES_MAX, low=SEND_BUFFER_BYTES_MAX // 2)
+        sock = transport.get_extra_info("socket")
+        self._file = sock.fileno()
+        if sock.family in (socket.AF_INET, socket.AF_INET6):
+            send_at_once(sock)
+            keep_alive(sock, 2, 2)
+            if hasattr(socket, "TCP_USER_TIMEOUT"):  # Linux
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, SILENCE_MS_MAX)
+        self._peers.links.add(self)
+        self._hello_timer = self._peers.loop.call_later(HELLO_TIMEOUT_S, self.refuse, "no Hello in time")
+        authenticator = self._authenticator
+        transport.write(self._peers.hello() if authenticator is None else authenticator.data_to_send())
+
+    def data_received(self, data: bytes) -> None:
+        if self._peers.partition == "in":
+            self.has_gap = True
+            return
+        if self._authenticator is not None:
+            data = self._authenticate(self._authenticator, data)
+            if not data:
+                return
+        try:
+            messages = self._frames.feed(data)
+        except FrameDamaged as damage:
+            wants_proof = self.hello is None and data.startswith(PREFIX)
+            self.refuse(
+                "it wants proof of a password: give this node its --password-file" if wants_proof else str(damage)
+            )
+            return
+        self._peers.turn.enter()
+        node = self._peers.node
+        try:
+            for message in messages:
+                if self.hello is not None:
+                    node.receive(self, message)
+                elif self.close_reason:
+                    break
+                elif isinstance(message, Hello):
+                    self._judge(self, message)
+                else:
+                    self.refuse("the first frame is no Hello")
+        except Exception as error:
+            # A message that this version cannot handle must not stop every node that gets it.
+            log.error("message_failed", error, peer=self._name())
+            self.refuse("a message could not be handled")
+
+    def pause_writing(self) -> None:
+        self._is_full = True
+        self._full_timer = self._peers.loop.call_later(FULL_S, self._report_full)
+
+    def resume_writing(self) -> None:
+        self._is_full = False
+        self._full_timer.cancel()
+        self._peers.node.conditions.clear(f"send_buffer_full_{self.peer.hex()}")
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self._transport is None:
+            return
+        self._transport = None
+        self.outbox = []
+        if self._is_full:
+            self.resume_writing()
+        self._peers.links.discard(self)
+        self._hello_timer.cancel()
+        if self._dialled is not None and self.hello is not None:
+            log.info("link_down", peer=self._name(), reason=self.close_reason or exc or "closed by the peer")
+            self._peers.turn.enter()
+            self._peers.node.link_down(self)
+        self.closed.set()
+
+    # -- called by peers.py and the dialer
+
+    def accept(self, hello: Hello) -> None:
+        self.hello = hello
+        self.peer = hello.node
+        self._hello_timer.cancel()
+
+    def refuse(self, reason: str) -> None:
+        self.close_reason = reason
+        if self._transport is not None and (self.hello is not None or self._dialled is None):
+            log.warning("link_closed", peer=self._name(), reason=reason)
+        self.abort()
+
+    def end_probe(self) -> None:
+        self.is_probe, self.close_reason = True, "it has told who it is"
+        self.abort()
+
+    def abort(self) -> None:
+        """Also before `connection_made`."""
+        self._is_aborted = True
+        if self._transport is not None:
+            self._transport.abort()
+
+    def _authenticate(self, authenticator: Authenticator, data: bytes) -> bytes:
+        """Returns the frames in `data`. Sends the Hello as soon as the peer has proved itself."""
+        transport, was_authenticated = self._transport, authenticator.authenticated
+        if transport is None or transport.is_closing():
+            return b""
+        try:
+            frames = authenticator.receive(data)
+        except NotAMember as error:
+            self.close_reason = str(error)
+            self._peers.report_stranger(self._name(), self.close_reason)
+            transport.write(authenticator.data_to_send())
+            transport.close()  # not `abort`, because the data tell the peer the reason
+            return b""
+        reply = authenticator.data_to_send()
+        if authenticator.authenticated and not was_authenticated:
+            reply += authenticator.wrap(self._peers.hello())
+        if reply:
+            transport.write(reply)
+        return frames
+
+    def _report_full(self) -> None:
+        name = self._name()
+        self._peers.node.conditions.set(
+            f"send_buffer_full_{self.peer.hex()}",
+            f"{name} receives more slowly than this node sends to it",
+            f"look at the load of {name}, and at the network between the two",
+        )
+
+    def _name(self) -> str:
+        if self.hello is not None:
+            return self.hello.name
+        address = self._transport.get_extra_info("peername") if self._transport is not None else None
+        if not isinstance(address, tuple):  # a Unix socket has no address
+            address = self._dialled
+        return address_text(address) if address is not None else "a process on this machine"
