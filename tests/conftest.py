@@ -20,6 +20,9 @@ from ringwise.core.data.record import alarms
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
+# Tests make millions of short-lived objects. With Python's 700, the garbage collector takes a tenth of their time.
+gc.set_threshold(20_000)
+
 # How long an example takes depends on what else the machine does.
 settings.register_profile("short", deadline=None, max_examples=40)
 settings.register_profile("long", deadline=None, max_examples=200)
@@ -89,6 +92,8 @@ def no_earlier_alarms() -> None:
 
 @pytest.fixture(autouse=True, scope="module")
 def collected() -> Iterator[None]:
-    """A cluster in one process has large arrays for each node, in cycles whose size the collector does not count."""
+    """A cluster in one process has large arrays for each node, in cycles whose size the collector does not count.
+    What survives its file of tests, such as a library that was imported late, stays until the end."""
     yield
     gc.collect()
+    gc.freeze()

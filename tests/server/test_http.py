@@ -7,7 +7,6 @@ from pathlib import Path
 
 import jsonschema_rs
 import pytest
-import schemathesis
 from msgspec import UNSET
 from tests.server.fake import MEMBERS, Connection, FakeNode
 from tests.server.http_client import Http, told
@@ -524,6 +523,8 @@ def test_the_document_and_the_page(http: Http) -> None:
 
 
 def test_the_document_is_valid_and_describes_the_replies(http: Http) -> None:
+    import schemathesis  # here, or every worker would spend a second on it
+
     document = told(http("GET", "/api/v1/openapi.json"))
     schemathesis.openapi.from_dict(document).validate()
     conflict(http)

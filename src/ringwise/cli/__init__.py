@@ -6,6 +6,7 @@ stdout empty, so that no program reads it as a result.
 
 from __future__ import annotations
 
+import gc
 import io
 import sys
 from importlib import import_module
@@ -53,6 +54,7 @@ def cli() -> None:
 
 def main() -> None:
     """The console script."""
+    gc.set_threshold(50_000)  # imports make many objects and little garbage
     if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":  # the locale may lack a character
         sys.stdout.reconfigure(errors="backslashreplace")
     try:
