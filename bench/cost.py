@@ -39,11 +39,13 @@ from ringwise.core.data.dots import DotSource
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.node import Node
 from ringwise.core.peers.messages import Message, NodeId, decode
+from ringwise.core.peers.scripts import digest_of
 from ringwise.runtime import turn
 from ringwise.runtime.memory import tune_garbage_collector
 from ringwise.runtime.turn import Turn
 from ringwise.server.clients import Clients
 from ringwise.server.commands.table import TABLE, forwarded_commands
+from ringwise.server.lua import interpreter, ticker
 from ringwise.server.session import Session
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.disk import OsDisk
@@ -61,6 +63,10 @@ KEYS = 2_000
 MEMBERS = 100
 LARGE = 12  # nodes
 SLICE_TURNS = 5  # from one slice of the store's background work to the next
+# A fixed window, as the library `limits` has it.
+LIMITER = b"""local count = redis.call('incrby', KEYS[1], ARGV[2])
+if count == tonumber(ARGV[2]) then redis.call('expire', KEYS[1], ARGV[1]) end
+return count"""
 
 
 class Loop:
@@ -257,6 +263,9 @@ def cases(only: Collection[str] = ()) -> dict[str, Case]:
     def linearizable(key: str) -> bytes:
         return encoded("RW.AT", "linearizable", "SET", key, value)
 
+    def limit(name: str, script: bytes) -> Callable[[str, random.Random], bytes]:
+        return lambda key, _: encoded(name, script, 1, key, 600, 1)
+
     put, put_expiring, get = command("SET", value), command("SET", value, "EX", 600), command("GET")
     every = {
         "SET": Case("key", put),
@@ -275,6 +284,7 @@ def cases(only: Collection[str] = ()) -> dict[str, Case]:
         "DEL": Case("gone", command("DEL"), before=put),
         "RPUSH": Case("list", lambda key, _: encoded("RPUSH", key[:-1], value)),
         "LPOP": Case("queue", command("LPOP"), before=command("RPUSH", *[value] * 6)),
+        "script": Case("limit", limit("EVALSHA", digest_of(LIMITER)), before=limit("EVAL", LIMITER)),
         "SET, 12 nodes": Case("key", put, nodes=LARGE),
         "GET, 12 nodes": Case("key", get, nodes=LARGE),
         "INCR, 12 nodes": Case("counter", command("INCR"), nodes=LARGE),
@@ -288,6 +298,7 @@ def stop_clocks() -> None:
     """Time passes only by being read. Otherwise a node would take the slowness of valgrind for a pause of its own."""
     turn._clock = count(1000.0, 1e-5).__next__
     time.time_ns = count(1_800_000_000 * 10**9, 10_000).__next__
+    interpreter.thread_time, ticker.TICK_S = count(0.0, 1e-5).__next__, 3600.0  # type: ignore[attr-defined]
 
 
 def run_inside(only: Collection[str], mark: Callable[[], object] = os.getppid) -> None:

@@ -24,16 +24,14 @@ from harness.latency import Histogram
 from harness.servers import BenchmarkError, System
 from harness.turns import Compared, Result, Turns
 
+from bench.cost import LIMITER
+
 CONNECTIONS = 50
 ELEMENT = "e" * 20
 LIST, LIMITED = "list:__rand_int__", "limit:__rand_int__"
-LISTS, LIMITED_KEYS = 1_000, 10_000
+LISTS, LIMITED_KEYS, NEW_KEYS = 1_000, 10_000, 10**9
 FILL_MAX = 500  # elements in a command
 BLOCK_S = 0.003  # for a BRPOP to begin its wait
-# A fixed window, as the library `limits` has it.
-LIMITER = """local count = redis.call('incrby', KEYS[1], ARGV[2])
-if count == tonumber(ARGV[2]) then redis.call('expire', KEYS[1], ARGV[1]) end
-return count"""
 
 
 def _measured(client: redis.Redis, words: list[str], keys: int, requests: int) -> Result:
@@ -61,9 +59,19 @@ def pop(keys: int, client: redis.Redis, requests: int) -> Result:
     return _measured(client, ["LPOP", LIST], keys, requests)
 
 
-def limit(client: redis.Redis, requests: int) -> Result:
-    words = ["EVALSHA", str(client.script_load(LIMITER)), "1", LIMITED, "60", "1"]
-    return _measured(client, words, LIMITED_KEYS, requests)
+def _limited(keys: int, client: redis.Redis, requests: int) -> Result:
+    return _measured(client, ["EVALSHA", str(client.script_load(LIMITER)), "1", LIMITED, "600", "1"], keys, requests)
+
+
+def limit(keys: int, client: redis.Redis, requests: int) -> Result:
+    """All windows have begun. Otherwise the slower system would begin more of them for each request."""
+    if not client.exists(f"limit:{keys - 1:012}"):
+        script = client.register_script(LIMITER)
+        with client.pipeline(transaction=False) as pipeline:
+            for number in range(keys):
+                script([f"limit:{number:012}"], [600, 1], pipeline)
+            pipeline.execute()
+    return _limited(keys, client, requests)
 
 
 LOADS: dict[str, Callable[[redis.Redis, int], Result]] = {
@@ -71,7 +79,9 @@ LOADS: dict[str, Callable[[redis.Redis, int], Result]] = {
     "LPOP, one list": partial(pop, 1),
     f"LPUSH, {LISTS:,} lists": partial(push, LISTS),
     f"LPOP, {LISTS:,} lists": partial(pop, LISTS),
-    f"rate limiter's script, {LIMITED_KEYS:,} keys": limit,
+    "rate limiter's script, one key": partial(limit, 1),
+    f"rate limiter's script, {LIMITED_KEYS:,} keys": partial(limit, LIMITED_KEYS),
+    "rate limiter's script, new keys": partial(_limited, NEW_KEYS),
 }
 
 

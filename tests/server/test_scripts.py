@@ -9,6 +9,8 @@ from tests.server.fake import FakeNode, older_topology
 from tests.server.racing import Grouped, Racing, says
 from tests.server.redis_client import Client
 
+from ringwise.core.coordinator import group_turn, updates
+from ringwise.core.data.record import unpack
 from ringwise.core.data.register import is_register
 from ringwise.core.peers import scripts
 from ringwise.server.lua import interpreter
@@ -38,6 +40,35 @@ def test_scripts_take_turns(cluster):
     assert not is_register(cluster.record("k"))
     totals = cluster.race(says(*[line(TRANSFER, f"2 {{k}}a {{k}}b {amount}")] * 3) for amount in range(5))
     assert {each.reply for each in totals} == {0}
+
+
+@pytest.mark.parametrize(
+    ("other", "refusal"),
+    [
+        ("redis.call('incr', '{k}x')", ""),
+        ("redis.call('get', 'elsewhere')", "-CROSSSLOT the keys"),
+        ("local text = 'x' while true do text = text .. text end", "-ERR the script was stopped"),
+        ("redis.call('set', KEYS[1], string.rep('1', 400))", "-CROSSSLOT a step may change 300"),
+    ],
+)
+def test_a_script_that_needs_more_than_its_key_spoils_no_other_step_of_the_turn(cluster, monkeypatch, other, refusal):
+    for module in (updates, group_turn):
+        monkeypatch.setattr(module, "CHANGES_BYTES_MAX", 300)
+    odd = line(f"local n = redis.call('incr', KEYS[1]) {other} return n", "1 k")
+    lines = [line(LIMIT, "1 k"), "INCR k", odd, line(LIMIT, "1 k")]
+    history = cluster.race((says(each, each) for each in lines), nodes=[cluster.nodes[0]] * 4)
+    counts = [each.reply for each in history if isinstance(each.reply, int)]
+    assert sorted(counts) == [*range(1, 7 if refusal else 9)]
+    assert all(str(each.reply).startswith(refusal) for each in history if each.line == odd)
+    assert cluster.client()("MGET k {k}x") == [str(len(counts)), None if refusal else "2"]
+
+
+def test_the_increments_of_scripts_in_one_turn_become_one_version(cluster):
+    cluster.race([says(line(LIMIT, "1 k"))], nodes=cluster.nodes[:1])
+    before = sum(counter for _, counter in unpack(cluster.record("k")).vector)
+    history = cluster.race((says(line(LIMIT, "1 k")) for _ in range(20)), nodes=[cluster.nodes[0]] * 20)
+    assert sorted(each.reply for each in history) == [*range(2, 22)]
+    assert sum(counter for _, counter in unpack(cluster.record("k")).vector) - before < 5
 
 
 def test_a_script_uses_the_keys_of_one_group(cluster):

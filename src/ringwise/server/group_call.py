@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 
 from ringwise.core.cluster.bucket_catalog import Bucket
@@ -43,7 +43,8 @@ def keys_of_step(call: Call) -> list[bytes]:
 
 
 def _keys_of(call: Call) -> list[bytes]:
-    return [key for key in distinct(call.command.keys_of(call.arguments)) if can_be(call, key)]
+    keys = call.command.keys_of(call.arguments)
+    return keys if len(keys) == 1 and can_be(call, keys[0]) else [key for key in distinct(keys) if can_be(call, key)]
 
 
 def finish(call: Call, result: Result, at: int) -> bytes:
@@ -56,6 +57,8 @@ def finish(call: Call, result: Result, at: int) -> bytes:
 class GroupCall(Sink):
     """`apart` runs the lines one after another, if they turn out to be no step. Without it, the call fails then."""
 
+    __slots__ = ("_apart", "_call", "_done", "_keys", "_level", "_tries", "_writes", "step")
+
     def __init__(
         self,
         call: Call,
@@ -64,12 +67,12 @@ class GroupCall(Sink):
         level: Level,
         done: Callable[[Result], None] | None = None,
         apart: Callable[[], object] | None = None,
-        watched: Mapping[bytes, bytes] | None = None,
+        watched: dict[bytes, bytes] | None = None,
     ) -> None:
         level = STRONG if level.linearizable and not keys else level  # there is no key to agree on
         self._call, self._keys, self._level, self._done, self._apart = call, keys, level, done, apart
         node, key, is_optional = call.node, keys[0] if keys else b"", apart is not None
-        task = Task(key, len(keys) > 1, call.client.protocol, node.now.wall_ms, lines, dict(watched or {}), is_optional)
+        task = Task(key, len(keys) > 1, call.client.protocol, node.now.wall_ms, lines, watched or {}, is_optional)
         self.step = GroupCommands(node, call.table, task)
         self._writes = not all(map(call.table.only_reads, lines))
         self._tries = 0
@@ -81,8 +84,8 @@ class GroupCall(Sink):
                 call.begin_update(list(self._keys))
             for key in self._keys or [b""]:
                 call.client.note_write(node, key, self._level)
-            for key in self._keys if node.bucket.rules.cache_ms else ():
-                node.view(node.bucket).recent.forget(key)
+                if node.bucket.rules.cache_ms:
+                    node.view(node.bucket).recent.forget(key)
         self._tries += 1
         node.run(self.step.key, self.step, self._level, self, 0)
 
@@ -129,7 +132,7 @@ def as_script(function: Function, call: Call) -> None:
     """Starts a command that is always one step, and may use keys that it does not name."""
     node, keys = call.node, _keys_of(call)
     line = function.resolve(call.client, call.arguments) if function.resolve else call.arguments
-    if not is_one_group(node.bucket, keys) or (len(keys) > 1 and call.level.linearizable):
+    if len(keys) > 1 and (call.level.linearizable or not is_one_group(node.bucket, keys)):
         raise refusal_of(node.bucket, OutsideGroup(keys[1]))
     if sum(map(len, line)) > BYTES_MAX:
         raise CommandError(f"ERR a script and its arguments have at most {BYTES_MAX} bytes")

@@ -119,7 +119,10 @@ class GroupCommands(WideStep):
         return msgpack.encode(self._task), 0  # two of them, unlike `Commands`
 
     def parts(self) -> Sequence[bytes]:
-        return [part for line in self._task.lines for part in line[1:]]
+        parts: list[bytes] = []
+        for line in self._task.lines:
+            parts += line[1:]
+        return parts
 
     def run_in(self, drafts: Drafts) -> bytes:
         task, mark = self._task, drafts.mark()

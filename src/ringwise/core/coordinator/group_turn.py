@@ -14,8 +14,8 @@ from functools import partial
 from ringwise.core.coordinator.held_keys import HeldKeys
 from ringwise.core.coordinator.scan import Page
 from ringwise.core.coordinator.turn import SECOND_READ, HeldKey, Turn, Turns, Waiting
-from ringwise.core.data import versions
-from ringwise.core.data.record import CHECKSUM_BYTES
+from ringwise.core.data import collection_sync, versions
+from ringwise.core.data.record import CHECKSUM_BYTES, size_of
 from ringwise.core.data.register import is_register
 from ringwise.core.errors import Busy, Failure, Refused, as_unknown
 from ringwise.core.operations.draft import Draft
@@ -30,7 +30,6 @@ from ringwise.core.operations.group import (
     OutsideGroup,
     WideStep,
     refusal_of,
-    size_of_change,
 )
 from ringwise.core.operations.table import MISTAKES, failure_of
 from ringwise.core.replica.shared_state import SharedState
@@ -295,3 +294,11 @@ class GroupTurn(Drafts):
 def _is_same(record: bytes | None, other: bytes) -> bool:
     """A record on disk counts as the same, until it is loaded."""
     return record is None or record is other or (type(record) is bytes and record == other)
+
+
+def size_of_change(before: bytes, after: bytes) -> int:
+    """About how many bytes go to the other owners."""
+    if after is before:
+        return 0
+    changes = type(after) is not bytes and collection_sync.changes_since(before[:CHECKSUM_BYTES], after)
+    return sum(map(len, changes)) if changes else size_of(after)

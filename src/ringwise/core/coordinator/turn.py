@@ -82,7 +82,8 @@ class Turn(Claim, HeldKey):
         else:
             count = parts = size = 0
             for step, level, _, _, _ in waiting:
-                parts, size = parts + 1 + len(step.parts()), size + sum(map(len, step.parts()))
+                its = step.parts()
+                parts, size = parts + 1 + len(its), size + sum(map(len, its))
                 if level.code != self.level.code or (count and (parts > TURN_PARTS_MAX or size > TURN_BYTES_MAX)):
                     break
                 count += 1

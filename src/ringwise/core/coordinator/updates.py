@@ -4,8 +4,8 @@
         ─▶ each step runs on the record that the one before has left ─▶ write.py: one write to W owners ─▶ release, and replies
 
 A node takes one turn at a time on a key. Steps that come meanwhile share the next one, so a hot key costs few writes.
-The keys of a group (R12) have one name and take their turns together; group_turn.py runs their steps. A script on a
-key without a hash tag could use such keys, too, but hardly ever does. So it runs here, until it needs more.
+The keys of a group (R12) have one name and take their turns together; group_turn.py runs their steps. A script on a key
+without a hash tag could use such keys, too, but hardly ever does. So it runs here, until it needs more.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from ringwise.core.cluster.forming import Forming
 from ringwise.core.cluster.ring import HASHTAG
 from ringwise.core.consistency import LINEARIZABLE, Level
 from ringwise.core.coordinator.forwarding import Forwarding
-from ringwise.core.coordinator.group_turn import GroupTurn
+from ringwise.core.coordinator.group_turn import CHANGES_BYTES_MAX, GroupTurn, size_of_change
 from ringwise.core.coordinator.held_keys import HeldKeys
 from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.coordinator.reserving import Reserving
@@ -168,6 +168,8 @@ class Updates(NodeProtocol):
                 before = b"" if step.name == COMMANDS else draft.record
                 outcome = outcome_of(step, draft, self._conditions)
                 turn.outcomes.append((before, draft.record) if outcome is None else outcome)
+            if draft.is_unbounded and size_of_change(record, draft.record) > CHANGES_BYTES_MAX:
+                raise Interrupted
         except Interrupted:
             turn.is_wide = True
             self._widen(turn, is_read=True)

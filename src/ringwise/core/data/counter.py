@@ -247,6 +247,12 @@ class VisibleValue:
         value = self.base.value if self.base is not None and not self.base.tombstone else None
         if not self.contributions:
             return 0 if value is None else number_of(value)
+        if (
+            value is None
+            and len(self.contributions) == 1
+            and (amount := amount_in(self.contributions[0].value)).isdigit()
+        ):
+            return number_of(amount)
         return total_of(value, [amount_in(each.value) for each in self.contributions])
 
 

@@ -44,7 +44,8 @@ class _Sum(Struct, gc=False):
         replaced = _leftovers(self.siblings, value, draft.wall_ms)
         for each in value.contributions:
             if each.actor == actor:
-                total = add(total, number_of(amount_in(each.value)))
+                is_all = value.base is None and len(value.contributions) == 1 and type(self.number) is int
+                total = self.number if is_all else add(total, number_of(amount_in(each.value)))
                 replaced.append(each)
         new = [(CONTRIBUTION, value.tag + amount_text(total))]
         draft.write_each(new, replaced, origin=draft.origin(actor, value.base, value.contributions))
@@ -101,7 +102,7 @@ def _number(draft: Draft) -> tuple[list[Sibling], VisibleValue]:
 def _leftovers(siblings: list[Sibling], value: VisibleValue, wall_ms: int) -> list[Sibling]:
     """The versions that are left of an expired value. Two nodes can have written one increment of a session, with the same dot
     (V9). So if one of these versions counts, the other one is no leftover."""
-    if value.base is not None or len(siblings) == len(value.contributions):
+    if value.base is not None or len(siblings) == len(value.contributions) + (value.expiry_ms > 0):
         return []
     counted = records.dots_in(value.contributions)
     return [

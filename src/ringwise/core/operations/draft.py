@@ -49,6 +49,7 @@ class Draft(Struct, eq=False):
     format: int = FORMAT  # that all members know (T6)
     evicted_stamp: int = 0  # an absent key may have had writes up to this one (S7)
     is_reserved: bool = False  # else it is in a register
+    is_unbounded: bool = False  # the arguments of its steps do not tell the size of the change, as those of a script
     sum: Sum | None = None  # that is not in the record yet
 
     @property

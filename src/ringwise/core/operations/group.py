@@ -10,15 +10,12 @@ from collections.abc import Sequence
 from typing import cast
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.data import collection_sync
-from ringwise.core.data.record import CHECKSUM_BYTES, size_of
 from ringwise.core.errors import Busy, Refused
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import COMMANDS, Step
 
 Outcome = bytes | tuple[bytes, bytes]  # a reply, or the records before and after an operation
 
-ALONE_BYTES_MAX = 64 * 1024  # of the change of a step that runs without a count of the bytes in its turn
 NOT_NOW = "other scripts have used up the time of this turn, nothing was done; try again"
 
 
@@ -95,30 +92,44 @@ class Drafts:
         return {key: (record, draft.record) for key, draft, record in reversed(self._uses[mark:])}
 
 
-class OneDraft(Drafts):
-    """Of a step that has only one key at hand."""
+class _Register(Drafts):
+    """Of a step that has only this key."""
+
+    in_register = True
 
     def __init__(self, key: bytes, draft: Draft) -> None:
         self.bucket, self.wall_ms, self.now_ms, self._uses = draft.bucket, draft.wall_ms, draft.now_ms, []
-        self._key, self._draft, self.in_register = key, draft, not draft.is_reserved
+        self._key, self._draft = key, draft
 
     def open(self, key: bytes, changes: bool) -> Draft:
         if key != self._key:
             raise OutsideGroup(key)
         return self._draft
 
-    def size(self) -> int:
-        """Of the change so far."""
-        after = self._draft.record
-        return len(after) if type(after) is bytes else size_of_change(self._uses[0][2] if self._uses else after, after)
 
+class _Attempt(_Register):
+    """Of a step that will hardly need more than its reserved key. It may add to the increments or pushes of earlier steps (B5).
+    If that has to be undone, all steps of the turn run again, on the group."""
 
-def size_of_change(before: bytes, after: bytes) -> int:
-    """About how many bytes go to the other owners."""
-    if after is before:
-        return 0
-    changes = collection_sync.changes_since(before[:CHECKSUM_BYTES], after)
-    return sum(map(len, changes)) if changes else size_of(after)
+    in_register = _has_added = False
+
+    def draft(self, key: bytes, changes: bool = False) -> Draft:
+        draft = self.open(key, changes)
+        if changes and draft.sum is not None:
+            self._has_added = True
+        else:
+            self._uses.append((key, draft, draft.record))
+        return draft
+
+    def undo(self, mark: int) -> None:
+        if self._has_added:
+            raise Interrupted
+        super().undo(mark)
+
+    def used(self, mark: int) -> dict[bytes, tuple[bytes, bytes]]:
+        if self._has_added:
+            raise Interrupted
+        return super().used(mark)
 
 
 class WideStep(Step):
@@ -134,18 +145,16 @@ class WideStep(Step):
 
     def run(self, draft: Draft) -> bytes:
         """On `key` alone. If it needs more, it raises Interrupted where the key is reserved, and is refused in a register."""
-        drafts = OneDraft(self.key, draft)
+        draft.is_unbounded = True
+        drafts = (_Attempt if draft.is_reserved else _Register)(self.key, draft)
         try:
-            reply = cast("bytes", self.run_in(drafts))
-            if draft.is_reserved and drafts.size() > ALONE_BYTES_MAX:
-                raise Interrupted
+            return cast("bytes", self.run_in(drafts))
         except BaseException as error:
             drafts.undo(0)
             if draft.is_reserved or not isinstance(error, Interrupted):
                 raise
             refusal = Busy(NOT_NOW) if isinstance(error, Later) else refusal_of(draft.bucket, InRegister(self.key))
             raise refusal from None
-        return reply
 
     def sent(self) -> Step:
         """As it came."""

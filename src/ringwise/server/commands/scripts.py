@@ -31,6 +31,10 @@ DIGEST_BYTES = 40
 _PACING: WeakKeyDictionary[Scripts, Pacing] = WeakKeyDictionary()  # for each node
 
 
+class _NoScript(CommandError):
+    """This node lacks the text."""
+
+
 def _eval(view: GroupView, text: bytes, key_count: int, *arguments: bytes) -> Value:
     return run_script(view, text, key_count, arguments, flags_of(text))
 
@@ -78,19 +82,15 @@ def run_script(
 def _with_text(client: Client, line: Request) -> Request:
     """The node that runs a script gets its text."""
     scripts = client.node.scripts
-    if not _has_digest(line):
+    if line[0][4:7].lower() != b"sha":
         if scripts.get(digest_of(line[1])) is None:
             _check(client, line[1])
             scripts.note(line[1])
         return line
     text = scripts.get(line[1].lower())
     if text is None:
-        raise CommandError(NO_SCRIPT)
+        raise _NoScript(NO_SCRIPT)
     return [line[0], text, *line[2:]]
-
-
-def _has_digest(line: Request) -> bool:
-    return line[0][4:7].lower() == b"sha"
 
 
 def _check(client: Client, text: bytes) -> None:
@@ -102,12 +102,15 @@ def _check(client: Client, text: bytes) -> None:
 
 def _start(function: Function, call: Call, may_fetch: bool = True) -> None:
     node, line = call.node, call.arguments
-    if may_fetch and _has_digest(line) and node.scripts.get(line[1].lower()) is None and len(line[1]) == DIGEST_BYTES:
+    try:
+        if 0 < node.topology.format < FORMAT_STEPS and integer_of(line[2]) == 1 and line[3:] and can_be(call, line[3]):
+            ScriptByCondition(call, line[3], _with_text(call.client, line)).begin()
+        else:
+            as_script(function, call)
+    except _NoScript:
+        if not may_fetch or len(line[1]) != DIGEST_BYTES:
+            raise
         node.scripts.fetch([line[1].lower()], _then(call, partial(_start, function, call, may_fetch=False)))
-    elif 0 < node.topology.format < FORMAT_STEPS and integer_of(line[2]) == 1 and line[3:] and can_be(call, line[3]):
-        ScriptByCondition(call, line[3], _with_text(call.client, line)).begin()
-    else:
-        as_script(function, call)
 
 
 eval_ = Function(_eval, _start, _with_text)
