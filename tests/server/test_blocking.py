@@ -52,6 +52,8 @@ def test_clients_of_all_nodes_are_served_in_the_order_of_their_arrival(seed, at_
         ("BRPOPLPUSH k {k}b 0", "RPUSH other x; RENAME other k", "x"),
         ("BLPOP k 0", "SET k 1; ZADD z 1 m; RENAME z k; DEL k; MULTI; RPUSH k y; DEL k; EXEC; RPUSH k x", ["k", "x"]),
         ("BLPOP k 0", "RW.AT linearizable RPUSH k x", ["k", "x"]),
+        ("BLPOP other k 0", "RW.AT linearizable RPUSH k x", ["k", "x"]),
+        ("BLMOVE k other LEFT LEFT 0", "RW.AT linearizable RPUSH k x", "x"),
         ("BLPOP k 0", "FLUSHALL; RPUSH k x", ["k", "x"]),
         ("RW.AT one BLPOP k 0", "RW.AT one RPUSH k x", ["k", "x"]),
     ],

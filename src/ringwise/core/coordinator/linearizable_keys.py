@@ -154,6 +154,9 @@ class _Shown(Sink):
     def updated(self, index: int, before: bytes, after: bytes) -> None:
         self._sink.updated(index, self._shown(before), self._shown(after))
 
+    def replied(self, index: int, reply: bytes) -> None:
+        self._sink.replied(index, reply)
+
     def failed(self, index: int, error: Failure) -> None:
         self._sink.failed(index, error)
 
