@@ -12,11 +12,23 @@ from tests.server.differential import RealRedis
 from tests.server.differential import redis as redis
 from tests.server.fake import Connection, FakeNode, older_topology, request
 from tests.server.list_commands import random_list_command, random_pop_command
-from tests.server.racing import Racing, says
+from tests.server.racing import Racing, parsed, says
 from tests.server.redis_client import Client
+
+from ringwise.core.data import list_rows
+from ringwise.core.errors import QuorumNotReached, WrongType
+from ringwise.server.commands import lists
+
+
+@pytest.fixture
+def small_parts(monkeypatch):
+    monkeypatch.setattr(list_rows, "CHUNK_MAX", 4)
+    for name, small in (("CHANGED_AT_ONCE", 3), ("READ_AT_ONCE", 3), ("_COUNT_DIGITS", 2)):
+        monkeypatch.setattr(lists, name, small)
 
 
 @pytest.mark.parametrize(("protocol", "form"), [(2, NEVER), (3, ALWAYS)])
+@pytest.mark.usefixtures("small_parts")
 def test_the_same_replies_as_redis(redis, protocol, form):
     rng, node = random.Random(protocol), FakeNode()
     node.now.wall_ms = time.time_ns() // 1_000_000
@@ -67,6 +79,73 @@ def test_each_element_is_popped_once_through_any_node(seed):
     for name in "abcd":
         numbers = [int(each[1:]) for each in left if each[0] == name]
         assert numbers == list(range(15 - len(numbers), 15))
+
+
+NUMBERS = [str(at) for at in range(30)]
+
+
+def numbered(cluster, node):
+    client = cluster.client(node)
+    client("RPUSH k " + " ".join(NUMBERS))
+    return client
+
+
+@pytest.mark.parametrize(
+    ("line", "reply", "left"),
+    [
+        ("LPOP k 20", NUMBERS[:20], NUMBERS[20:]),
+        ("RPOP k 99", NUMBERS[::-1], []),
+        ("BLMPOP 0 2 absent k LEFT COUNT 12", ["k", NUMBERS[:12]], NUMBERS[12:]),
+        ("SET s 1; LMPOP 3 absent s k LEFT COUNT 12", f"-{WrongType().reply()}", NUMBERS),
+        ("LTRIM k 10 -11", "OK", NUMBERS[10:20]),
+        ("RW.AT linearizable LTRIM k 10 -11", "OK", NUMBERS[10:20]),
+        ("RPUSH k 7 x 7 7 7 7 7; LREM k -5 7", 5, [*NUMBERS, "7", "x"]),
+        ("EVAL return(redis.call('lrange',KEYS[1],1,-1)) 1 k", NUMBERS[1:], NUMBERS),
+    ],
+)  # fmt: skip
+@pytest.mark.usefixtures("small_parts")
+def test_many_elements_go_in_parts_through_a_node_without_a_copy(line, reply, left):
+    cluster = Racing(4)
+    client = numbered(cluster, next(node for node in cluster.nodes if node not in cluster.owners))
+    assert client(line) == reply
+    assert client("LRANGE k 0 -1") == left
+
+
+@pytest.mark.parametrize("line", ["LTRIM k 1 0", "LREM k 0 x"])
+@pytest.mark.usefixtures("small_parts")
+def test_a_removal_in_parts_leaves_what_is_pushed_meanwhile(line):
+    cluster = Racing()
+    first, second = cluster.client(cluster.nodes[0]), cluster.client(cluster.nodes[0])
+    first("RPUSH k" + " x" * 60)
+    first.start(says(line))
+    assert 0 < second("LLEN k; LPUSH k x; RPUSH k x") <= 62 and first in cluster.busy
+    cluster.finish([first])
+    assert second("LLEN k") == 2
+
+
+@pytest.mark.usefixtures("small_parts")
+def test_a_long_range_is_of_one_moment_and_lets_others_in():
+    cluster = Racing()
+    reader, turns = numbered(cluster, cluster.nodes[0]), []
+    later = reader.session.in_next_turn
+
+    def after_a_pop(callback):
+        turns.append(cluster.client(cluster.nodes[0]).start(says("RPOP k")))
+        later(callback)
+
+    reader.session.in_next_turn = after_a_pop
+    assert reader("LRANGE k 0 -1") == NUMBERS
+    assert len(cluster.finish(turns)) >= 9
+
+
+@pytest.mark.usefixtures("small_parts")
+def test_a_pop_whose_later_part_fails_replies_with_what_it_has_taken():
+    parts = lists.pop_many(b"k", True, 10)
+    next(parts)
+    parts.send([b"a", b"b", b"c"])
+    with pytest.raises(StopIteration) as end:
+        parts.throw(QuorumNotReached(2, 1))
+    assert parsed(end.value.value.reply()) == [["a", "b", "c"]]
 
 
 @pytest.mark.parametrize("length", [1_000, pytest.param(100_000, marks=pytest.mark.long)])

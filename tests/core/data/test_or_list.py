@@ -7,12 +7,16 @@ from itertools import count, pairwise
 
 import pytest
 from tests.core.data.replicas import NOW_MS, meet, merge_keeps_its_laws, replicas
+from tests.core.forms import NEVER, opening
 from tests.core.forms import both_forms as both_forms
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import BucketRules
+from ringwise.core.data import list_rows, versions
+from ringwise.core.data.collection_sync import as_sent
 from ringwise.core.data.or_list import elements
-from ringwise.core.data.record import encoded
+from ringwise.core.data.or_map import LIST
+from ringwise.core.data.record import decode, encode, encoded, unpack
 from ringwise.core.data.validation import check_record
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.operations import lists
@@ -20,6 +24,11 @@ from ringwise.core.operations.draft import Draft
 
 LIMIT = 1 << 30
 BUCKET = Bucket(BucketRules())
+
+
+@pytest.fixture(autouse=True)
+def short_chunks(monkeypatch):
+    monkeypatch.setattr(list_rows, "CHUNK_MAX", 4)
 
 
 def run(replica, operation, *arguments):
@@ -50,7 +59,7 @@ def change(rng, replica, name):
         assert run(replica, lists.list_pop, left, 1) == removed
     else:
         removed = [model.pop(rng.randrange(len(model)))]
-        assert run(replica, lists.list_remove, 0, *removed) == 1
+        assert run(replica, lists.list_remove, left, 0, *lists.WHOLE, *removed) == (1, None)
     assert shown(replica) == model
     return removed
 
@@ -77,6 +86,42 @@ def test_no_element_is_lost_or_comes_back_and_no_two_change_their_order(seed):
     assert check_record(encoded(nodes[0].state))
 
 
+def random_operation(rng, size):
+    left, element, some = rng.random() < 0.5, rng.choice([b"a", b"b", b"\0a", b""]), rng.randint(1, 7)
+    return rng.choice(
+        [
+            *[(lists.list_push, LIMIT, left, True, *[element] * some)] * 5,
+            *[(lists.list_pop, left, some)] * 2,
+            (lists.list_trim, 1, -2),
+            (lists.list_remove, left, some, *lists.WHOLE, element),
+            (lists.list_insert, LIMIT, left, b"b", element),
+            (lists.list_set, LIMIT, rng.choice([0, -1, size // 2]), element) if size else (lists.list_pop, left, 1),
+        ]
+    )
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_deltas_in_any_order_give_what_the_merge_of_whole_states_gives(seed):
+    rng, nodes = random.Random(seed), replicas()
+    unread = {node.name: [] for node in nodes}
+    for _ in range(150):
+        node = rng.choice(nodes)
+        while (inbox := unread[node.name]) and rng.random() < 0.9:
+            sent = inbox.pop(0 if rng.random() < 0.9 else -1)
+            expected = versions.merge_states(unpack(node.state), unpack(sent))
+            node.merge(sent)
+            assert unpack(node.state).siblings == expected.siblings
+            assert decode(encoded(node.state))  # which checks the checksum
+        before = node.state
+        run(node, *random_operation(rng, len(shown(node))))
+        with opening(NEVER):
+            by_position = versions.fields_in(LIST, encode(unpack(node.state)), NOW_MS).values()
+        assert shown(node) == [by_position[each] for each in sorted(by_position)]
+        for other in nodes if node.state is not before else ():
+            if other is not node:
+                unread[other.name].append(as_sent(before[:8], node.state)[1] if other.state else encoded(node.state))
+
+
 def test_both_sides_of_a_partition_may_pop_one_element_and_their_pushes_are_in_the_order_of_time():
     a, b = replicas(2)
     run(a, lists.list_push, LIMIT, False, True, b"first")
@@ -95,6 +140,6 @@ def test_a_run_of_insertions_keeps_its_positions_short(before):
     run(node, lists.list_push, LIMIT, False, True, b"left", b"right")
     for _ in range(200):
         run(node, lists.list_insert, LIMIT, before, b"right" if before else b"left", b"")
-    positions = [position for position, _ in elements(node.state, NOW_MS).in_order]
+    positions = list(map(list_rows.position_of, elements(node.state, NOW_MS).entries(0, 999)))
     assert len(positions) == 202 and all(a < b for a, b in pairwise(positions))
     assert max(map(len, positions)) <= 20

@@ -1,8 +1,8 @@
 """Large collections, indexed by member (V3, V4). So the cost of a change does not depend on the size of the collection.
 
 A record of 4 KiB or more with members or fields is decoded once, and kept as an `IndexedCollection`: a hash array mapped trie
-with the versions of each member. It is never changed. A write makes the next state, which shares nearly all of the trie, and a
-*delta* (core/data/deltas.py). The log and the other owners get the delta, and not the state:
+with the versions of each member, or the chunks of a list (core/data/list_rows.py). It is never changed. A write makes the next
+state, which shares nearly all of it, and a *delta* (core/data/deltas.py). The log and the other owners get only the delta:
 
     SADD k m   state ──▶ state'   delta: dot 7, m          the hash of the new version is added to the checksum (record.py)
     SREM k m   state' ─▶ state''  delta: dot 7, dot 8, m   the version with dot 7 goes; dot 8 is the mark of the removal
@@ -16,9 +16,10 @@ behaves as the bytes of the same state do: tests/core/data/test_indexed_collecti
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from functools import lru_cache
+from functools import lru_cache, reduce
 from importlib.util import find_spec
 from itertools import chain
+from operator import attrgetter, xor
 from typing import TYPE_CHECKING, TypeAlias
 
 import msgspec
@@ -31,6 +32,7 @@ from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, DotSet, Progress
 from ringwise.core.data.counter import EXPIRY, cut_in, is_session
 from ringwise.core.data.deltas import Step, Steps
+from ringwise.core.data.list_rows import ListRows
 from ringwise.core.data.or_map import Field, Kind
 from ringwise.core.data.or_set import MARK, MEMBER
 from ringwise.core.data.record import (
@@ -52,7 +54,7 @@ from ringwise.core.data.record import (
     dots_in,
     is_row,
 )
-from ringwise.core.data.sorted_index import Ordered, SortedIndex
+from ringwise.core.data.sorted_index import ScoredMember, SortedIndex, sorted_in_runs
 
 if TYPE_CHECKING or find_spec("immutables") is None:
     from ringwise.core.data.shared_map import SharedMap as Map
@@ -74,7 +76,9 @@ _WITH_MISSING = WITH_MISSING[0]
 _NEVER = 1 << 64  # above any stamp
 _VERSION_BYTES_MIN = 40
 _CONTRIBUTIONS = {kind.contribution for kind in maps.KINDS.values()}
+_dot_of, _stamp_of = attrgetter("actor", "counter"), attrgetter("stamp")
 
+Rows: TypeAlias = "Map[tuple[Sibling, ...]] | ListRows"
 Join: TypeAlias = Callable[[Record, Record], Record]  # `versions.merge_states`, which joins any two states
 
 
@@ -117,7 +121,7 @@ class IndexedCollection(Indexed):
 
     content_type: str  # of its members or entries
     kind: Kind | None  # of a hash or a sorted set
-    rows: Map[tuple[Sibling, ...]]  # the versions of each member or field
+    rows: Rows  # the versions of each member or field
     others: tuple[Sibling, ...]  # the versions that belong to none
     totals: Totals
     progress: Progress
@@ -191,25 +195,23 @@ class IndexedCollection(Indexed):
             _encoded[checksum] = record
         return record
 
-    def in_order(self) -> Sequence[Ordered]:
-        """The members of a sorted set or a list, not to be kept (core/data/sorted_index.py)."""
+    def in_order(self) -> Sequence[ScoredMember]:
+        """The members of a sorted set, not to be kept (core/data/sorted_index.py)."""
         self.sort_members()
         assert self.sorted_index is not None
-        members: Sequence[Ordered] = self.sorted_index.members()
+        members: Sequence[ScoredMember] = self.sorted_index.members()
         return members
 
     def sort_members(self) -> None:
         """Makes their index. With 100,000 members this takes a quarter of a second. So the worker that loads such
         a set does it, and others get their index when they are made, or while they are small."""
-        if self.sorted_index is None and (self.kind is maps.SORTED or self.kind is maps.LIST):
+        if self.sorted_index is None and self.kind is maps.SORTED:
             self.sorted_index = SortedIndex.of(chain.from_iterable(self._ordered(*row) for row in self.rows.items()))
 
-    def _ordered(self, name: bytes, versions: tuple[Sibling, ...]) -> list[Ordered]:
+    def _ordered(self, name: bytes, versions: tuple[Sibling, ...]) -> list[ScoredMember]:
         """A member as the index has it; nothing if it does not exist."""
         if not versions:
             return []
-        if self.kind is maps.LIST:
-            return [maps.placed(name, versions)]
         if self._is_simple(versions):
             return [(maps.score_in(versions[0]), name)]
         assert self.kind is not None
@@ -291,7 +293,9 @@ def index_state(state: Record, missing: Iterable[Dot] = ()) -> IndexedCollection
             rows[name] = tuple(sorted((*rows[name], each), key=records.order)) if name in rows else (each,)
     others.sort(key=records.order)
     progress = Progress.of(state, missing)
-    indexed = _create(types.pop(), Map(rows), tuple(others), totals, progress, state.world, state.partial)
+    role = types.pop()
+    by_name = ListRows.of(list(sorted_in_runs(rows.items()))) if role == maps.LIST.entry else Map(rows)
+    indexed = _create(role, by_name, tuple(others), totals, progress, state.world, state.partial)
     indexed.update_removed(Map(), rows)
     indexed.sorted_index, indexed.steps = None, Steps()
     return indexed
@@ -299,7 +303,7 @@ def index_state(state: Record, missing: Iterable[Dot] = ()) -> IndexedCollection
 
 def _create(
     content_type: str,
-    rows: Map[tuple[Sibling, ...]],
+    rows: Rows,
     others: tuple[Sibling, ...],
     totals: Totals,
     progress: Progress,
@@ -373,6 +377,8 @@ def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
     """The join of a state and a delta; None if it is no single collection, or has too many other versions."""
     if not state.content_type:
         return None  # it has no members, so the delta decides its type
+    if type(state.rows) is ListRows and (changed_list := _list_after(state, state.rows, delta, encoded_delta)):
+        return changed_list
     new_rows: dict[bytes, list[Sibling]] = {name: [] for name in delta.names}
     new_others: list[Sibling] = []
     for each in delta.siblings:
@@ -410,6 +416,45 @@ def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
     elif len(rows) >= ORDERED_FROM:
         joined.sort_members()
     step = Step(state[:CHECKSUM_BYTES], state.progress, tuple(changes), encoded_delta)
+    joined.steps = state.steps.and_then(step, state.totals.size // STEPS_SHARE)
+    return joined
+
+
+def _list_after(state: IndexedCollection, rows: ListRows, delta: Delta, encoded_delta: bytes) -> bytes | None:
+    """`with_delta` without Python for each element, for pushes and removals that come in their order; None for others. HOT"""
+    new, before, others = delta.siblings, state.progress, state.others
+    if not new or delta.overwritten or delta.repeated or before.cloud or before.missing or len(others) >= OTHERS_MAX:
+        return None
+    first, last = new[0], new[-1]
+    reached, has_mark = before.vector.get(first.actor, 0), first.content_type == MARK
+    if last.actor != first.actor or first.counter != reached + 1 or last.counter != reached + len(new):
+        return None
+    after: ListRows | None = rows
+    removed: list[Sibling] = []
+    if delta.covered:
+        covered = set(delta.covered)
+        if others and (removed := [each for each in others if (each.actor, each.counter) in covered]):
+            others = () if len(removed) == len(others) else tuple([each for each in others if each not in removed])
+        after = rows.without(delta.names, covered, removed)
+        if after is None or len(removed) < len(covered):
+            return None
+    totals = structs.replace(state.totals)
+    if len(new) > has_mark:
+        pushed = [each for each in new if each.content_type == state.content_type and not each.flags]
+        after = after.with_pushed(pushed) if after is not None and len(pushed) + has_mark == len(new) else None
+        totals.oldest_stamp = min(totals.oldest_stamp, *map(_stamp_of, new[has_mark:]))
+    if after is None or not after.size:
+        return None
+    if has_mark:
+        others = tuple(sorted((*others, first), key=records.order)) if others else (first,)
+    gained, lost = list(map(records.pack, new)), list(map(records.pack, removed))
+    totals.hash = reduce(xor, map(xxh3_64_intdigest, gained + lost), totals.hash)
+    totals.size += sum(map(len, gained)) - sum(map(len, lost))
+    totals.stamp = max(totals.stamp, *map(_stamp_of, new))
+    progress = Progress({**before.vector, last.actor: last.counter}, before.cloud, before.missing)
+    joined = _create(state.content_type, after, others, totals, progress, state.world, state.partial)
+    joined.removed, joined.sorted_index = state.removed, None
+    step = Step(state[:CHECKSUM_BYTES], before, tuple(map(_dot_of, new)), encoded_delta)
     joined.steps = state.steps.and_then(step, state.totals.size // STEPS_SHARE)
     return joined
 

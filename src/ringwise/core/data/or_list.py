@@ -10,68 +10,159 @@ in the order of their stamps.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import TypeAlias
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import accumulate, chain, compress, repeat
+from operator import itemgetter
 
 from xxhash import xxh3_64_intdigest
 
+from ringwise.core.data import record as records
 from ringwise.core.data import versions
-from ringwise.core.data.or_map import LIST, Fields, Placed, entry_of, placed
+from ringwise.core.data.counter import EXPIRY, has_expired
+from ringwise.core.data.indexed_collection import as_indexed
+from ringwise.core.data.list_rows import ListRows, Position, Row, locate, position_of, value_of
+from ringwise.core.data.or_map import LIST, Fields, entry_of
+from ringwise.core.data.or_set import MARK
+from ringwise.core.data.record import Sibling
 
-Position: TypeAlias = bytes
+ENTRY = LIST.entry
+# The flags of an entry that LSET or LINSERT has written. Any other has a position of the usual length, which it shares with no
+# other such entry. So the values of those sort as their positions do.
+EDITED = 1
 
 _PATH_BYTES, _TAG_BYTES = 9, 8
 _MIDDLE = 1 << 8 * _PATH_BYTES - 1
 _ENTRY_BYTES = len(entry_of(b"", b""))  # beside its position and its element
+_HEAD = entry_of(
+    bytes(_PATH_BYTES + _TAG_BYTES), b""
+)  # of a pushed entry: the length of its position, this, and one byte
+_LENGTH, _BEFORE_ELEMENT, _ELEMENT_AT = _HEAD[: _ENTRY_BYTES - 1], _HEAD[-1:], len(_HEAD)
+_PATH = slice(len(_LENGTH), len(_LENGTH) + _PATH_BYTES)  # of the value of an entry
 _STEPS = 256  # an insertion takes one of so many parts of the room
+_NONE: Mapping[Position, Row] = {}
 
 
 class Elements:
-    """The elements of a list, from the left."""
+    """The elements of one state of a list, from the left. It never changes."""
 
-    __slots__ = ("_sorted", "fields")
+    __slots__ = ("_chunks", "_fields", "_others", "_several", "size")
 
-    def __init__(self, fields: Fields) -> None:
-        self.fields = fields
-        self._sorted = sorted([placed(*row) for row in fields.by_name.items()]) if fields.in_order is None else []
-
-    @property
-    def in_order(self) -> Sequence[Placed]:
-        """Not to be kept (core/data/sorted_index.py)."""
-        return self._sorted or self.fields.in_order or ()
+    def __init__(
+        self,
+        chunks: Sequence[Sequence[Sibling]],
+        size: int,
+        several: Mapping[Position, Row],
+        others: Sequence[Sibling],
+        fields: Fields | None = None,
+    ) -> None:
+        """Without `fields`, the `others` versions of the key are empty marks, and expiries that have not passed."""
+        self._chunks, self.size, self._several, self._others, self._fields = chunks, size, several, others, fields
 
     def __len__(self) -> int:
-        return len(self.fields.by_name)
-
-    def between(self, start: int, end: int) -> list[bytes]:
-        return list(map(element_of, self.in_order[start:end])) if start < end else []
+        return self.size
 
     def __iter__(self) -> Iterator[bytes]:
-        return iter(self.between(0, len(self)))
+        return iter(self.between(0, self.size))
+
+    def entries(self, start: int, end: int) -> Sequence[Sibling]:
+        """HOT at the ends."""
+        chunks = self._chunks
+        if end <= len(chunks[0]):
+            return chunks[0][start:end]
+        if start >= (offset := self.size - len(chunks[-1])):
+            return chunks[-1][start - offset : end - offset]
+        ends = list(accumulate(map(len, chunks)))
+        first = bisect_right(ends, start)
+        offset = ends[first] - len(chunks[first])
+        return list(chain.from_iterable(chunks[first : bisect_left(ends, end) + 1]))[start - offset : end - offset]
+
+    def entry(self, at: int) -> Sibling:
+        return self.entries(at, at + 1)[0]
+
+    def between(self, start: int, end: int) -> list[bytes]:
+        return [element_of(each) if each.flags else each.value[_ELEMENT_AT:] for each in self.entries(start, end)]
+
+    def last(self, left: bool) -> Sibling:
+        """The entry at an end of a list that is not empty."""
+        return self._chunks[0][0] if left else self._chunks[-1][-1]
 
     def end(self, left: bool) -> tuple[Position, bytes] | None:
         """The position and the element at an end."""
-        return ((last := self.in_order[0 if left else -1])[0], element_of(last)) if self else None
+        return (position_of(last := self.last(left)), element_of(last)) if self.size else None
 
-    def find(self, element: bytes, backwards: bool = False, among: int = 0) -> Iterator[int]:
-        """The indexes of an element. `among`: it looks only at so many."""
-        size, head = len(self), _ENTRY_BYTES + len(element)
-        indexes = (range(size)[::-1] if backwards else range(size))[: among or size]
-        for at, (position, entry) in zip(
-            indexes, reversed(self.in_order) if backwards else self.in_order, strict=False
-        ):
-            if entry.value.endswith(element) and len(entry.value) == head + len(position):
-                yield at
+    def index_of(self, position: Position) -> int:
+        """How many elements are before a position."""
+        number, at = locate(self._chunks, position)
+        return sum(map(len, self._chunks[:number])) + at
+
+    def find(self, element: bytes, start: int, end: int, backwards: bool = False) -> Iterator[tuple[int, Sibling]]:
+        """The entries of an element from one index to another, with their indexes."""
+        ending, size, chunks = _BEFORE_ELEMENT + element, _ELEMENT_AT + len(element), self._chunks
+        pairs = zip(accumulate(map(len, chunks), initial=0), chunks, strict=False)
+        for first, chunk in reversed(list(pairs)) if backwards else pairs:
+            indexes = range(max(start - first, 0), min(end - first, len(chunk)))
+            entries = chunk[indexes.start : indexes.stop] if indexes else ()
+            ends_so = map(bytes.endswith, map(value_of, reversed(entries) if backwards else entries), repeat(ending))
+            for at in compress(reversed(indexes) if backwards else indexes, ends_so):
+                each = chunk[at]
+                if len(element_of(each)) == len(element) if each.flags else len(each.value) == size:
+                    yield first + at, each
+
+    def change(self, adds: bool, removed: Sequence[Sibling]) -> tuple[list[tuple[str, bytes]], list[Sibling]]:
+        """(the versions beside its entries that a change writes, all that it replaces). HOT
+
+        A removal leaves a mark, because the greatest stamp must not fall. A later list under this key begins without an expiry.
+        """
+        fields, replaced, is_emptied = self._fields, list(removed), len(removed) == self.size
+        if self._several:
+            replaced = [version for each in removed for version in self._several.get(position_of(each), (each,))]
+        if fields is not None:
+            new, marks = fields.mark(fields.cut, always=not adds)
+            return new, [*marks, *replaced, *(fields.obsolete if adds else fields.registers if is_emptied else ())]
+        if adds:
+            return [], replaced
+        for each in self._others:
+            if is_emptied or each.content_type == MARK:
+                replaced.append(each)
+        return [(MARK, b"")], replaced
 
 
 def elements(record: bytes, wall_ms: int) -> Elements | None:
-    """Empty if the key is absent; None if it is no list."""
-    is_allowed = versions.allows_type(LIST.entry, record, wall_ms)
-    return Elements(versions.fields_in(LIST, record, wall_ms)) if is_allowed else None
+    """Empty if the key is absent; None if it is no list. HOT"""
+    others: Sequence[Sibling]
+    if (indexed := as_indexed(record)) is None:
+        siblings = records.unpack(record).siblings
+        entries = [each for each in siblings if each.content_type == ENTRY and not each.flags]
+        entries.sort(key=value_of)
+        others = ()
+        if len(entries) < len(siblings):
+            others = [each for each in siblings if each.content_type != ENTRY or each.flags]
+        found = Elements((entries,), len(entries), _NONE, others)
+    elif type(rows := indexed.rows) is ListRows:
+        found = Elements(rows.chunks, rows.size, rows.several, others := indexed.others)
+    else:
+        return _by_fields(record, wall_ms)
+    for each in others:
+        role = each.content_type
+        if each.value if role == MARK else role != EXPIRY or not found.size or has_expired(each.expiry_ms, wall_ms):
+            return _by_fields(record, wall_ms)
+    return found
 
 
-def element_of(each: Placed) -> bytes:
-    return each[1].value[_ENTRY_BYTES + len(each[0]) :]
+def _by_fields(record: bytes, wall_ms: int) -> Elements | None:
+    """The same for any record."""
+    if not versions.allows_type(ENTRY, record, wall_ms):
+        return None
+    fields = versions.fields_in(LIST, record, wall_ms)
+    rows = fields.by_name
+    if not isinstance(rows, ListRows):
+        rows = ListRows.of(sorted(rows.items(), key=itemgetter(0)))
+    return Elements(rows.chunks, rows.size, rows.several, (), fields)
+
+
+def element_of(entry: Sibling) -> bytes:
+    return entry.value[_ENTRY_BYTES + len(position_of(entry)) :]
 
 
 def span(start: int, stop: int, size: int) -> tuple[int, int]:
@@ -85,27 +176,35 @@ def tag_of(writer: bytes, stamp: int) -> bytes:
     return (xxh3_64_intdigest(writer + stamp.to_bytes(8, "big")) | 1).to_bytes(_TAG_BYTES, "big")
 
 
-def beyond(end: Position, left: bool, stamp: int, tag: bytes, count: int) -> list[Position]:
-    """Positions that lead away from an end of a list. `end`: b"" if the list is empty."""
-    sign = -1 if left else 1
-    first = max(stamp, sign * (_path(end, _PATH_BYTES) - _MIDDLE) + 1) if end else stamp
-    return [(_MIDDLE + sign * at).to_bytes(_PATH_BYTES, "big") + tag for at in range(first, first + count)]
+def pushed(
+    end: Sibling | None, left: bool, stamp: int, tag: bytes, elements: Iterable[bytes]
+) -> list[tuple[str, bytes]]:
+    """New entries that lead away from the one at an end of a list; None if it is empty. HOT"""
+    sign, tag = -1 if left else 1, tag + _BEFORE_ELEMENT
+    if end is not None:
+        stamp = max(stamp, sign * (int.from_bytes(end.value[_PATH], "big") - _MIDDLE) + 1)
+    first = _MIDDLE + sign * stamp
+    return [
+        (ENTRY, b"".join((_LENGTH, (first + sign * at).to_bytes(_PATH_BYTES, "big"), tag, element)))
+        for at, element in enumerate(elements)
+    ]
 
 
-def inside(lower: Placed, upper: Placed, tag: bytes) -> Position:
+def inside(lower: Sibling, upper: Sibling, tag: bytes) -> Position:
     """A position between two neighbours. It is close to the newer one, so a run of insertions finds room for long."""
-    size = _PATH_BYTES
-    while (room := _path(upper[0], size) - _path(lower[0], size)) < 2:
+    size, low, high = _PATH_BYTES, position_of(lower), position_of(upper)
+    while (room := _path(high, size) - _path(low, size)) < 2:
         size += 1
     step = max(1, room // _STEPS)
-    path = _path(lower[0], size) + (step if lower[1].stamp > upper[1].stamp else room - step)
+    path = _path(low, size) + (step if lower.stamp > upper.stamp else room - step)
     return path.to_bytes(size, "big") + tag
 
 
-def is_position(position: bytes) -> bool:
-    """Whether a node can have made it, so that there is room on both sides."""
+def is_position(position: bytes, flags: int) -> bool:
+    """Whether a node can have made it for an entry with these flags, so that there is room on both sides."""
     is_far = abs(_path(position, _PATH_BYTES) - _MIDDLE) > _MIDDLE // 2
-    return len(position) >= _PATH_BYTES + _TAG_BYTES and position[-1] != 0 and not is_far
+    longer = len(position) - _PATH_BYTES - _TAG_BYTES
+    return (longer >= 0 if flags else not longer) and position[-1] != 0 and not is_far
 
 
 def _path(position: Position, size: int) -> int:

@@ -33,7 +33,7 @@ from ringwise.core.data import counter as counters
 from ringwise.core.data.counter import EXPIRY, Number, age_key, amount_in, collection_expiry, cut_in, is_value, text_of
 from ringwise.core.data.or_set import MARK, MEMBER, Members, Rows, cut_of_mark, expired_stamp, obsolete_registers
 from ringwise.core.data.record import Sibling
-from ringwise.core.data.sorted_index import Ordered
+from ringwise.core.data.sorted_index import ScoredMember
 
 
 class Kind(msgspec.Struct, frozen=True):
@@ -60,7 +60,6 @@ _double, _length = Struct(">d"), Struct(">I")
 
 V = TypeVar("V")
 Payload: TypeAlias = bytes  # of a hash: the value; of a sorted set: the score, as eight bytes
-Placed: TypeAlias = tuple[bytes, Sibling]  # of a list: a position, and the entry that it shows
 
 
 def pack_field(field: bytes, rest: bytes = b"") -> bytes:
@@ -95,10 +94,6 @@ def score_from(payload: Payload) -> float:
 def score_in(entry: Sibling) -> float:
     """The score in an entry of a sorted set."""
     return score_from(entry.value[-_double.size :])
-
-
-def placed(position: bytes, entries: Sequence[Sibling]) -> Placed:
-    return position, entries[0] if len(entries) == 1 else max(entries, key=age_key)
 
 
 class Field:
@@ -197,8 +192,8 @@ class FieldRows(Rows, Protocol):
         """Fields that do not exist, but of which a removal has left versions, with the greatest stamp of these."""
         ...
 
-    def in_order(self) -> Sequence[Ordered]:
-        """Of a sorted set or a list."""
+    def in_order(self) -> Sequence[ScoredMember]:
+        """Of a sorted set."""
         ...
 
 
@@ -319,8 +314,8 @@ class Fields(Members):
         return field.score if field.exists else None
 
     @property
-    def in_order(self) -> Sequence[Ordered] | None:
-        """Of a sorted set or a list, not to be kept (core/data/sorted_index.py); None if it has no index."""
+    def in_order(self) -> Sequence[ScoredMember] | None:
+        """Of a sorted set, not to be kept (core/data/sorted_index.py); None if it has no index."""
         return self._rows.in_order() if self._rows is not None else None
 
     def values(self) -> Mapping[bytes, bytes]:

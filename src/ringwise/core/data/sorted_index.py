@@ -1,4 +1,4 @@
-"""The members of a sorted set or a list in order, so that ranks and ranges do not need a look at all members.
+"""The members of a sorted set in order, so that ranks and ranges do not need a look at all members.
 
 A state never changes, and the next one differs by a member or two. So all states share one sorted list (Baker 1978, shallow
 binding). It is in the order of the state that was asked last. Each other state knows the difference to its neighbour:
@@ -10,16 +10,24 @@ To read an older state while newer ones are written costs as much as they differ
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import islice
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, TypeVar
 
 from sortedcontainers import SortedList  # type: ignore[import-untyped]
 
 ScoredMember: TypeAlias = tuple[float, bytes]
-Ordered: TypeAlias = tuple[Any, Any]  # that, or a position in a list with its entry
+T = TypeVar("T", bound=tuple[Any, ...])
 RUN = 1_000  # members that are sorted in one call
+
+
+def sorted_in_runs(items: Iterable[T]) -> Iterator[T]:
+    """For a worker: Python's threads take turns only between two calls."""
+    left, runs = iter(items), []
+    while run := sorted(islice(left, RUN)):
+        runs.append(run)
+    return merge(*runs)
 
 
 class SortedIndex:
@@ -27,21 +35,18 @@ class SortedIndex:
 
     __slots__ = ("_added", "_list", "_next", "_removed")
 
-    def __init__(self, members: Iterable[Ordered] = ()) -> None:
+    def __init__(self, members: Iterable[ScoredMember] = ()) -> None:
         self._list: SortedList | None = SortedList(members)
         self._next: SortedIndex | None = None  # the neighbour on the way to the list
-        self._removed: Sequence[Ordered] = ()  # from this state's order, to get that of the neighbour
-        self._added: Sequence[Ordered] = ()
+        self._removed: Sequence[ScoredMember] = ()  # from this state's order, to get that of the neighbour
+        self._added: Sequence[ScoredMember] = ()
 
     @classmethod
-    def of(cls, members: Iterable[Ordered]) -> SortedIndex:
-        """The index of many members. A worker sorts them in runs: Python's threads take turns only between two calls."""
-        left, runs = iter(members), []
-        while run := sorted(islice(left, RUN)):
-            runs.append(run)
-        return cls(merge(*runs))
+    def of(cls, members: Iterable[ScoredMember]) -> SortedIndex:
+        """The index of many members."""
+        return cls(sorted_in_runs(members))
 
-    def changed(self, removed: Sequence[Ordered], added: Sequence[Ordered]) -> SortedIndex:
+    def changed(self, removed: Sequence[ScoredMember], added: Sequence[ScoredMember]) -> SortedIndex:
         """The index of the next state."""
         self.members()  # so that this state has the list
         newer = SortedIndex.__new__(SortedIndex)
@@ -61,7 +66,9 @@ class SortedIndex:
         assert self._list is not None
         return self._list
 
-    def _take_list_from(self, neighbour: SortedIndex, removed: Sequence[Ordered], added: Sequence[Ordered]) -> None:
+    def _take_list_from(
+        self, neighbour: SortedIndex, removed: Sequence[ScoredMember], added: Sequence[ScoredMember]
+    ) -> None:
         """The list of a neighbour becomes that of this state, which differs by these members."""
         members = neighbour._list
         assert members is not None

@@ -59,7 +59,7 @@ def _is_valid(version: Sibling) -> bool:
     if or_map.pack_field(name, rest) != value:
         return False
     if role == or_map.LIST.entry:
-        return or_list.is_position(name) and rest.startswith(b"\0")
+        return or_list.is_position(name, version.flags) and rest.startswith(b"\0")
     if role == or_map.HASH.contribution:
         counter.number_of(counter.amount_in(rest))
         return True

@@ -364,9 +364,10 @@ def shadowing_stamp(state: bytes, record: bytes) -> int:
     can hide a value.
     """
     alive = values(state)
-    shown, written = newest_of(alive), newest(record)
-    if shown is None or shown != written:
-        return shown.stamp if shown is not None and len(alive) > 1 else 0
+    if (shown := newest_of(alive)) is None:
+        return 0
+    if shown != newest(record):
+        return shown.stamp if len(alive) > 1 else 0
     indexed = as_indexed(state)
     stamps = [each.stamp for each in living_versions(state) if each.content_type != counters.CONTRIBUTION]
     greatest = max(stamps if indexed is None else [*stamps, indexed.totals.stamp])

@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from itertools import islice
+from typing import TypeAlias
 
-from ringwise.core.data import or_list
-from ringwise.core.data.or_list import Elements, Position, beyond, element_of, inside, span, tag_of
-from ringwise.core.data.or_map import LIST, entry_of
-from ringwise.core.data.record import size_of
+from ringwise.core.data import or_list, versions
+from ringwise.core.data.list_rows import Position, position_of
+from ringwise.core.data.or_list import EDITED, ENTRY, Elements, element_of, inside, pushed, span, tag_of
+from ringwise.core.data.or_map import LIST, entry_of, unpack_field
+from ringwise.core.data.record import Sibling, size_of
 from ringwise.core.errors import CollectionTooLarge, Refused, WrongType
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.maps import store_all
+from ringwise.core.operations.maps import replace_all
 
 ELEMENT_BYTES = 64  # of the record for each element, beside its own
+
+# The elements from one position to another, but for those that were written after a stamp. A removal in parts goes on with it.
+Stretch: TypeAlias = tuple[Position, Position, int]
+WHOLE: Stretch = b"", b"\xff", 0  # 0: the stamp of the present state
 
 
 class _Ends:
@@ -26,32 +32,42 @@ class _Ends:
     __slots__ = ("end", "first", "number", "pushed", "size", "stored")
 
     def __init__(self, draft: Draft) -> None:
-        self.stored = _elements(draft)
-        self.first, self.end = 0, len(self.stored)
-        self.number = self.end  # of its elements
-        self.pushed: tuple[deque[bytes], deque[bytes]] = deque(), deque()  # right and left, the outermost last
-        self.size = size_of(draft.record)  # in bytes, at most
+        record = draft.record
+        if (stored := or_list.elements(record, draft.wall_ms)) is None:
+            raise WrongType
+        self.stored, self.first = stored, 0
+        self.number = self.end = stored.size  # of its elements
+        self.pushed: dict[bool, deque[bytes]] = {}  # by whether it is the left side; the outermost last
+        self.size = size_of(record)  # in bytes, at most
 
-    def pop(self, left: bool) -> bytes:
-        self.number -= 1
-        if self.pushed[left]:
-            return self.pushed[left].pop()
-        if self.first == self.end:
-            return self.pushed[not left].popleft()
-        self.first, self.end = (self.first + 1, self.end) if left else (self.first, self.end - 1)
-        return element_of(self.stored.in_order[self.first - 1 if left else self.end])
+    def pop(self, draft: Draft, left: bool, count: int) -> list[bytes]:
+        """It has so many, and they are more than none."""
+        self.number -= count
+        popped = []
+        if near := self.pushed.get(left):
+            popped = [near.pop() for _ in range(min(count, len(near)))]
+        if stored := min(count - len(popped), self.end - self.first):
+            if left:
+                popped += self.stored.between(self.first, self.first + stored)
+                self.first += stored
+            else:
+                popped += self.stored.between(self.end - stored, self.end)[::-1]
+                self.end -= stored
+        while len(popped) < count:
+            popped.append(self.pushed[not left].popleft())
+        draft.sum = self if self.number else None
+        if not self.number:
+            self.write(draft)
+        return popped
 
     def write(self, draft: Draft) -> None:
-        order, added = self.stored.in_order, dict[Position, bytes]()
-        for left, pushed in enumerate(self.pushed):
-            if pushed:
-                added.update(zip(_beyond(draft, self.stored, bool(left), len(pushed)), pushed, strict=True))
-        popped = (*range(self.first), *range(self.end, len(order)))
-        _write(draft, self.stored, added, [order[at][0] for at in popped])
-
-
-def _ends(draft: Draft) -> _Ends:
-    return draft.sum if type(draft.sum) is _Ends else _Ends(draft)
+        stored, added = self.stored, []
+        for left, elements in self.pushed.items():
+            added += _pushed(draft, stored, left, elements)
+        removed = stored.entries(0, self.first) if self.first else ()
+        if self.end < stored.size:
+            removed = [*removed, *stored.entries(self.end, stored.size)]
+        _write(draft, stored, added, removed)
 
 
 def _elements(draft: Draft) -> Elements:
@@ -60,102 +76,111 @@ def _elements(draft: Draft) -> Elements:
     return elements
 
 
-def _beyond(draft: Draft, elements: Elements, left: bool, count: int) -> list[Position]:
-    stamp, end = draft.clock.issue(), elements.in_order[0 if left else -1][0] if elements else b""
-    return beyond(end, left, stamp, tag_of(draft.dots.prefix, stamp), count)
+def _pushed(draft: Draft, elements: Elements, left: bool, new: Sequence[bytes]) -> list[tuple[str, bytes]]:
+    stamp = draft.clock.issue()
+    return pushed(elements.last(left) if elements.size else None, left, stamp, tag_of(draft.dots.prefix, stamp), new)
 
 
 def _write(
-    draft: Draft, elements: Elements, added: Mapping[Position, bytes], removed: Sequence[Position], bytes_max: int = 0
+    draft: Draft,
+    elements: Elements,
+    added: list[tuple[str, bytes]],
+    removed: Sequence[Sibling],
+    bytes_max: int = 0,
+    flags: int = 0,
 ) -> None:
-    """A removal leaves a mark, because the greatest stamp must not fall."""
-    fields = elements.fields
-    new, marks = fields.mark(fields.cut, always=not added)
-    replaced = [*marks, *[version for position in removed for version in fields.by_name[position]]]
-    if added:
-        new += [(LIST.entry, entry_of(position, element)) for position, element in added.items()]
-        replaced += fields.obsolete
-    elif len(removed) == len(elements):  # a later list under this key begins without an expiry
-        replaced += fields.registers
-    draft.write_each(new, replaced, bytes_max, LIST.noun)
-
-
-def _leave(draft: Draft, ends: _Ends) -> None:
-    """After some pops."""
-    draft.sum = ends if ends.number else None
-    if not ends.number:
-        ends.write(draft)
+    new, replaced = elements.change(bool(added), removed)
+    draft.write_each(new + added, replaced, bytes_max, LIST.noun, flags)
 
 
 def list_push(draft: Draft, bytes_max: int, left: bool, creates: bool, *elements: bytes) -> int:
-    """Returns the length."""
-    ends = _ends(draft)
+    """Returns the length. HOT"""
+    ends = draft.sum if type(draft.sum) is _Ends else _Ends(draft)
     if ends.number or creates:
         size = ends.size + sum(map(len, elements)) + ELEMENT_BYTES * len(elements)
         if size > bytes_max:
             raise CollectionTooLarge(size, bytes_max, LIST.noun)
-        ends.pushed[left].extend(elements)
+        if left in ends.pushed:
+            ends.pushed[left] += elements
+        else:
+            ends.pushed[left] = deque(elements)
         ends.number, ends.size, draft.sum = ends.number + len(elements), size, ends
     return ends.number
 
 
 def list_pop(draft: Draft, left: bool, count: int) -> list[bytes] | None:
-    """None if the key is absent."""
-    ends = _ends(draft)
+    """None if the key is absent. HOT"""
+    ends = draft.sum if type(draft.sum) is _Ends else _Ends(draft)
     if not ends.number:
         return None
-    if popped := [ends.pop(left) for _ in range(min(count, ends.number))]:
-        _leave(draft, ends)
-    return popped
+    return ends.pop(draft, left, count if count < ends.number else ends.number) if count else []
 
 
-def list_trim(draft: Draft, start: int, stop: int) -> None:
-    ends = _ends(draft)
-    first, end = span(start, stop, ends.number)
-    if sides := [True] * first + [False] * (ends.number - end):
-        for left in sides:
-            ends.pop(left)
-        _leave(draft, ends)
+def list_trim(draft: Draft, start: int, stop: int, most: int = 0) -> list[tuple[bool, Stretch]]:
+    """If it would remove more than `most` elements, it removes none, and returns what `list_remove` is to remove from each end:
+    whether that is the left one, and the stretch."""
+    ends = draft.sum if type(draft.sum) is _Ends else _Ends(draft)
+    first, end = span(start, stop, size := ends.number)
+    sides = [(left, low, high) for left, low, high in ((True, 0, first), (False, end, size)) if low < high]
+    if most and first + size - end > most:
+        entry, stamp = _elements(draft).entry, versions.max_stamp(draft.record)
+        return [(left, (position_of(entry(low)), position_of(entry(high - 1)), stamp)) for left, low, high in sides]
+    for left, low, high in sides:
+        ends.pop(draft, left, high - low)
+    return []
 
 
 def list_set(draft: Draft, bytes_max: int, index: int, element: bytes) -> None:
     elements = _elements(draft)
     if not -len(elements) <= index < len(elements):
         raise Refused("index out of range")
-    position = elements.in_order[index][0]
-    _write(draft, elements, {position: element}, [position], bytes_max)
+    old = elements.entry(index % len(elements))
+    _write(draft, elements, [(ENTRY, entry_of(position_of(old), element))], [old], bytes_max, EDITED)
 
 
 def list_insert(draft: Draft, bytes_max: int, before: bool, pivot: bytes, element: bytes) -> int:
     """Returns the length; 0 if the key is absent, and -1 if the pivot is."""
     elements = _elements(draft)
-    found = next(elements.find(pivot), None)
+    found = next(elements.find(pivot, 0, len(elements)), None)
     if found is None:
         return -1 if elements else 0
-    at, order = found + (not before), elements.in_order
-    if 0 < at < len(order):
-        position = inside(order[at - 1], order[at], tag_of(draft.dots.prefix, draft.clock.issue()))
+    if 0 < (at := found[0] + (not before)) < len(elements):
+        lower, upper = elements.entries(at - 1, at + 1)
+        position = inside(lower, upper, tag_of(draft.dots.prefix, draft.clock.issue()))
+        _write(draft, elements, [(ENTRY, entry_of(position, element))], [], bytes_max, EDITED)
     else:
-        [position] = _beyond(draft, elements, not at, 1)
-    _write(draft, elements, {position: element}, [], bytes_max)
+        _write(draft, elements, _pushed(draft, elements, not at, [element]), [], bytes_max)
     return len(elements) + 1
 
 
-def list_remove(draft: Draft, count: int, element: bytes) -> int:
-    """Removes `count` equal elements from the left; from the right if it is negative; all if it is 0. Returns how many."""
-    elements = _elements(draft)
-    found = list(islice(elements.find(element, count < 0), min(abs(count), len(elements)) or None))
-    if found:
-        order = elements.in_order
-        _write(draft, elements, {}, [order[at][0] for at in found])
-    return len(found)
+def list_remove(
+    draft: Draft, left: bool, most: int, low: Position, high: Position, stamp: int, *equal: bytes
+) -> tuple[int, Stretch | None]:
+    """Removes elements of a stretch, from its left or its right end: up to `most` (0: all), and only those that are `equal` to an
+    element, if it is given. Returns how many, and the rest of the stretch, unless it has come to its end."""
+    elements, stamp = _elements(draft), stamp or versions.max_stamp(draft.record)
+    start, end, most = elements.index_of(low), elements.index_of(high + b"\0"), most or len(elements) + 1
+    if equal:
+        found = [each for _, each in islice(elements.find(equal[0], start, end, not left), most)]
+    elif left:
+        found = list(elements.entries(start, min(end, start + most)))
+    else:
+        found = list(reversed(elements.entries(max(start, end - most), end)))
+    if removed := [each for each in found if each.stamp <= stamp]:
+        _write(draft, elements, [], removed)
+    if len(found) < most:
+        return len(removed), None
+    at = elements.index_of(position_of(found[-1])) + (1 if left else -1)
+    if not start <= at < end:
+        return len(removed), None
+    following = position_of(elements.entry(at))
+    return len(removed), (following, high, stamp) if left else (low, following, stamp)
 
 
 def list_store(draft: Draft, bytes_max: int, elements: Sequence[bytes]) -> None:
     """Replaces everything that is known by this list."""
     stamp = draft.clock.issue()
-    positions = beyond(b"", False, stamp, tag_of(draft.dots.prefix, stamp), len(elements))
-    store_all(draft, LIST, bytes_max, *[part for pair in zip(positions, elements, strict=True) for part in pair])
+    replace_all(draft, LIST, bytes_max, pushed(None, False, stamp, tag_of(draft.dots.prefix, stamp), elements))
 
 
 # -- LMOVE: it finds an element, puts it into the other list, and only then drops it
@@ -167,15 +192,17 @@ def list_peek(draft: Draft, left: bool) -> tuple[Position, bytes] | None:
 
 def list_put(draft: Draft, bytes_max: int, left: bool, element: bytes) -> Position:
     elements = _elements(draft)
-    [position] = _beyond(draft, elements, left, 1)
-    _write(draft, elements, {position: element}, [], bytes_max)
-    return position
+    added = _pushed(draft, elements, left, [element])
+    _write(draft, elements, added, [], bytes_max)
+    return unpack_field(added[0][1])[0]
 
 
 def list_drop(draft: Draft, position: Position, element: bytes) -> bool:
     """Returns whether the element was still there."""
     elements = or_list.elements(draft.record, draft.wall_ms)
-    if elements is None or elements.fields.value(position) != element:
+    if elements is None or (at := elements.index_of(position)) == len(elements):
         return False
-    _write(draft, elements, {}, [position])
-    return True
+    entry = elements.entry(at)
+    if is_there := position_of(entry) == position and element_of(entry) == element:
+        _write(draft, elements, [], [entry])
+    return is_there

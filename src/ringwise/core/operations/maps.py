@@ -159,13 +159,13 @@ def _remove(draft: Draft, fields: Fields, names: Iterable[bytes]) -> int:
 
 
 def store_all(draft: Draft, kind: Kind, bytes_max: int, *pairs: bytes) -> None:
+    payloads = dict(zip(pairs[::2], pairs[1::2], strict=True))
+    replace_all(draft, kind, bytes_max, [(kind.entry, maps.entry_of(*each)) for each in payloads.items()])
+
+
+def replace_all(draft: Draft, kind: Kind, bytes_max: int, entries: list[tuple[str, bytes]]) -> None:
     """Replaces everything that is known by this collection. A mark with the greatest stamp is the cut, so that no late
     contribution is added to it."""
-    added = (
-        [(MARK, mark_value(versions.living_versions(draft.record), versions.max_stamp(draft.record)))]
-        if draft.record
-        else []
-    )
-    payloads = dict(zip(pairs[::2], pairs[1::2], strict=True))
-    added += [(kind.entry, maps.entry_of(name, payload)) for name, payload in payloads.items()]
-    draft.write_each(added, None, bytes_max, kind.noun)
+    record = draft.record
+    marks = [(MARK, mark_value(versions.living_versions(record), versions.max_stamp(record)))] if record else []
+    draft.write_each(marks + entries, None, bytes_max, kind.noun)

@@ -2,21 +2,38 @@
 
 from __future__ import annotations
 
+from collections.abc import Generator
+from functools import partial
 from itertools import islice
+from typing import Any
 
 from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.data.or_list import Elements, elements, span
+from ringwise.core.errors import Failure
 from ringwise.core.operations import lists
 from ringwise.server.arguments import integer_of, limit_for
 from ringwise.server.commands.sets import count_to_pop
-from ringwise.server.errors import SYNTAX, CommandError, wrong_arity
-from ringwise.server.function import Data, Key
+from ringwise.server.errors import SYNTAX, CommandError, FailedAfterWrite, wrong_arity
+from ringwise.server.function import Data, Function, Key
 from ringwise.server.node_interface import Node
+from ringwise.server.parts import (
+    CHANGED_AT_ONCE,
+    READ_AT_ONCE,
+    Change,
+    LongArray,
+    PacedRun,
+    Part,
+    Read,
+    in_parts,
+    paced,
+)
 from ringwise.server.run import MEMBERS_AT_ONCE, command, update, update_after
 from ringwise.server.view import DONE, View
 from ringwise.wire.replies import NULL_ARRAY, Value
+from ringwise.wire.resp import Request
 
 _LONG_MAX = 2**63 - 1
+_COUNT_DIGITS = len(str(CHANGED_AT_ONCE))
 _RANK_0 = (
     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... "
     "or use negative to start from the end of the list"
@@ -55,6 +72,30 @@ def _popped(view: View, key: Key, *count: bytes) -> tuple[bytes, bool, int | Non
     return key, view.arguments[0][0] in b"Ll", count_to_pop(count) if count else None
 
 
+def has_great_count(line: Request) -> bool:
+    """Whether a line may end with a count above CHANGED_AT_ONCE. HOT"""
+    return len(line) > 2 and len(line[-1]) >= _COUNT_DIGITS
+
+
+def pop_many(key: bytes, left: bool, count: int) -> Generator[Part, Any, LongArray]:
+    """If a later part fails, the client still gets what the earlier ones have taken."""
+    popped, wanted = LongArray(), 0
+    while popped.size == wanted < count:
+        wanted = min(count, wanted + CHANGED_AT_ONCE)
+        try:
+            popped.add_strings((yield key, lists.list_pop, (left, wanted - popped.size)) or ())
+        except Failure:
+            if not popped.size:
+                raise
+    return popped
+
+
+def _pop_in_parts(view: View, key: bytes, left: bool, count: int) -> Change:
+    popped = yield from pop_many(key, left, count)
+    return popped.reply() if popped.size else NULL_ARRAY[view.protocol]
+
+
+@partial(in_parts, change=_pop_in_parts, may_be_long=has_great_count)
 @update_after(_popped)
 def pop(view: View, key: bytes, left: bool, count: int | None) -> Value:
     """LPOP and RPOP."""
@@ -77,13 +118,22 @@ def lindex(view: View, key: Key, index: bytes) -> Value:
     return found.between(*span(at, at, len(found)))[0] if -len(found) <= at < len(found) else None
 
 
-@command
+@partial(Function, start=PacedRun)
 def lrange(view: View, key: Key, start: int, stop: int) -> Value:
     found = _elements(view, key)
-    return list(found.between(*span(start, stop, len(found))))
+    first, end = span(start, stop, len(found))
+    return list(found.between(first, end)) if end - first <= READ_AT_ONCE else paced(view, _range(found, first, end))
 
 
-@command
+def _range(found: Elements, first: int, end: int) -> Read:
+    reply = LongArray()
+    for at in range(first, end, READ_AT_ONCE):
+        yield
+        reply.add_strings(found.between(at, min(end, at + READ_AT_ONCE)))
+    return reply.reply()
+
+
+@partial(Function, start=PacedRun)
 def lpos(view: View, key: Key, element: bytes, *options: bytes) -> Value:
     """LPOS key element [RANK n] [COUNT n] [MAXLEN n]."""
     rank, limits = 1, dict[bytes, int]()
@@ -95,9 +145,25 @@ def lpos(view: View, key: Key, element: bytes, *options: bytes) -> Value:
             limits[name] = integer_of(options[at + 1], f"ERR {name.decode()} can't be negative", 0)
         elif not (rank := _negatable(options[at + 1])):
             raise CommandError(_RANK_0)
-    found = _elements(view, key)
-    matches = islice(found.find(element, rank < 0, limits.get(b"MAXLEN", 0)), abs(rank) - 1, None)
-    return list(islice(matches, limits[b"COUNT"] or None)) if b"COUNT" in limits else next(matches, None)
+    return paced(view, _places(_elements(view, key), element, rank, limits.get(b"COUNT"), limits.get(b"MAXLEN", 0)))
+
+
+def _places(found: Elements, element: bytes, rank: int, count: int | None, among: int) -> Read:
+    size, skipped, reply = len(found), abs(rank) - 1, LongArray()
+    among, wanted = min(size, among or size), 1 if count is None else count or size
+    for at in range(0, among, READ_AT_ONCE):
+        if at:
+            yield
+        end = min(among, at + READ_AT_ONCE)
+        matches = found.find(element, size - end, size - at, True) if rank < 0 else found.find(element, at, end)
+        places = [place for place, _ in islice(matches, min(size, skipped + wanted - reply.size))]
+        places, skipped = places[skipped:], max(0, skipped - len(places))
+        if places and count is None:
+            return places[0]
+        reply.add_integers(places)
+        if reply.size == wanted:
+            break
+    return None if count is None else reply.reply()
 
 
 def _negatable(text: bytes) -> int:
@@ -124,14 +190,48 @@ def linsert(view: View, key: Key, where: bytes, pivot: bytes, element: Data) -> 
     return view.apply(key, lists.list_insert, limit, where.upper() == b"BEFORE", pivot, element)
 
 
-@update
-def lrem(view: View, key: Key, count: bytes, element: bytes) -> Value:
-    check_upgraded(view.node)
-    return view.apply(key, lists.list_remove, _negatable(count), element)
+def _remove_many(
+    key: bytes, left: bool, most: int, stretch: lists.Stretch | None, *equal: bytes, total: int = 0
+) -> Generator[Part, Any, int]:
+    """`most`: 0 for all. Returns how many there were, with the `total` so far."""
+    while stretch is not None and (not most or total < most):
+        part = min(CHANGED_AT_ONCE, most - total) if most else CHANGED_AT_ONCE
+        try:
+            count, stretch = yield key, lists.list_remove, (left, part, *stretch, *equal)
+        except Failure as failure:
+            if total:
+                raise FailedAfterWrite(f"{total} elements were removed, of the others", failure) from failure
+            raise
+        total += count
+    return total
 
 
-@update
-def ltrim(view: View, key: Key, start: int, stop: int) -> Value:
+def _removed(view: View, key: Key, count: bytes, element: bytes) -> tuple[bytes, bool, int, lists.Stretch, bytes]:
     check_upgraded(view.node)
+    number = _negatable(count)
+    return key, number >= 0, abs(number), lists.WHOLE, element
+
+
+@partial(in_parts, change=lambda _view, *arguments: _remove_many(*arguments))
+@update_after(_removed)
+def lrem(view: View, key: bytes, left: bool, most: int, stretch: lists.Stretch, element: bytes) -> Value:
+    return view.apply(key, lists.list_remove, left, most, *stretch, element)[0]
+
+
+def _trimmed(view: View, key: Key, start: int, stop: int) -> tuple[bytes, int, int]:
+    check_upgraded(view.node)
+    return key, start, stop
+
+
+def _trim_in_parts(_view: View, key: bytes, start: int, stop: int) -> Change:
+    total = 0
+    for left, stretch in (yield key, lists.list_trim, (start, stop, CHANGED_AT_ONCE)):
+        total = yield from _remove_many(key, left, 0, stretch, total=total)
+    return DONE
+
+
+@partial(in_parts, change=_trim_in_parts)
+@update_after(_trimmed)
+def ltrim(view: View, key: bytes, start: int, stop: int) -> Value:
     view.apply(key, lists.list_trim, start, stop)
     return DONE

@@ -15,9 +15,10 @@ from ringwise.core.operations import lists, maps
 from ringwise.server.arguments import check_key, distinct, integer_of
 from ringwise.server.blocking import Wait, blocking, timeout_in
 from ringwise.server.commands.copy import in_step_or_turn
-from ringwise.server.commands.lists import check_upgraded
+from ringwise.server.commands.lists import check_upgraded, has_great_count, pop_many
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.function import Function, Key
+from ringwise.server.parts import Change, in_parts
 from ringwise.server.run import Run
 from ringwise.server.view import View
 from ringwise.wire.replies import NULL_ARRAY, Double, Value
@@ -79,6 +80,17 @@ def _pop(view: View, pop: Pop) -> Value:
     return NULL_ARRAY[view.protocol]
 
 
+def _may_take_many(line: Request) -> bool:
+    return has_great_count(line) and b"z" not in line[0].lower() and line[-2].upper() == b"COUNT"
+
+
+def _pop_in_parts(view: View, pop: Pop) -> Change:
+    for key in distinct(pop.keys):
+        if (popped := (yield from pop_many(key, pop.first, pop.most or 1))).size:
+            return [key, popped.reply()]
+    return NULL_ARRAY[view.protocol]
+
+
 def _exists(view: View, record: bytes) -> bool:
     return versions.visible_version(record, view.wall_ms) is not None
 
@@ -99,7 +111,7 @@ def _wait_to_pop(pop: Pop) -> Wait:
     return Wait(pop.keys, pop.kind, pop.timeout_ms, partial(_put_back, pop))
 
 
-mpop = Function(_pop, Run, prepare=_of_many)
+mpop = in_parts(Function(_pop, Run, prepare=_of_many), _pop_in_parts, _may_take_many)
 blocking_mpop = blocking(mpop, _wait_to_pop)
 blocking_pop = blocking(Function(_pop, Run, prepare=_of_one), _wait_to_pop)
 

@@ -1,0 +1,160 @@
+"""The entries of a large list in the order of their positions (or_list.py). It is both its index by name and its index by rank.
+
+    chunks   (entry, entry, …) (entry, entry, …) … (entry, …)       up to CHUNK_MAX in each
+
+A state never changes. The next one has a copy of the chunks that differ, and shares the others. C does the work for each entry,
+so fifty pushes cost little more than one, and a reader can keep a state for many turns.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator, Mapping, Sequence, Set
+from itertools import chain
+from operator import attrgetter
+from typing import Any, TypeAlias
+
+from ringwise.core.data.counter import age_key
+from ringwise.core.data.record import Dot, Sibling
+
+Position: TypeAlias = bytes
+Row: TypeAlias = tuple[Sibling, ...]  # the versions of a position: several only after LSETs at the same time
+Chunks: TypeAlias = tuple[tuple[Sibling, ...], ...]  # only a list without entries has an empty one
+
+CHUNK_MAX = 512  # a change copies one chunk and the tuple of all: with 100,000 entries both are about as long
+
+value_of = attrgetter("value")
+_dot_of = attrgetter("actor", "counter")
+
+
+def position_of(entry: Sibling) -> Position:
+    value = entry.value
+    return value[4 : 4 + int.from_bytes(value[:4], "big")]
+
+
+def _last_position(chunk: Sequence[Sibling]) -> Position:
+    return position_of(chunk[-1])
+
+
+def locate(chunks: Sequence[Sequence[Sibling]], position: Position) -> tuple[int, int]:
+    """The chunk, and the place in it, of the first entry that is not before a position."""
+    number = _chunk_for(chunks, position)
+    return number, bisect_left(chunks[number], position, key=position_of)
+
+
+def _chunk_for(chunks: Sequence[Sequence[Sibling]], position: Position) -> int:
+    last = len(chunks) - 1
+    if not last or position <= position_of(chunks[0][-1]):
+        return 0
+    if position > position_of(chunks[-2][-1]):
+        return last
+    return bisect_left(chunks, position, 1, last, key=_last_position)
+
+
+def _split(entries: Sequence[Sibling]) -> Chunks:
+    """Into chunks of about equal size."""
+    count = -(-len(entries) // CHUNK_MAX)
+    return tuple([tuple(entries[at * len(entries) // count : (at + 1) * len(entries) // count]) for at in range(count)])
+
+
+def _with_chunk(chunks: Chunks, number: int, entries: tuple[Sibling, ...]) -> Chunks:
+    """With these entries in the place of one chunk. One in the middle that gets small joins its neighbour."""
+    changed = list(chunks)
+    if len(entries) > CHUNK_MAX:
+        changed[number : number + 1] = _split(entries)
+    elif 0 < number < len(chunks) - 1 and len(chunks[number - 1]) + len(entries) <= CHUNK_MAX // 2:
+        changed[number - 1 : number + 1] = [chunks[number - 1] + entries]
+    elif entries or len(chunks) == 1:
+        changed[number] = entries
+    else:
+        del changed[number]
+    return tuple(changed)
+
+
+class ListRows(Mapping[Position, Row]):
+    """`chunks` has the entry that each position shows, and `several` all versions of the positions that have more than one."""
+
+    __slots__ = ("__weakref__", "chunks", "several", "size")
+
+    def __init__(self, chunks: Chunks, size: int, several: Mapping[Position, Row]) -> None:
+        self.chunks, self.size, self.several = chunks, size, several
+
+    @classmethod
+    def of(cls, in_order: Sequence[tuple[Position, Sequence[Sibling]]]) -> ListRows:
+        shown = [row[0] if len(row) == 1 else max(row, key=age_key) for _, row in in_order]
+        several = {position: tuple(row) for position, row in in_order if len(row) > 1}
+        return cls(_split(shown) or ((),), len(shown), several)
+
+    def __len__(self) -> int:
+        return self.size
+
+    def __iter__(self) -> Iterator[Position]:
+        return map(position_of, chain.from_iterable(self.chunks))
+
+    def values(self) -> Iterator[Row]:  # type: ignore[override]
+        rows = zip(chain.from_iterable(self.chunks))
+        return map(self.several.get, self, rows) if self.several else rows
+
+    def items(self) -> Iterator[tuple[Position, Row]]:  # type: ignore[override]
+        return zip(self, self.values(), strict=True)
+
+    def get(self, name: Position, default: Any = None) -> Any:
+        number, at = locate(self.chunks, name)
+        row = self.chunks[number][at : at + 1]
+        return self.several.get(name, row) if row and position_of(row[0]) == name else default
+
+    def __getitem__(self, name: Position) -> Row:
+        row: Row | None = self.get(name)
+        if row is None:
+            raise KeyError(name)
+        return row
+
+    def set(self, name: Position, row: Row) -> ListRows:
+        """The state in which a position has these versions."""
+        number, at = locate(self.chunks, name)
+        chunk, shown = self.chunks[number], (max(row, key=age_key),) if row else ()
+        was_there = at < len(chunk) and position_of(chunk[at]) == name
+        several = {position: versions for position, versions in self.several.items() if position != name}
+        if len(row) > 1:
+            several[name] = row
+        chunks = _with_chunk(self.chunks, number, chunk[:at] + shown + chunk[at + was_there :])
+        return ListRows(chunks, self.size + len(shown) - was_there, several)
+
+    def delete(self, name: Position) -> ListRows:
+        return self.set(name, ())
+
+    def without(self, names: Sequence[Position], dots: Set[Dot], removed: list[Sibling]) -> ListRows | None:
+        """The state without the entries with these dots, which are added to `removed`. `names`: their positions, sorted. None if
+        one of them has several versions. HOT"""
+        if self.several and not self.several.keys().isdisjoint(names):
+            return None
+        chunks, size, at = self.chunks, self.size, 0
+        while at < len(names) and size:
+            chunk = chunks[number := _chunk_for(chunks, names[at])]
+            end = len(names) if number == len(chunks) - 1 else bisect_right(names, position_of(chunk[-1]), at)
+            count, at = end - at, end
+            if all(map(dots.__contains__, map(_dot_of, gone := chunk[:count]))):
+                left = chunk[count:]
+            elif all(map(dots.__contains__, map(_dot_of, gone := chunk[-count:]))):
+                left = chunk[:-count]
+            else:
+                gone = tuple([each for each in chunk if (each.actor, each.counter) in dots])
+                left = tuple([each for each in chunk if (each.actor, each.counter) not in dots])
+            removed += gone
+            chunks, size = _with_chunk(chunks, number, left), size - len(gone)
+        return ListRows(chunks, size, self.several)
+
+    def with_pushed(self, entries: Sequence[Sibling]) -> ListRows | None:
+        """The state with new entries, whose positions have one length; None unless all are beyond the ends. HOT"""
+        chunks, new = self.chunks, tuple(sorted(entries, key=value_of))
+        if self.size and position_of(new[0]) <= (last := position_of(chunks[-1][-1])):
+            count = bisect_left(new, position_of(chunks[0][0]), key=position_of)
+            left, new = new[:count], new[count:]
+            if new and position_of(new[0]) <= last:
+                return None
+            fits = count + len(chunks[0]) <= CHUNK_MAX
+            chunks = (left + chunks[0],) + chunks[1:] if fits else _split(left) + chunks  # noqa: RUF005  # one copy less
+        if new:
+            fits = len(chunks[-1]) + len(new) <= CHUNK_MAX
+            chunks = chunks[:-1] + (chunks[-1] + new,) if fits else (chunks if self.size else ()) + _split(new)  # noqa: RUF005
+        return ListRows(chunks, self.size + len(entries), self.several)
