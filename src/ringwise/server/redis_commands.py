@@ -1,4 +1,4 @@
-"""The commands of Redis 7.0, by the groups of its COMMAND DOCS. Client libraries may send any of them."""
+"""The commands of Redis 7.2, by the groups of its COMMAND DOCS. Client libraries may send any of them."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ REDIS_COMMANDS: dict[str, str] = {
     "connection": "auth client echo hello ping quit reset select",
     "generic": (
         "copy del dump exists expire expireat expiretime keys migrate move object persist pexpire pexpireat pexpiretime "
-        "pttl randomkey rename renamenx restore scan sort sort_ro touch ttl type unlink wait"
+        "pttl randomkey rename renamenx restore scan sort sort_ro touch ttl type unlink wait waitaof"
     ),
     "geo": (
         "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch "

@@ -26,12 +26,12 @@ NEVER: dict[str, str] = {
     "monitor": "shows the commands of all clients, which no single node sees",
     **dict.fromkeys(("sort", "sort_ro"), _SORT),
     **dict.fromkeys(("pfdebug", "pfselftest"), "tests the HyperLogLogs of Redis itself"),
-    "lcs": "compares two values; read both, and compare them in the client",
     **_groups(_GEO, "geo"),
     **dict.fromkeys(("failover", "psync", "replconf", "replicaof", "slaveof", "sync"), _REPLICATION),
     **dict.fromkeys(("dump", "migrate", "restore", "restore-asking"), _FORMAT),
     "swapdb": "needs one order of all changes to two buckets",
     **dict.fromkeys(("bgrewriteaof", "bgsave", "lastsave"), _DISK),
+    "waitaof": "waits for a file of Redis; with `--sync batch`, a node confirms a write only when it is on its disk",
     "module": "loads compiled code into the node, which Ringwise does not do",
     "shutdown": "would let any client stop a node; send SIGTERM to its process, or `ringwise dev stop N`",
 }  # fmt: skip

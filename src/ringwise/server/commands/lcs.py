@@ -1,0 +1,71 @@
+"""LCS: the longest common subsequence of two strings.
+
+Each row of the usual table of lengths is one number, whose bit j is 0 if the length grows in column j (Hyyrö 2004). So a row costs
+a few operations on numbers. Of several longest subsequences, the way back through the table finds the one that Redis finds.
+"""
+
+from __future__ import annotations
+
+from ringwise.core.data import versions
+from ringwise.core.errors import WrongType
+from ringwise.server.arguments import integer_of
+from ringwise.server.errors import SYNTAX, CommandError
+from ringwise.server.run import command
+from ringwise.server.view import View
+from ringwise.wire.replies import Value
+
+BYTES_MAX = 4096  # of both values together: a few milliseconds of the event loop
+
+
+@command
+def lcs(view: View, first: bytes, second: bytes, *options: bytes) -> Value:
+    """LCS key key [LEN] [IDX] [MINMATCHLEN n] [WITHMATCHLEN]."""
+    try:
+        a, b = (versions.value_of(record, view.wall_ms) or b"" for record in view.read_all((first, second)))
+    except WrongType:
+        raise CommandError("ERR The specified keys must contain string values") from None
+    flags, least, rest = set(), 0, iter(options)
+    for option in map(bytes.upper, rest):
+        if option in (b"LEN", b"IDX", b"WITHMATCHLEN"):
+            flags.add(option)
+        elif option == b"MINMATCHLEN" and (number := next(rest, None)) is not None:
+            least = integer_of(number)
+        else:
+            raise CommandError(SYNTAX)
+    if {b"LEN", b"IDX"} <= flags:
+        raise CommandError("ERR If you want both the length and indexes, please just use IDX.")
+    if len(a) + len(b) > BYTES_MAX:
+        raise CommandError(f"ERR LCS compares at most {BYTES_MAX} bytes together; compare longer values in the client")
+    runs = _common_runs(a, b)
+    common = b"".join([a[i : i + size] for i, _, size in reversed(runs)])
+    if b"IDX" not in flags:
+        return len(common) if b"LEN" in flags else common
+    matches: list[Value] = [
+        [[i, i + size - 1], [j, j + size - 1], *([size] if b"WITHMATCHLEN" in flags else [])]
+        for i, j, size in runs
+        if size >= least
+    ]
+    return {"matches": matches, "len": len(common)}
+
+
+def _common_runs(a: bytes, b: bytes) -> list[tuple[int, int, int]]:
+    """Each with its start in both strings and its length, the last one first."""
+    columns = [0] * 256  # in which each byte stands
+    for j, byte in enumerate(b):
+        columns[byte] |= 1 << j
+    rows = [row := (1 << len(b)) - 1]
+    for byte in a:
+        equal = row & columns[byte]
+        rows.append(row := ((row + equal) | (row - equal)) & rows[0])
+    runs, i, j = [], len(a), len(b)
+    while i and j:
+        end = i
+        while i and j and a[i - 1] == b[j - 1]:
+            i, j = i - 1, j - 1
+        if i < end:
+            runs.append((i, j, end - i))
+        elif rows[i] >> (j - 1) & 1:
+            j -= 1
+        else:
+            i -= 1
+    return runs
