@@ -5,7 +5,7 @@
 
 Each pipeline goes to one of the nodes, chosen at random, and to the connection of the redis-server that belongs to it. Where the
 replies are not equal the difference must be one of `DIFFERENCES`, each with its reason; test_differences.py has a test for each.
-Ends with 1 at the first reply that is neither.
+The first redis-server in PATH is used, 7.0 or 7.2. Ends with 1 at the first reply that is neither.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
-from itertools import product
+from itertools import product, zip_longest
 from pathlib import Path
 from typing import Self
 
@@ -37,7 +37,7 @@ from tests.server.differential import (
 )
 from tests.server.fake import request
 from tests.server.map_commands import random_unordered_hash_command, random_unordered_sorted_command
-from tests.server.step_commands import random_pipeline
+from tests.server.step_commands import LOADS, SUBSCRIPTIONS, random_pipeline
 
 Arguments = list[bytes]
 
@@ -55,6 +55,7 @@ class Difference:
 
 LONG_KEY = b"k" * 257
 LONG_VALUE = b"v" * (1024 * 1024 + 1)
+LAST = b"$4\r\nlast\r\n$0\r\n\r\n"  # the end of an empty message to this channel
 OWN = "it describes this node, and every server has its own"
 LIMITS = "keys have 1 to 256 bytes, values at most 1 MiB"
 
@@ -198,6 +199,15 @@ class Peer:
                 got += 1
         return list(split_replies(data))
 
+    def heard(self, publishers: int) -> list[bytes]:
+        """Of a subscriber: its messages, in any order, up to the last one of each publisher."""
+        data = bytearray()
+        while data.count(LAST) < publishers:
+            chunk = self._socket.recv(1 << 20)
+            assert chunk, "the subscriber was cut off"
+            data += chunk
+        return sorted(split_replies(bytes(data)))
+
     def close(self) -> None:
         self._socket.close()
 
@@ -334,14 +344,25 @@ def run(
         cluster = Cluster(directory, nodes=count)
         stack.callback(cluster.abandon)
         cluster.start()
-        nodes = [Peer(("127.0.0.1", cluster.port + number)) for number in range(count)]
-        redis = [Peer(path) for _ in nodes]
+        addresses = [("127.0.0.1", cluster.port + number) for number in range(count)]
+        nodes, redis, listeners, their_listeners = (
+            [stack.enter_context(Peer(address)) for address in each] for each in (addresses, [path] * count) * 2
+        )
         for peer in nodes if kind == "grouped" else ():
             assert not peer.send([b"RW.BUCKET SET 1 grouped yes".split()])[0].startswith(b"-")
-        for peer in (*nodes, *redis):
-            stack.callback(peer.close)
+        for peer in (*nodes, *redis, *listeners, *their_listeners):
             peer.send([[b"HELLO", b"%d" % protocol], [b"SELECT", b"%d" % (kind == "grouped")]])
+        if kind == "all":  # its commands count and end subscribers
+            listeners = their_listeners = []
+        for publisher, listener in zip((*nodes, *redis), (*listeners, *their_listeners), strict=False):
+            publisher.send(LOADS)
+            listener.send([*SUBSCRIPTIONS, [b"SUBSCRIBE", b"last"]])
         wrong = compare(nodes, redis, random.Random(seed), commands, counted, kind)
+        for peer in (*nodes, *redis):
+            peer.send([[b"PUBLISH", b"last", b""]])
+        for ours, theirs in zip(listeners, their_listeners, strict=True):
+            pairs = zip_longest(ours.heard(count), theirs.heard(count), fillvalue=b"")
+            wrong += [(Step([b"SUBSCRIBE"]), mine, other) for mine, other in pairs if mine != other]
     return counted.total(), counted, wrong
 
 

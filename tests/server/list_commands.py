@@ -10,6 +10,7 @@ ELEMENTS = [b"a", b"b", b"c", b"ab", b"", b"1", b"\0a", b"e" * 300]
 
 
 def random_list_command(rng, keys=LISTS):
+    """The index of LSET is short, because Redis 7.2 cuts it to 32 bits."""
     key, element, some = rng.choice(keys), rng.choice(ELEMENTS), rng.choices(ELEMENTS, k=rng.randint(1, 6))
     index, stop, count = rng.choice(RANKS), rng.choice(RANKS), rng.choice(COUNTS)
     options = [
@@ -20,7 +21,7 @@ def random_list_command(rng, keys=LISTS):
     usual = [
         [b"LPUSH", key, *some], [b"rpush", key, *some], [b"LPUSHX", key, *some], [b"RPUSHX", key, element], [b"lpop", key],
         [b"RPOP", key], [b"LPOP", key, count], [b"RPOP", key, count], [b"LLEN", key], [b"LINDEX", key, index],
-        [b"LRANGE", key, index, stop], [b"LRANGE", key, b"0", b"-1"], [b"LSET", key, index, element],
+        [b"LRANGE", key, index, stop], [b"LRANGE", key, b"0", b"-1"], [b"LSET", key, index[:9], element],
         [b"LINSERT", key, rng.choice([b"BEFORE", b"after", b"AFTER", b"x"]), some[0], element], [b"LPOS", key, element, *options],
         [b"LREM", key, rng.choice([*COUNTS, b"-2"]), element], [b"RPUSH", key, *some], [b"LTRIM", key, b"1", b"30"],
     ]  # fmt: skip

@@ -1,6 +1,8 @@
-"""Random pipelines of lists, pops, bits, and transactions and scripts on several keys (compare_replies.py)."""
+"""Random pipelines of lists, pops, bits, messages, and transactions and scripts on several keys (compare_replies.py)."""
 
 from __future__ import annotations
+
+from hashlib import sha1
 
 from tests.server import bit_commands
 from tests.server.list_commands import LISTS, SORTED_SETS, random_list_command, random_pop_command
@@ -16,6 +18,14 @@ while at <= #ARGV do
   replies[#replies + 1], at = redis.pcall(unpack(ARGV, at + 1, at + words)), at + words + 1
 end
 return replies"""
+LIBRARY = b"#!lua name=compared\nredis.register_function('each', function(KEYS, ARGV) %b end)" % SCRIPT
+LOADS = [[b"SCRIPT", b"LOAD", SCRIPT], [b"FUNCTION", b"LOAD", b"REPLACE", LIBRARY]]
+RUNS = [[b"EVAL", SCRIPT], [b"EVALSHA", sha1(SCRIPT).hexdigest().encode()], [b"FCALL", b"each"]]
+SUBSCRIPTIONS = [
+    [b"SUBSCRIBE", b"news"],
+    [b"PSUBSCRIBE", b"new?"],
+    [b"SSUBSCRIBE", b"news"],
+]  # of a listener at each node
 BLOCKING = b"BL", b"BR", b"BZ"  # Redis 7.0 refuses these in scripts
 
 
@@ -37,12 +47,29 @@ def random_pipeline(rng, grouped):
     allowed = [each for each in commands if each[0][:2].upper() not in BLOCKING]
     words = [word for each in allowed for word in (b"%d" % len(each), *each)]
     declared = rng.sample(keys, rng.randint(1, 3))
-    script = [b"EVAL", SCRIPT, b"%d" % len(declared), *declared, *words]
+    script = [*rng.choice(RUNS), b"%d" % len(declared), *declared, *words]
     return [script] if chance < 0.95 else [[b"MULTI"], script, *commands, [b"EXEC"]]
 
 
 def _command(rng):
-    return rng.choices([random_list_command, random_pop_command, bit_commands.random_bit_command], [4, 3, 2])[0](rng)
+    kinds = [random_list_command, random_pop_command, bit_commands.random_bit_command, _on_two_keys, _message]
+    return rng.choices(kinds, [8, 6, 4, 2, 1])[0](rng)
+
+
+def _on_two_keys(rng):
+    (one, other), (source, target) = rng.sample([b"{q}5", b"{q}6"], 2), rng.sample([b"{q}7", b"{q}8"], 2)
+    value, member = bytes(rng.choices(b"xyz", k=rng.randint(2, 9))), b"m%d" % rng.randrange(3)
+    return rng.choice(
+        [
+            [b"MSET", one, value, other, value[::-1]], [b"MSETNX", one, value, other, value], [b"MGET", one, other],
+            [b"DEL", one, other], [b"RENAME", one, other], [b"LCS", one, other, rng.choice([b"LEN", b"IDX"])],
+            [b"SADD", source, member], [b"SMOVE", source, target, member], [b"SINTERCARD", b"2", source, target],
+        ]
+    )  # fmt: skip
+
+
+def _message(rng):
+    return [rng.choice([b"PUBLISH", b"SPUBLISH"]), rng.choice([b"news", b"newt", b"old"]), b"%d" % rng.randrange(10**6)]
 
 
 def _tagged(command):
