@@ -78,7 +78,6 @@ DIFFERENCES = (
     Difference(LIMITS, (b"SET", b"a", LONG_VALUE), b"-ERR the value has 1048577 bytes, the limit is 1048576", sent=False),
     Difference(LIMITS, (b"SETRANGE", b"absent", b"1048576", b"x"), b"-ERR the value has 1048577 bytes", sent=False),
     Difference("decimal sums are exact", (b"INCRBYFLOAT", b"big", b"123456789012345678901.5"), b"$", b"$"),
-    Difference("scores are written as Redis 7.2 writes them", (b"ZINCRBY", b"tenths", b"0.1", b"m"), b""),
     Difference("it needs one order", (b"XLEN", b"stream"), b"-ERR XLEN is not served: it needs", sent=False),
     Difference(
         "keys are not tracked", (b"CLIENT", b"TRACKING", b"on"), b"-ERR client-side caching is not served", sent=False
