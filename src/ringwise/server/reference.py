@@ -15,7 +15,7 @@ from ringwise.server.unsupported import NEVER, SUBCOMMANDS
 REFUSED = "Refused: it "  # so begin the summaries of commands that the command table has, but refuses
 _HEAD = """# Commands
 
-Every command of Redis 7.0 is on this page: [served](#served) or [refused](#refused). `make docs` writes it from the tables that
+Every command of Redis 7.2 is on this page: [served](#served) or [refused](#refused). `make docs` writes it from the tables that
 the node uses. `COMMAND DOCS NAME` describes any served command.
 
 ## Served
@@ -26,7 +26,7 @@ two clients write one key.
 # Commands of Redis that do less or something else here, so that the page shows their summaries.
 _DIFFERENT = (
     *("asking", "client no-evict", "client no-touch", "client reply", "client tracking", "client unpause"),
-    *("cluster replicas", "config set", "dbsize", "debug sleep", "exec", "flushall", "flushdb", "keys"),
+    *("cluster replicas", "config set", "dbsize", "debug sleep", "exec", "flushall", "flushdb", "keys", "lcs"),
     *("latency histogram", "latency history", "latency latest", "memory usage", "move", "msetnx", "object encoding"),
     *("rename", "role", "save", "script kill", "select", "set", "setbit", "slowlog get"),
 )
@@ -47,7 +47,7 @@ def _lines() -> Iterator[str]:
         if name not in own:
             groups.setdefault(each.group, []).append(name)
     yield from (f"| {group} | {_names(names)} |" for group, names in sorted(groups.items()))
-    for title, names in (("Commands that differ", sorted(_DIFFERENT)), ("Commands that Redis 7.0 lacks", own)):
+    for title, names in (("Commands that differ", sorted(_DIFFERENT)), ("Commands that Redis 7.2 lacks", own)):
         yield f"\n### {title}\n"
         yield from (f"- `{name.upper()}`: {served[name].summary}." for name in names)
     yield ""
