@@ -199,6 +199,18 @@ def test_a_script_that_only_draws_a_number_is_linearizable(cluster, before):
     assert first("GET k").startswith("-NOQUORUM")
 
 
+@pytest.mark.parametrize("key", ["k", "{k}a"])
+def test_a_low_level_does_not_weaken_a_condition(cluster, key):
+    ask = cluster.client(cluster.owners[0])
+    ask(f"SET {key} 1; RW.CONSISTENCY one")
+    for owner in cluster.owners[1:]:
+        cluster.die(cluster.nodes.index(owner))
+    for script, arguments in ((RELEASE_LOCK, "other"), (REPLACE, "2 1"), (ADD, "1"), (ADD_TO_PRESENT, "1")):
+        assert ask(line(script, f"1 {key} {arguments}")).startswith("-NOQUORUM")
+    assert ask(line("return redis.call('get', KEYS[1])", f"1 {key}", "EVAL_RO")) == "1"
+    assert ask(line(LIMIT, "1 {k}window")) == 1
+
+
 def test_a_rate_limiter_goes_on_without_its_owners(cluster):
     ask = cluster.client(cluster.owners[0])
     assert [ask(each) for each in [line(LIMIT, "1 k"), line(LIMIT, "1 k"), "DEL k", line(LIMIT, "1 k")]] == [1, 2, 1, 1]

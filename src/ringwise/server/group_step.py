@@ -77,6 +77,7 @@ class GroupView(View):
         self.bucket, self.wall_ms = drafts.bucket, drafts.wall_ms
         self.now_ms = drafts.now_ms if drafts.now_ms > sent_ms else sent_ms  # by neither clock does a lock end early
         self.keys, self.in_register, self.sloppy = drafts.keys, drafts.in_register, drafts.is_sloppy
+        self.is_reserved = drafts.is_reserved
         self.later: list[Request] = []  # commands without keys, which run once the step is stored
 
     def read_all(self, keys: Sequence[bytes], names: Names = None) -> Sequence[bytes]:
@@ -145,7 +146,7 @@ class GroupCommands(WideStep):
         if self.is_several or used.keys() != {self.key}:
             if self._task.is_optional:
                 raise InRegister(b"")
-        elif drafts.is_sloppy or used[self.key][0] is not used[self.key][1]:
+        elif drafts.is_sloppy or not drafts.is_reserved or used[self.key][0] is not used[self.key][1]:
             raise InRegister(self.key)
 
 

@@ -38,17 +38,17 @@ class ScriptCalls:
         """Whether it began by looking at a value, as those of locks and compare-and-set do, or only drew a number (R7).
 
         A counter that began at zero and expires is the window of a rate limiter, whose script mostly does nothing but count, too.
-        A linearizable key shares no step with others. So one with a hash tag asks for agreement only if owners are missing.
+        A linearizable key shares no step with others. So one with a hash tag asks for agreement only if no majority holds it.
         """
-        first, counter = self._first, self._view.counter
-        if first is None:
+        first, view, counter = self._first, self._view, self._view.counter
+        if first is None or not self._may_write:
             return False
         if counter is not None and not self._has_several:
             if counter.expiry_ms and (counter.base is None or counter.base.tombstone):
                 return False
         elif first[0].lower() not in (b"get", b"exists"):
             return False
-        return self._view.sloppy or not (self._has_written and tag_of(first[1]) != first[1])
+        return view.sloppy or not view.is_reserved or not (self._has_written and tag_of(first[1]) != first[1])
 
     def run(self, line: Request, protocol: int) -> bytes:
         """Returns the encoded reply. HOT"""

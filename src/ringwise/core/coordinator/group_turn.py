@@ -89,6 +89,7 @@ class GroupTurn(Drafts):
         self._open = 0  # reads, loads or writes
         self._rounds = 0
         self._is_writing = self._has_changes = False
+        self.is_reserved = bool(turn.owners)
 
     # -- what the steps see
 

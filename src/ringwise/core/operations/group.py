@@ -60,6 +60,7 @@ class Drafts:
     """A subclass implements `open`. All drafts have one time."""
 
     is_sloppy = False  # a fallback node has counted for a read (R2)
+    is_reserved = True  # False at a level that reads less than a majority, or without one (R11)
     in_register = False
 
     def __init__(self, bucket: Bucket, wall_ms: int, now_ms: int) -> None:
