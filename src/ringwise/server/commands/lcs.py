@@ -1,7 +1,7 @@
 """LCS: the longest common subsequence of two strings.
 
-Each row of the usual table of lengths is one number, whose bit j is 0 if the length grows in column j (Hyyrö 2004). So a row costs
-a few operations on numbers. Of several longest subsequences, the way back through the table finds the one that Redis finds.
+Each row of the usual table of lengths is one number, whose bit j is 0 if the length grows in column j (Hyyrö 2004). So a row
+costs a few operations. Of several longest subsequences, the way back through the table finds the one that Redis finds.
 """
 
 from __future__ import annotations
