@@ -119,7 +119,7 @@ class Elements:
             replaced = [version for each in removed for version in self._several.get(position_of(each), (each,))]
         if fields is not None:
             new, marks = fields.mark(fields.cut, always=not adds)
-            return new, [*marks, *replaced, *(fields.obsolete if adds else fields.registers if is_emptied else ())]
+            return new, [*marks, *replaced, *(fields.obsolete if adds else fields.expiries() if is_emptied else ())]
         if adds:
             return [], replaced
         for each in self._others:

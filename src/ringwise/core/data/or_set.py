@@ -109,6 +109,10 @@ class Members:
             return [], []
         return [(MARK, value)], self.marks
 
+    def expiries(self) -> list[Sibling]:
+        """The registers that have not passed. One that has goes only with the members that it has ended, or they are back."""
+        return [each for each in self.registers if each not in self.obsolete]
+
     def exists(self) -> bool:
         """Whether the set has any member."""
         return bool(self.by_name)

@@ -15,7 +15,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import FORMAT, FORMAT_LATE_WRITES
 from ringwise.core.data import record as records
 from ringwise.core.data import versions
-from ringwise.core.data.counter import EXPIRY, Number
+from ringwise.core.data.counter import EXPIRY, Number, has_expired
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.versions import Write
@@ -119,6 +119,8 @@ class Draft(Struct, eq=False):
     def expire(self, expiry_ms: int) -> None:
         """A new expiry in the place of the others (V7). 0: never."""
         record = self.record
-        self._record = self.dots.replace(
-            record, [(EXPIRY, b"")], versions.registers(record), self.clock.issue(), 0, expiry_ms
-        )
+        replaced = versions.registers(record)
+        ahead = [each for each in replaced if not has_expired(each.expiry_ms, self.wall_ms)]
+        if len(ahead) < len(replaced) and (shown := self.visible()) is not None and not versions.is_plain(shown):
+            replaced = ahead  # without a register that has passed, its members would be back
+        self._record = self.dots.replace(record, [(EXPIRY, b"")], replaced, self.clock.issue(), 0, expiry_ms)

@@ -149,7 +149,7 @@ def _remove(draft: Draft, fields: Fields, names: Iterable[bytes]) -> int:
         return 0
     replaced = [version for field in removed.values() for version in field.versions]
     if len(removed) == fields.count:  # a later collection under this key begins without an expiry
-        replaced += fields.registers
+        replaced += fields.expiries()
     added = [(fields.kind.removal, pack_field(name)) for name, field in removed.items() if field.was_added_to]
     if not added:  # a mark, because the greatest stamp must not fall
         added, marks = fields.mark(fields.cut, always=True)

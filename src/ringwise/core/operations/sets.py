@@ -35,7 +35,7 @@ def set_remove(draft: Draft, *members: bytes) -> int:
     if removed:
         replaced = [version for member in removed for version in present.by_name[member]]
         if len(removed) == len(present.by_name):  # a later set under this key begins without an expiry
-            replaced += present.registers
+            replaced += present.expiries()
         draft.write_each([(MARK, mark_value(present.marks))], [*replaced, *present.marks])
     return len(removed)
 

@@ -1,0 +1,74 @@
+"""No change of a collection brings back a member that has expired or was deleted, whatever has merged into it."""
+
+from random import Random
+
+import pytest
+from tests.core.changes import BUCKET, Stopped
+from tests.core.forms import ALWAYS, NEVER, opening
+
+from ringwise.core.data import or_list, versions
+from ringwise.core.data.dots import DotSource
+from ringwise.core.data.or_map import HASH, SORTED, score_bytes
+from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.operations import expiry, lists, maps, sets, strings
+from ringwise.core.operations.draft import Draft
+
+LIMIT = 10**6
+SEEDS = 15
+# By type: how to add a member, how to remove one, and the members of a record.
+TYPES = {
+    "set": (
+        lambda draft, new: sets.set_add(draft, 0, new),
+        sets.set_remove,
+        lambda *at: versions.members_in(*at).by_name,
+    ),
+    "hash": (
+        lambda draft, new: maps.hash_set(draft, 0, new, b"1"),
+        maps.hash_remove,
+        lambda *at: versions.fields_in(HASH, *at),
+    ),
+    "counts": (
+        lambda draft, new: maps.hash_increment(draft, 0, new, b"1"),
+        maps.hash_remove,
+        lambda *at: versions.fields_in(HASH, *at),
+    ),
+    "sorted": (
+        lambda draft, new: maps.score_set(draft, 0, 0, new, score_bytes(1)),
+        maps.score_remove,
+        lambda *at: versions.fields_in(SORTED, *at),
+    ),
+    "list": (
+        lambda draft, new: lists.list_push(draft, LIMIT, False, True, new),
+        lambda draft, _: lists.list_pop(draft, True, 1),
+        or_list.elements,
+    ),
+}
+
+
+def run_history(seed, add, remove, members):
+    """Three nodes with different clocks, which now and then hear of each other."""
+    rng, nodes, states = Random(seed), [DotSource(bytes([i]) * 6, b"inc1") for i in range(3)], [b""] * 3
+    for now_ms in range(1000, 1040):
+        at, new = rng.randrange(3), b"%d" % now_ms
+        if rng.random() < 0.6:
+            states[at] = versions.merge(states[at], rng.choice(states))
+        wall_ms = now_ms - 2 * at
+        draft = Draft(states[at], wall_ms, wall_ms, nodes[at], Stopped(0, stamp_at(now_ms)), BUCKET)
+        before = {*members(draft.record, wall_ms)}
+        changes = {
+            (add, new): 6,
+            (remove, min(before, default=new)): 5,
+            (expiry.expire, rng.choice((0, wall_ms + 2, wall_ms + 3))): 6,
+            (strings.delete,): 1,
+        }
+        draft.apply(*rng.choices([*changes], [*changes.values()])[0])
+        states[at] = draft.record
+        assert {*members(draft.record, wall_ms)} <= {*before, new}, f"seed {seed} at {now_ms}"
+
+
+@pytest.mark.parametrize("form", [NEVER, ALWAYS])
+@pytest.mark.parametrize("kind", TYPES)
+def test_a_change_brings_no_member_back(kind, form):
+    with opening(form):
+        for seed in range(SEEDS):
+            run_history(seed, *TYPES[kind])
