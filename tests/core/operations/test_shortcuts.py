@@ -8,6 +8,7 @@ from tests.core.forms import ALWAYS, NEVER, opening
 
 from ringwise.core.data import record as records
 from ringwise.core.data import versions
+from ringwise.core.data.counter import VisibleValue
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.indexed_collection import ORDERED_FROM, covering
 from ringwise.core.data.or_map import score_bytes
@@ -55,6 +56,8 @@ def history(seed, source):
             result = draft.apply(*draw(rng, seed % 4, wall_ms))
         except Failure as failure:
             result = type(failure)
+        if isinstance(result, VisibleValue):
+            result = result.base, result.expiry_ms
         states[at] = draft.record
         told.append((result, records.encoded(draft.record)))
     return told
