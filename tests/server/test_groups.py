@@ -173,6 +173,12 @@ def test_the_changes_of_a_step_are_one_frame(monkeypatch):
     assert set(sizes) == {6}
 
 
+def test_a_refusal_names_the_grouped_bucket_only_where_that_helps(cluster):
+    cluster.ask("RW.AT linearizable SET {k}a 1")
+    reply = cluster.ask("MSETNX {k}a 1 {k}b 2")
+    assert reply.startswith("-CROSSSLOT") and ("--grouped" in reply) == (cluster.kind != "grouped")
+
+
 def test_keys_on_disk_take_one_round(cluster):
     assert cluster.ask("MSET " + " ".join(f"{{k}}{n} {n}" for n in range(20))) == "OK"
     cluster.run()

@@ -580,6 +580,7 @@ class BucketView:
 
     def __init__(self, node: Node, bucket: Bucket) -> None:
         self._node, self.id, self.topology, self.now, self.dirty = node, node.id, node.topology, node.now, node.dirty
+        self.config, self.rng, self.scripts = node.config, node.rng, node.scripts  # `__getattr__` is slow
         self._put, self._get = node.writes.put, node.reads.get
         self.bucket = bucket
         self.recent = RecentReads(node.reads, node.store, node.topology, node.id, node.now, bucket)

@@ -31,7 +31,7 @@ _CHANGE_THE_MEANING = frozenset(("select", "rw.consistency"))  # of later comman
 
 
 def not_one_step(bucket: Bucket) -> Failure:
-    return CommandError(f"EXECABORT {NOT_ONE_STEP if bucket.grouped else no_step(bucket, NOT_ONE_STEP)}")
+    return CommandError(f"EXECABORT {no_step(bucket, NOT_ONE_STEP)}")
 
 
 class OneStep:

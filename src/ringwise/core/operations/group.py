@@ -46,6 +46,8 @@ class NoStep(Refused):
 
 
 def no_step(bucket: Bucket, reason: str) -> NoStep:
+    if bucket.grouped:
+        return NoStep(reason)
     label = bucket.label if bucket.number else "1"
     return NoStep(f"{reason}; any keys work together in a grouped bucket: ringwise bucket set {label} --grouped")
 
