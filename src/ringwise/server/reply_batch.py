@@ -21,6 +21,7 @@ class ReplyBatch(Sink):
     is_asked_for = True
 
     def __init__(self, client: Client, count: int, requests: Sequence[Request] = ()) -> None:
+        """`Session._run` does the same in place."""
         self.client = client
         self.requests = requests
         self.began_ms = client.now.now_ms
@@ -71,9 +72,10 @@ class ReplyBatch(Sink):
 class Pushes(ReplyBatch):
     """Messages for a subscriber, at their place among its replies."""
 
-    __slots__ = ("bytes",)
+    __slots__ = ("bytes", "room")
     is_asked_for = False
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, room: int) -> None:
         super().__init__(client, 0)
         self.bytes = 0
+        self.room = room  # the bytes that it may have

@@ -53,6 +53,7 @@ UNREAD_BYTES_MAX = 32 * 1024 * 1024
 _WHILE_LISTENING = frozenset(
     ("subscribe", "psubscribe", "ssubscribe", "unsubscribe", "punsubscribe", "sunsubscribe", "ping", "quit", "reset")
 )
+_new = object.__new__
 _GET, _SET = frozenset((b"GET", b"get")), frozenset((b"SET", b"set"))
 _OPTION_UNITS_MS = {b"EX": 1000, b"ex": 1000, b"PX": 1, b"px": 1}
 _COMMAND_UNITS_MS = {b"SETEX": 1000, b"setex": 1000, b"PSETEX": 1, b"psetex": 1}
@@ -112,9 +113,7 @@ class Session(Client):
         self._write = write
         self._close = close
         self._unsent_bytes = unsent_bytes
-        self._pushes: Pushes | None = None  # the newest
         self._deferred: dict[tuple[object, int], Callable[[], None]] = {}  # by batch and index
-        self._pushes_room = 0  # bytes that it may have
         self._pause_reading = pause_reading
         self._resume_reading = resume_reading
         self._batches: deque[ReplyBatch] = deque()
@@ -155,19 +154,19 @@ class Session(Client):
         But it passes a blocked command."""
         if self.closing:
             return
-        batches, pushes = self._batches, self._pushes
+        batches = self._batches
         at = len(batches) - (self.blocked is not None and not any(batches[-1].replies))
-        if pushes is None or not at or batches[at - 1] is not pushes:
+        pushes = batches[at - 1] if at else None
+        if not isinstance(pushes, Pushes):
             waiting = sum(each.bytes for each in batches if isinstance(each, Pushes)) if batches else 0
-            self._pushes_room = UNREAD_BYTES_MAX - self._unsent_bytes() - waiting
-            pushes = self._pushes = Pushes(self)
+            pushes = Pushes(self, UNREAD_BYTES_MAX - self._unsent_bytes() - waiting)
             batches.insert(at, pushes)
             if not self.is_dirty:
                 self.is_dirty = True
                 self.node.dirty.append(self)
         pushes.replies.append(message)
         pushes.bytes += len(message)
-        if pushes.bytes > self._pushes_room:
+        if pushes.bytes > pushes.room:
             pushes.replies.clear()
             self.clients.slow_subscribers += 1
             self.kill()
@@ -206,6 +205,8 @@ class Session(Client):
             self._drain()
         elif requests:
             self._run(requests)
+            if not (self._backlog or self._parser.error):
+                return
             if self.queue is not None or self.is_listening:
                 self._drain()
         if self._parser.error or self._backlog:
@@ -222,7 +223,7 @@ class Session(Client):
             if batch.began_ms <= self.clients.slow_log.before_ms:
                 self._note_if_slow(batch)
             self._reading.clear()
-            self._open, self._pushes = 0, None
+            self._open = 0
             data = b"".join(batch.replies)  # type: ignore[arg-type]
         else:
             data = self._ready_prefix()
@@ -308,9 +309,12 @@ class Session(Client):
 
     def _run(self, requests: list[Request]) -> None:
         """Hands commands to the node, in order, until one has to wait; the rest goes (back) to the backlog."""
-        batch = ReplyBatch(self, len(requests), requests)
+        count = len(requests)
+        batch = _new(ReplyBatch)  # HOT: without the call of its `__init__`
+        batch.client, batch.requests = self, requests
+        batch.began_ms, batch.replies = self.now.now_ms, [None] * count
         self._batches.append(batch)
-        self._open += len(requests)
+        self._open += count
         if self.queue is not None:
             self._run_queued(self.queue, requests, batch)
             return
@@ -322,7 +326,7 @@ class Session(Client):
             count = len(arguments)
             if count == 2:
                 name, key = arguments
-                if name in _GET and 0 < len(key) <= self._key_max:
+                if name in _GET and key and len(key) <= self._key_max:
                     self._reading[key] = batch
                     self.node.get(key, self.level, batch, index)
                     index += 1
@@ -333,7 +337,7 @@ class Session(Client):
                     expiry_ms = 0 if name in _SET else -1
                 else:
                     name, key, value, expiry_ms = _expiring_set(arguments, self.now.wall_ms)
-                fits = expiry_ms >= 0 and 0 < len(key) <= self._key_max and len(value) <= self._value_max
+                fits = expiry_ms >= 0 and key and len(key) <= self._key_max and len(value) <= self._value_max
                 if fits and key not in self._reading:
                     self.written.append(key)
                     self.clients.plain_sets += 1
