@@ -47,6 +47,7 @@ $(BIN)/python:
 $(VENV)/.setup: pyproject.toml constraints.txt | $(BIN)/python
 	@echo "Installing Ringwise into $(VENV)"
 	@$(INSTALL) -e .
+	@$(BIN)/python -c 'import ringwise.cli.dev, ringwise.runtime.serve'  # or each node would compile it all
 	@touch $@
 
 $(VENV)/.test: pyproject.toml constraints.txt | $(BIN)/python

@@ -73,8 +73,6 @@ class Cluster:
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
-                # Nodes use no public authority, but aiohttp loads all when it is imported: a tenth of a node's start.
-                env={**os.environ, "SSL_CERT_FILE": os.devnull},
             )
         ready = '{"seconds":' if "--json" in self._options else "Ctrl-C stops it"
         until(lambda: ready in self.said() or self._process_ended(), "the cluster to be ready")

@@ -2,7 +2,6 @@
 
 import errno
 import json
-import os
 import shutil
 import signal
 import socket
@@ -47,7 +46,6 @@ class Machine:
                 cwd=self.log.parent,
                 stdout=log,
                 stderr=log,
-                env={**os.environ, "SSL_CERT_FILE": os.devnull},
             )
 
     def wait_for(self, text):

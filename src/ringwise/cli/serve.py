@@ -7,6 +7,8 @@ import os
 import re
 import sys
 import tomllib
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -30,6 +32,20 @@ from ringwise.runtime.settings import (
     default_memtable_mb,
 )
 from ringwise.runtime.text_files import NoText, text_of
+
+
+@contextmanager
+def _without_public_authorities() -> Iterator[None]:
+    """On import, aiohttp loads them all for its client, which a node does not use. That would be a fifth of a node's start."""
+    before = os.environ.get("SSL_CERT_FILE")
+    os.environ["SSL_CERT_FILE"] = os.devnull
+    try:
+        yield
+    finally:
+        if before is None:
+            del os.environ["SSL_CERT_FILE"]
+        else:
+            os.environ["SSL_CERT_FILE"] = before
 
 
 def _host_and_any_port(text: str) -> tuple[str, int | None]:
@@ -332,8 +348,9 @@ def serve(
         sys.exit(asyncio.run(ProcessSupervisor(processes, partial(command_line, ctx.command.params), values).run()))
     check_single(data_dir)
     # Imported here: what a node needs takes longer to load than the other commands take to run.
-    from ringwise.admin.overview import overview
-    from ringwise.runtime.serve import run
+    with _without_public_authorities():
+        from ringwise.admin.overview import overview
+        from ringwise.runtime.serve import run
 
     options["membership"] = options["membership"] or ("wan" if options["datacenter"] else "lan")
     options["join"], options["more_seeds"] = next(iter(options["join"]), None), options["join"][1:]
