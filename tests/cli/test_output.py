@@ -41,3 +41,9 @@ def test_get_escapes_them_only_for_a_terminal(capsysbinary, monkeypatch):
         monkeypatch.setattr(sys, "stdout", terminal)
         cli.cli.main(["get", "k"], standalone_mode=False)
         assert shown.readline().decode() == "é\\x1b[2J\\x9b\\x7f\\x07\r\n"
+
+
+@pytest.mark.parametrize("group", [[], ["dev"], ["bucket"]])
+def test_help_cuts_no_sentence_off(group, capsys):
+    cli.cli.main([*group, "--help"], standalone_mode=False)
+    assert "...\n" not in capsys.readouterr().out.partition("Commands:")[2]

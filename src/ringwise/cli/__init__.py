@@ -42,7 +42,8 @@ class _Commands(click.Group):
             return None
         command = getattr(import_module(f"ringwise.cli.{COMMANDS[name]}"), f"{name}_" if iskeyword(name) else name)
         assert isinstance(command, click.Command)
-        command.short_help = command.get_short_help_str(limit=1_000)  # the whole first sentence
+        for each in (command, *(command.commands.values() if isinstance(command, click.Group) else ())):
+            each.short_help = each.get_short_help_str(limit=1_000)  # the whole first sentence
         return command
 
 

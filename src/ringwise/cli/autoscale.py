@@ -75,6 +75,8 @@ def autoscale(
     runner = LocalProvider(data_dir, node.port) if provider == "local" else _kubernetes(namespace, statefulset)
     autoscaler = Autoscaler(observer, runner, Policy(limits, time.monotonic()), datacenter, dry_run)
     autoscaler.check()
+    if not as_json:
+        click.echo(f"keeping {nodes_min} to {nodes_max} nodes; the load is measured every {interval_s:g} s", err=True)
     last_reason = ""
     while True:
         time.sleep(interval_s)

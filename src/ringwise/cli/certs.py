@@ -61,7 +61,7 @@ def password() -> None:
     from ringwise.runtime.passwords import HASHER
 
     try:
-        text = click.prompt("Password", hide_input=True, err=True) if sys.stdin.isatty() else _first_line()
+        text = _typed() if sys.stdin.isatty() else _first_line()
     except NoText as error:
         raise StartError(f"the input {error}") from error
     if not text:
@@ -69,6 +69,11 @@ def password() -> None:
     if text != text.strip():
         click.echo("warning: the password begins or ends with a space, which is a part of it", err=True)
     click.echo(HASHER.hash(text))
+
+
+def _typed() -> str:
+    """Twice, because a hash shows no typing error."""
+    return str(click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
 
 
 def _first_line() -> str:

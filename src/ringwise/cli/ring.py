@@ -36,14 +36,14 @@ def ring(key: str | None, slot: int | None, node: NodeClient, as_json: bool) -> 
 def _print(ring: dict[str, Any]) -> None:
     console = terminal()
     copies = sum(member["slots"] for member in ring["members"]) / ring["slots"]
-    state = "formed" if ring["formed"] else "forming"
-    console.print(f"{ring['slots']} slots, {copies:g} copies of each, epoch {ring['epoch']}, {state}")
+    state = "formed" if ring["formed"] else "forming until the first write"
+    console.print(f"{ring['slots']:,} slots, {copies:g} copies of each, epoch {ring['epoch']}, {state}")
     columns = ("member", "rack", "weight", "slots", "of its fair share", "first owner of")
     rows = []
     for member in sorted(ring["members"], key=lambda each: each["node"]):
         share = f"{member['slots'] / member['fair']:.3f}" if member["fair"] else ""
-        slots, first = str(member["slots"]), str(member["first"])
-        rows.append((member["node"], member["rack"], f"{member['weight']:g}", slots, share, first))
+        slots, first = f"{member['slots']:,}", f"{member['first']:,}"
+        rows.append((member["node"], member["rack"] or "-", f"{member['weight']:g}", slots, share, first))
     print_table(console, columns, rows)
     if "loss_chance" in ring:  # older nodes do not tell it
         percent = f"{100 * ring['loss_chance']:.3g}%"

@@ -93,7 +93,7 @@ def _pace(moved: int, seconds: float, left: int) -> str:
 
 def _print(cluster: ClusterStatus) -> None:
     console = terminal()
-    state = "formed" if cluster.formed else "forming"
+    state = "formed" if cluster.formed else "forming until the first write"
     named = f", {counted(cluster.named_buckets, 'named bucket')}" if cluster.named_buckets else ""
     versions = sorted({member.version for member in cluster.members if member.answers})
     common = f", version {versions[0]}" if len(versions) == 1 else ""

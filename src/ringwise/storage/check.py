@@ -116,7 +116,7 @@ def _check_node(disk: OsDisk, progress: Progress) -> list[Finding]:
             if identity is not None:
                 identity.check_log()
                 identity.check_log_end(log.end)
-            finding.text = f"{log.entries:,} entries are not in the engines yet"
+            finding.text = f"{log.entries:,} {'entry is' if log.entries == 1 else 'entries are'} not in the engines yet"
             if log.torn_bytes:
                 finding.text += f"; the next start cuts off a torn end of {log.torn_bytes:,} bytes, as after a crash"
     return findings

@@ -34,7 +34,9 @@ class LocalProvider(Provider):
             raise StartError(f"{directory} has no cluster of 'ringwise dev'; choose another --data-dir or --provider")
         ports = [node.port for node in self._layout().nodes()]
         if port not in ports:
-            raise StartError(f"the cluster in {directory} has no node on port {port}; say --port {ports[0]}")
+            raise StartError(
+                f"the cluster in {directory} has no node on port {port}; say --port {ports[0]}, or another --data-dir"
+            )
 
     @_file_errors()
     def inventory(self) -> Inventory:
