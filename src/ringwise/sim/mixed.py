@@ -22,6 +22,7 @@ from ringwise.sim.checks.members import unsettled
 from ringwise.sim.checks.serial_order import check_serial_order
 from ringwise.sim.cluster import Cluster
 from ringwise.sim.history import Operation, Violation
+from ringwise.sim.machine import Machine
 from ringwise.sim.member_changes import MemberChanges
 from ringwise.sim.mixed_workload import EXPIRY_MS_MAX, RACE_MS, READS, Pipeline, plan_key, plan_race
 from ringwise.sim.nemesis import Nemesis
@@ -170,11 +171,8 @@ class MixedSimulation(Simulation):
         members = self._rng.sample(cluster.members, len(cluster.members))
         for machine in {machine.datacenter: machine for machine in members}.values():
             readings: dict[bytes, Operation] = {}
-            for _ in range(READ_ATTEMPTS):
-                if unread := [key for key in by_key if key not in readings or readings[key].outcome != "ok"]:
-                    reads = [(key, READS[key.decode().split(":")[1]], "default") for key in unread]
-                    readings |= {each.key: each for each in Pipeline(cluster, machine, reads).operations}
-                    cluster.scheduler.run(cluster.scheduler.now_ms + READ_PAUSE_MS)
+            for bucket in self._buckets:
+                readings |= _read(cluster, machine, [key for key in by_key if key.startswith(f"{bucket}:".encode())])
             for key, reading in readings.items():
                 for violation in check_last_write(by_key[key], reading, self._skew_ms, key.startswith(b"memory")):
                     violations.setdefault(key, violation)
@@ -231,6 +229,18 @@ class MixedSimulation(Simulation):
         }
         names = [str(self.scenario).strip(), *self._buckets[1:], *(name for name, on in features.items() if on)]
         return replace(super().report(), scenario=", ".join(names))
+
+
+def _read(cluster: Cluster, machine: Machine, keys: Sequence[bytes]) -> dict[bytes, Operation]:
+    """Reads the keys of a bucket, and again those that fail."""
+    scheduler, readings = cluster.scheduler, dict[bytes, Operation]()
+    for attempt in range(READ_ATTEMPTS):
+        if unread := [key for key in keys if key not in readings or readings[key].outcome != "ok"]:
+            scheduler.run(scheduler.now_ms + READ_PAUSE_MS * bool(attempt))
+            client = Pipeline(cluster, machine, [(key, READS[key.decode().split(":")[1]], "default") for key in unread])
+            readings |= {each.key: each for each in client.operations}
+            scheduler.run_until(lambda client=client: not client.open, SETTLE_TIMEOUT_MS, 10.0)  # type: ignore[misc]
+    return readings
 
 
 def run_mixed(seed: int, write: Callable[[str], None] | None = None) -> Report:

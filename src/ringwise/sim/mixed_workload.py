@@ -44,15 +44,16 @@ class Pipeline:
     """A client that sends some commands at once, notes their replies, and leaves."""
 
     def __init__(self, cluster: Cluster, machine: Machine, commands: Sequence[tuple[bytes, str, str]]) -> None:
-        """Each command is a key, the other words, and a level or "default"."""
+        """Each command is a key, the other words, and a level or "default". All keys are of one bucket."""
         self._scheduler, history = cluster.scheduler, cluster.history.operations
         self._replies = hiredis.Reader()
         self._received: list[object] = []  # for the first open operation
         self.number = len(history)
         self.open: deque[list[Operation]] = deque()
-        requests: list[str] = []
+        self._selected: object = None  # the reply to SELECT
+        requests = ["SELECT " + commands[0][0].decode().partition(":")[0]]
         for key, words, level in commands:
-            bucket, kind, _ = key.decode().split(":")
+            _, kind, _ = key.decode().split(":")
             now_ms = self._scheduler.now_ms
             operation = Operation(len(history), self.number, machine.name, kind, key, level, 0, 0, now_ms)
             operation.call = tuple(words.encode().split())
@@ -60,7 +61,7 @@ class Pipeline:
             text = TRANSACTIONS.get(name, name + " {key} {rest}")
             operation.command = text.format(key=key.decode(), rest=rest).strip()
             at_level = "" if level == "default" else f"RW.AT {level} "
-            requests += f"SELECT {bucket}; {at_level}{operation.command}".split(";")
+            requests += f"{at_level}{operation.command}".split(";")
             self.open.append([operation])
             history.append(operation)
         self.operations = history[self.number :]
@@ -69,12 +70,15 @@ class Pipeline:
     def received(self, connection: Connection, data: bytes) -> None:
         self._replies.feed(data)
         while self.open and (reply := self._replies.gets()) is not False:
+            if self._selected is None:
+                self._selected = reply
+                continue
             self._received.append(reply)
-            (operation,), (selected, *replies) = self.open[0], self._received
+            (operation,), replies = self.open[0], self._received
             if len(replies) > operation.command.count(";"):
                 reply = replies if len(replies) > 1 else reply
                 # A new node may not know the bucket yet. Then the command went to another one.
-                operation.end(self._scheduler.now_ms, reply if selected == b"OK" else selected)
+                operation.end(self._scheduler.now_ms, reply if self._selected == b"OK" else self._selected)
                 self.open.popleft()
                 self._received = []
         if not self.open:
