@@ -13,7 +13,7 @@ from tests.server.fake import Connection, FakeNode
 from ringwise.server.commands.table import TABLE
 from ringwise.server.redis_commands import REDIS_COMMANDS
 from ringwise.server.reference import GROUPS, reference
-from ringwise.server.unsupported import NEVER
+from ringwise.server.unsupported import NEVER, SUBCOMMANDS
 
 redis = redis_fixture
 DOCUMENT = Path(__file__).parents[2] / "docs" / "reference" / "commands.md"
@@ -37,8 +37,12 @@ def test_the_list_is_that_of_a_real_redis_server(redis: Path) -> None:
         (reply,) = peer.send([[b"COMMAND", b"LIST"]])
     reader = hiredis.Reader()
     reader.feed(reply)
-    names = {name.decode() for name in reader.gets() if b"|" not in name}  # subcommands are their containers' business
-    missing = names - set(GROUPS)
+    names = {name.decode() for name in reader.gets()}
+    inner = {f"{name}|{each.name}" for name, command in TABLE.commands.items() for each in command.subcommands}
+    inner |= {f"{name}|{each}" for name, refused in SUBCOMMANDS.items() for each in refused}
+    missing = {
+        name for name in names - set(GROUPS) - inner if name.split("|")[0] not in NEVER and not name.endswith("|help")
+    }
     assert not missing, f"{missing} of this version of Redis; {len(REDIS_COMMANDS)} groups are known"
 
 

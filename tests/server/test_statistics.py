@@ -6,6 +6,7 @@ from tests.core.tombstones.deletions import cluster_of, until
 from tests.server.fake import Connection, request
 
 from ringwise.server.clients import Clients
+from ringwise.server.commands.table import TABLE
 from ringwise.server.slow_log import ENTRIES_A_TURN, SlowLog
 from ringwise.server.statistics import CODES_MAX, NAMES_MAX, Errors
 
@@ -73,6 +74,13 @@ def test_refused_commands_are_counted_by_name(ask):
     )
     assert ask.info("stats")["refused_commands"] == "xadd=2,json.set=1,client|pause=1,other=1,sort=1"
     assert ask.info("commandstats")["cmdstat_xadd"].endswith("rejected_calls=2,failed_calls=0")
+
+
+def test_a_refused_subcommand_is_told_from_those_that_are_served():
+    errors, families = Errors(), [name for name, command in TABLE.commands.items() if command.subcommands]
+    for name in families:
+        errors.note(b"-ERR unknown subcommand 'x'\r\n", [name.encode(), b"x"])
+    assert set(errors.refused) == {f"{name}|x" for name in families}
 
 
 def test_the_error_of_a_script_counts_by_its_own_code():

@@ -21,7 +21,8 @@ _CODE = re.compile(rb"-([A-Z][A-Z0-9_]{0,31})[ \r]")
 _REFUSAL = re.compile(rb"not served|not supported|[Uu]nknown (Redis |sub)?command|^-CROSSSLOT")
 _REFUSAL_BYTES = 200  # of an error, in which it says so
 _WITH_SUBCOMMANDS = frozenset(
-    ("client", "cluster", "command", "config", "debug", "latency", "memory", "object", "pubsub", "script", "sentinel", "slowlog")
+    ("client", "cluster", "command", "config", "debug", "function", "latency", "memory", "object", "pubsub", "script",
+     "sentinel", "slowlog")
 )  # fmt: skip
 
 

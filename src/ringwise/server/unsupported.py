@@ -50,10 +50,14 @@ SUBCOMMANDS: dict[str, dict[str, str]] = {
     ),
     "command": {"getkeysandflags": "tells how keys are locked, and nothing is locked"},
     "latency": dict.fromkeys(("doctor", "graph"), "needs the latency monitor, which is off; see SLOWLOG"),
-    "function": dict.fromkeys(("dump", "restore"), "uses Redis's own format; use FUNCTION LIST WITHCODE, and FUNCTION LOAD"),
+    "function": {
+        **dict.fromkeys(("dump", "restore"), "uses Redis's own format; use FUNCTION LIST WITHCODE, and FUNCTION LOAD"),
+        "stats": "shows the function that runs, and a node answers no command meanwhile; see FUNCTION LIST",
+    },
     "memory": dict.fromkeys(
         ("doctor", "malloc-stats", "purge", "stats"), "is about an allocator of Redis's; INFO memory shows what this node uses"
     ),
+    "script": {"debug": "needs the Lua debugger of Redis, which Ringwise does not have"},
 }  # fmt: skip
 
 
