@@ -57,7 +57,7 @@ def cli_page() -> str:
 def _command(parent: click.Context, name: str, path: str, described: set[str]) -> Iterator[str]:
     """`described` has the rows so far. An option that repeats one is only named."""
     command = parent.command.get_command(parent, name)
-    context = click.Context(command, parent, name)
+    context = click.Context(command, parent, name, **command.context_settings)
     arguments = [each.make_metavar(context) for each in command.params if isinstance(each, click.Argument)]
     yield f"{'#' * (2 + path.count(' '))} {path}\n"
     text = [_text(each) for each in (command.help or "").strip().split("\n\n")]
