@@ -35,6 +35,11 @@ def test_links_lead_somewhere(page: Path) -> None:
         assert not anchor or anchor in anchors_of(target), f"{file}#{anchor}"
 
 
+def test_each_rule_in_brackets_is_a_link() -> None:
+    text = (ROOT / "docs" / "internals" / "protocol.md").read_text()
+    assert set(re.findall(r"\[([A-Z]\d+)\](?![(:])", text)) == set(re.findall(r"^\[(\w+)\]:", text, re.MULTILINE))
+
+
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_files_are_there(page: Path) -> None:
     for file in FILE.findall(page.read_text()):

@@ -121,7 +121,7 @@ def test_batches_and_listing(shared: Cluster) -> None:
 
 
 def test_schemathesis_finds_nothing(shared: Cluster) -> None:
-    """A bounded run; docs/use/http.md has the command for a longer one."""
+    """A bounded run. For a longer one, raise `-n`."""
     tool = str(Path(sys.executable).parent / "schemathesis")
     url = f"http://127.0.0.1:{shared.port + 1000}/api/v1/openapi.json"
     done = subprocess.run(
