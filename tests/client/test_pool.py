@@ -6,6 +6,7 @@ import asyncio
 import time
 
 import pytest
+import uvloop
 from tests.client.fake import FakeNode
 
 from ringwise import AsyncClient, Client
@@ -38,7 +39,8 @@ def test_a_batch_that_gets_no_connection_does_not_hide_those_before() -> None:
             kv.put("k", "v", timeout=0.05)
 
 
-def test_a_batch_that_gets_no_connection_does_not_hide_those_before_on_asyncio() -> None:
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+def test_a_batch_that_gets_no_connection_does_not_hide_those_before_on_asyncio(run) -> None:
     async def fill() -> None:
         async with AsyncClient(node.address, max_connections=1, timeout=0.5) as kv:
             release = kv._pool.release
@@ -55,7 +57,7 @@ def test_a_batch_that_gets_no_connection_does_not_hide_those_before_on_asyncio()
                 await kv.put("k", "v", timeout=0.05)
 
     with FakeNode() as node:
-        asyncio.run(fill())
+        run(fill())
 
 
 def test_a_write_whose_time_was_over_before_a_byte_was_sent_has_no_unknown_outcome(

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import ssl
 import time
-from typing import Any, Self
+from typing import Any, Self, cast
 
 import hiredis
 
@@ -94,8 +94,7 @@ class Connection(ConnectionState, asyncio.Protocol):
             await self._closed
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self._transport = transport
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's transports are no subclass
 
     def data_received(self, data: bytes) -> None:
         waiter = self._waiter
