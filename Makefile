@@ -21,7 +21,7 @@ help:
 	@echo "make up       set-up, then a three-node cluster on this machine"
 	@echo "make setup    only $(BIN)/ringwise"
 	@echo "make check    lint, strict types and the quick tests: before each commit"
-	@echo "make test     lint, strict types and the tests of every feature (about ten minutes on two cores)"
+	@echo "make test     lint, strict types and the tests of every feature (under ten minutes on two cores)"
 	@echo "make long     all tests, with the slow ones and more examples: after a change of a protocol (an hour or two)"
 	@echo "make bench    writes docs/reference/performance.md (eight minutes)      make sim SEEDS=200   the simulator"
 	@echo "make cost     instructions of each operation, beside those of before (eight minutes)"

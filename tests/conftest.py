@@ -71,12 +71,6 @@ def limit_examples(item: pytest.Function) -> None:
             setattr(holder, attribute, settings(own, max_examples=limit))
 
 
-def pytest_collection_finish() -> None:
-    """Modules and collected tests live until the end, so the garbage collector need not examine them again."""
-    gc.collect()
-    gc.freeze()
-
-
 @pytest.fixture(autouse=True)
 def reserved_ports() -> Iterator[None]:
     """A test gives its ports back. Fixtures of a wider scope are set up before this one, and keep theirs."""
@@ -93,7 +87,8 @@ def no_earlier_alarms() -> None:
 @pytest.fixture(autouse=True, scope="module")
 def collected() -> Iterator[None]:
     """A cluster in one process has large arrays for each node, in cycles whose size the collector does not count.
-    What survives its file of tests, such as a library that was imported late, stays until the end."""
-    yield
+    What is alive between two files stays until the end, so the collector need not examine it again."""
     gc.collect()
     gc.freeze()
+    yield
+    gc.collect()

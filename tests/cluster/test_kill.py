@@ -66,9 +66,10 @@ def writes_through(cluster: Cluster, node: int) -> int:
         return int(client.info("stats")["total_commands_processed"])
 
 
-def wait_for_writes(cluster: Cluster, node: int, count: int = 1500) -> None:
-    start = writes_through(cluster, node)
-    until(lambda: writes_through(cluster, node) >= start + count, f"{count} more commands on n{node}")
+def wait_for_writes(cluster: Cluster, *nodes: int, count: int = 500) -> None:
+    ends = {node: writes_through(cluster, node) + count for node in nodes}
+    for node, end in ends.items():
+        until(lambda: writes_through(cluster, node) >= end, f"{count} more commands on n{node}")  # noqa: B023
 
 
 def assert_nothing_missing(cluster: Cluster, notes: dict[str, Noted]) -> None:
@@ -89,11 +90,9 @@ def test_a_node_killed_under_load_costs_the_clients_of_the_others_nothing(cluste
     """Any node: also the first, which founded the cluster and which the others joined."""
     one, other = (node for node in (1, 2, 3) if node != victim)
     with load(cluster, a=one, b=one, c=other, d=other, victim=victim) as running:
-        for node in (one, other, victim):
-            wait_for_writes(cluster, node)
+        wait_for_writes(cluster, one, other, victim)
         cluster.kill(victim)
-        wait_for_writes(cluster, one)
-        wait_for_writes(cluster, other)
+        wait_for_writes(cluster, one, other, count=1500)
         assert f"n{victim} is up" in cluster.command("dev", "start", str(victim))
         wait_for_writes(cluster, one)
     assert running.errors("a", "b", "c", "d") == []
@@ -106,8 +105,7 @@ def test_a_node_killed_under_load_costs_the_clients_of_the_others_nothing(cluste
 def test_all_nodes_killed_at_once_lose_nothing_acknowledged(cluster: Cluster) -> None:
     """Sync mode `periodic` promises this for the death of processes: the log was written before the answer."""
     with load(cluster, a=1, b=2, c=3) as running:
-        for node in (1, 2, 3):
-            wait_for_writes(cluster, node, 800)
+        wait_for_writes(cluster, 1, 2, 3, count=800)
         cluster.kill(1, 2, 3)
     for name in ("1", "n2", "3"):
         cluster.command("dev", "start", name)
@@ -118,7 +116,7 @@ def test_all_nodes_killed_at_once_lose_nothing_acknowledged(cluster: Cluster) ->
 def test_a_clean_stop_keeps_everything_and_the_identity(cluster: Cluster) -> None:
     identities = [json.loads(path.read_text()) for path in sorted(cluster.directory.glob("data/n*/identity"))]
     with load(cluster, a=1, b=2, c=3) as running:
-        wait_for_writes(cluster, 1, 500)
+        wait_for_writes(cluster, 1)
     cluster.stop()
     assert "Stopped" in cluster.said()
     for path, before in zip(sorted(cluster.directory.glob("data/n*/identity")), identities, strict=True):
@@ -152,12 +150,11 @@ def test_a_frozen_node_costs_the_clients_of_the_others_nothing(cluster: Cluster)
     """Its links stand and nothing is answered: it counts as down once its oldest request is past the deadline."""
     frozen = cluster.pid(2)
     with load(cluster, a=1, b=3) as running, cluster.client(1) as client:
-        wait_for_writes(cluster, 1, 500)
+        wait_for_writes(cluster, 1)
         os.kill(frozen, signal.SIGSTOP)
         try:
             until(lambda: client.info("ringwise")["members_up"] == 2, "n1 to see that n2 does not answer")
-            wait_for_writes(cluster, 1, 500)
-            wait_for_writes(cluster, 3, 500)
+            wait_for_writes(cluster, 1, 3)
         finally:
             os.kill(frozen, signal.SIGCONT)
         until(lambda: client.info("ringwise")["members_up"] == 3, "n1 to see that n2 is back")
