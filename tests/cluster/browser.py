@@ -105,5 +105,9 @@ class Browser:
                 self.look(width, scheme)
                 page = self.call("Page.getLayoutMetrics")["cssContentSize"]
                 assert page["width"] <= WIDTHS[width]
-                shot = self.call("Page.captureScreenshot", captureBeyondViewport=True, clip={**page, "scale": 1})
-                Path(f"{stem}-{width}-{scheme}.png").write_bytes(base64.b64decode(shot["data"]))
+                self.screenshot(Path(f"{stem}-{width}-{scheme}.png"), page["width"], page["height"])
+
+    def screenshot(self, file: Path, width, height):
+        clip = {"x": 0, "y": 0, "width": width, "height": height, "scale": 1}
+        shot = self.call("Page.captureScreenshot", captureBeyondViewport=True, clip=clip)
+        file.write_bytes(base64.b64decode(shot["data"]))

@@ -5,10 +5,8 @@ import json
 import secrets
 import shutil
 import ssl
-import threading
 import time
 from base64 import b64encode
-from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
@@ -23,7 +21,8 @@ from ringwise.core.cluster.document_changes import first_document, with_planned_
 from ringwise.server.http import live
 
 from .browser import Browser
-from .conftest import Cluster
+from .conftest import Cluster, until
+from .live_page import conflict, in_thread, inspect
 
 pytestmark = pytest.mark.long
 
@@ -45,32 +44,6 @@ def browser(chromium):
     chromium.open("about:blank")
     errors, chromium.errors = chromium.errors, []
     assert not errors
-
-
-@contextmanager
-def in_thread(work):
-    stop = threading.Event()
-    thread = threading.Thread(target=work, args=(stop,))
-    thread.start()
-    try:
-        yield
-    finally:
-        stop.set()
-        thread.join()
-
-
-def inspect(browser, key):
-    browser.type("#key", key)
-    browser.click("#inspect button")
-
-
-def conflict(cluster, key, *values):
-    """Two writers that have read the same version."""
-    with cluster.client(1) as first, cluster.client(3) as second:
-        first.set(key, "")
-        context = json.loads(cluster.command("explain", key, "--json", "--port", str(cluster.port)))["context"]
-        for client, value in zip((first, second), values, strict=True):
-            client.execute_command("RW.AT", "all", "RW.PUT", key, value, "CONTEXT", context)
 
 
 def test_the_page_follows_the_cluster(cluster, browser, tmp_path):
@@ -100,7 +73,7 @@ def test_the_page_follows_the_cluster(cluster, browser, tmp_path):
         conflict(cluster, "cart:ada", "milk, eggs", "milk, bread")
         inspect(browser, "cart:ada")
         browser.wait_for("#key-message", "It has 2 siblings")
-        assert len(browser.texts("#copies .box")) == 3
+        assert browser.texts("#copies .box code") == ["n1:2 n3:1"] * 3
         browser.wait_for("#rates-legend", "reads")
         browser.run("new Promise(done => setInterval(() => samples.length > 12 && done(), 200))")
         assert browser.run("samples.some(sample => sample.read > sample.write && sample.write > 0 && sample.p99 > 0)")
@@ -114,11 +87,14 @@ def test_the_page_follows_the_cluster(cluster, browser, tmp_path):
         cluster.kill(2)
         browser.wait_for('#members [data-member="n2"]', "down", patience_s=10)
         assert browser.texts("#ring .node.away text") == ["n2"]
-        assert any("n2 does not answer" in line for line in browser.texts("#remedies li"))
+        assert any("n2 does not answer: start it again" in line for line in browser.texts("#remedies li"))
+        until(lambda: browser.texts("#hints dd")[0] != "0", "hints to wait")
         browser.screenshots(tmp_path / "down")
 
     cluster.command("dev", "start", "2")
     browser.wait_for("#verdict", "All is well")
+    until(lambda: browser.texts("#hints dd")[1] != "0", "hints to be handed over")
+    until(lambda: browser.texts("#repair dd")[0] != "0", "a round of repair")
     cluster.command("pace", "20", "--port", str(cluster.port))
     cluster.command("dev", "add")
     browser.wait_for("#change", "n4 joins")
@@ -176,6 +152,7 @@ def test_a_hundred_nodes_fit_on_the_page(browser, tmp_path):
             browser.open(f"http://127.0.0.1:{server.server_port}/live")
             browser.wait_for("#summary", "100 nodes in 2 data centres")
             assert len(browser.texts("#ring .node")) == 100
+            assert {"east", "west"} <= {*browser.texts("#ring text")}
             assert browser.texts("#members tr")[0].startswith("n37")
             browser.screenshots(tmp_path / "hundred")
             browser.open("about:blank")

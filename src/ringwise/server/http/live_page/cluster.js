@@ -46,7 +46,7 @@ function showChange(change) {
 
 // Those that are not simply up come first, so that they are in sight among a hundred.
 function showMembers(cluster, hasDatacenters) {
-  const percent = slots => `${rounded(100 * slots / cluster.slots)}%`;
+  const percent = slots => `${rounded(Math.round(1000 * slots / cluster.slots) / 10)}%`;
   const most = Math.max(1, ...cluster.members.map(member => member.slots));
   const members = [...cluster.members].sort((one, other) => (one.state === "up") - (other.state === "up"));
   show("members", ...members.map(member => {
