@@ -162,4 +162,5 @@ def _try_here(call: Call, line: Request) -> None:
         _begin_script(call, [first.key], line)
     except Later:
         call.hold_back_others()
-        call.client.in_next_turn(partial(here.guarded, partial(_try_here, call, line)))
+        again = partial(here.guarded, partial(_try_here, call, line))
+        node.after(1, partial(call.client.in_next_turn, again))  # not in each turn of a pause
