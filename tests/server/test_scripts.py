@@ -13,6 +13,7 @@ from ringwise.core.coordinator import group_turn, updates
 from ringwise.core.data.record import unpack
 from ringwise.core.data.register import is_register
 from ringwise.core.peers import scripts
+from ringwise.server import script_pacing
 from ringwise.server.lua import interpreter
 
 LIMIT = "local n = redis.call('incr', KEYS[1]) if n == 1 then redis.call('expire', KEYS[1], 60) end return n"
@@ -126,6 +127,34 @@ def test_slow_scripts_leave_turns_to_other_clients(monkeypatch):
     assert other(line(RELEASE_LOCK, "1 lock mine")) == 1 and len(ends) == 1
     cluster.finish([hog])
     assert len(ends) == 3 and min(ends[1] - ends[0], ends[2] - ends[1]) >= 26
+
+
+@pytest.fixture
+def ten_ms_each(monkeypatch):
+    """What each script seems to take."""
+    monkeypatch.setattr(interpreter.Interpreter, "spent_ms", property(lambda _: 10.0, lambda *_: None), raising=False)
+
+
+@pytest.mark.usefixtures("ten_ms_each")
+def test_the_scripts_of_a_transaction_are_not_put_off_for_each_other():
+    transaction = ";".join(["MULTI", *[line(LIMIT, "1 k")] * 5, "EXEC"])
+    replies = [each.reply for each in Racing(3).race(says(transaction) for _ in range(3))]
+    assert sorted(replies) == [[*range(first, first + 5)] for first in (1, 6, 11)]
+
+
+@pytest.mark.usefixtures("ten_ms_each")
+def test_scripts_that_are_too_slow_together_are_no_step():
+    client, transaction = Racing(3).client(), ";".join(["MULTI", *[line(LIMIT, "1 k")] * 12, "EXEC"])
+    assert client(f"WATCH k; {transaction}").startswith("-EXECABORT Transaction discarded because its scripts")
+    assert client(transaction) == [*range(1, 13)]
+
+
+@pytest.mark.usefixtures("ten_ms_each")
+def test_a_slow_script_keeps_what_it_has_read_during_its_pause(monkeypatch):
+    monkeypatch.setattr(script_pacing, "SLOW_MS", 5)
+    cluster = Grouped("grouped", 3)
+    cluster.ask("SET k v")
+    assert cluster.ask(line("return redis.call('keys', '*')")) == ["k"]
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from math import inf
 from typing import Any, NamedTuple, TypeVar
 
 from msgspec import Struct, msgpack
@@ -15,6 +16,7 @@ from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import (
     Drafts,
     InRegister,
+    Interrupted,
     NoStep,
     OutsideGroup,
     WideStep,
@@ -66,11 +68,21 @@ class TooLong(Refused):
     text = f"Transaction discarded because its replies have more than {REPLIES_BYTES_MAX} bytes"
 
 
+class TooSlow(Refused):
+    code = "EXECABORT"
+    text = "Transaction discarded because its scripts together take longer than one script may"
+
+
+class OutOfTime(Interrupted):
+    """The earlier scripts of a transaction have left too little for this one."""
+
+
 class GroupView(View):
     """Of all keys of a group."""
 
     is_atomic = True
     is_conditional = False  # a change rests on a condition that has to hold in a partition, too (R7)
+    scripts_ms, allowance_ms = 0.0, inf  # how long the scripts of the step have taken, and may take
 
     def __init__(self, node: Node, table: CommandTable, drafts: Drafts, sent_ms: int) -> None:
         self.node, self.table, self._drafts = node, table, drafts
@@ -132,7 +144,10 @@ class GroupCommands(WideStep):
         room, replies, later = REPLIES_BYTES_MAX, [], []
         for line in task.lines if fingerprints == task.watched else ():
             view.protocol, view.later = task.protocol, []
-            replies.append(reply_to(view, function_of(self._table, line), line))
+            try:
+                replies.append(reply_to(view, function_of(self._table, line), line))
+            except OutOfTime:
+                raise (NoStep(TooSlow.text) if task.is_optional else TooSlow()) from None
             later.append(view.later)
             if (room := room - len(replies[-1])) < 0:
                 raise NoStep(TooLong.text) if task.is_optional and len(task.lines) == 1 else TooLong()

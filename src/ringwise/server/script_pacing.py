@@ -22,7 +22,7 @@ class Pacing:
 
     def __init__(self) -> None:
         self._turn_ms = 0.0
-        self._pause_end_ms = 0.0
+        self._pause_ms = self._pause_end_ms = 0.0
         self._slow: set[int] = set()  # hashes of texts
 
     def allowance_ms(self, node: Node, text: bytes, is_urgent: bool) -> float:
@@ -32,7 +32,8 @@ class Pacing:
         has_room = self._turn_ms <= (URGENT_TURN_MS if is_urgent else TURN_MS)
         return QUICK_MS if has_room and hash(text) not in self._slow else 0.0
 
-    def count(self, node: Node, text: bytes, spent_ms: float, allowance_ms: float) -> None:
+    def count(self, node: Node, text: bytes, spent_ms: float, step_ms: float, allowance_ms: float) -> None:
+        """`step_ms`: with the earlier scripts of its transaction."""
         if not self._turn_ms:
             node.dirty.append(self)
         self._turn_ms += spent_ms
@@ -41,12 +42,14 @@ class Pacing:
             self._slow.add(hash(text))
         elif self._slow:
             self._slow.discard(hash(text))
-        if spent_ms > SLOW_MS:
+        if step_ms > SLOW_MS:
+            if not self._pause_ms:
+                node.after(0.1, partial(self._begin_pause, node))
+            self._pause_ms = max(self._pause_ms, step_ms)
             self._pause_end_ms = inf  # until the node has read its clock again
-            node.after(0.1, partial(self._begin_pause, node, spent_ms))
 
-    def _begin_pause(self, node: Node, length_ms: float) -> None:
-        self._pause_end_ms = node.now.now_ms + length_ms
+    def _begin_pause(self, node: Node) -> None:
+        self._pause_end_ms, self._pause_ms = node.now.now_ms + self._pause_ms, 0.0
 
     def flush(self) -> None:
         """The turn ends."""

@@ -141,12 +141,15 @@ class GroupTurn(Drafts):
             if self._size > CHANGES_BYTES_MAX:
                 break
         count = len(self._outcomes)
+        if not count and turn.running and self._rounds and self._held.share_used(turn) < ROUNDS_SHARE:
+            self._turns.rest(self.run)  # a new turn would have to read again, and be put off at the same point
+            return
         turn.running, turn.waiting[:0] = turn.running[:count], turn.running[count:]
         if count:
             self._go_on()
         else:
             self._let_go()
-            self._turns.rest(turn)
+            self._turns.put_off(turn)
 
     def _outcome(self, waiting: Waiting) -> Outcome | Failure | None:
         mark, step = self.mark(), waiting[0]

@@ -10,6 +10,7 @@ without a hash tag could use such keys, too, but hardly ever does. So it runs he
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from itertools import filterfalse
 from typing import cast
@@ -62,7 +63,7 @@ class Updates(NodeProtocol):
         self._reservations = reservations
         self.reserving = Reserving(shared, reservations)
         self._turns: dict[bytes, Turn] = {}  # by the row key of their name
-        self._resting: list[Turn] = []  # until the next tick
+        self._resting: list[Callable[[], None]] = []  # until the next tick
 
     def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
         """The sink gets `updated`, or `replied` for a step of commands. HOT"""
@@ -112,10 +113,13 @@ class Updates(NodeProtocol):
         self.reserving.release(turn)
         self.begin(turn, in_register)
 
-    def rest(self, turn: Turn) -> None:
+    def rest(self, go_on: Callable[[], None]) -> None:
+        self._resting.append(go_on)
+
+    def put_off(self, turn: Turn) -> None:
         """No step can run now."""
         self.reserving.release(turn)
-        self._resting.append(turn)
+        self.rest(partial(self.begin, turn))
 
     def read(self, turn: Turn) -> None:
         """The key is reserved: finds its newest record. HOT"""
@@ -213,8 +217,8 @@ class Updates(NodeProtocol):
         self.reserving.tick()
         if self._resting:
             resting, self._resting = self._resting, []
-            for turn in resting:
-                self.begin(turn)
+            for go_on in resting:
+                go_on()
         late_ms = self._now.now_ms - DEADLINE_TIMEOUTS * self._config.request_timeout_ms
         for turn in [each for each in self._turns.values() if each.waiting and each.waiting[0][4] <= late_ms]:
             late = list(filter(self._is_late, turn.waiting))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from math import inf
 from weakref import WeakKeyDictionary
 
 from ringwise.core.cluster.document import FORMAT_STEPS
@@ -16,8 +17,8 @@ from ringwise.server.clients import Client
 from ringwise.server.errors import CommandError
 from ringwise.server.function import Function
 from ringwise.server.group_call import as_script
-from ringwise.server.group_step import GroupView
-from ringwise.server.lua.interpreter import Overtime, ScriptLimit, interpreter
+from ringwise.server.group_step import GroupView, OutOfTime
+from ringwise.server.lua.interpreter import TIME_MS_MAX, Overtime, ScriptLimit, interpreter
 from ringwise.server.lua.shebang import flags_of
 from ringwise.server.script_calls import ScriptCalls
 from ringwise.server.script_pacing import Pacing
@@ -59,22 +60,27 @@ def run_script(
             raise CommandError("ERR Can not execute a script with write flag using *_ro command.")
         is_read_only = b"no-writes" in flags
     pacing = _PACING.get(node.scripts) or _PACING.setdefault(node.scripts, Pacing())
-    allowance_ms = pacing.allowance_ms(node, text, view.in_register)
-    if not allowance_ms:
-        raise Later
+    if view.scripts_ms:  # a transaction is put off as a whole, so its scripts share the time of one
+        allowance_ms = min(view.allowance_ms, TIME_MS_MAX) - view.scripts_ms
+    else:
+        allowance_ms = view.allowance_ms = pacing.allowance_ms(node, text, view.in_register)
+    no_time = OutOfTime if view.allowance_ms == inf else Later
+    if allowance_ms <= 0:
+        raise no_time
     lua, calls, mark = interpreter(), ScriptCalls(view, not is_read_only), view.mark()
     try:
         reply = lua.run(
             text, arguments, key_count, calls.run, protocol, node.rng.getrandbits(31), allowance_ms, function
         )
     except Overtime:
-        raise Later from None
+        raise no_time from None
     except ScriptLimit:
         view.undo(mark)
         raise
     finally:
         view.arguments, view.protocol = line, protocol
-        pacing.count(node, text, lua.spent_ms, allowance_ms)
+        view.scripts_ms += lua.spent_ms
+        pacing.count(node, text, lua.spent_ms, view.scripts_ms, view.allowance_ms)
     view.is_conditional |= calls.is_conditional
     return Encoded(reply)
 
