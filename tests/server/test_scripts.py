@@ -72,6 +72,13 @@ def test_the_increments_of_scripts_in_one_turn_become_one_version(cluster):
     assert sum(counter for _, counter in unpack(cluster.record("k")).vector) - before < 5
 
 
+def test_a_lock_in_a_hash_can_be_released_together_with_another_key(cluster):
+    take = "if redis.call('exists', KEYS[1]) == 0 then return redis.call('hincrby', KEYS[1], 'me', 1) end return 0"
+    release = "redis.call('set', KEYS[2], 1) return redis.call('del', KEYS[1])"
+    assert sum(each.reply for each in cluster.race(says(line(take, "1 k")) for _ in range(5))) == 1
+    assert cluster.client()(line(release, "2 k released:{k}")) == 1
+
+
 def test_a_script_uses_the_keys_of_one_group(cluster):
     client = cluster.client()
     assert client(line("redis.call('set', '{k}x', 1) return redis.call('incr', '{k}y')")) == 1

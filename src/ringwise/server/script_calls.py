@@ -22,6 +22,7 @@ UNKNOWN = error("ERR Unknown Redis command called from script")
 WRONG_ARITY = error("ERR Wrong number of args calling Redis command from script")
 NOT_ALLOWED = error("ERR This Redis command is not allowed from script")
 READ_ONLY = error("ERR Write commands are not allowed from read-only scripts.")
+_COLLECTIONS = frozenset(("hash", "list", "set", "sorted-set"))
 
 
 class ScriptCalls:
@@ -30,7 +31,7 @@ class ScriptCalls:
     def __init__(self, view: GroupView, may_write: bool) -> None:
         self._view, self._may_write = view, may_write
         self._first: Request | None = None  # of the commands on keys
-        self._has_written = self._has_several = False
+        self._has_written = self._has_several = self._has_collection = False
         view.counter = None
 
     @property
@@ -38,7 +39,8 @@ class ScriptCalls:
         """Whether it began by looking at a value, as those of locks and compare-and-set do, or only drew a number (R7).
 
         A counter that began at zero and expires is the window of a rate limiter, whose script mostly does nothing but count, too.
-        A linearizable key shares no step with others. So one with a hash tag asks for agreement only if no majority holds it.
+        A linearizable key shares no step with others. So a collection, or a key with a hash tag, asks for agreement only if no
+        majority holds it.
         """
         first, view, counter = self._first, self._view, self._view.counter
         if first is None or not self._may_write:
@@ -48,7 +50,8 @@ class ScriptCalls:
                 return False
         elif first[0].lower() not in (b"get", b"exists"):
             return False
-        return view.sloppy or not view.is_reserved or not (self._has_written and tag_of(first[1]) != first[1])
+        may_share = self._has_collection or (self._has_written and tag_of(first[1]) != first[1])
+        return view.sloppy or not view.is_reserved or not may_share
 
     def run(self, line: Request, protocol: int) -> bytes:
         """Returns the encoded reply. HOT"""
@@ -65,6 +68,7 @@ class ScriptCalls:
             if not self._may_write:
                 return READ_ONLY
             self._has_written = True
+            self._has_collection |= command.group in _COLLECTIONS
         self._has_several = self._first is not None
         self._first, view.protocol, view.target = self._first or line, protocol, None
         return reply_to(view, function, line)
