@@ -10,18 +10,21 @@ from tests.core.changes import (
     AddMembers,
     AddToField,
     AddToScore,
+    Change,
     RemoveFields,
     RemoveMembers,
     SetFields,
     SetScores,
 )
 from tests.server.fake import MEMBERS, Connection, FakeNode, formed_topology
+from tests.server.racing import Racing
 
 from ringwise.core.coordinator.explain import ANSWERED, DOWN, Copy, Explanation
 from ringwise.core.data import versions
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.or_map import HASH
 from ringwise.core.data.versions import Write
+from ringwise.core.operations import lists
 from ringwise.server.clock_text import Names
 
 A, B, C = (member.id for member in MEMBERS)
@@ -122,6 +125,29 @@ def test_a_hash_is_explained_field_by_field() -> None:
         ("removed", "n"),
         ("field", "x = y"),
     ]
+
+
+def test_a_list_is_explained_element_by_element_from_the_left() -> None:
+    dots = DotSource(A, b"0000")
+    state = Change(lists.list_push, 1000, True, True, b"c", b"a").apply(dots, b"", 1 << 16, 0)
+    state = Change(lists.list_push, 1000, False, True, b"d", b"e").apply(dots, state, 2 << 16, 0)
+    state = Change(lists.list_insert, 1000, True, b"c", b"b").apply(dots, state, 3 << 16, 0)
+    popped = Change(lists.list_pop, False, 1).apply(dots, state, 4 << 16, 0)
+    told = explained(Copy(A, ANSWERED, popped), Copy(B, ANSWERED, state), Copy(C, ANSWERED, state))
+    assert [(each["state"], each["value"], each["type"], each["flags"]) for each in told["owners"][0]["versions"]] == [
+        ("removals", "", "", 0),
+        *(("element", letter, "", 0) for letter in "abcd"),
+    ]
+    assert [each["compared"] for each in told["owners"]] == ["current", "behind", "behind"]
+    assert told["reads"]["all"] == ['["a","b","c","d"]']
+
+
+def test_a_large_list_is_explained_by_its_length() -> None:
+    cluster = Racing()
+    cluster.client()("RPUSH k" + " element" * 500 + "; RPUSH k" + " element" * 500 + "; LPOP k")
+    cluster.run()
+    told = cluster.client()("HELLO 3; RW.EXPLAIN k")
+    assert [(each["compared"], each["versions"][0]["value"]) for each in told["owners"]] == [("current", "a list of 999")] * 3
 
 
 def test_a_sorted_set_is_explained_member_by_member() -> None:

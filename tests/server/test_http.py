@@ -630,8 +630,22 @@ def test_a_hash_and_a_sorted_set_are_shown_as_json_with_types_of_their_own(http:
     assert shown["content_type"] == "application/vnd.ringwise.sorted-set+json"
 
 
+@pytest.mark.parametrize("more", [0, 200], ids=["small", "indexed"])
+def test_a_list_is_shown_as_json_in_its_order_and_can_be_deleted(http: Http, more: int) -> None:
+    redis = Connection(http.node)
+    redis.run("RPUSH", "k", "b", b"\xff", "b", *["z"] * more)
+    redis.run("LPUSH", "k", "a")
+    redis.run("LINSERT", "k", "AFTER", "b", "c")
+    redis.run("EXPIRE", "k", "100")
+    shown = told(http("GET", KEY + "k"))
+    assert shown["value"] == ["a", "b", "c", {"base64": "/w=="}, "b", *["z"] * more]
+    assert (shown["content_type"], shown["flags"], shown["ttl"]) == ("application/vnd.ringwise.list+json", 0, 100)
+    assert http("DELETE", KEY + "k").status < 300 and redis.run("LLEN", "k") == b":0\r\n"
+
+
 @pytest.mark.parametrize(
-    ("add", "remove"), [("SADD k a b", "SREM k a"), ("HSET k a 1 b 2", "HDEL k a"), ("ZADD k 1 a 2 b", "ZREM k a")]
+    ("add", "remove"),
+    [("SADD k a b", "SREM k a"), ("HSET k a 1 b 2", "HDEL k a"), ("ZADD k 1 a 2 b", "ZREM k a"), ("RPUSH k a b", "LPOP k")],
 )
 def test_a_collection_that_loses_a_member_is_another_one(http: Http, add: str, remove: str) -> None:
     redis = Connection(http.node)

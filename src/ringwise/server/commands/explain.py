@@ -20,7 +20,8 @@ from ringwise.core.data import hyperloglog, versions
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.counter import CONTRIBUTION, EXPIRY, amount_in, is_value
-from ringwise.core.data.or_map import KINDS, as_text
+from ringwise.core.data.list_rows import position_of
+from ringwise.core.data.or_map import KINDS, LIST, as_text
 from ringwise.core.data.or_set import MARK, MEMBER
 from ringwise.core.data.record import Sibling
 from ringwise.server.arguments import check_key
@@ -58,10 +59,7 @@ def explanation_reply(explanation: Explanation, topology: Topology, wall_ms: int
             "state": copy.state,
             "compared": _compared(copy.record, all_records) if copy.state == ANSWERED else "",
             "clock": names.clock(state.vector, state.cloud),
-            "versions": [
-                _sibling(sibling, names, wall_ms)
-                for sibling in sorted(state.siblings, key=lambda sibling: (sibling.stamp, sibling.actor), reverse=True)
-            ],
+            "versions": [_sibling(sibling, names, wall_ms) for sibling in _in_order(state.siblings)],
             "hints": [
                 topology.name_of(other.owner)
                 for other in (*explanation.copies, *explanation.fallbacks)
@@ -79,6 +77,12 @@ def explanation_reply(explanation: Explanation, topology: Topology, wall_ms: int
         "reads": _reads_by_level(explanation, topology, wall_ms),
         "context": (versions.context_of(merged) if merged else Context()).token(context_key(bucket, explanation.key)),
     }
+
+
+def _in_order(siblings: list[Sibling]) -> list[Sibling]:
+    """The newest first; behind them the elements of a list, from the left."""
+    by_age = sorted(siblings, key=lambda each: (each.stamp, each.actor), reverse=True)
+    return sorted(by_age, key=lambda each: position_of(each) if each.content_type == LIST.entry else b"")
 
 
 def _merged(copies: Iterable[bytes]) -> bytes:
@@ -99,7 +103,7 @@ _MAP_ROLES = {
     role: (state, kind)
     for kind in KINDS.values()
     for role, state in (
-        (kind.entry, "field"),
+        (kind.entry, "element" if kind is LIST else "field"),
         (kind.contribution, "increment"),
         (kind.removal, "removed"),
     )
