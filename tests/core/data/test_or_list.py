@@ -12,7 +12,7 @@ from tests.core.forms import both_forms as both_forms
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import BucketRules
-from ringwise.core.data import list_rows, versions
+from ringwise.core.data import indexed_collection, list_rows, versions
 from ringwise.core.data.collection_sync import as_sent
 from ringwise.core.data.or_list import elements
 from ringwise.core.data.or_map import LIST
@@ -100,26 +100,43 @@ def random_operation(rng, size):
     )
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_deltas_in_any_order_give_what_the_merge_of_whole_states_gives(seed):
-    rng, nodes = random.Random(seed), replicas()
+@pytest.mark.parametrize("late", [0, 0.02, 0.1])
+def test_deltas_in_any_order_give_what_the_merge_of_whole_states_gives(late, monkeypatch):
+    monkeypatch.setattr(indexed_collection, "STEPS_SHARE", 0.01)
+    rng, nodes = random.Random(late), replicas()
     unread = {node.name: [] for node in nodes}
-    for _ in range(150):
+    for _ in range(80):
         node = rng.choice(nodes)
-        while (inbox := unread[node.name]) and rng.random() < 0.9:
-            sent = inbox.pop(0 if rng.random() < 0.9 else -1)
+        while (inbox := unread[node.name]) and rng.random() >= late:
+            sent = inbox.pop(0 if rng.random() >= late else -1)
             expected = versions.merge_states(unpack(node.state), unpack(sent))
             node.merge(sent)
             assert unpack(node.state).siblings == expected.siblings
             assert decode(encoded(node.state))  # which checks the checksum
         before = node.state
-        run(node, *random_operation(rng, len(shown(node))))
+        for _ in range(rng.choice([1, 1, 3])):  # as in a script
+            run(node, *random_operation(rng, len(shown(node))))
         with opening(NEVER):
             by_position = versions.fields_in(LIST, encode(unpack(node.state)), NOW_MS).values()
         assert shown(node) == [by_position[each] for each in sorted(by_position)]
         for other in nodes if node.state is not before else ():
             if other is not node:
                 unread[other.name].append(as_sent(before[:8], node.state)[1] if other.state else encoded(node.state))
+
+
+def test_of_two_lsets_at_the_same_time_the_later_one_is_shown_and_a_pop_removes_both():
+    a, b = replicas(2)
+    run(a, lists.list_push, LIMIT, False, True, *(b"%d" % at for at in range(9)))
+    meet(a, b)
+    b.stamp += 1000
+    for node, element in ((a, b"early"), (b, b"late")):
+        run(node, lists.list_set, LIMIT, 1, element)
+    meet(a, b)
+    run(a, lists.list_push, LIMIT, True, True, b"new")
+    assert [run(a, lists.list_pop, True, 1) for _ in range(3)] == [[b"new"], [b"0"], [b"late"]]
+    meet(a, b)
+    assert shown(a) == shown(b) == [b"%d" % at for at in range(2, 9)]
+    assert decode(encoded(b.state))
 
 
 def test_both_sides_of_a_partition_may_pop_one_element_and_their_pushes_are_in_the_order_of_time():

@@ -197,6 +197,9 @@ def as_sent(base: bytes, record: bytes) -> tuple[bytes, bytes]:
     """(base, record) in a chunk: the complete state, or the changes since the base, which then has one more byte."""
     if not isinstance(record, IndexedCollection):
         return base, record
+    last = record.steps.last
+    if last is not None and last.base == base and not record.confirmation:  # as most writes are
+        return base + b"\1", last.delta
     changes = changes_since(base, record)
     if changes:
         return base + b"\1", deltas.combine_encoded(changes)

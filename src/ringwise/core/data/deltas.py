@@ -138,6 +138,10 @@ class Steps(Sequence[Step]):
         following.size, following._forgotten = size, forgotten
         return following
 
+    @property
+    def last(self) -> Step | None:
+        return self._all[self._end - 1] if self._begin < self._end else None
+
     def __len__(self) -> int:
         return self._end - self._begin
 

@@ -76,6 +76,7 @@ _WITH_MISSING = WITH_MISSING[0]
 _NEVER = 1 << 64  # above any stamp
 _VERSION_BYTES_MIN = 40
 _CONTRIBUTIONS = {kind.contribution for kind in maps.KINDS.values()}
+_ELEMENT = maps.LIST.entry
 _dot_of, _stamp_of = attrgetter("actor", "counter"), attrgetter("stamp")
 
 Rows: TypeAlias = "Map[tuple[Sibling, ...]] | ListRows"
@@ -294,7 +295,7 @@ def index_state(state: Record, missing: Iterable[Dot] = ()) -> IndexedCollection
     others.sort(key=records.order)
     progress = Progress.of(state, missing)
     role = types.pop()
-    by_name = ListRows.of(list(sorted_in_runs(rows.items()))) if role == maps.LIST.entry else Map(rows)
+    by_name = ListRows.of(list(sorted_in_runs(rows.items()))) if role == _ELEMENT else Map(rows)
     indexed = _create(role, by_name, tuple(others), totals, progress, state.world, state.partial)
     indexed.update_removed(Map(), rows)
     indexed.sorted_index, indexed.steps = None, Steps()
@@ -423,38 +424,39 @@ def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
 def _list_after(state: IndexedCollection, rows: ListRows, delta: Delta, encoded_delta: bytes) -> bytes | None:
     """`with_delta` without Python for each element, for pushes and removals that come in their order; None for others. HOT"""
     new, before, others = delta.siblings, state.progress, state.others
-    if not new or delta.overwritten or delta.repeated or before.cloud or before.missing or len(others) >= OTHERS_MAX:
+    if not new or delta.repeated or before.cloud or before.missing:
         return None
-    first, last = new[0], new[-1]
-    reached, has_mark = before.vector.get(first.actor, 0), first.content_type == MARK
-    if last.actor != first.actor or first.counter != reached + 1 or last.counter != reached + len(new):
+    changes = sorted([*map(_dot_of, new), *delta.overwritten])
+    actor, last = changes[-1]
+    if changes[0] != (actor, last - len(changes) + 1) or last - len(changes) != before.vector.get(actor, 0):
         return None
+    pushed, marks = [each for each in new if each.content_type == _ELEMENT and not each.flags], []
+    if len(pushed) < len(new):
+        marks = [each for each in new if each.content_type == MARK]
     after: ListRows | None = rows
     removed: list[Sibling] = []
-    if delta.covered:
-        covered = set(delta.covered)
+    if covered := set(delta.covered):
         if others and (removed := [each for each in others if (each.actor, each.counter) in covered]):
             others = () if len(removed) == len(others) else tuple([each for each in others if each not in removed])
         after = rows.without(delta.names, covered, removed)
-        if after is None or len(removed) < len(covered):
-            return None
-    totals = structs.replace(state.totals)
-    if len(new) > has_mark:
-        pushed = [each for each in new if each.content_type == state.content_type and not each.flags]
-        after = after.with_pushed(pushed) if after is not None and len(pushed) + has_mark == len(new) else None
-        totals.oldest_stamp = min(totals.oldest_stamp, *map(_stamp_of, new[has_mark:]))
-    if after is None or not after.size:
+    if after is None or len(removed) < len(covered) or len(pushed) + len(marks) < len(new):
         return None
-    if has_mark:
-        others = tuple(sorted((*others, first), key=records.order)) if others else (first,)
+    totals = structs.replace(state.totals)
+    if pushed:
+        after = after.with_pushed(pushed)
+        totals.oldest_stamp = min(totals.oldest_stamp, *map(_stamp_of, pushed))
+    if marks:
+        others = tuple(sorted((*others, *marks), key=records.order) if others else marks)
+    if after is None or not after.size or len(others) > OTHERS_MAX:
+        return None
     gained, lost = list(map(records.pack, new)), list(map(records.pack, removed))
     totals.hash = reduce(xor, map(xxh3_64_intdigest, gained + lost), totals.hash)
     totals.size += sum(map(len, gained)) - sum(map(len, lost))
     totals.stamp = max(totals.stamp, *map(_stamp_of, new))
-    progress = Progress({**before.vector, last.actor: last.counter}, before.cloud, before.missing)
+    progress = Progress({**before.vector, actor: last}, before.cloud, before.missing)
     joined = _create(state.content_type, after, others, totals, progress, state.world, state.partial)
     joined.removed, joined.sorted_index = state.removed, None
-    step = Step(state[:CHECKSUM_BYTES], before, tuple(map(_dot_of, new)), encoded_delta)
+    step = Step(state[:CHECKSUM_BYTES], before, tuple(changes), encoded_delta)
     joined.steps = state.steps.and_then(step, state.totals.size // STEPS_SHARE)
     return joined
 
@@ -509,6 +511,8 @@ class _VersionJoin:
 
 def merge(a: bytes, b: bytes, generic: Join) -> bytes:
     """The join of two records, one of which is a delta, an excerpt or a collection. Raises RecordDamaged."""
+    if type(a) is IndexedCollection and deltas.is_delta(b):  # as each write comes to the other owners
+        return _after_delta(a, deltas.decode_delta(b), generic, b)
     if deltas.is_delta(a) or (is_excerpt(a) and not deltas.is_delta(b)):
         a, b = b, a
     if deltas.is_delta(b):

@@ -97,12 +97,14 @@ class Elements:
         return sum(map(len, self._chunks[:number])) + at
 
     def find(self, element: bytes, start: int, end: int, backwards: bool = False) -> Iterator[tuple[int, Sibling]]:
-        """The entries of an element from one index to another, with their indexes."""
+        """The entries of an element from one index to another, with their indexes. C passes over most of the others."""
         ending, size, chunks = _BEFORE_ELEMENT + element, _ELEMENT_AT + len(element), self._chunks
-        pairs = zip(accumulate(map(len, chunks), initial=0), chunks, strict=False)
+        pairs, is_first = zip(accumulate(map(len, chunks), initial=0), chunks, strict=False), True
         for first, chunk in reversed(list(pairs)) if backwards else pairs:
             indexes = range(max(start - first, 0), min(end - first, len(chunk)))
-            entries = chunk[indexes.start : indexes.stop] if indexes else ()
+            if not indexes or not (is_first or ending in b"".join([each.value for each in chunk])):
+                continue
+            entries, is_first = chunk[indexes.start : indexes.stop], False  # most searches end early in the first chunk
             ends_so = map(bytes.endswith, map(value_of, reversed(entries) if backwards else entries), repeat(ending))
             for at in compress(reversed(indexes) if backwards else indexes, ends_so):
                 each = chunk[at]

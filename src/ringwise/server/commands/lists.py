@@ -52,13 +52,15 @@ def _elements(view: View, key: bytes) -> Elements:
 
 def _pushed(view: View, key: Key, *values: Data) -> tuple[bytes, int, bool, bool, tuple[bytes, ...]]:
     check_upgraded(view.node)
-    name = view.arguments[0].lower()
-    return key, limit_for(view, values, "list"), name[:1] == b"l", name[-1:] != b"x", values
+    name = view.arguments[0]
+    return key, limit_for(view, values, "list"), name[0] in b"Ll", name[-1] in b"Hh", values
 
 
 @update_after(_pushed)
 def push(view: View, key: bytes, limit: int, left: bool, creates: bool, values: tuple[bytes, ...]) -> Value:
     """LPUSH, RPUSH, LPUSHX and RPUSHX. Very many elements go in parts, so that other clients do not wait."""
+    if len(values) <= MEMBERS_AT_ONCE:
+        return view.apply(key, lists.list_push, limit, left, creates, *values)
     length = 0
     for at in range(0, len(values), MEMBERS_AT_ONCE):
         length = view.apply(key, lists.list_push, limit, left, creates, *values[at : at + MEMBERS_AT_ONCE])
