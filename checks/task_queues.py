@@ -1,12 +1,15 @@
-"""Celery and dramatiq, unmodified, on a grouped bucket: each task runs once, and none is lost when a node is killed.
+"""Celery and dramatiq, unmodified, on a grouped bucket: each task runs once, and what happens to the tasks when nodes are killed.
 
-    python -m checks.task_queues [--tasks 10000] [--only celery]
+    python -m checks.task_queues [--tasks 10000] [--only celery] [--kills 1] [--redis]
 
-Two workers and a sender are connected to different nodes. Each task appends its number to a file, so the count does not rest on
-the cluster. The node with the lowest id, at which the others reserve, gets SIGKILL after a third of the tasks.
+Two workers are connected to different nodes, and the sender to that of the second worker. Each task appends its number to a file,
+so the count does not rest on the cluster. In the run with faults, nodes get SIGKILL and are started again:
 
-One worker of dramatiq is connected to that node. None of Celery is: it takes a task with BRPOP, and notes it with a second
-command, so it loses the task if its connection ends between the two, on Redis as well.
+1. After a quarter of the tasks, the node without clients. It has the lowest id, so the others reserve there. No task may be lost.
+2. Once the first half has run, the node of the first worker (`--kills` times). dramatiq may lose no task. Celery may lose one for
+   each kill: it takes a task with BRPOP, and notes it with a second command, so it drops the task if its server ends in between.
+
+`--redis` shows that: it runs the second part on a redis-server that syncs each write, with one worker.
 """
 
 from __future__ import annotations
@@ -19,8 +22,11 @@ import sys
 import tempfile
 import time
 from collections import Counter
+from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 from harness import report, servers
 from harness.servers import BenchmarkError, Process
@@ -29,10 +35,16 @@ APPS = Path(__file__).resolve().with_name("task_queue_apps")
 LIBRARIES = APPS.parents[1] / "build" / "task-queues"
 PACKAGES = "celery[redis]==5.5.3", "dramatiq==1.18.0"
 WORKERS = {
-    "celery": "celery -A celery_app worker --concurrency 1 --hostname worker{number}",
+    "celery": "celery -A celery_app worker --concurrency 1 --without-gossip --without-mingle --hostname worker{number}",
     "dramatiq": "dramatiq dramatiq_app --processes 1 --threads 4",
 }
-SILENT_S_MAX = 90.0  # without a new task
+DROPS_A_TASK = {"celery"}  # when the connections of a worker break
+ABANDONED_S, NEVER_S = (
+    5,
+    3_600,
+)  # until the unfinished tasks of a worker go back into the queue: with faults, and without
+DOWN_S = ABANDONED_S + 1.0
+SILENT_S_MAX = 45.0  # without a new task
 REPEATS_S = 2.0  # after the last task, so that a repetition would be counted
 
 
@@ -49,63 +61,129 @@ def install() -> None:
         done.write_text(" ".join(PACKAGES))
 
 
-def run(library: str, tasks: int, kills: bool, directory: Path) -> Counter[int]:
-    """How often each task has run. Raises BenchmarkError if a program fails."""
-    runs = directory / "runs"
-    runs.touch()
-    with ExitStack() as stack:
-        nodes = servers.serve(stack, directory / "nodes", "--membership", "lan")
-        victim, *others = sorted(
-            (node.port for node in nodes), key=lambda port: str(servers.ask(port, "CLUSTER", "MYID"))
-        )
-        ringwise = Path(sys.executable).with_name("ringwise")
-        subprocess.run(
-            [ringwise, "bucket", "set", "1", "--grouped", "--port", str(victim)], check=True, stdout=subprocess.DEVNULL
-        )
+class Server(NamedTuple):
+    port: int
+    start: Callable[[], object]  # again
 
-        def start(name: str, port: int, words: str) -> Process:
-            settings = f"BROKER=redis://127.0.0.1:{port}/1", f"RUNS={runs}", f"PYTHONPATH={APPS}{os.pathsep}{LIBRARIES}"
-            process = Process(["env", *settings, sys.executable, "-m", *words.split()], directory / f"{name}.log")
-            stack.callback(process.stop)
-            return process
+    def kill(self) -> None:
+        """It is back when this returns."""
+        os.kill(servers.pids_listening([self.port])[0], signal.SIGKILL)
+        time.sleep(DOWN_S)
+        self.start()
+        servers.until(partial(servers.answers, self.port), "the killed server answers")
 
-        ports = others if kills and library == "celery" else [victim, others[1]]
-        workers = [start(f"worker{at}", port, WORKERS[library].format(number=at)) for at, port in enumerate(ports)]
-        sender = start("sender", others[0], f"{library}_app {tasks}")
+
+def _ringwise(stack: ExitStack, directory: Path) -> list[Server]:
+    """In the order of their ids."""
+    nodes = servers.serve(stack, directory, "--membership", "lan")
+    nodes.sort(key=lambda node: str(servers.ask(node.port, "CLUSTER", "MYID")))
+    words = [str(Path(sys.executable).with_name("ringwise")), "bucket", "set", "1", "--grouped"]
+    subprocess.run([*words, "--port", str(nodes[0].port)], check=True, capture_output=True)
+    return [Server(node.port, node.start) for node in nodes]
+
+
+def _redis(stack: ExitStack, directory: Path) -> list[Server]:
+    directory.mkdir()
+    port = servers.free_ports([0])
+    words = f"redis-server --bind 127.0.0.1 --port {port} --appendonly yes --appendfsync always --dir".split()
+    server = Server(port, lambda: stack.callback(Process([*words, str(directory)], directory / "log").stop))
+    server.start()
+    servers.until(partial(servers.answers, port), "redis-server answers")
+    return [server]
+
+
+class Run:
+    """The programs of one library on some servers. Its methods raise BenchmarkError if one of them fails."""
+
+    def __init__(self, stack: ExitStack, tasks: int, abandoned_s: int, directory: Path) -> None:
+        self._stack, self._tasks, self._directory = stack, tasks, directory
+        self._file = directory / "runs"
+        self._file.touch()
+        self._settings = f"RUNS={self._file}", f"ABANDONED_S={abandoned_s}", f"PYTHONPATH={APPS}{os.pathsep}{LIBRARIES}"
+        self._programs: list[Process] = []
+
+    def start(self, name: str, server: Server, words: str) -> Process:
+        line = [
+            "env",
+            f"BROKER=redis://127.0.0.1:{server.port}/1",
+            *self._settings,
+            sys.executable,
+            "-m",
+            *words.split(),
+        ]
+        self._programs.append(program := Process(line, self._directory / f"{name}.log"))
+        self._stack.callback(_end, program)
+        return program
+
+    def counts(self) -> Counter[int]:
+        """How often each task has run."""
+        return Counter(map(int, self._file.read_text().split()))
+
+    def wait_for(self, is_reached: Callable[[Counter[int]], bool]) -> bool:
+        """False if no more tasks run."""
         done, news_s = 0, time.monotonic()
-        while (done < tasks or sender.popen.poll() is None) and time.monotonic() - news_s < SILENT_S_MAX:
-            time.sleep(0.2)
-            if (now := len(set(runs.read_text().split()))) > done:
-                done, news_s = now, time.monotonic()
-            if kills and done >= tasks // 3:
-                kills = False
-                os.kill(servers.pids_listening([victim])[0], signal.SIGKILL)
-                report.say(f"a node was killed after {done:,} tasks")
-            for failed in (each for each in (sender, *workers) if each.popen.poll()):
+        while not is_reached(counts := self.counts()):
+            if len(counts) > done:
+                done, news_s = len(counts), time.monotonic()
+            elif time.monotonic() - news_s > SILENT_S_MAX:
+                return False
+            for failed in (each for each in self._programs if each.popen.poll()):
                 raise BenchmarkError(f"{failed.log.stem} ended with status {failed.popen.returncode}:\n{failed.tail()}")
-        if sender.popen.poll() is None and done == tasks:
-            raise BenchmarkError(f"the sender does not get its results:\n{sender.tail()}")
-        if done < tasks:
-            report.say(workers[-1].tail())
-        time.sleep(REPEATS_S)
-        for worker in workers:  # a worker without its node would wait for it
-            os.killpg(worker.popen.pid, signal.SIGKILL)
-    return Counter(map(int, runs.read_text().split()))
+            time.sleep(0.2)
+        return True
+
+    def kill_after(self, done: int, server: Server, whose: str) -> bool:
+        if is_reached := self.wait_for(lambda counts: len(counts) >= done):
+            if (done := len(self.counts())) == self._tasks:
+                raise BenchmarkError(f"all tasks have run before {whose} was killed; send more with --tasks")
+            report.say(f"{whose} is killed after {done:,} tasks")
+            server.kill()
+        return is_reached
 
 
-def work(tasks: int, libraries: list[str]) -> None:
+def _end(program: Process) -> None:
+    if program.popen.poll() is None:
+        os.killpg(program.popen.pid, signal.SIGKILL)
+        program.popen.wait()
+
+
+def run(library: str, tasks: int, kills: int, on_redis: bool, directory: Path) -> tuple[Counter[int], int]:
+    """How often each task has run, and how often the server of a worker was killed."""
+    with ExitStack() as stack:
+        all_servers = (_redis if on_redis else _ringwise)(stack, directory / "servers")
+        used = all_servers[-2:]
+        programs = Run(stack, tasks, ABANDONED_S if kills else NEVER_S, directory)
+        for at, server in enumerate(used):
+            programs.start(f"worker{at}", server, WORKERS[library].format(number=at))
+        sender = programs.start("sender", used[-1], f"{library}_app {tasks}")
+        if kills and not on_redis:
+            programs.kill_after(tasks // 4, all_servers[0], "the node without clients")
+        killed, half = 0, tasks // 2
+        if kills and programs.wait_for(lambda counts: all(map(counts.__contains__, range(half)))):
+            killed = sum(
+                programs.kill_after(half + at * half // kills, used[0], "a worker's server") for at in range(kills)
+            )
+        if programs.wait_for(lambda counts: len(counts) == tasks):
+            if not programs.wait_for(lambda _: sender.popen.poll() == 0):
+                raise BenchmarkError(f"the sender does not get its results:\n{sender.tail()}")
+            time.sleep(REPEATS_S)
+        return programs.counts(), killed
+
+
+def work(tasks: int, libraries: list[str], kills: int, on_redis: bool) -> None:
     install()
     rows, failures = [], []
     for library in libraries:
-        for kills, cluster in enumerate(("healthy", "a node killed")):
+        for faults in (kills,) if on_redis else sorted({0, kills}):
             with tempfile.TemporaryDirectory(prefix="ringwise-tasks-") as directory:
-                runs = run(library, tasks, bool(kills), Path(directory))
+                runs, killed = run(library, tasks, faults, on_redis, Path(directory))
+            cluster = "Redis, killed" if on_redis else "nodes killed" if faults else "healthy"
             lost, repeats = tasks - len(runs), runs.total() - len(runs)
-            rows.append([library, cluster, f"{tasks:,}", f"{lost:,}", f"{repeats:,}"])
+            rows.append([library, cluster, f"{tasks:,}", str(killed), f"{lost:,}", f"{repeats:,}"])
             report.say(f"{library}, {cluster}: {lost:,} lost, {repeats:,} repeats")
-            if lost or (repeats and not kills):
+            if lost > (killed if library in DROPS_A_TASK else 0) or (repeats and not faults):
                 failures.append(f"{library}, {cluster}")
-    print(report.markdown_table(("library", "cluster", "tasks", "lost", "repeats"), rows))
+    print(report.markdown_table(("library", "cluster", "tasks", "kills under a worker", "lost", "repeats"), rows))
     if failures:
         raise BenchmarkError(f"tasks were lost, or repeated without a fault: {'; '.join(failures)}")
 
@@ -116,8 +194,11 @@ def main() -> int:
     )
     parser.add_argument("--tasks", type=int, default=10_000)
     parser.add_argument("--only", choices=WORKERS)
+    parser.add_argument("--kills", type=int, default=1, help="of the node of a worker; 0: only the healthy run")
+    parser.add_argument("--redis", action="store_true", help="kill a redis-server in the place of the cluster")
     given = parser.parse_args()
-    return servers.run_to_the_end(lambda: work(given.tasks, [given.only] if given.only else list(WORKERS)))
+    libraries = [given.only] if given.only else list(WORKERS)
+    return servers.run_to_the_end(lambda: work(given.tasks, libraries, given.kills, given.redis))
 
 
 if __name__ == "__main__":

@@ -7,8 +7,10 @@ from pathlib import Path
 import dramatiq
 from dramatiq.brokers.redis import RedisBroker
 
-# The tasks of a worker that was silent for ten seconds go to the others. The defaults take minutes.
-dramatiq.set_broker(RedisBroker(url=os.environ["BROKER"], heartbeat_timeout=10_000, maintenance_chance=100_000))
+# The tasks of a worker that was silent for so long go to the others. The defaults take minutes.
+SILENT_S = int(os.environ["ABANDONED_S"])
+SOON = {"heartbeat_timeout": 1000 * SILENT_S, "maintenance_chance": 50_000} if SILENT_S < 60 else {}
+dramatiq.set_broker(RedisBroker(url=os.environ["BROKER"], **SOON))
 
 
 @dramatiq.actor
