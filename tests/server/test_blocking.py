@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 from tests.server.fake import Connection
 from tests.server.racing import Racing, encoded, says
@@ -114,6 +116,35 @@ def test_a_client_that_disconnects_takes_nothing(line, change, check, left, unde
     cluster.finish([pusher])
     rest(cluster, 50)
     assert pusher(check) == left
+
+
+def cut_off_while_it_pops(line):
+    """The other owners stop once the node of the client has its turn."""
+    cluster = Racing()
+    cluster.client()("RPUSH {k} x y")
+    cluster.run()
+    node = cluster.nodes[0]
+    stored = partial(node.store.find, node.bucket.slot_of(b"{k}"), node.bucket.row_key(b"{k}"))
+    before, client = stored(), cluster.client(node).start(says(line))
+    cluster.until(lambda: stored() != before)
+    cluster.frozen.update(each.id for each in cluster.nodes[1:])
+    rest(cluster, 3 * node.config.request_timeout_ms)
+    return cluster, client
+
+
+@pytest.mark.parametrize("line", ["BLPOP {k} 1", "BLPOP {k}a {k} 0", "BLPOP other {k} 0"])
+def test_a_pop_that_too_few_owners_acknowledge_in_time_keeps_its_element_for_the_client(line):
+    cluster, client = cut_off_while_it_pops(line)
+    assert client in cluster.busy
+    cluster.frozen.clear()
+    assert replies(cluster, [client]) == [["{k}", "x"]]
+    cluster.frozen.add(cluster.nodes[0].id)
+    assert cluster.client(cluster.nodes[1])("LRANGE {k} 0 -1") == ["y"]
+
+
+def test_at_strong_it_fails_because_another_client_may_pop_the_element_meanwhile():
+    cluster, client = cut_off_while_it_pops("RW.AT strong BLPOP {k} 0")
+    assert replies(cluster, [client])[0].startswith("-UNKNOWN")
 
 
 def test_a_blocked_connection_is_read_so_that_its_end_is_noticed_but_not_without_limit():

@@ -147,7 +147,9 @@ def test_a_large_list_is_explained_by_its_length() -> None:
     cluster.client()("RPUSH k" + " element" * 500 + "; RPUSH k" + " element" * 500 + "; LPOP k")
     cluster.run()
     told = cluster.client()("HELLO 3; RW.EXPLAIN k")
-    assert [(each["compared"], each["versions"][0]["value"]) for each in told["owners"]] == [("current", "a list of 999")] * 3
+    assert [(each["compared"], each["versions"][0]["value"]) for each in told["owners"]] == [
+        ("current", "a list of 999")
+    ] * 3
 
 
 def test_a_sorted_set_is_explained_member_by_member() -> None:

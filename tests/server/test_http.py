@@ -645,7 +645,12 @@ def test_a_list_is_shown_as_json_in_its_order_and_can_be_deleted(http: Http, mor
 
 @pytest.mark.parametrize(
     ("add", "remove"),
-    [("SADD k a b", "SREM k a"), ("HSET k a 1 b 2", "HDEL k a"), ("ZADD k 1 a 2 b", "ZREM k a"), ("RPUSH k a b", "LPOP k")],
+    [
+        ("SADD k a b", "SREM k a"),
+        ("HSET k a 1 b 2", "HDEL k a"),
+        ("ZADD k 1 a 2 b", "ZREM k a"),
+        ("RPUSH k a b", "LPOP k"),
+    ],
 )
 def test_a_collection_that_loses_a_member_is_another_one(http: Http, add: str, remove: str) -> None:
     redis = Connection(http.node)

@@ -50,6 +50,11 @@ class Sink(Protocol):
         """A step of commands has reached its level (R11)."""
         raise AssertionError("no commands were run for this sink")
 
+    def holds_on(self, index: int, deliver: Callable[[], None]) -> bool:
+        """This node has stored a step, and too few owners have acknowledged it. True: the sink gets no `failed`, but calls
+        `deliver` for the reply once it has brought the change to enough of them (R14)."""
+        return False
+
     def failed(self, index: int, error: Failure) -> None:
         """An operation was refused, or its outcome is unknown."""
         raise NotImplementedError

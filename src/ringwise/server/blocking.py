@@ -3,19 +3,24 @@
 try ─▶ a reply ─▶ the client gets it; if it has gone meanwhile, the members are put back
   ▲ └▶ null ─▶ in line (core/coordinator/waiters.py) ─▶ the timeout ─▶ null
   └────────────── woken ◀─┘
+
+If too few owners acknowledge a pop, an error would lose its members. So the client waits until enough owners have the change.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from math import inf
 from typing import NamedTuple
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.data.or_map import Kind
 from ringwise.core.data.sorted_ranges import score_of
-from ringwise.core.errors import Failure
+from ringwise.core.errors import Busy, Failure, QuorumNotReached, UnknownOutcome, as_unknown
+from ringwise.core.operations.table import READ_LATEST, Step
+from ringwise.core.sink import Then
 from ringwise.server.call import Call
 from ringwise.server.errors import CommandError
 from ringwise.server.function import Function
@@ -26,7 +31,9 @@ from ringwise.wire.replies import NULL, NULL_ARRAY
 from ringwise.wire.resp import Request
 
 TIMER_MS_MAX = 1_000  # timers cannot be cancelled, so longer ones would keep the commands that were answered
+CONFIRM_PAUSE_MS = 100
 _NOTHING = {NULL[2], NULL[3], NULL_ARRAY[2]}
+_PASSING = {Busy.code, QuorumNotReached.code, UnknownOutcome.code}
 
 
 class Wait(NamedTuple):
@@ -64,13 +71,46 @@ def blocking(function: Function, wait_of: Callable[..., Wait]) -> Function:
     return replace(function, start=start)
 
 
+class _Try(Call):
+    """One try of a blocked command."""
+
+    __slots__ = ()
+
+    batch: Blocked
+
+    def holds_on(self, index: int, deliver: Callable[[], None]) -> bool:
+        """Only at levels at which both sides of a partition may pop one element, since the other side may do so meanwhile."""
+        if is_held := self.batch.takes and self.level.sloppy:
+            self._confirm([key for key in self.batch.keys if self._is_owner(key)], deliver)
+        return is_held
+
+    def _is_owner(self, key: bytes) -> bool:
+        return self.node.id in self.node.topology.serving[self.node.bucket.slot_of(key)]
+
+    def _confirm(self, keys: list[bytes], deliver: Callable[[], None]) -> None:
+        """A step that changes nothing brings what it finds to as many owners as a write needs (R11)."""
+
+        def failed(failure: Failure) -> None:
+            if self.client.closing or failure.code not in _PASSING:
+                self.fail(as_unknown(failure))
+            else:
+                self.node.after(CONFIRM_PAUSE_MS, partial(self._confirm, keys, deliver))
+
+        if keys:
+            self.node.run(
+                keys[0], Step(READ_LATEST), self.level, Then(lambda _: self._confirm(keys[1:], deliver), failed), 0
+            )
+        else:
+            deliver()
+
+
 class Blocked(ReplyBatch):
     """A command that may have to wait, and the place for the replies of its tries."""
 
     def __init__(self, function: Function, call: Call, wait: Wait) -> None:
         super().__init__(call.client, 1)
         self._function, self._call, self._undo = function, call, wait.undo
-        self.keys, self.kind = list(wait.keys), wait.kind
+        self.keys, self.kind, self.takes = list(wait.keys), wait.kind, wait.undo is not None
         self._end_ms = call.node.now.now_ms + wait.timeout_ms
         self.is_waiting = self.is_trying = False
         self._is_woken = False  # during a try, which may have looked too early
@@ -96,7 +136,7 @@ class Blocked(ReplyBatch):
             self._try()
 
     def _try(self) -> None:
-        call = Call(self.client, self._call.table, self._call.command, self._call.arguments, self._call.level, self, 0)
+        call = _Try(self.client, self._call.table, self._call.command, self._call.arguments, self._call.level, self, 0)
         try:
             self._function(call)
         except Failure as failure:

@@ -49,6 +49,9 @@ class Gather(Collector):
             self.call.client.crash(error)
         del self._done, self._failed  # which may keep this object
 
+    def holds_on(self, index: int, deliver: Callable[[], None]) -> bool:
+        return self.call.holds_on(index, deliver)
+
     def worst(self) -> Failure:
         """One of unknown outcome, if there is one."""
         return min(self.failures.values(), key=is_refusal)

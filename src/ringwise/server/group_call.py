@@ -102,6 +102,9 @@ class GroupCall(Sink):
         else:  # its messages must not overtake those of an earlier script on another key
             call.client.after_earlier(call.batch, call.index, lambda: call.reply(finish(call, result, 0)))
 
+    def holds_on(self, index: int, deliver: Callable[[], None]) -> bool:
+        return self._call.holds_on(index, deliver)
+
     def failed(self, index: int, error: Failure) -> None:
         if self._apart is not None and (error.code == NoStep.code or self._is_for_fallbacks(error)):
             self.guarded(self._apart)

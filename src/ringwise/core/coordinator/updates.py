@@ -29,7 +29,7 @@ from ringwise.core.data import versions
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, UNKNOWN
 from ringwise.core.data.register import is_register
-from ringwise.core.errors import Busy, Failure, Overloaded, QuorumNotReached, as_unknown
+from ringwise.core.errors import Busy, Failure, Overloaded, QuorumNotReached, UnknownOutcome, as_unknown
 from ringwise.core.operations.group import Interrupted, OnOneKey, WideStep
 from ringwise.core.operations.table import COMMANDS, Step, outcome_of
 from ringwise.core.replica.reservations import IN_REGISTER, Reservations
@@ -205,8 +205,15 @@ class Updates(NodeProtocol):
                 sink.replied(index, outcome)
             elif failure is None and isinstance(outcome, tuple):
                 sink.updated(index, *outcome)
-            else:
-                sink.failed(index, outcome if isinstance(outcome, Failure) else cast("Failure", failure))
+            elif isinstance(outcome, Failure):
+                sink.failed(index, outcome)
+            elif not (
+                type(failure) is UnknownOutcome
+                and outcome
+                and isinstance(outcome, bytes)
+                and sink.holds_on(index, partial(sink.replied, index, outcome))
+            ):
+                sink.failed(index, cast("Failure", failure))
         if turn.waiting:
             self.begin(turn)
         else:
