@@ -1,5 +1,6 @@
 """EVAL and SCRIPT on a cluster. tests/server/lua has the interpreter."""
 
+from dataclasses import replace
 from hashlib import sha1
 from urllib.parse import quote
 
@@ -30,9 +31,9 @@ def cluster():
     return Racing(5)
 
 
-@pytest.fixture
-def little_time(monkeypatch):
-    monkeypatch.setattr(interpreter, "TIME_MS_MAX", 26)
+def give_time(cluster, limit_ms):
+    for node in cluster.nodes:
+        node.config = replace(node.config, script_ms_max=limit_ms)
 
 
 def test_scripts_take_turns(cluster):
@@ -105,26 +106,26 @@ def test_an_error_keeps_earlier_changes_as_in_redis(cluster):
     assert client("GET k") == "a"
 
 
-@pytest.mark.usefixtures("little_time")
 @pytest.mark.parametrize("first", ["SET k old", "SET k old NX"])
 def test_past_a_limit_it_changes_nothing(cluster, first):
     client, heard = cluster.client(), []
+    give_time(cluster, 26)
     client(first)
     for node in cluster.nodes:
         node.pubsub.publish = lambda *message: heard.append(message) or 0
-    assert client(line(ENDLESS, "1 k")).startswith("-ERR the script was stopped at a limit")
+    assert client(line(ENDLESS, "1 k")).endswith("changed nothing: it ran for more than 26 ms (--script-ms-max)")
     assert (client("GET k"), heard) == ("old", [])
     client(line("return redis.call('publish', 'news', 'y')", "1 k"))
     assert heard == [(b"news", b"y", False)]
 
 
-@pytest.mark.usefixtures("little_time")
 def test_slow_scripts_leave_turns_to_other_clients(monkeypatch):
     cluster, ends, stop = Racing(3), [], interpreter.ScriptLimit.__init__
+    give_time(cluster, 26)
 
-    def note(error, limit):
+    def note(error, *limit):
         ends.append(cluster.now_ms)
-        stop(error, limit)
+        stop(error, *limit)
 
     monkeypatch.setattr(interpreter.ScriptLimit, "__init__", note)
     hog, other = cluster.client(cluster.nodes[0]), cluster.client(cluster.nodes[0])
@@ -151,9 +152,12 @@ def test_the_scripts_of_a_transaction_are_not_put_off_for_each_other():
 
 @pytest.mark.usefixtures("ten_ms_each")
 def test_scripts_that_are_too_slow_together_are_no_step():
-    client, transaction = Racing(3).client(), ";".join(["MULTI", *[line(LIMIT, "1 k")] * 12, "EXEC"])
+    cluster = Racing(3)
+    client, transaction = cluster.client(), ";".join(["MULTI", *[line(LIMIT, "1 k")] * 12, "EXEC"])
     assert client(f"WATCH k; {transaction}").startswith("-EXECABORT Transaction discarded because its scripts")
     assert client(transaction) == [*range(1, 13)]
+    give_time(cluster, 200)
+    assert client(f"WATCH k; {transaction}") == [*range(13, 25)]
 
 
 @pytest.mark.usefixtures("ten_ms_each")

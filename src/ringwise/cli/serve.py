@@ -294,6 +294,13 @@ PORT = click.IntRange(1, 65535)
     help="Largest set, hash, list or sorted set.",
 )
 @click.option(
+    "--script-ms-max",
+    type=click.IntRange(10, 750),
+    default=100,
+    show_default=True,
+    help="Processor time for a script. The node's other clients wait meanwhile.",
+)
+@click.option(
     "--redirects/--no-redirects",
     default=True,
     show_default=True,

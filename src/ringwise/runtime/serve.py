@@ -440,6 +440,7 @@ def _node_config(settings: Settings) -> NodeConfig:
         key_bytes_max=settings.key_bytes_max,
         value_bytes_max=settings.value_bytes_max,
         collection_bytes_max=settings.collection_bytes_max,
+        script_ms_max=settings.script_ms_max,
         memtable_bytes=settings.memtable_mb * MEBIBYTE,
     )
 

@@ -79,6 +79,7 @@ class Settings:
     admin_password_file: Path | None = None
     standalone: bool = False  # the ordinary port says that it is a single server
     redirects: bool = True  # the cluster port may answer MOVED
+    script_ms_max: int = 100
 
     @property
     def seeds(self) -> tuple[tuple[str, int], ...]:

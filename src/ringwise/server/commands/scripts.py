@@ -18,7 +18,7 @@ from ringwise.server.errors import CommandError
 from ringwise.server.function import Function
 from ringwise.server.group_call import as_script
 from ringwise.server.group_step import GroupView, OutOfTime
-from ringwise.server.lua.interpreter import TIME_MS_MAX, Overtime, ScriptLimit, interpreter
+from ringwise.server.lua.interpreter import Overtime, ScriptLimit, interpreter
 from ringwise.server.lua.shebang import flags_of
 from ringwise.server.script_calls import ScriptCalls
 from ringwise.server.script_pacing import Pacing
@@ -61,16 +61,17 @@ def run_script(
         is_read_only = b"no-writes" in flags
     pacing = _PACING.get(node.scripts) or _PACING.setdefault(node.scripts, Pacing())
     if view.scripts_ms:  # a transaction is put off as a whole, so its scripts share the time of one
-        allowance_ms = min(view.allowance_ms, TIME_MS_MAX) - view.scripts_ms
+        allowance_ms = min(view.allowance_ms, node.config.script_ms_max) - view.scripts_ms
     else:
         allowance_ms = view.allowance_ms = pacing.allowance_ms(node, text, view.in_register)
     no_time = OutOfTime if view.allowance_ms == inf else Later
     if allowance_ms <= 0:
         raise no_time
     lua, calls, mark = interpreter(), ScriptCalls(view, not is_read_only), view.mark()
+    seed = node.rng.getrandbits(31)
     try:
         reply = lua.run(
-            text, arguments, key_count, calls.run, protocol, node.rng.getrandbits(31), allowance_ms, function
+            text, arguments, key_count, calls.run, protocol, seed, allowance_ms, function, node.config.script_ms_max
         )
     except Overtime:
         raise no_time from None

@@ -30,14 +30,14 @@ from ringwise.wire.resp import Request
 RunCommand: TypeAlias = Callable[[Request, int], bytes]
 
 # A script holds the event loop. It is stopped after one more instruction, which takes longer the larger its strings are.
-TIME_MS_MAX = 100  # of the processor, so that a busy machine fails no script
+TIME_MS_MAX = 100  # of the processor, so that a busy machine fails no script. A node has its own (core/config.py)
 MEMORY_BYTES_MAX = 16 * 1024 * 1024
 REPLY_DEPTH_MAX = 128  # clients decode replies by recursion
 _KEPT_BYTES_MAX = 8 * 1024 * 1024  # between scripts: compiled ones, and garbage
 _SLICE = 64  # of arguments: Python must not push more strings than that without a look at the clock
 
 _LIMITS = {
-    b"time": f"it ran for more than {TIME_MS_MAX} ms",
+    b"time": "it ran for more than {} ms (--script-ms-max)",
     b"memory": f"it needs more than {MEMORY_BYTES_MAX // 2**20} MiB of memory",
     b"depth": f"its reply is nested more than {REPLY_DEPTH_MAX} deep",
 }
@@ -46,8 +46,9 @@ _LIMITS = {
 class ScriptLimit(CommandError):
     """The caller has to drop what the script has changed."""
 
-    def __init__(self, limit: bytes) -> None:
-        super().__init__(f"ERR the script was stopped at a limit and has changed nothing: {_LIMITS[limit]}")
+    def __init__(self, limit: bytes, time_ms_max: int = 0) -> None:
+        reason = _LIMITS[limit].format(time_ms_max)
+        super().__init__(f"ERR the script was stopped at a limit and has changed nothing: {reason}")
 
 
 class Overtime(Exception):
@@ -79,6 +80,7 @@ class Interpreter:
         seed: int,
         allowance_ms: float = inf,
         function: bytes | None = None,
+        time_ms_max: int | None = None,
     ) -> bytes:
         """Returns the encoded reply, which is an error if the script has one. HOT
 
@@ -95,7 +97,8 @@ class Interpreter:
         self._bytes_max = self._lua.get_memory_used() + MEMORY_BYTES_MAX
         collects = gc.isenabled()
         gc.disable()  # or a script could be stopped for the time of Python's garbage collector
-        self._began_s, self._time_ms_max = thread_time(), min(allowance_ms, TIME_MS_MAX)
+        time_ms_max = time_ms_max or TIME_MS_MAX
+        self._began_s, self._time_ms_max = thread_time(), min(allowance_ms, time_ms_max)
         self._ticker.start()
         try:
             reply: bytes | None
@@ -114,10 +117,10 @@ class Interpreter:
         if reply is not None:
             return reply
         raised, self._raised = self._raised, None
-        if limit == b"time" and allowance_ms < TIME_MS_MAX:
+        if limit == b"time" and allowance_ms < time_ms_max:
             raised = raised or Overtime()
         try:
-            raise raised or ScriptLimit(limit)
+            raise raised or ScriptLimit(limit, time_ms_max)
         finally:
             del raised  # or it would form a circle with its traceback
 
