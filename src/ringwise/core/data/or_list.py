@@ -134,12 +134,9 @@ def elements(record: bytes, wall_ms: int) -> Elements | None:
     """Empty if the key is absent; None if it is no list. HOT"""
     others: Sequence[Sibling]
     if (indexed := as_indexed(record)) is None:
-        siblings = records.unpack(record).siblings
+        siblings = sorted(records.unpack(record).siblings, key=value_of)
         entries = [each for each in siblings if each.content_type == ENTRY and not each.flags]
-        entries.sort(key=value_of)
-        others = ()
-        if len(entries) < len(siblings):
-            others = [each for each in siblings if each.content_type != ENTRY or each.flags]
+        others = siblings[: len(siblings) - len(entries)]  # if one has a value, an entry may be here in its place
         found = Elements((entries,), len(entries), _NONE, others)
     elif type(rows := indexed.rows) is ListRows:
         found = Elements(rows.chunks, rows.size, rows.several, others := indexed.others)
