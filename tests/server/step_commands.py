@@ -53,7 +53,9 @@ def random_pipeline(rng, grouped):
 
 def _command(rng):
     kinds = [random_list_command, random_pop_command, bit_commands.random_bit_command, _on_two_keys, _message]
-    return rng.choices(kinds, [8, 6, 4, 2, 1])[0](rng)
+    command = rng.choices(kinds, [8, 6, 4, 2, 1])[0](rng)
+    # Without REPLACE, the target would become linearizable, and share no more steps.
+    return [*command, b"REPLACE"] if command[0] == b"COPY" and len(command) == 3 else command
 
 
 def _on_two_keys(rng):
