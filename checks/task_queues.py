@@ -6,10 +6,10 @@ Two workers are connected to different nodes, and the sender to that of the seco
 so the count does not rest on the cluster. In the run with faults, nodes get SIGKILL and are started again:
 
 1. After a quarter of the tasks, the node without clients. It has the lowest id, so the others reserve there. No task may be lost.
-2. Once the first half has run, the node of the first worker (`--kills` times). dramatiq may lose no task. Celery may lose one for
-   each kill: it takes a task with BRPOP, and notes it with a second command, so it drops the task if its server ends in between.
+2. Once the first half has run, the node of the first worker (`--kills` times). No task may be lost here either. But
+   Celery takes a task with BRPOP, and notes it with a second command. If the kill falls between them, this check fails.
 
-`--redis` shows that: it runs the second part on a redis-server that syncs each write, with one worker.
+`--redis` shows the same for Redis: it runs the second part on a redis-server that syncs each write, with one worker.
 """
 
 from __future__ import annotations
@@ -38,11 +38,8 @@ WORKERS = {
     "celery": "celery -A celery_app worker --concurrency 1 --without-gossip --without-mingle --hostname worker{number}",
     "dramatiq": "dramatiq dramatiq_app --processes 1 --threads 4",
 }
-DROPS_A_TASK = {"celery"}  # when the connections of a worker break
-ABANDONED_S, NEVER_S = (
-    5,
-    3_600,
-)  # until the unfinished tasks of a worker go back into the queue: with faults, and without
+# Until the unfinished tasks of a worker go back into the queue: with faults, and without.
+ABANDONED_S, NEVER_S = 5, 3_600
 DOWN_S = ABANDONED_S + 1.0
 SILENT_S_MAX = 45.0  # without a new task
 REPEATS_S = 2.0  # after the last task, so that a repetition would be counted
@@ -53,11 +50,7 @@ def install() -> None:
     if not done.exists() or done.read_text() != " ".join(PACKAGES):
         report.say(f"installing {' and '.join(PACKAGES)} into {LIBRARIES}")
         pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--no-warn-conflicts", "--upgrade"]
-        pip += [
-            "--target",
-            str(LIBRARIES),
-        ]
-        subprocess.run([*pip, *PACKAGES], check=True)
+        subprocess.run([*pip, "--target", str(LIBRARIES), *PACKAGES], check=True)
         done.write_text(" ".join(PACKAGES))
 
 
@@ -181,7 +174,7 @@ def work(tasks: int, libraries: list[str], kills: int, on_redis: bool) -> None:
             lost, repeats = tasks - len(runs), runs.total() - len(runs)
             rows.append([library, cluster, f"{tasks:,}", str(killed), f"{lost:,}", f"{repeats:,}"])
             report.say(f"{library}, {cluster}: {lost:,} lost, {repeats:,} repeats")
-            if lost > (killed if library in DROPS_A_TASK else 0) or (repeats and not faults):
+            if lost or (repeats and not faults):
                 failures.append(f"{library}, {cluster}")
     print(report.markdown_table(("library", "cluster", "tasks", "kills under a worker", "lost", "repeats"), rows))
     if failures:
