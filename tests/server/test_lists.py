@@ -16,7 +16,7 @@ from tests.server.racing import Racing, parsed, says
 from tests.server.redis_client import Client
 
 from ringwise.core.data import list_rows
-from ringwise.core.errors import QuorumNotReached, WrongType
+from ringwise.core.errors import QuorumNotReached, UnknownOutcome, WrongType, as_unknown
 from ringwise.server.commands import lists
 
 
@@ -146,6 +146,15 @@ def test_a_pop_whose_later_part_fails_replies_with_what_it_has_taken():
     with pytest.raises(StopIteration) as end:
         parts.throw(QuorumNotReached(2, 1))
     assert parsed(end.value.value.reply()) == [["a", "b", "c"]]
+
+
+@pytest.mark.usefixtures("small_parts")
+def test_a_pop_does_not_hide_that_a_later_part_may_have_taken_elements():
+    parts = lists.pop_many(b"k", True, 10)
+    next(parts)
+    parts.send([b"a", b"b", b"c"])
+    with pytest.raises(UnknownOutcome):
+        parts.throw(as_unknown(QuorumNotReached(2, 1)))
 
 
 @pytest.mark.parametrize("length", [1_000, pytest.param(100_000, marks=pytest.mark.long)])

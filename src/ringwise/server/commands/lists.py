@@ -9,7 +9,7 @@ from typing import Any
 
 from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.data.or_list import Elements, elements, span
-from ringwise.core.errors import Failure
+from ringwise.core.errors import Failure, UnknownOutcome
 from ringwise.core.operations import lists
 from ringwise.server.arguments import integer_of, limit_for
 from ringwise.server.commands.sets import count_to_pop
@@ -80,14 +80,15 @@ def has_great_count(line: Request) -> bool:
 
 
 def pop_many(key: bytes, left: bool, count: int) -> Generator[Part, Any, LongArray]:
-    """If a later part fails, the client still gets what the earlier ones have taken."""
+    """If a later part is refused, the client still gets what the earlier ones have taken. If it may have taken elements, too, a
+    reply would hide their loss."""
     popped, wanted = LongArray(), 0
     while popped.size == wanted < count:
         wanted = min(count, wanted + CHANGED_AT_ONCE)
         try:
             popped.add_strings((yield key, lists.list_pop, (left, wanted - popped.size)) or ())
-        except Failure:
-            if not popped.size:
+        except Failure as failure:
+            if not popped.size or failure.code == UnknownOutcome.code:
                 raise
     return popped
 
