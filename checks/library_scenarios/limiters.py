@@ -1,6 +1,7 @@
 """Rate limiters. Each admits 10 of 60 requests."""
 
 import asyncio
+import time
 from contextlib import suppress
 
 from racing import django_with, gathered, together
@@ -55,7 +56,15 @@ async def cashews(urls):
 def pyrate_limiter(urls):
     from pyrate_limiter import Duration, Limiter, Rate, RedisBucket
 
-    limiters = [Limiter(RedisBucket.init([Rate(10, Duration.HOUR)], Redis.from_url(url), "pyrate")) for url in urls]
+    began_ms = time.time_ns() // 10**6
+
+    class Bucket(RedisBucket):
+        """The script counts no hit after the caller's time. So with a running clock, a late caller gets in, on Redis too."""
+
+        def now(self):
+            return began_ms
+
+    limiters = [Limiter(Bucket.init([Rate(10, Duration.HOUR)], Redis.from_url(url), "pyrate")) for url in urls]
     return {"admitted": sum(together(lambda limiter: limiter.try_acquire("ada", blocking=False), limiters, 10))}
 
 
