@@ -44,8 +44,8 @@ class _Sum(Struct, gc=False):
         replaced = _leftovers(self.siblings, value, draft.wall_ms)
         for each in value.contributions:
             if each.actor == actor:
-                is_all = value.base is None and len(value.contributions) == 1 and type(self.number) is int
-                total = self.number if is_all else add(total, number_of(amount_in(each.value)))
+                is_whole_sum = value.base is None and len(value.contributions) == 1 and type(self.number) is int
+                total = self.number if is_whole_sum else add(total, number_of(amount_in(each.value)))
                 replaced.append(each)
         new = [(CONTRIBUTION, value.tag + amount_text(total))]
         draft.write_each(new, replaced, origin=draft.origin(actor, value.base, value.contributions))

@@ -48,8 +48,8 @@ class Draft(Struct, eq=False):
     bucket: Bucket
     format: int = FORMAT  # that all members know (T6)
     evicted_stamp: int = 0  # an absent key may have had writes up to this one (S7)
-    is_reserved: bool = False  # else it is in a register
-    is_unbounded: bool = False  # the arguments of its steps do not tell the size of the change, as those of a script
+    in_turn: bool = False  # its steps take a turn on an ordinary key (updates.py). False: it is in a register
+    is_unbounded: bool = False  # a script or transaction has run on it, so the size of the change has to be checked
     sum: Sum | None = None  # that is not in the record yet
 
     @property

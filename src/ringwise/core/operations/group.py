@@ -95,8 +95,8 @@ class Drafts:
         return {key: (record, draft.record) for key, draft, record in reversed(self._uses[mark:])}
 
 
-class _Register(Drafts):
-    """Of a step that has only this key."""
+class _OneDraft(Drafts):
+    """Gives a step one key and no other, as a register does."""
 
     in_register = True
 
@@ -110,8 +110,8 @@ class _Register(Drafts):
         return self._draft
 
 
-class _Attempt(_Register):
-    """Of a step that will hardly need more than its reserved key. It may add to the increments or pushes of earlier steps (B5).
+class _Attempt(_OneDraft):
+    """Gives a step only its reserved key, which is nearly always enough. It may add to earlier increments or pushes (B5).
     If that has to be undone, all steps of the turn run again, on the group."""
 
     in_register = _has_added = False
@@ -149,12 +149,12 @@ class WideStep(Step):
     def run(self, draft: Draft) -> bytes:
         """On `key` alone. If it needs more, it raises Interrupted where the key is reserved, and is refused in a register."""
         draft.is_unbounded = True
-        drafts = (_Attempt if draft.is_reserved else _Register)(self.key, draft)
+        drafts = (_Attempt if draft.in_turn else _OneDraft)(self.key, draft)
         try:
             return cast("bytes", self.run_in(drafts))
         except BaseException as error:
             drafts.undo(0)
-            if draft.is_reserved or not isinstance(error, Interrupted):
+            if draft.in_turn or not isinstance(error, Interrupted):
                 raise
             refusal = Busy(NOT_NOW) if isinstance(error, Later) else refusal_of(draft.bucket, InRegister(self.key))
             raise refusal from None

@@ -41,7 +41,7 @@ class _Ends:
         self.size = size_of(record)  # in bytes, at most
 
     def pop(self, draft: Draft, left: bool, count: int) -> list[bytes]:
-        """It has so many, and they are more than none."""
+        """`count` is from 1 to the number of elements."""
         self.number -= count
         popped = []
         if near := self.pushed.get(left):

@@ -74,14 +74,14 @@ def _popped(view: View, key: Key, *count: bytes) -> tuple[bytes, bool, int | Non
     return key, view.arguments[0][0] in b"Ll", count_to_pop(count) if count else None
 
 
-def has_great_count(line: Request) -> bool:
+def may_have_large_count(line: Request) -> bool:
     """Whether a line may end with a count above CHANGED_AT_ONCE. HOT"""
     return len(line) > 2 and len(line[-1]) >= _COUNT_DIGITS
 
 
 def pop_many(key: bytes, left: bool, count: int) -> Generator[Part, Any, LongArray]:
-    """If a later part is refused, the client still gets what the earlier ones have taken. If it may have taken elements, too, a
-    reply would hide their loss."""
+    """If a later part is refused, the client gets the elements of the earlier ones. If its outcome is unknown, the client gets
+    that error and no element, because a reply would hide a loss."""
     popped, wanted = LongArray(), 0
     while popped.size == wanted < count:
         wanted = min(count, wanted + CHANGED_AT_ONCE)
@@ -98,7 +98,7 @@ def _pop_in_parts(view: View, key: bytes, left: bool, count: int) -> Change:
     return popped.reply() if popped.size else NULL_ARRAY[view.protocol]
 
 
-@partial(in_parts, change=_pop_in_parts, may_be_long=has_great_count)
+@partial(in_parts, change=_pop_in_parts, may_be_long=may_have_large_count)
 @update_after(_popped)
 def pop(view: View, key: bytes, left: bool, count: int | None) -> Value:
     """LPOP and RPOP."""

@@ -15,7 +15,7 @@ from ringwise.core.operations import lists, maps
 from ringwise.server.arguments import check_key, distinct, integer_of
 from ringwise.server.blocking import Wait, blocking, timeout_in
 from ringwise.server.commands.copy import in_step_or_turn
-from ringwise.server.commands.lists import check_upgraded, has_great_count, pop_many
+from ringwise.server.commands.lists import check_upgraded, may_have_large_count, pop_many
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.function import Function, Key
 from ringwise.server.parts import Change, in_parts
@@ -81,7 +81,7 @@ def _pop(view: View, pop: Pop) -> Value:
 
 
 def _may_take_many(line: Request) -> bool:
-    return has_great_count(line) and b"z" not in line[0].lower() and line[-2].upper() == b"COUNT"
+    return may_have_large_count(line) and b"z" not in line[0].lower() and line[-2].upper() == b"COUNT"
 
 
 def _pop_in_parts(view: View, pop: Pop) -> Change:
