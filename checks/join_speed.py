@@ -1,4 +1,4 @@
-"""Keys a second that a new node copies from idle donors, beside the release before (T4).
+"""Keys a second that a new node copies from idle donors, beside release 10cd5ed (T4).
 
     python -m checks.join_speed [--keys 400000] [--bytes 100]
 
@@ -61,10 +61,10 @@ def copy_rate(directory: Path, behind: Sequence[str], keys: int, value_bytes: in
 def run(keys: int, value_bytes: int) -> None:
     with tempfile.TemporaryDirectory(prefix="ringwise-bench-") as name:
         directory = Path(name)
-        release = releases.check_out(releases.BEFORE, directory / "release")
+        release = releases.check_out(releases.SECOND, directory / "release")
         before = copy_rate(directory / "before", release, keys, value_bytes)
         now = copy_rate(directory / "now", (), keys, value_bytes)
-    print(f"keys a second: {before:,.0f} with {releases.BEFORE}, {now:,.0f} now, which is {now / before:.1f} times")
+    print(f"keys a second: {before:,.0f} with {releases.SECOND}, {now:,.0f} now, which is {now / before:.1f} times")
     print(report.machine_text(report.machine()))
     if now < TIMES_MIN * before:
         raise servers.BenchmarkError(f"less than {TIMES_MIN:g} times as fast")

@@ -6,7 +6,7 @@ Four nodes of the release get keys of every kind (releases.py). tests/cluster/re
 
     n1 to n4        their directories. n4 has stopped early, so the others have hints for it, and copies as fallback nodes.
                     The last writes are only in the logs. n1 has ended by SIGTERM, n2 and n3 by SIGKILL
-    backups, export.jsonl   if the release has these commands
+    backups, backup.tar, export.jsonl   if the release can write them
     answers.json    what the release answered at the end (`last`) and at the backup (`saved`), and the hints of each node
 
 No file is changed. Only RocksDB's diary (`LOG`), which names paths of the machine, and the empty reserve stay out. The clocks of
@@ -32,7 +32,7 @@ from harness import servers
 from harness.servers import BenchmarkError, Node, until
 
 from checks import releases
-from checks.releases import FIRST, ROOT, changes, creations, numbered, reads, run
+from checks.releases import ROOT, SECOND, THIRD, changes, creations, numbered, reads, run, since
 
 DIRECTORY = ROOT / "tests/cluster/releases"
 NODES = 4
@@ -85,16 +85,20 @@ def _flush(nodes: list[Node]) -> None:
 
 def write(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ...]) -> None:
     answers: dict[str, Any] = {}
+    listings = [f"{bucket} KEYS *" for bucket in releases.buckets(release)] if since(THIRD, release) else []
     nodes = nodes_in(stack, directory, PORT, "--memtable-mb=1")
     start(nodes, behind=behind)
     until(nodes[0].takes_writes, "the cluster forms")
-    releases.create_buckets(PORT, release)
+    releases.set_up(PORT, release)
     run(PORT, creations(release, FLUSHED) + changes(release, FLUSHED, 1))
-    if release != FIRST:
-        answers["saved"] = run(PORT, reads(release, FLUSHED))
+    if since(SECOND, release):
+        answers["saved"] = run(PORT, reads(release, FLUSHED) + listings)
+        ringwise = [*behind, "LD_PRELOAD=", sys.executable, "-m", "ringwise.cli"]  # libfaketime breaks `time.sleep`
         for command in (("backup", "backups"), ("export", "export.jsonl")):
-            words = [*behind, "LD_PRELOAD=", sys.executable, "-m", "ringwise.cli", *command, f"--port={PORT}"]
-            subprocess.run(words, cwd=directory, check=True)  # without libfaketime, which breaks `time.sleep`
+            subprocess.run([*ringwise, *command, f"--port={PORT}"], cwd=directory, check=True)
+        if since(THIRD, release):
+            with (directory / "backup.tar").open("wb") as archive:
+                subprocess.run([*ringwise, "backup", "-", f"--port={PORT}"], stdout=archive, check=True)
     _flush(nodes)
     run(PORT + 3, changes(release, FLUSHED, 2))
     nodes.pop().stop()
@@ -121,7 +125,7 @@ def write(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ..
     for node in nodes:
         run(node.port, ["carts SREM uneven absent"])
     others = ["carts SMEMBERS uneven", "15 DBSIZE", *(f"0 SMEMBERS {key}" for key in huge)]
-    answers["last"] = run(PORT, reads(release, FLUSHED) + reads(release, LOGGED) + others)
+    answers["last"] = run(PORT, reads(release, FLUSHED) + reads(release, LOGGED) + others + listings)
     answers["hints"] = [info(node)["hints_waiting"] for node in nodes]
     nodes[0].stop()
     _kill(nodes[1:])

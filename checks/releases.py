@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import subprocess
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +13,12 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 ROOT = Path(__file__).parent.parent
-FIRST, BEFORE = RELEASES = "0f4377a", "10cd5ed"
+VERSIONS = {
+    "0f4377a": "0.1.0+0f4377a",
+    "10cd5ed": "0.1.0+10cd5ed",
+    "3cb55b3": "0.3.0",
+}  # as `ringwise status` shows them
+FIRST, SECOND, THIRD = RELEASES = tuple(VERSIONS)
 FAR = 4102444800  # the year 2100
 TIMEOUT_S = 30.0
 
@@ -25,6 +30,17 @@ _NAMED_LATER = {
     "wide": "N 4",
     "exact": "R linearizable W linearizable",
 }
+# The third release has lists, scripts, functions and grouped buckets. Libraries use one with a number.
+_NAMED_THIRD = {"tasks": "GROUPED yes ENGINE btree", "sessions": "CONDITIONS ordered"}
+_GROUPED_NUMBER = "1"
+_LIBRARY = """#!lua name=jobs
+redis.register_function('take', function(keys)
+  redis.call('HINCRBY', keys[2], redis.call('LPOP', keys[1]), 1)
+  return redis.call('INCR', keys[3])
+end)
+redis.register_function{function_name='left', flags={'no-writes'}, callback=function(keys)
+  return redis.call('LLEN', keys[1])
+end}"""
 _READS = (
     *("GET text", "GET deleted", "GET expired", "GET session", "EXPIRETIME session", "GET counter", "GET decimal"),
     *("HGETALL hash", "SMEMBERS set", "ZRANGE sorted 0 -1 WITHSCORES", "PFCOUNT visitors", "GET plain"),
@@ -32,6 +48,14 @@ _READS = (
 _MORE_READS = (
     *("RW.GET page", "RW.GET conflict", "GET once", "PFCOUNT crowd", "SMEMBERS S", "HGETALL H", "EXPIRETIME H"),
     *("ZRANGE Z 0 -1 WITHSCORES", "SMEMBERS reborn", "GET lock", "GET released", "HGETALL agreed"),
+)
+_LIST_READS = ("LRANGE list 0 -1", "LRANGE emptied 0 -1", "BITCOUNT bits", "GET added")
+_STEP_READS = (
+    "LRANGE {0}waiting 0 -1",
+    "LRANGE {0}running 0 -1",
+    "HGETALL {0}taken",
+    "MGET {0}count {0}left {0}right",
+    "FCALL_RO left 1 {0}waiting",
 )
 
 
@@ -51,8 +75,17 @@ def check_out(release: str, directory: Path) -> tuple[str, ...]:
     return "env", f"PYTHONPATH={directory / 'src'}"
 
 
+def since(earliest: str, release: str) -> bool:
+    return RELEASES.index(release) >= RELEASES.index(earliest)
+
+
 def named_buckets(release: str) -> dict[str, str]:
-    return _NAMED if release == FIRST else _NAMED | _NAMED_LATER
+    return _NAMED | (_NAMED_LATER if since(SECOND, release) else {}) | (_NAMED_THIRD if since(THIRD, release) else {})
+
+
+def buckets(release: str) -> list[str]:
+    """All that get keys."""
+    return ["0", "5", *named_buckets(release), *([_GROUPED_NUMBER] if since(THIRD, release) else [])]
 
 
 def numbered(pattern: str, count: int) -> str:
@@ -60,7 +93,7 @@ def numbered(pattern: str, count: int) -> str:
 
 
 def creations(release: str, prefix: str) -> list[str]:
-    """Commands that create keys of every kind. S, H and Z are so large that a change of them is logged as a delta."""
+    """Commands that create keys of every kind. S, H, Z and L are so large that a change of them is logged as a delta."""
     in_each = [
         *("SET text hello", "SET deleted hello", "SET expired hello PX 1", f"SET session alice EXAT {FAR}"),
         *("INCRBY counter 41", "INCRBYFLOAT decimal 1.5", "HSET hash a 1 b 2", "SADD set m1 m2 m3 m4 m5"),
@@ -71,10 +104,14 @@ def creations(release: str, prefix: str) -> list[str]:
         *(f"SADD S {numbered('m{}', 200)}", f"HSET H {numbered('m{0} {0}', 100)}", f"EXPIREAT H {FAR}"),
         *(f"ZADD Z {numbered('{0} m{0}', 100)}", f"PFADD crowd {numbered('{}', 1500)}"),
     ]
-    if release != FIRST:
+    if since(SECOND, release):
         more += [f"SET lock mine NX EXAT {FAR}", "SET released mine NX", "DELIFEQ released mine"]
         more += ["HSETNX agreed a 1", f"HSET agreed {numbered('m{0} {0}', 100)}"]
-    return _in_buckets(release, prefix, in_each, more)
+    if since(THIRD, release):
+        in_each += ["RPUSH list a b c d e", "RPUSH emptied a", "SETBIT bits 100 1", "SET added first NX"]
+        more += [f"RPUSH L {numbered('{}' + 'e' * 20, 300)}", f"EXPIREAT L {FAR}"]
+    steps = [f"RPUSH {{0}}waiting {numbered('job{}', 50)}"]
+    return _in_buckets(release, prefix, in_each, more) + _in_groups(release, prefix, steps)
 
 
 def changes(release: str, prefix: str, n: int) -> list[str]:
@@ -89,28 +126,54 @@ def changes(release: str, prefix: str, n: int) -> list[str]:
         *(f"ZADD Z -{n} m50", f"ZREM Z m{n - 1}", "ZINCRBY Z 0.25 m60"),
         *("DEL reborn", f"SADD reborn {numbered('m{}', 100)}", f"SADD reborn x{n}"),
     ]
-    if release != FIRST:
+    if since(SECOND, release):
         more += [f"SET lock {n} XX KEEPTTL", f"HSET agreed m50 {n}", f"HDEL agreed m{n}"]
-    return _in_buckets(release, prefix, in_each, more)
+    if since(THIRD, release):
+        in_each += [f"RPUSH list r{n} s{n}", "LPOP list", f"LSET list 1 {n}", "RPOP emptied", f"SETBIT bits {n} 1"]
+        more += [f"LPUSH L l{n}", f"RPUSH L r{n} s{n}", "RPOP L", f"LSET L 150 {n}", "LTRIM L 2 -1"]
+        more += [f"LINSERT L BEFORE 200{'e' * 20} i{n}", f"LREM L 1 {100 + n}{'e' * 20}"]
+    steps = [
+        "LMOVE {0}waiting {0}running RIGHT LEFT",
+        "FCALL take 3 {0}waiting {0}taken {0}count",
+        f"MSET {{0}}left {n} {{0}}right -{n}",
+        f"EVAL return(redis.call('RPUSH',KEYS[1],redis.call('GET',KEYS[2]))) 2 {{0}}waiting {{0}}right {n}",
+    ]
+    return _in_buckets(release, prefix, in_each, more) + _in_groups(release, prefix, steps)
 
 
 def reads(release: str, prefix: str) -> list[str]:
-    """Commands that show all of these keys, and the rules of their buckets."""
+    """Commands that show all of these keys, the rules of their buckets, and the functions."""
     rules = [f"0 RW.BUCKET SHOW {name}" for name in named_buckets(release)]
-    return rules + _in_buckets(release, prefix, _READS, _MORE_READS)
+    in_each, more = [*_READS], [*_MORE_READS]
+    if since(THIRD, release):
+        rules += [f"0 RW.BUCKET SHOW {_GROUPED_NUMBER}", "0 FUNCTION LIST WITHCODE"]
+        in_each += _LIST_READS
+        more += ["LRANGE L 0 -1", "LINDEX L 150", "EXPIRETIME L"]
+    return rules + _in_buckets(release, prefix, in_each, more) + _in_groups(release, prefix, _STEP_READS)
 
 
 def _in_buckets(release: str, prefix: str, in_each: Iterable[str], more: Iterable[str]) -> list[str]:
-    """`more` are for one bucket of each engine."""
+    """`more` are for one bucket of each engine, and a grouped one."""
     return [
         f"{bucket} {command.replace(' ', ' ' + prefix, 1)}"
-        for bucket in ("0", "5", *named_buckets(release))
-        for command in (*in_each, *(more if bucket in ("0", "pages", "cache") else ()))
+        for bucket in buckets(release)
+        for command in (*in_each, *(more if bucket in ("0", "pages", "cache", _GROUPED_NUMBER) else ()))
     ]
 
 
-def create_buckets(port: int, release: str) -> None:
+def _in_groups(release: str, prefix: str, steps: Sequence[str]) -> list[str]:
+    """Steps on several keys, whose names begin with `{0}`: with a hash tag, and in the grouped buckets."""
+    groups = {"0": f"{prefix}{{jobs}}", _GROUPED_NUMBER: prefix, "tasks": prefix} if since(THIRD, release) else {}
+    return [f"{bucket} {step.format(start)}" for bucket, start in groups.items() for step in steps]
+
+
+def set_up(port: int, release: str) -> None:
+    """Creates the buckets, and loads the functions."""
     run(port, [f"0 RW.BUCKET CREATE {name} {rules}" for name, rules in named_buckets(release).items()])
+    if since(THIRD, release):
+        run(port, [f"0 RW.BUCKET SET {_GROUPED_NUMBER} GROUPED yes"])
+        with redis.Redis(port=port, socket_timeout=TIMEOUT_S) as client:
+            client.function_load(_LIBRARY)
 
 
 def run(port: int, commands: Iterable[str], level: str = "") -> dict[str, Any]:
@@ -129,7 +192,7 @@ def run(port: int, commands: Iterable[str], level: str = "") -> dict[str, Any]:
                 answer = client.execute_command(*words)
             except redis.RedisError as error:
                 raise BenchmarkError(f"{command:.80} at {port}: {error}") from error
-            answers[command] = sorted(answer) if words[0] == "SMEMBERS" else answer
+            answers[command] = sorted(answer) if words[0] in ("SMEMBERS", "KEYS") else answer
     return answers
 
 

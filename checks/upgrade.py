@@ -1,6 +1,6 @@
-"""Upgrades a cluster from the version before this one, node by node, while clients write: one command that finds any loss.
+"""Upgrades a cluster from the last release, node by node, while clients write: one command that finds any loss.
 
-    python -m checks.upgrade [--rate OPERATIONS/S] [--logs DIRECTORY]
+    python -m checks.upgrade [--from RELEASE] [--rate OPERATIONS/S] [--logs DIRECTORY]
 
 Five nodes run the earlier version, which `git archive` takes from the history of this clone. They get keys of all types. Client
 processes with redis-py (checks.chaos_load, "mixed") use every node at `quorum`: GET, SET, DEL and INCR. At each step, the keys of
@@ -38,7 +38,7 @@ from redis.lock import Lock
 from checks import releases
 from checks.chaos import read_all, read_all_counters
 from checks.chaos_load import Load, Story
-from checks.releases import BEFORE, changes, creations, differences, reads, run
+from checks.releases import RELEASES, THIRD, VERSIONS, changes, creations, differences, reads, run, since
 from ringwise import __version__
 from ringwise.cli.jobs import document_in
 from ringwise.core.cluster.document import FORMAT
@@ -49,14 +49,15 @@ RATE = 300.0  # operations a second, of all clients together
 OPERATIONS_MIN = 100  # by the clients of each node in each phase, however slow the machine
 PHASE_S_MAX = 90.0
 READABLE_S = 30.0
-# Contexts name the nodes that wrote, so they differ between two clusters.
-READS = [each for each in reads(BEFORE, "changed:") if " RW." not in each]
 
 
 class Upgrade:
     """The nodes and their clients."""
 
-    def __init__(self, nodes: list[Node], witness: Node, rate: float) -> None:
+    def __init__(self, release: str, nodes: list[Node], witness: Node, rate: float) -> None:
+        self._release = release
+        # Contexts name the nodes that wrote, so they differ between two clusters.
+        self.reads = [each for each in reads(release, "changed:") if " RW." not in each]
         self._nodes = nodes
         self._witness = witness
         self._changes = 0
@@ -67,7 +68,7 @@ class Upgrade:
         self.failures: list[str] = []
 
     def run(self) -> None:
-        expected = run(self._nodes[0].port, reads(BEFORE, "kept:"))
+        expected = run(self._nodes[0].port, reads(self._release, "kept:"))
         for node in self._nodes:
             self._start_load(node)
         self._wait_for_clients()
@@ -83,7 +84,7 @@ class Upgrade:
             self._wait_for_clients()
             self._check_versions(number)
             self._change_keys()
-            self._update_at_once(f"shared{number}:", is_mixed=number < NODES)
+            self._update_at_once(f"shared{number}:", reserves=number == NODES or since(THIRD, self._release))
             backup = self._command("backup", str(node.data.with_name("backups")))
             if backup.returncode:
                 self.failures.append(f"backup after {node.name}: {backup.stderr}")
@@ -120,18 +121,22 @@ class Upgrade:
         elif any(_format(node) != _format(self._witness) for node in self._nodes):
             self.failures.append(f"{older} run the earlier version, and the topology has another format")
         status = self._command("status").stdout
-        if f"version {__version__}" not in status or (older and f"{BEFORE}: {older}" not in status):
+        earlier = VERSIONS[self._release]
+        lines = [f"version {__version__}"]
+        if older and earlier != __version__:  # the number is raised only after a release
+            lines.append(f"version {earlier}: {older}")
+        if not all(line in status for line in lines):
             self.failures.append(f"status does not tell the versions apart:\n{status}")
 
     def _change_keys(self) -> None:
         for writer, reader in permutations((self._nodes[0], self._nodes[-1])):
             self._changes += 1
             for node in (writer, self._witness):
-                run(node.port, changes(BEFORE, "changed:", self._changes))
-            self.failures += differences(reader.port, run(self._witness.port, READS))
+                run(node.port, changes(self._release, "changed:", self._changes))
+            self.failures += differences(reader.port, run(self._witness.port, self.reads))
 
-    def _update_at_once(self, prefix: str, is_mixed: bool) -> None:
-        """Beside the earlier version no key is reserved (R11), so two INCR or SPOP may get the same reply."""
+    def _update_at_once(self, prefix: str, reserves: bool) -> None:
+        """Beside a version before 0.3.0 no key is reserved (R11), so two INCR or SPOP may get the same reply."""
         keys, names = [f"{prefix}{n}" for n in range(SHARED_KEYS)], [node.name for node in self._nodes]
         run(self._nodes[0].port, [f"0 SADD {key}:pool {' '.join(names)}" for key in keys])
         together = Barrier(NODES, timeout=READABLE_S)
@@ -155,7 +160,7 @@ class Upgrade:
                 counts, locks, popped, *others = zip(*pool.map(update, self._nodes, [key] * NODES), strict=True)
                 holders = [name for name, reply in zip(names, locks, strict=True) if reply]
                 in_turn = sorted(counts) == list(range(1, NODES + 1)) and set(popped) == set(names)
-                if not (in_turn or is_mixed) or len(holders) != 1 or set(others) != {(1,) * NODES}:
+                if (reserves and not in_turn) or len(holders) != 1 or set(others) != {(1,) * NODES}:
                     self.failures.append(f"{key}: INCR {counts}, SET NX {locks}, SPOP {popped}, the others {others}")
                 if sum(released := list(pool.map(release, self._nodes, [key] * NODES))) != 1:
                     self.failures.append(f"{key}: the script that releases a lock has answered {released}")
@@ -193,26 +198,27 @@ def _start_witness(stack: ExitStack, data: Path, earlier: Sequence[str]) -> Node
 
 
 def work(given: argparse.Namespace, failures: list[str]) -> None:
+    release = given.release
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-upgrade-")))
-        earlier = releases.check_out(BEFORE, directory / "earlier")
+        earlier = releases.check_out(release, directory / "earlier")
         data = directory / "data"
         if given.logs:
             stack.callback(_keep_logs, data, given.logs)
-        report.say(f"start {NODES} nodes of {BEFORE}")
+        report.say(f"start {NODES} nodes of {release}")
         nodes = servers.serve(stack, data, "--memtable-mb", "1", behind=earlier, count=NODES)
         witness = _start_witness(stack, data / "witness", earlier)
         for node in (nodes[0], witness):
-            releases.create_buckets(node.port, BEFORE)
-            run(node.port, creations(BEFORE, "kept:") + creations(BEFORE, "changed:") + changes(BEFORE, "kept:", 1))
-        upgrade = Upgrade(nodes, witness, given.rate)
+            releases.set_up(node.port, release)
+            run(node.port, creations(release, "kept:") + creations(release, "changed:") + changes(release, "kept:", 1))
+        upgrade = Upgrade(release, nodes, witness, given.rate)
         stack.callback(upgrade.abandon)
         upgrade.run()
     story = upgrade.story
     failures += upgrade.failures
     print(
-        f"{NODES} nodes upgraded from {BEFORE} under {len(story.operations):,} operations, "
-        f"{len(story.keys) + len(story.counters) + len(READS):,} keys read back: {len(failures)} failures"
+        f"{NODES} nodes upgraded from {release} under {len(story.operations):,} operations, "
+        f"{len(story.keys) + len(story.counters) + len(upgrade.reads):,} keys read back: {len(failures)} failures"
     )
     for failure in failures[:10]:
         print(f"FAILED {failure}")
@@ -226,6 +232,9 @@ def _keep_logs(data: Path, kept: Path) -> None:
 
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m checks.upgrade", description=(__doc__ or "").partition("\n")[0])
+    parser.add_argument(
+        "--from", dest="release", choices=RELEASES[1:], default=RELEASES[-1], help="default %(default)s"
+    )
     parser.add_argument("--rate", type=float, default=RATE, help="operations a second (default %(default)s)")
     parser.add_argument("--logs", type=Path, help="keep the nodes' logs in this directory")
     return parser.parse_args()

@@ -1,4 +1,4 @@
-"""What the earlier releases have stored opens whole, and the last one runs beside this version (T6).
+"""What the earlier releases have stored opens whole, and all but the first run beside this version (T6).
 
 `python -m checks.release_fixtures` has made the archives, and says what is in them.
 """
@@ -14,7 +14,7 @@ from contextlib import ExitStack, closing
 import pytest
 from checks import release_fixtures as fixtures
 from checks.release_fixtures import FLUSHED, info
-from checks.releases import BEFORE, FIRST, RELEASES, ROOT, changes, differences, run
+from checks.releases import FIRST, RELEASES, ROOT, SECOND, THIRD, changes, differences, run, since
 from tests.cluster.backup_commands import ringwise, running
 
 from ringwise.core.data import record
@@ -26,12 +26,13 @@ from ringwise.storage.engines import Engines
 from .conftest import free_base, until
 
 # Linearizable keys need only a majority (R7), and a hint of a `memory` bucket may evict the old copy instead (S7).
-NOT_BY_HINTS = re.compile(r"^(exact|cache) |:(lock|released|agreed)$")
+# A condition makes a key linearizable, except in the buckets whose conditions are ordered. KEYS lists such keys, too.
+NOT_BY_HINTS = re.compile(r"^(exact|cache) |^(?!(1|tasks|sessions) ).*(:(lock|released|agreed|added)| KEYS \*)$")
+# An export has no contexts, no numbers of buckets and no functions. Its siblings and rules are in the second export.
+NOT_EXPORTED = re.compile(r" (RW\.|FUNCTION |FCALL_RO )")
 FIRST_FORMS = {record.PLAIN, record.GENERAL, record.ROWS, record.DELTA}
-FORMS = {
-    FIRST: FIRST_FORMS,
-    BEFORE: FIRST_FORMS | {record.SUPPLEMENT, record.REGISTER, record.REGISTER_CHANGE},
-}
+LATER_FORMS = FIRST_FORMS | {record.SUPPLEMENT, record.REGISTER, record.REGISTER_CHANGE}
+FORMS = {FIRST: FIRST_FORMS, SECOND: LATER_FORMS, THIRD: LATER_FORMS}
 
 
 def unpack(release, directory):
@@ -88,31 +89,39 @@ def test_the_directories_of_a_version_before_open_whole(release, stack, tmp_path
         f"0 GET {FLUSHED}counter": "46",
         f"0 GET {FLUSHED}once": "25",
     }
+    if since(THIRD, release):
+        expected[f"1 LRANGE {FLUSHED}running 0 -1"] = ["-4", "-3", "-2", "-1", "job49"]
+        expected[f"1 HGETALL {FLUSHED}taken"] = {f"job{number}": "1" for number in range(5)}
+        for bucket in ("0", "pages", "1"):
+            before = answers["last"][f"{bucket} LRANGE {FLUSHED}L 0 -1"]
+            expected[f"{bucket} LRANGE {FLUSHED}L -3 -1"] = [*before[-2:], "r5"]
     assert differences(nodes[0].port, expected, "all") == []
 
 
-def test_a_backup_of_the_version_before_is_restored(tmp_path):
-    saved = unpack(BEFORE, tmp_path)["saved"]
+@pytest.mark.parametrize(("release", "backup"), [(SECOND, "backups"), (THIRD, "backups"), (THIRD, "backup.tar")])
+def test_a_backup_of_the_version_before_is_restored(release, backup, tmp_path):
+    saved = unpack(release, tmp_path)["saved"]
     with running(tmp_path, 1) as cluster:
-        ringwise("restore", tmp_path / "backups", "--port", cluster.port)
+        ringwise("restore", tmp_path / backup, "--port", cluster.port)
         assert differences(cluster.port, saved) == []
 
 
-def test_an_export_of_the_version_before_is_imported(tmp_path):
-    saved = unpack(BEFORE, tmp_path)["saved"]
+@pytest.mark.parametrize("release", RELEASES[1:])
+def test_an_export_of_the_version_before_is_imported(release, tmp_path):
+    saved = unpack(release, tmp_path)["saved"]
     with running(tmp_path, 1) as cluster:
         ringwise("import", tmp_path / "export.jsonl", "--port", cluster.port)
-        # An export has no contexts, and no numbers of buckets. Its siblings and rules are in the second export.
-        assert differences(cluster.port, {read: saved[read] for read in saved if " RW." not in read}) == []
+        exported = {read: answer for read, answer in saved.items() if not NOT_EXPORTED.search(read)}
+        assert differences(cluster.port, exported) == []
         ringwise("export", tmp_path / "again.jsonl", "--port", cluster.port)
     assert sorted((tmp_path / "again.jsonl").read_text().splitlines()) == sorted(
         (tmp_path / "export.jsonl").read_text().splitlines()
     )
 
 
-def test_clients_notice_nothing_while_a_cluster_is_upgraded_node_by_node():
-    done = subprocess.run(
-        [sys.executable, "-m", "checks.upgrade"], cwd=ROOT, capture_output=True, text=True, timeout=280, check=False
-    )
+@pytest.mark.parametrize("release", RELEASES[1:])
+def test_clients_notice_nothing_while_a_cluster_is_upgraded_node_by_node(release):
+    command = [sys.executable, "-m", "checks.upgrade", f"--from={release}"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=280, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert "5 nodes upgraded" in done.stdout and ": 0 failures" in done.stdout
+    assert f"5 nodes upgraded from {release}" in done.stdout and ": 0 failures" in done.stdout
