@@ -88,6 +88,8 @@ class FakeRepair:
         self.with_peer: NodeId | None = None
         self.left = 0
         self.ready = 16384
+        self.report = None
+        self.percent = 100
         self.begun: list[int | None] = []
 
     def begin(self, slot: int | None = None) -> None:

@@ -27,14 +27,20 @@ THREADS = 32  # members are asked at the same time, so that silent ones do not d
 @contextmanager
 def progress(task: str) -> Iterator[Callable[[int], None]]:
     """Shows on stderr how far a pass over the slots has come. The block calls the function with its present slot."""
+    with status_line() as show:
+        yield lambda slot: show(f"{task}: {min(99, 100 * slot // SLOTS)}%")
+
+
+@contextmanager
+def status_line() -> Iterator[Callable[[str], None]]:
+    """Shows the latest text on stderr: in one line of a terminal, or with a line every ten seconds in a log."""
     live = sys.stderr.isatty()
     shown_s = time.monotonic()
 
-    def show(slot: int) -> None:
+    def show(text: str) -> None:
         nonlocal shown_s
         if time.monotonic() - shown_s >= (POLL_S if live else LINE_EVERY_S):
             shown_s = time.monotonic()
-            text = f"{task}: {min(99, 100 * slot // SLOTS)}%"
             click.echo(f"\r{text}\033[K" if live else text, nl=not live, err=True)
 
     try:

@@ -9,9 +9,10 @@ from typing import Any
 import click
 
 from ringwise.admin.node_client import NodeClient
+from ringwise.cli.jobs import TIMEOUT_S, status_line
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
-from ringwise.cli.output import print_json
+from ringwise.cli.output import counted, print_json
 from ringwise.core.cluster.ring import SLOTS
 
 POLL_S = 0.2
@@ -24,17 +25,21 @@ COUNTERS = ("comparisons", "equal", "unanswered", "differing", "received", "sent
 @at_node
 @as_json
 def repair(slot: int | None, watch: bool, node: NodeClient, as_json: bool) -> None:
-    """Compare a node's copies with those of all its peers, and bring both up to date."""
+    """Compare a node's copies with those of all its peers, and bring both up to date.
+
+    With --watch, exit code 0 means that all slots were compared with all their owners. Else it says what was left out.
+    """
     before = node.json("RW.REPAIR", "STATUS")
     node.call("RW.REPAIR", *(() if slot is None else ("SLOT", str(slot))))
     status = node.json("RW.REPAIR", "STATUS")
-    while watch and status["running"]:
-        if sys.stderr.isatty():
-            click.echo(f"\rwith {status['with']}, {status['left']:,} keys to look at again   ", nl=False, err=True)
-        time.sleep(POLL_S)
-        status = node.json("RW.REPAIR", "STATUS")
-    if sys.stderr.isatty() and watch:
-        click.echo("\r\033[K", nl=False, err=True)
+    with status_line() as show:
+        while watch and status["running"] and status.get("percent") != 100:
+            percent = f"{status['percent']}%, " if "percent" in status else ""
+            show(f"comparing: {percent}with {status['with']}, {status['left']:,} keys to look at again")
+            time.sleep(POLL_S)
+            status = node.json("RW.REPAIR", "STATUS", timeout_s=TIMEOUT_S)
+    if watch and status.get("asked_for", "all") not in ("all", str(slot)):
+        raise click.ClickException("the node was restarted, or another repair took the place of this one; try again")
     # The node counts from its start; the difference is of this round.
     status |= {name: status[name] - before[name] for name in COUNTERS}
     if as_json:
@@ -43,16 +48,29 @@ def repair(slot: int | None, watch: bool, node: NodeClient, as_json: bool) -> No
         click.echo("a round has begun; --watch waits for its end")
     else:
         _print(status)
-    if watch and status["unanswered"]:
+    if watch and not _is_complete(status, before):
         sys.exit(1)
 
 
 def _print(status: dict[str, Any]) -> None:
-    compared, unanswered = status["comparisons"], status["unanswered"]
     click.echo(
-        f"compared with {compared} {'peer' if compared == 1 else 'peers'}, equal at once: {status['equal']}; "
+        f"compared with {counted(status['comparisons'], 'peer')}, equal at once: {status['equal']}; "
         f"keys that differed: {status['differing']:,}, brought up to date here {status['received']:,}, "
         f"there {status['sent']:,}; {status['hash_bytes']:,} bytes of hashes"
     )
-    if unanswered:
-        click.echo(f"not finished with {unanswered}: no answer, or the topology changed; try again", err=True)
+
+
+def _is_complete(status: dict[str, Any], before: dict[str, Any]) -> bool:
+    """Says on stderr what the round has left out."""
+    if "left_out" in status:
+        lines = [f"{counted(each['slots'], 'slot')} with {each['peer']}: {each['text']}" for each in status["left_out"]]
+    else:  # T6
+        click.echo(
+            "warning: this node runs an earlier version, which may leave out slots and peers unnoticed", err=True
+        )
+        lines = [f"{counted(status['unanswered'], 'peer')} that did not answer; try again"] * bool(status["unanswered"])
+        if (ready := min(before["ready"], status["ready"])) < SLOTS:
+            lines.append(f"{counted(SLOTS - ready, 'slot')} without a Merkle tree; try again later")
+    for line in lines:
+        click.echo(f"left out: {line}", err=True)
+    return not lines

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from itertools import pairwise
 
 import pytest
@@ -326,12 +327,12 @@ def test_rounds_of_different_nodes_begin_at_different_times() -> None:
         assert len({later - earlier for earlier, later in pairwise(times)}) > 1
 
 
-def test_a_slot_that_is_not_ready_is_left_out() -> None:
-    scene = Scene()
+def test_a_round_that_nobody_asked_for_leaves_out_a_slot_without_a_tree() -> None:
+    scene = Scene(config=replace(CONFIG, repair_interval_ms=1_000))
     scene.lose(1, b"k7")
     scene.lose(1, b"k8")
     scene.cluster.stores[1].tree.forget(slot_of(b"k7"))
-    scene.round(0)
+    scene.tick(1_000)
     assert set(scene.cluster.stores[0].records) - set(scene.cluster.stores[1].records) == {row(b"k7")}
     (hashed,) = answers(scene, GetHashes(79, scene.b.topology.epoch, LEAVES, [slot_of(b"k7")]))
     assert isinstance(hashed, HashesReply) and set(hashed.hashes) == {None}

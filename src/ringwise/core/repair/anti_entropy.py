@@ -15,7 +15,9 @@ and once after each event by which a write may have been missed.
 Invariants
 * Only slots that both nodes own are compared, in all buckets at once, and under one epoch (T5). A change of the topology ends the
   comparison.
-* A slot without a complete tree is left out.
+* If one of the nodes has no complete tree of a slot, a round that an operator has asked for lists the slot's keys. Other rounds
+  leave the slot to a later one.
+* A round that was asked for reports all that it has not compared (report.py).
 * Hashes that differ are only a reason to look at the keys. Listing the keys corrects the leaves, so a wrong tree causes no loop.
 * Requests come first: one question at a time, none while the link is full, and a late answer does not make the peer look dead. It
   ends the comparison, and the next round tries again.
@@ -24,17 +26,20 @@ Invariants
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from itertools import compress
 
 from ringwise.core.cluster.document import FORMAT_LATE_WRITES
 from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END
+from ringwise.core.data.keys import POSITION_BITS, slots_of_range
 from ringwise.core.data.register import is_register
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId
-from ringwise.core.repair.comparison import GROUPS_AT_ONCE, Comparison, DifferingKey, position_ranges
+from ringwise.core.repair.comparison import GROUPS_AT_ONCE, Comparison, DifferingKey, are_near, position_ranges
 from ringwise.core.repair.hash_responder import FOLDED_AT_ONCE, FOLDS_MAX, HashResponder
 from ringwise.core.repair.key_exchange import KeyExchange
+from ringwise.core.repair.report import Reason, RoundReport, reason_of
 from ringwise.core.repair.tally import RepairTally
 from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.eviction import Eviction
@@ -57,19 +62,24 @@ class PeerRepair(NodeProtocol):
         self._responder = repair.responder
         self._tally = repair.tally
         self._slot = repair.slot
+        self._is_requested = repair.is_requested
+        self._leave_out = repair.leave_out
         self._peer_lacks = repair.peer_lacks
         self._done = repair.end_peer
         self._epoch = self._topology.epoch
         self._comparison = Comparison(shared, repair.responder, link.peer, self)
         self.exchange = KeyExchange(
-            shared, repair.catch_up, link.peer, repair.tally, self._go_on, repair.settle_register
+            shared, repair.catch_up, link.peer, repair.tally, self._go_on, self._unreadable, repair.settle_register
         )
         self._started = False
         self._folds = 0
         self._steps_left = 0
         self._groups: deque[int] = deque()  # to be compared more closely, as the slots and the ranges of positions
         self._slots: deque[int] = deque()
-        self._ranges: deque[tuple[int, int]] = deque()
+        self._ranges: deque[tuple[int, int, bytes]] = deque()  # with the wanted slots, as for `compare_keys`
+        self._listing = 0, 0, b""  # the last range that was asked about
+        self._lacks_trees = False
+        self.reached = 0  # the slots are compared in ascending order, and this is the present one
         self._compared = repair.eviction.compared  # after another doubt, this set counts no more
         has_caches = repair.eviction.has_buckets and self._topology.format >= FORMAT_LATE_WRITES
         is_due = has_caches and self._slot is None and link.peer not in self._compared
@@ -89,22 +99,28 @@ class PeerRepair(NodeProtocol):
     def _asking(self) -> bool:
         return self._comparison.question is not None or self.exchange.busy
 
-    def _go_on(self, accepted: bool = True) -> None:
+    def _unreadable(self, slot: int) -> None:
+        self._leave_out(self.link.peer, Reason.UNREADABLE, [slot])
+
+    def _go_on(self, refusal: Reason | None = None) -> None:
         """The peer has answered, or has refused."""
-        if not accepted:
-            self._done(False)
+        if refusal is not None:
+            self._done(refusal)
         elif self._steps_left and not self._asking:
             self._step()
 
     def _step(self) -> None:
         self._steps_left -= 1
-        same_link = self._peers.links.get(self.link.peer) is self.link
-        if not same_link or self._epoch != self._topology.epoch or self._store.failed or self._store.overloaded:
-            self._done(False)
+        if self._peers.links.get(self.link.peer) is not self.link:
+            self._done(Reason.DOWN)
+        elif self._epoch != self._topology.epoch:
+            self._done(Reason.TOPOLOGY_CHANGED)
+        elif self._store.failed or self._store.overloaded:
+            self._done(Reason.OVERLOADED)
         elif self._asking:
             asked_ms = max(self._comparison.asked_ms, self.exchange.asked_ms)
             if self._now.now_ms - asked_ms > ANSWER_DEADLINES * self._config.request_timeout_ms:
-                self._done(False)
+                self._done(Reason.NO_ANSWER)
         elif not self.link.ready():
             return  # requests first
         elif self.exchange.due:
@@ -124,20 +140,23 @@ class PeerRepair(NodeProtocol):
         elif self._store.tree.all_ready(self._responder.shared_with(self.link.peer)):
             self._comparison.compare_hashes(self.link, messages.ROOT, [])
         else:
-            self._compare_ready_slots()
+            self._compare_by_slots()
 
-    def _compare_ready_slots(self) -> None:
+    def _compare_by_slots(self) -> None:
         """Some slots have no complete tree, so there is no hash of all slots, and none of the groups."""
-        ready = self._store.tree.ready
+        wanted = self._responder.shared_with(self.link.peer) if self._is_requested else self._store.tree.ready
         starts = range(0, self._topology.slots, GROUP_SLOTS)
-        self._groups.extend(start // GROUP_SLOTS for start in starts if any(ready[start : start + GROUP_SLOTS]))
+        self._groups.extend(start // GROUP_SLOTS for start in starts if any(wanted[start : start + GROUP_SLOTS]))
 
     def _compare_next(self) -> None:
         if self._ranges:
-            self._comparison.compare_keys(self.link, *self._ranges.popleft())
+            self._listing = self._ranges.popleft()
+            self.reached = max(self.reached, self._listing[0] >> POSITION_BITS)
+            self._comparison.compare_keys(self.link, *self._listing)
         elif self._slots:
             self._comparison.compare_hashes(self.link, messages.LEAVES, _take(self._slots, SLOTS_AT_ONCE))
         elif self._groups:
+            self.reached = self._groups[0] * GROUP_SLOTS
             self._comparison.compare_hashes(self.link, messages.SLOTS, _take(self._groups, GROUPS_AT_ONCE))
         elif self._caches:
             self._is_at_caches, self._steps_left = True, 0  # a page takes a millisecond or two
@@ -146,10 +165,18 @@ class PeerRepair(NodeProtocol):
         elif not self.exchange:
             if self._is_at_caches:
                 self._compared.add(self.link.peer)
-            self._done(True)
+            self._done(None)
+
+    def trees_lacking(self, slots: list[int]) -> None:
+        self._lacks_trees = True
+        if self._is_requested:
+            wanted = bytearray(ALL_SLOTS)
+            for slot in slots:
+                wanted[slot] = 1
+            self._ranges.extend((*each, bytes(wanted)) for each in position_ranges(slots, POSITION_BITS, are_near))
 
     def hashes_compared(self, level: int, differing: list[int]) -> None:
-        if not differing and (level == messages.ROOT or self._slot is not None):
+        if not (differing or self._lacks_trees) and (level == messages.ROOT or self._slot is not None):
             self._tally.equal += 1
         elif level == messages.ROOT:
             self._comparison.compare_hashes(self.link, messages.GROUPS, [])
@@ -158,7 +185,7 @@ class PeerRepair(NodeProtocol):
         elif level == messages.SLOTS:
             self._slots.extend(differing)
         else:
-            self._ranges.extend(position_ranges(differing, LEAF_SHIFT, self._is_near))
+            self._ranges.extend((*each, b"") for each in position_ranges(differing, LEAF_SHIFT, self._is_near))
         self._go_on()
 
     def _is_near(self, last: int, leaf: int) -> bool:
@@ -176,14 +203,18 @@ class PeerRepair(NodeProtocol):
         if self._is_at_caches:
             self._caches = rest
         elif rest is not None:
-            self._ranges.appendleft(rest)
+            self._ranges.appendleft((*rest, self._listing[2]))
         self._go_on()
 
     def not_compared(self, reason: int) -> None:
         if reason == messages.NOT_READY:
-            self._compare_ready_slots()
-        elif self._is_at_caches or reason not in (messages.DAMAGED, messages.OVERLOADED):  # else only this range waits
-            self._done(False)
+            self._compare_by_slots()
+        elif self._is_at_caches or reason not in (messages.DAMAGED, messages.OVERLOADED):
+            self._done(reason_of(reason))
+        else:  # only this range waits
+            start, end, wanted = self._listing
+            slots = (slot for slot in range(*slots_of_range(start, end)) if not wanted or wanted[slot])
+            self._leave_out(self.link.peer, reason_of(reason), slots)
 
 
 class AntiEntropy(NodeProtocol):
@@ -206,13 +237,16 @@ class AntiEntropy(NodeProtocol):
         self.responder = HashResponder(shared, self.tally, reservations)
         self._due_ms: float | None = None  # the next round
         self.slot: int | None = None  # the only one that this round compares
+        self.report: RoundReport | None = None  # of the last round that was asked for
         self._waiting: list[NodeId] = []  # peers that the round has still to come to
+        self._peer_count = 0  # of the round
         self._current: PeerRepair | None = None
         self._lacking: dict[bytes, tuple[NodeId, ...]] = {}  # by digest of a cached record: peers without its key
 
     def begin(self, slot: int | None = None) -> None:
         """Begins a round now, of all slots or of one. It takes the place of a round that is under way."""
         self.eviction.doubt()
+        self.report = RoundReport(slot)
         self._begin_round(slot)
 
     def _begin_round(self, slot: int | None = None) -> None:
@@ -220,7 +254,11 @@ class AntiEntropy(NodeProtocol):
         self._lacking.clear()
         self.slot = slot
         me, bootstrapping = self._peers.me, self._topology.bootstrapping  # these get their data in another way (T4)
-        self._waiting = [] if me in bootstrapping else sorted(self._topology.members.keys() - bootstrapping - {me})
+        peers = self._topology.members.keys() - {me}
+        self._waiting = [] if me in bootstrapping else sorted(peers - bootstrapping)
+        self._peer_count = len(self._waiting)
+        for peer in sorted(peers.difference(self._waiting)):
+            self.leave_out(peer, Reason.FILLING)
         self._rng.shuffle(self._waiting)
         if not self._waiting:
             self._end_round()
@@ -229,6 +267,21 @@ class AntiEntropy(NodeProtocol):
     def running(self) -> bool:
         """A round is under way."""
         return bool(self._waiting) or self._current is not None
+
+    @property
+    def is_requested(self) -> bool:
+        """The round under way was asked for."""
+        return self.report is not None and not self.report.is_over
+
+    @property
+    def percent(self) -> int:
+        """How far the last round that was asked for has come: 100 only when it is over."""
+        if not self.is_requested:
+            return 100
+        done: float = self._peer_count - len(self._waiting)
+        if self._current is not None:
+            done -= 1 - self._current.reached / self._topology.slots
+        return min(99, int(100 * done / self._peer_count))
 
     @property
     def with_peer(self) -> NodeId | None:
@@ -274,8 +327,21 @@ class AntiEntropy(NodeProtocol):
         if link is not None and self._peers.is_up(peer) and able and has_slots:
             self.tally.comparisons += 1
             self._current = PeerRepair(self._shared, self, link)
-        elif not self._waiting:
+            return
+        self.leave_out(peer, Reason.DOWN if able else Reason.OVERLOADED)
+        if not self._waiting:
             self._end_round()
+
+    def leave_out(self, peer: NodeId, reason: Reason, slots: Iterable[int] | None = None) -> None:
+        """Reports slots that were not compared with a peer. Without `slots`: all of the round that both nodes own."""
+        if self.report is None or self.report.is_over:
+            return
+        if slots is None:
+            shared = self.responder.shared_with(peer)
+            slots = [slot for slot in compress(range(len(shared)), shared) if self.slot in (None, slot)]
+            if not slots and reason is not Reason.TOPOLOGY_CHANGED:
+                return
+        self.report.leave_out(peer, reason, slots)
 
     def _close_current(self) -> None:
         if self._current is not None:
@@ -290,16 +356,20 @@ class AntiEntropy(NodeProtocol):
             if record and record[: messages.DIGEST_BYTES] == key.local and not is_register(record):
                 self.eviction.evict(key.slot, key.rkey, record)
 
-    def end_peer(self, completed: bool) -> None:
-        """The comparison with a peer is complete, or has ended early."""
+    def end_peer(self, reason: Reason | None) -> None:
+        """The comparison with a peer is complete, or has ended early for a `reason`."""
+        if reason is not None and self._current is not None:
+            self.tally.unanswered += 1
+            self.leave_out(self._current.link.peer, reason)
         self._close_current()
-        self.tally.unanswered += not completed
         if not self._waiting:
             self._end_round()
 
     def _end_round(self) -> None:
         self._lacking.clear()
         self.tally.rounds += 1
+        if self.report is not None:
+            self.report.is_over = True
         self._schedule()
 
 

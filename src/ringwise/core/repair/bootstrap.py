@@ -162,6 +162,9 @@ class Donor(RecordFetch):
     def hashes_compared(self, level: int, differing: list[int]) -> None:
         """The lists of keys are the proof: a slot that is written all the time never has equal hashes."""
 
+    def trees_lacking(self, slots: list[int]) -> None:
+        """The lists of keys need no trees."""
+
     def not_compared(self, reason: int) -> None:
         if reason == messages.DAMAGED:
             self._list_tries += 1

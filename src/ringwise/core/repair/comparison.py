@@ -47,6 +47,9 @@ class Comparer(Protocol):
     def hashes_compared(self, level: int, differing: list[int]) -> None:
         """The numbers of the groups, slots or leaves that differ. At level ROOT: [0] if anything differs."""
 
+    def trees_lacking(self, slots: list[int]) -> None:
+        """Comes before `hashes_compared`, if one of the nodes has no complete tree of some slots that both own."""
+
     def keys_compared(self, differing: list[DifferingKey], listed: int, rest: tuple[int, int] | None) -> None:
         """The differing keys of one incarnation stand together. `listed`: the keys that the peer has there. `rest`: the end of
         the range, which did not fit into the page."""
@@ -102,7 +105,13 @@ class Comparison(NodeProtocol):
         if isinstance(message, HashesReply) and isinstance(question, GetHashes):
             local = self._responder.hashes_of(question, self._peer)
             if not message.refused and len(local) == len(message.hashes):
+                shared = self._responder.shared_with(self._peer)
+                if question.level <= messages.GROUPS and not self._store.tree.all_ready(shared):
+                    self._fail(messages.NOT_READY)  # trees were dropped since the question
+                    return
                 self.cancel()
+                if slots := [slot for slot in _without_hash(question, local, message.hashes) if shared[slot]]:
+                    self._comparer.trees_lacking(slots)
                 self._comparer.hashes_compared(question.level, _differing(question, local, message.hashes))
                 return
         elif isinstance(message, DigestsReply) and isinstance(question, GetDigests):
@@ -147,6 +156,14 @@ def _differing(question: GetHashes, local: list[int | None], remote: list[int | 
     differing = [i for i, (a, b) in enumerate(zip(local, remote, strict=True)) if a != b and None not in (a, b)]
     children = _CHILDREN.get(question.level)
     return [question.numbers[i // children] * children + i % children for i in differing] if children else differing
+
+
+def _without_hash(question: GetHashes, local: list[int | None], remote: list[int | None]) -> list[int]:
+    """The slots of which one of the nodes gives no hash."""
+    if question.level == messages.LEAVES:
+        return [slot for i, slot in enumerate(question.numbers) if None in (local[i * LEAVES], remote[i * LEAVES])]
+    lacking = [i for i, pair in enumerate(zip(local, remote, strict=True)) if None in pair]
+    return [question.numbers[i // GROUP_SLOTS] * GROUP_SLOTS + i % GROUP_SLOTS for i in lacking]
 
 
 def are_near(last: int, slot: int) -> bool:

@@ -22,6 +22,7 @@ from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import DIGEST_BYTES, Answer, NodeId, Row, WriteReply
 from ringwise.core.repair.comparison import DifferingKey
 from ringwise.core.repair.record_fetch import RecordFetch
+from ringwise.core.repair.report import Reason, reason_of
 from ringwise.core.repair.tally import RepairTally
 from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.shared_state import SharedState
@@ -38,13 +39,16 @@ class KeyExchange(RecordFetch):
         catch_up: CatchUp,
         peer: NodeId,
         tally: RepairTally,
-        then: Callable[[bool], None],
+        then: Callable[[Reason | None], None],
+        unreadable: Callable[[int], None],
         settle_register: Callable[[bytes], None],
     ) -> None:
-        """`then` is called after each step, with False if the peer has refused it."""
+        """`then` is called after each step, with a reason if the peer has refused it. `unreadable` gets the slot of a key that
+        could not be exchanged."""
         super().__init__(shared, catch_up, peer)
         self._tally = tally
         self._then = then
+        self._unreadable = unreadable
         self._settle_register = settle_register
         self._outgoing: deque[Row] = deque()
         self._not_before_ms = 0.0
@@ -111,8 +115,9 @@ class KeyExchange(RecordFetch):
     def answer(self, link: Link, message: Answer) -> None:
         if isinstance(message, WriteReply):
             self.end_request()
-            # Such a peer gets it by itself.
-            self._then(all(reason == messages.LACKING for _, reason in message.refused))
+            # A peer that lacks earlier changes of a collection gets them by itself.
+            refusals = [code for _, code in message.refused if code != messages.LACKING]
+            self._then(reason_of(refusals[0]) if refusals else None)
         else:
             super().answer(link, message)
 
@@ -127,8 +132,11 @@ class KeyExchange(RecordFetch):
         elif state[:DIGEST_BYTES] != record[:DIGEST_BYTES]:
             self._outgoing.append((key.slot, key.rkey, record[:DIGEST_BYTES], state))
 
+    def not_fetched(self, key: DifferingKey) -> None:
+        self._unreadable(key.slot)
+
     def refused(self) -> None:
-        self._then(False)
+        self._then(Reason.TOPOLOGY_CHANGED)
 
     def batch_ended(self, count: int) -> None:
-        self._then(True)
+        self._then(None)

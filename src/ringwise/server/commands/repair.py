@@ -18,12 +18,23 @@ def rw_repair(call: Call) -> None:
             repair.begin()
             call.reply(OK)
         case [b"STATUS"]:
-            peer = repair.with_peer
+            peer, report = repair.with_peer, repair.report
             status: dict[bytes | str, Value] = {
                 "running": int(repair.running),
                 "with": topology.members[peer].name if peer and peer in topology.members else "",
                 "left": repair.left,
                 "ready": repair.ready,
+                "asked_for": "" if report is None else "all" if report.slot is None else str(report.slot),
+                "percent": repair.percent,
+                "left_out": [
+                    {
+                        "peer": topology.name_of(other),
+                        "slots": len(slots),
+                        "reason": why.name.lower(),
+                        "text": why.value,
+                    }
+                    for (other, why), slots in (report.left_out if report is not None else {}).items()
+                ],
             }
             status.update(repair.tally.as_dict())
             call.answer(status)

@@ -1,0 +1,40 @@
+"""What a round of anti-entropy that an operator has asked for could not compare, and why (R5)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from enum import Enum
+
+from ringwise.core.peers import messages
+from ringwise.core.peers.messages import NodeId
+
+
+class Reason(Enum):
+    """Why slots were not compared with a peer. The name is for programs, the value for operators."""
+
+    DOWN = "it is down, or has no link to the node that was asked; see 'ringwise status'"
+    FILLING = "one of the two is still being filled; try again after 'ringwise status --watch'"
+    NO_ANSWER = "it did not answer in time; try again"
+    TOPOLOGY_CHANGED = "the topology has changed; try again"
+    OVERLOADED = "one of the two is overloaded, or cannot write; see 'ringwise status', and try again"
+    UNREADABLE = "one of the two could not read some records; see their logs, and try again"
+
+
+def reason_of(refusal: int) -> Reason:
+    """Of a peer's refusal (core/peers/messages.py). 0 stands for an answer that does not fit the question."""
+    if refusal in (messages.BEHIND, messages.STALE):
+        return Reason.TOPOLOGY_CHANGED
+    return Reason.UNREADABLE if refusal in (0, messages.DAMAGED) else Reason.OVERLOADED
+
+
+@dataclass(slots=True)
+class RoundReport:
+    """Stays until the next request, whatever rounds the node begins by itself."""
+
+    slot: int | None  # the only one that was asked for
+    is_over: bool = False
+    left_out: dict[tuple[NodeId, Reason], set[int]] = field(default_factory=dict)  # slots that may still differ
+
+    def leave_out(self, peer: NodeId, reason: Reason, slots: Iterable[int]) -> None:
+        self.left_out.setdefault((peer, reason), set()).update(slots)
