@@ -15,13 +15,14 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help docs setup up check test long lint test-programs test-bytecode bench cost chaos grow hostile deploy-checks sim spread mutants clean
+.PHONY: help docs setup up check test test-slow long lint test-programs slow-programs ci-setup test-bytecode bench cost chaos grow hostile deploy-checks sim spread mutants clean
 
 help:
 	@echo "make up       set-up, then a three-node cluster on this machine"
 	@echo "make setup    only $(BIN)/ringwise"
 	@echo "make check    lint, strict types and the quick tests: before each commit"
 	@echo "make test     lint, strict types and the tests of every feature (under ten minutes on two cores)"
+	@echo "make test-slow  the tests of real processes that make test leaves out, and the seeds that once found a bug"
 	@echo "make long     all tests, with the slow ones and more examples: after a change of a protocol (an hour or two)"
 	@echo "make bench    writes docs/reference/performance.md (eight minutes)      make sim SEEDS=200   the simulator"
 	@echo "make cost     instructions of each operation, beside those of before (eight minutes)"
@@ -78,8 +79,17 @@ test:
 	@$(MAKE) --no-print-directory -j3 test-programs test-bytecode lint
 	$(PYTEST)
 
-long: $(VENV)/.test test-programs
-	@scripts/debian-packages libfaketime iproute2 prometheus-redis-exporter chromium
+slow-programs: test-programs
+	@scripts/debian-packages chromium curl e2fsprogs golang-go haproxy iproute2 libfaketime npm prometheus-redis-exporter systemd
+
+test-slow: test-bytecode slow-programs
+	$(PYTEST) --left-out -m 'cluster or found_a_bug'
+
+# Targets that run side by side must find everything installed: apt and pip take one caller at a time.
+ci-setup: $(VENV)/.test slow-programs
+	@scripts/debian-packages valgrind
+
+long: test-bytecode slow-programs
 	$(PYTEST) --long
 
 bench: $(VENV)/.test

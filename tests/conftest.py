@@ -34,6 +34,7 @@ LONG = tomllib.loads(Path(__file__).with_name("long.toml").read_text())
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--long", action="store_true", help="also the long tests, all planted faults, and more examples")
+    parser.addoption("--left-out", action="store_true", help="only the tests that do not run without --long")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -53,6 +54,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         cases[file, name] += 1
         is_listed = name in listed.get(file, ()) and cases[file, name] > listed[file][name]
         (left_out if is_listed or item.get_closest_marker("long") else kept).append(item)
+    if config.getoption("--left-out"):
+        kept, left_out = left_out, kept
     config.hook.pytest_deselected(items=left_out)
     items[:] = kept
     if listed:

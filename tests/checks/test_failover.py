@@ -5,6 +5,8 @@ import shutil
 import pytest
 from checks import failover
 
+pytestmark = pytest.mark.cluster
+
 
 @pytest.mark.long
 @pytest.mark.parametrize("fault", ["kill", "pause"])

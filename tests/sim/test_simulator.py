@@ -167,5 +167,6 @@ def test_a_long_run_goes_on_where_it_stopped(tmp_path: Path, capsys: pytest.Capt
     ],
 )
 @pytest.mark.long
+@pytest.mark.found_a_bug
 def test_seeds_that_found_a_bug(seed: int) -> None:
     assert run(seed, nodes=5).violations == []
