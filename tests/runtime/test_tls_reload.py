@@ -10,6 +10,7 @@ from tests.runtime.certificates import certificates
 from tests.runtime.introductions import introduce
 from tests.runtime.renewal import files_of, renew_with_rsa, trust
 
+from ringwise.cli.authority import make_certificate
 from ringwise.core.status_conditions import Conditions
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.peer_authentication import NotAMember
@@ -33,6 +34,38 @@ def test_peers_of_a_removed_authority_are_refused(tmp_path, keeps_time):
             introduce(dialler.authenticator(True), acceptor.authenticator(False))
     introduce(certificates().authenticator(True), own.authenticator(False))
     assert ends_links and not own.refresh(Conditions())
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "is_taken"),
+    [
+        (["127.0.0.1"], ["other.example"], False),
+        (["127.0.0.1", "localhost"], ["localhost"], False),
+        (["127.0.0.1", "localhost"], ["127.0.0.1"], True),
+        (["balancer.example"], ["other.example"], False),
+        (["balancer.example"], ["balancer.example", "other.example"], True),
+        (["*.cluster.example"], ["*.cluster.example"], True),
+        (["balancer.example"], ["127.0.0.1"], True),
+    ],
+)
+def test_a_certificate_for_another_host_is_not_taken(tmp_path, before, after, is_taken):
+    def served():
+        client = TlsAuthenticator(ssl._create_unverified_context(), dials=True)
+        introduce(client, TlsAuthenticator(own.clients, dials=False))
+        return client._object.getpeercert(True)
+
+    files, conditions = files_of("ours", tmp_path / "own"), Conditions()
+    make_certificate(tmp_path / "own", "node", before)
+    own = Certificates(*files)
+    own.check_name("127.0.0.1")
+    first = served()
+    make_certificate(tmp_path / "own", "node", after)
+    own.refresh(conditions)
+    assert (served() != first) == is_taken
+    assert [after[0] in each.message for each in conditions.all()] == ([] if is_taken else [True])
+    make_certificate(tmp_path / "own", "node", ["127.0.0.1"])
+    own.refresh(conditions)
+    assert served() != first and not conditions.all()
 
 
 def test_an_rsa_certificate_replaces_an_ec_one(tmp_path, monkeypatch):

@@ -99,6 +99,11 @@ class TlsAuthenticator:
         assert certificate is not None
         return datetime.fromtimestamp(ssl.cert_time_to_seconds(str(certificate["notAfter"])), UTC)
 
+    def peer_certificate_names(self) -> list[str]:
+        """The hosts that the certificate of the peer is for, after the handshake."""
+        certificate: Any = self._object.getpeercert()
+        return [name for kind, name in certificate.get("subjectAltName", ()) if kind in ("DNS", "IP Address")]
+
 
 class _Contexts:
     """The contexts for one content of the files."""
@@ -111,12 +116,13 @@ class _Contexts:
         self._accepting.verify_mode = ssl.CERT_REQUIRED
         self._dialling = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self._dialling.check_hostname = False
+        self._checking_names = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         for context in (self.clients, self._accepting):
             context.options |= ssl.OP_NO_RENEGOTIATION
         try:
             for context in (self.clients, self._accepting, self._dialling):
                 context.load_cert_chain(certificate, key, password=lambda: b"")  # never asks on the terminal
-            for context in (self._accepting, self._dialling):
+            for context in (self._accepting, self._dialling, self._checking_names):
                 context.load_verify_locations(authority)
             # `get_ca_certs` would leave out a self-signed certificate that is trusted directly.
             self.authorities = {b"".join(body.split()) for body in _PEM_BODY.findall(authority.read_bytes())}
@@ -128,15 +134,28 @@ class _Contexts:
         except OSError as error:
             missing = next((file for file in (certificate, key, authority) if not file.is_file()), certificate)
             raise StartError(f"cannot read {missing}: {error.strerror}") from error
+        self._refusals: dict[str, str] = {}
         try:
             acceptor = self.authenticator(False)
             _shake_hands(self.authenticator(True), acceptor)
             self.expires = acceptor.peer_certificate_expires()
+            self.names = acceptor.peer_certificate_names()
         except NotAMember as refusal:
             raise StartError(f"other members would refuse the certificate {certificate}: {refusal}") from refusal
 
     def authenticator(self, dials: bool) -> TlsAuthenticator:
         return TlsAuthenticator(self._dialling if dials else self._accepting, dials=dials)
+
+    def refusal_as(self, host: str) -> str:
+        """Why a client that dials this host refuses the certificate, or "". The answer stays when the certificate expires."""
+        if host not in self._refusals:
+            try:
+                client = TlsAuthenticator(self._checking_names, dials=True, name=host)
+                _shake_hands(client, TlsAuthenticator(self.clients, dials=False))
+                self._refusals[host] = ""
+            except NotAMember as refusal:
+                self._refusals[host] = str(refusal)
+        return self._refusals[host]
 
 
 class _ListenerContext(ssl.SSLContext):
@@ -158,7 +177,9 @@ class Certificates:
         """Reads the files; raises StartError if they are unusable, or other members would refuse the certificate."""
         self._files = (certificate, key, authority)
         self.clients = _ListenerContext(ssl.PROTOCOL_TLS_SERVER)
-        self._load(self._read_files())
+        self._host: str | None = None
+        contents = self._read_files()
+        self._use(_Contexts(*self._files), contents)
 
     def authenticator(self, dials: bool) -> TlsAuthenticator:
         """For one end of a peer link."""
@@ -172,8 +193,7 @@ class Certificates:
         contents, authorities = self._read_files(), self._contexts.authorities
         try:
             if contents != self._contents:
-                self._load(contents)
-                log.info("certificate_renewed", until=self._contexts.expires)
+                self._renew(contents)
             conditions.clear("certificate_unusable")
         except StartError as error:  # the files may be half-written; the old ones stay in use
             conditions.set("certificate_unusable", str(error), "put a certificate there that fits, with its key")
@@ -188,19 +208,31 @@ class Certificates:
         return not authorities <= self._contexts.authorities
 
     def check_name(self, host: str) -> None:
-        """Logs a warning if the certificate is not for this host, because clients that check names would refuse the node."""
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.load_verify_locations(self._files[2])
-        try:
-            _shake_hands(TlsAuthenticator(context, dials=True, name=host), TlsAuthenticator(self.clients, dials=False))
-        except NotAMember as refusal:
-            log.warning(
-                "certificate_lacks_name", host=host, reason=refusal, action="clients that check names refuse it"
-            )
+        """Clients are told this host. Logs a warning if the certificate is not for it, now and after each renewal."""
+        self._host = host
+        if reason := self._contexts.refusal_as(host):
+            log.warning("certificate_lacks_name", host=host, reason=reason, action="clients that check names refuse it")
 
-    def _load(self, contents: list[bytes]) -> None:
-        self._contexts = _Contexts(*self._files)
-        self.clients.current = self._contexts.clients
+    def _renew(self, contents: list[bytes]) -> None:
+        """Raises StartError if the new files are unusable."""
+        contexts = _Contexts(*self._files)
+        if self._host is not None and contexts.refusal_as(self._host):
+            # If the present one lacks the host, too, clients may come by another of its names.
+            present = self._contexts
+            needed = present.names if present.refusal_as(self._host) else [self._host]
+            if needed and all(map(contexts.refusal_as, (name.replace("*", "any") for name in needed))):
+                raise StartError(
+                    f"the new certificate {self._files[0]} is for {', '.join(contexts.names) or 'no host'}, "
+                    f"not for {' or '.join(needed)}, so clients would refuse this node"
+                )
+        self._use(contexts, contents)
+        log.info("certificate_renewed", until=contexts.expires)
+        if self._host is not None:
+            self.check_name(self._host)
+
+    def _use(self, contexts: _Contexts, contents: list[bytes]) -> None:
+        self._contexts = contexts
+        self.clients.current = contexts.clients
         self._contents = contents
 
     def _read_files(self) -> list[bytes]:
