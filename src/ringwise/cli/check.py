@@ -7,29 +7,37 @@ from pathlib import Path
 
 import click
 
+from ringwise.cli.archives import SOURCE, is_archive, unpacked
 from ringwise.cli.jobs import progress
 from ringwise.cli.options import as_json
 from ringwise.cli.output import aligned, print_json
 from ringwise.cli.status import ATTENTION
 from ringwise.core.cluster.document import TopologyTooNew
 from ringwise.runtime.files import raise_file_limit
-from ringwise.storage.check import check_directory
+from ringwise.storage.check import Finding, check_directory
 from ringwise.storage.errors import BackupUnusable, DirectoryInUse, StorageError
+
+ARCHIVE_REMEDY = "use another copy of the archive, or make a new backup"
 
 
 @click.command()
-@click.argument("directory", metavar="DIR", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@click.argument("directory", metavar="DIR", type=SOURCE)
 @as_json
 def check(directory: Path, as_json: bool) -> None:
-    """Look for damage in the data directory of a stopped node, or in a backup. Changes nothing."""
+    """Look for damage in the data directory of a stopped node, or in a backup. Changes nothing.
+
+    DIR may also be an archive of 'ringwise backup -', or - for one on stdin. It is unpacked into $TMPDIR.
+    """
     raise_file_limit()
     try:
-        with progress("reading") as show:
-            findings = check_directory(directory, show)
+        with unpacked(directory) as path, progress("reading") as show:
+            findings = check_directory(path, show)
     except DirectoryInUse as error:
         raise click.ClickException(f"a node runs on {directory}: stop it first") from error
     except BackupUnusable as error:
-        raise click.ClickException(f"{error}, and is not the data directory of a node") from error
+        if not is_archive(directory):
+            raise click.ClickException(f"{error}, and is not the data directory of a node") from error
+        findings = [Finding("archive", str(error), ARCHIVE_REMEDY)]
     except (StorageError, OSError, TopologyTooNew) as error:
         raise click.ClickException(str(error)) from error
     remedies = dict.fromkeys(each.remedy for each in findings if each.remedy)

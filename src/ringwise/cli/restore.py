@@ -5,19 +5,17 @@ verify the snapshots ─▶ BEGIN ─▶ merge the copies of each key, LOAD it i
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import contextmanager, nullcontext
+from contextlib import ExitStack
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 import click
 import msgspec
 from xxhash import xxh32_hexdigest
 
 from ringwise.admin.node_client import CallError, NodeClient
-from ringwise.cli.backup import STREAM, risk_text
+from ringwise.cli.archives import SOURCE, unpacked
+from ringwise.cli.backup import risk_text
 from ringwise.cli.jobs import THREADS, TIMEOUT_S, clients_of, document_in, failure_text, patiently, progress, run_jobs
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
@@ -31,7 +29,6 @@ from ringwise.core.replica.merkle_tree import term
 from ringwise.core.replica.restore import BATCH_ROWS_MAX
 from ringwise.runtime.files import raise_file_limit
 from ringwise.storage.backup import Backup, Snapshot, passed_over, prefixes_of, snapshots_in
-from ringwise.storage.backup_archive import unpack
 from ringwise.storage.check import BACKUP_REMEDY
 from ringwise.storage.errors import StorageError
 
@@ -40,7 +37,7 @@ AGAIN = "The cluster takes no writes until you run this command again"
 
 
 @click.command()
-@click.argument("source", metavar="DIR", type=click.Path(exists=True, allow_dash=True, path_type=Path))
+@click.argument("source", metavar="DIR", type=SOURCE)
 @click.option("--partial", is_flag=True, help="Go on although the snapshots of some members are missing.")
 @at_node
 @as_json
@@ -51,24 +48,12 @@ def restore(source: Path, partial: bool, node: NodeClient, as_json: bool) -> Non
     """
     raise_file_limit()
     node.call("PING", timeout_s=TIMEOUT_S)  # before the verification, which may take long
-    with _unpacked(source) as directory:
-        _restore(_verified(directory, partial), node, as_json)
-
-
-@contextmanager
-def _unpacked(source: Path) -> Iterator[Path]:
-    if source != STREAM and source.is_dir():
-        yield source
-        return
-    with TemporaryDirectory(prefix="ringwise-restore-") as directory:
+    with ExitStack() as stack:
         try:
-            with nullcontext(sys.stdin.buffer) if source == STREAM else source.open("rb") as stream:
-                unpack(stream, Path(directory))
+            directory = stack.enter_context(unpacked(source))
         except StorageError as error:
             raise click.ClickException(f"{error}. Nothing was restored") from error
-        except OSError as error:
-            raise click.ClickException(f"the archive cannot be unpacked into {directory} ($TMPDIR): {error}") from error
-        yield Path(directory)
+        _restore(_verified(directory, partial), node, as_json)
 
 
 def _restore(backup: Backup, node: NodeClient, as_json: bool) -> None:
