@@ -27,7 +27,7 @@ from ringwise.admin.transfer.redis_server import SENTINEL_PASSWORD
 from ringwise.admin.transfer.redis_source import RedisSource, milliseconds_of
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import FILE, as_json
-from ringwise.cli.output import escaped_json, print_json, printable, readable
+from ringwise.cli.output import counted, escaped_json, print_json, printable, readable
 from ringwise.core.cluster.ring import slot_of
 from ringwise.runtime.sockets import address_text
 from ringwise.runtime.text_files import lines_of
@@ -47,14 +47,14 @@ _level = click.option("--level", default="strong", show_default=True, help="Cons
 @at_node
 def export(file: str, only: tuple[str, ...], level: str, node: NodeClient) -> None:
     """Write all buckets and keys as JSON Lines, to FILE or to stdout."""
-    cluster = Cluster(node, level)
+    cluster = Cluster(node, level, _warn)
     rules = cluster.buckets()
-    count = 0
+    count = unagreed = 0
     with _output(file) as output, closing(_Progress()) as progress:
         is_terminal = output.isatty()
         output.write(json_lines.BEGIN)
         for bucket in dict.fromkeys(only or rules):
-            with cluster.open(bucket) as client:
+            with cluster.open(bucket, exports=True) as client:
                 if not bucket.isdigit() or not has_default_rules(rules[bucket]):
                     output.write(json_lines.bucket_line(bucket, rules[bucket]))
                 for entry in (entry for keys in client.pages() for entry in client.read(keys) if entry.versions):
@@ -62,8 +62,19 @@ def export(file: str, only: tuple[str, ...], level: str, node: NodeClient) -> No
                     output.write(escaped_json(line) if is_terminal else line)
                     count += 1
                     progress.add("exporting", 1)
+                unagreed += client.unagreed
         output.write(json_lines.END)
+    if unagreed:
+        _warn(
+            f"no majority could agree on {counted(unagreed, 'linearizable key')}; the file has the state of one copy, "
+            "which may be old, or a change that did not succeed"
+        )
     click.echo(f"keys exported: {count:,}", err=True)
+
+
+def _warn(text: str) -> None:
+    erase = "\r\033[K" if sys.stderr.isatty() else ""  # the line of the progress
+    click.echo(f"{erase}warning: {printable(text)}", err=True)
 
 
 @contextmanager
@@ -133,7 +144,7 @@ def import_(
     is_redis = "://" in origin
     if source_master is not None and not is_redis:
         raise click.UsageError("--source-master needs the URL of a Sentinel as SOURCE")
-    cluster = Cluster(node, level)
+    cluster = Cluster(node, level, _warn)
     listed_max = None if list_all else LISTED_MAX
     source: Source
     expired = Findings(listed_max)

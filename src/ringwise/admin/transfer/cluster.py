@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from ringwise.admin.bucket_defaults import UNCHANGED
@@ -22,19 +22,25 @@ from ringwise.admin.transfer.entry import (
     members_of,
 )
 from ringwise.client import Client, commands
-from ringwise.client.errors import InvalidRequest, NoSuchBucket, NotAuthenticated, RingwiseError
+from ringwise.client.errors import InvalidRequest, NoSuchBucket, NotAuthenticated, QuorumNotReached, RingwiseError
 from ringwise.client.pipeline import BATCH_BYTES, batches
 from ringwise.core.cluster.bucket_rules import copies_decided_by
+from ringwise.core.errors import RECOVER
 
 PATIENCE_S = 60.0  # for a cluster that is overloaded or has lost its quorum: enough for the restart of a node
 PAUSE_S = 0.5
+ONE_COPY = ("one", "local_one")  # levels
+NEEDS_MAJORITY = f"a linearizable key, such as one made by SET NX, needs a majority of its owners: {RECOVER}"
+EXPORT_ONE = "'ringwise export --level one' saves what the members that are up have"
 
 
 class Cluster:
     """The buckets and limits of a cluster. Raises CallError or TransferError."""
 
-    def __init__(self, node: NodeClient, level: str) -> None:
+    def __init__(self, node: NodeClient, level: str, warn: Callable[[str], None]) -> None:
+        """`warn` is told why a request has to wait."""
         self._node = node
+        self._warn = warn
         self._level = level
         self._buckets = {each["bucket"]: each for each in node.json("RW.BUCKET", "LIST", timeout_s=DECISION_TIMEOUT_S)}
         self._addresses = [f"[{node.host}]:{node.port}", *node.json("RW.MEMBERS", timeout_s=DECISION_TIMEOUT_S)]
@@ -45,10 +51,13 @@ class Cluster:
         """The rules by bucket. A bucket that follows the N of bucket 0 has no rule `n`, and so fits any cluster."""
         return {label: _rules_of(description) for label, description in self._buckets.items()}
 
-    def open(self, bucket: str) -> BucketClient:
+    def open(self, bucket: str, *, exports: bool = False) -> BucketClient:
+        """`exports`: nothing is written, so at level `one` a linearizable key may come from one copy, as all others do."""
         if bucket not in self._buckets:
             raise TransferError(f"there is no bucket {bucket!r}; `ringwise bucket list` shows all")
-        return BucketClient(self._addresses, self._node.credentials, self._buckets[bucket], self._level)
+        takes_copies = exports and self._level.lower() in ONE_COPY
+        credentials = self._node.credentials
+        return BucketClient(self._addresses, credentials, self._buckets[bucket], self._level, self._warn, takes_copies)
 
     def ensure_bucket(self, bucket: str, rules: Rules) -> Rules:
         """Creates a bucket, or gives an unused numbered one these rules. Returns the rules that the bucket lacks then."""
@@ -84,18 +93,29 @@ def _rules_of(description: dict[str, Any]) -> Rules:
 class BucketClient(Client):
     """Reads and writes whole entries, through another node if one fails. All methods raise TransferError."""
 
-    def __init__(self, addresses: list[str], credentials: Credentials, description: dict[str, Any], level: str) -> None:
+    def __init__(
+        self,
+        addresses: list[str],
+        credentials: Credentials,
+        description: dict[str, Any],
+        level: str,
+        warn: Callable[[str], None],
+        takes_copies: bool,
+    ) -> None:
         super().__init__(
             addresses,
             timeout=PATIENCE_S / 2,
-            level=None if description["w"] == "linearizable" else level,
+            level=None if description["w"] == "linearizable" and not takes_copies else level,
             bucket=description["bucket"],
             password=credentials.password,
             ssl=credentials.tls or False,
         )
         self.label: str = description["bucket"]
         self.incarnation = f"{description['number']}.{description['flushes']}"
+        self.unagreed = 0  # linearizable keys that were read from one copy
         self._has_ttl = bool(description["ttl"])
+        self._warn = warn
+        self._takes_copies = takes_copies
 
     def pages(self) -> Iterator[list[bytes]]:
         """All keys that exist throughout the iteration, each once."""
@@ -106,10 +126,23 @@ class BucketClient(Client):
 
     def read(self, keys: list[bytes]) -> Iterator[Entry]:
         """An entry for each key, in order. A large collection is read only when its turn comes."""
-        for key, reply in zip(keys, self._ask([(b"RW.DUMP", key) for key in keys]), strict=True):
+        for key, reply in zip(keys, self._dump(keys), strict=True):
             while (entry := self._entry(key, *self._checked(reply))) is None:
-                (reply,) = self._ask([(b"RW.DUMP", key)])
+                (reply,) = self._dump([key])
             yield entry
+
+    def _dump(self, keys: list[bytes]) -> list[Any]:
+        requests: list[Words] = [(b"RW.DUMP", key) for key in keys]
+        if not self._takes_copies:
+            return self._ask(requests)
+        replies = self._ask(requests, waits_for_quorum=False)
+        failed = [at for at, reply in enumerate(replies) if isinstance(reply, QuorumNotReached)]
+        for at, reply in zip(failed, self._ask([(b"RW.DUMPCOPY", keys[at]) for at in failed]), strict=True):
+            if isinstance(reply, InvalidRequest) and "unknown command" in str(reply):  # T6
+                raise TransferError(f"bucket {self.label}: {_cause(replies[at])}; {NEEDS_MAJORITY}")
+            replies[at] = reply
+            self.unagreed += 1
+        return replies
 
     def _entry(self, key: bytes, context: bytes, *dumped: list[Any]) -> Entry | None:
         """None if a collection was deleted or replaced while its pages were read."""
@@ -181,7 +214,7 @@ class BucketClient(Client):
         if self._has_ttl and not visible.expiry_ms:
             yield (b"PERSIST", key)
 
-    def _ask(self, requests: list[Words]) -> list[Any]:
+    def _ask(self, requests: list[Words], *, waits_for_quorum: bool = True) -> list[Any]:
         """The reply to each request, or its InvalidRequest. No harm stays if a request here is applied twice."""
         prepared = [
             commands.request(words, self._level, True, lambda reply: reply, idempotent=True) for words in requests
@@ -190,9 +223,16 @@ class BucketClient(Client):
         for batch in batches(prepared):
             deadline = time.monotonic() + PATIENCE_S
             outcomes = self._run(batch, self._deadline(None)).outcomes
-            while failed := [at for at, outcome in enumerate(outcomes) if self._is_transient(outcome)]:
+            has_warned = False
+            while failed := [
+                at for at, outcome in enumerate(outcomes) if self._is_transient(outcome, waits_for_quorum)
+            ]:
+                error = outcomes[failed[0]]
                 if time.monotonic() > deadline:
-                    raise TransferError(f"{outcomes[failed[0]]}; see `ringwise status`, then run this command again")
+                    raise TransferError(f"bucket {self.label}: {_cause(error)}; {self._advice(error)}")
+                if not has_warned:
+                    has_warned = True
+                    self._warn(f"bucket {self.label}: {_cause(error)}; trying again for up to {PATIENCE_S:.0f} s")
                 time.sleep(PAUSE_S)
                 again = self._run([batch[at] for at in failed], self._deadline(None)).outcomes
                 for at, outcome in zip(failed, again, strict=True):
@@ -200,16 +240,32 @@ class BucketClient(Client):
             replies += outcomes
         return replies
 
-    def _is_transient(self, outcome: object) -> bool:
+    def _advice(self, error: object) -> str:
+        if not isinstance(error, QuorumNotReached):
+            return "see `ringwise status`, then run this command again"
+        if self._takes_copies:
+            return f"too few owners of some keys are up: {RECOVER}"
+        if self._level is None or self._level.lower() in ONE_COPY:
+            return f"{NEEDS_MAJORITY}; {EXPORT_ONE}"
+        return f"{RECOVER}; {EXPORT_ONE}"
+
+    def _is_transient(self, outcome: object, waits_for_quorum: bool) -> bool:
         """Whether this is an error that a later attempt may not meet. Raises errors that concern the whole bucket."""
         if isinstance(outcome, NoSuchBucket | NotAuthenticated):
             self._checked(outcome)
+        if isinstance(outcome, QuorumNotReached):
+            return waits_for_quorum
         return isinstance(outcome, RingwiseError) and not isinstance(outcome, InvalidRequest)
 
     def _checked(self, reply: Any) -> Any:
         if isinstance(reply, RingwiseError):
             raise TransferError(f"bucket {self.label}: {reply}")
         return reply
+
+
+def _cause(error: object) -> str:
+    """A node's error without its advice, which is meant for applications."""
+    return str(error).partition("; try again")[0]
 
 
 def _reusable_members(old: Entry, kind: str) -> Members:

@@ -1,14 +1,19 @@
-"""RW.DUMP: all that `ringwise export` and `ringwise import` need to know of a key, from one read."""
+"""RW.DUMP and RW.DUMPCOPY: all that `ringwise export` and `ringwise import` need to know of a key, from one read."""
 
 from __future__ import annotations
 
+from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.data import versions
 from ringwise.core.data.hyperloglog import ESTIMATE
 from ringwise.core.data.indexed_collection import as_indexed
 from ringwise.core.data.or_list import elements
 from ringwise.core.data.record import Sibling
+from ringwise.core.data.register import decode
+from ringwise.server.arguments import check_key
+from ringwise.server.call import Call
 from ringwise.server.commands.string_parts import type_of
 from ringwise.server.function import Key
+from ringwise.server.gather import Gather
 from ringwise.server.run import command
 from ringwise.server.view import View
 from ringwise.wire.replies import Value
@@ -21,11 +26,27 @@ def rw_dump(view: View, key: Key) -> Value:
     A version is [type, value, expiry in wall ms or 0, content type, flags]. The value of a collection is a list as in the reply
     of its scan command, or of LRANGE. For an indexed collection it is null, and the client reads the members in pages.
     """
-    record, bucket, wall_ms = view.read(key), view.bucket, view.wall_ms
+    return _dumped(key, view.read(key), view.bucket, view.wall_ms, whole=False)
+
+
+def rw_dumpcopy(call: Call) -> None:
+    """As RW.DUMP, but takes a linearizable key as the owners that answer have it, without the agreement of a majority (V10).
+
+    The reply has all members of a collection, because their pages could not be read.
+    """
+    node, key = call.node, check_key(call, call.arguments[1])
+
+    def found(gather: Gather) -> None:
+        call.answer(_dumped(key, decode(gather.records[0]).state, node.bucket, node.now.wall_ms, whole=True))
+
+    node.reads.get(key, call.level, Gather(call, 1, found), 0, node.bucket, raw=True)
+
+
+def _dumped(key: bytes, record: bytes, bucket: Bucket, wall_ms: int, *, whole: bool) -> Value:
     reply: list[Value] = [versions.context_of(record).token(bucket.context_key(key))]
     visible = versions.visible_version(record, wall_ms)
     if visible is not None:
-        reply.append(_visible(visible, record, wall_ms))
+        reply.append(_visible(visible, record, wall_ms, whole))
         indexed = as_indexed(record)
         if indexed is None or not indexed.is_pure:
             reply += [_string(each) for each in bucket.visible_siblings(record, wall_ms) if each.dot != visible.dot]
@@ -36,13 +57,14 @@ def _string(version: Sibling) -> Value:
     return ["string", version.value, version.expiry_ms, version.content_type, version.flags]
 
 
-def _visible(version: Sibling, record: bytes, wall_ms: int) -> Value:
+def _visible(version: Sibling, record: bytes, wall_ms: int, whole: bool) -> Value:
     if version.content_type == ESTIMATE:
         return ["hyperloglog", version.value, version.expiry_ms, "", 0]
     if versions.is_plain(version):
         return _string(version)
     kind = type_of(version)
-    return [kind, _members(kind, record, wall_ms) if as_indexed(record) is None else None, version.expiry_ms, "", 0]
+    members = _members(kind, record, wall_ms) if whole or as_indexed(record) is None else None
+    return [kind, members, version.expiry_ms, "", 0]
 
 
 def _members(kind: str, record: bytes, wall_ms: int) -> list[Value]:

@@ -395,6 +395,8 @@ TABLE = CommandTable((
          "Cuts this node off from the others: PARTITION [BOTH | IN | OUT] | HEAL. Only for nodes of ringwise dev"),
     _row("rw.dump", 2, "readonly", ONE_KEY, dump.rw_dump,
          "Returns the context of a key, and the type, value and expiry of each sibling, for `ringwise export`"),
+    _row("rw.dumpcopy", 2, "readonly noscript", ONE_KEY, dump.rw_dumpcopy,
+         "As RW.DUMP, but reads a linearizable key at the given level, even if no majority can agree on it"),
     _row("rw.explain", 2, "readonly", ONE_KEY, explain.rw_explain,
          "Shows the copy of each owner, how the copies compare, and what a read returns"),
     _row("rw.get", 2, "readonly fast", ONE_KEY, versions.rw_get, "Returns all siblings of a key, and their context"),
