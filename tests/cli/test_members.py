@@ -8,7 +8,7 @@ from threading import Lock
 import hiredis
 import pytest
 from click.testing import CliRunner
-from tests.server.fake import Connection, FakeNode, formed_topology
+from tests.server.fake import FOURTH, MEMBERS, Connection, FakeNode, formed_topology
 from tests.server.member_plans import advance, plan_all
 
 from ringwise.admin.node_client import NodeClient, NodeError, Reply
@@ -23,13 +23,18 @@ def node(monkeypatch: pytest.MonkeyPatch) -> FakeNode:
     connection.run("HELLO", "3")
     one_at_a_time = Lock()  # `status` asks the members in threads
 
-    def call(_node: NodeClient, *arguments: str, **_: object) -> Reply:
+    def call(asked: NodeClient, *arguments: str, **_: object) -> Reply:
         reader = hiredis.Reader()
         with one_at_a_time:
             reader.feed(connection.run(*arguments))
         reply: Reply = reader.gets()
         if isinstance(reply, hiredis.ReplyError):
             raise NodeError(str(reply))
+        if arguments == ("INFO",):  # it stands in for each member
+            ids = {member.cluster_port: member.id for member in (*MEMBERS, FOURTH)}
+            return reply.replace(
+                f"node_id:{node.id.hex()}".encode(), f"node_id:{ids.get(asked.port, node.id).hex()}".encode()
+            )
         return reply
 
     monkeypatch.setattr(NodeClient, "call", call)

@@ -9,7 +9,7 @@ from threading import Lock
 import hiredis
 import pytest
 from click.testing import CliRunner
-from tests.server.fake import Connection, FakeNode
+from tests.server.fake import MEMBERS, Connection, FakeNode
 
 from ringwise import __version__
 from ringwise.admin.cluster_status import ChangeStatus, ClusterStatus, MemberStatus, _add_slots
@@ -28,14 +28,21 @@ def answer(connection: Connection, arguments: tuple[str, ...]) -> Reply:
     return reply
 
 
+def connections():
+    """To each member, by its ports."""
+    by_port = {}
+    for number, member in enumerate(MEMBERS):
+        by_port[member.port] = by_port[member.cluster_port] = Connection(FakeNode(me=number))
+        by_port[member.port].run("HELLO", "3")
+    return by_port
+
+
 def test_a_condition_of_a_node_needs_attention(monkeypatch: pytest.MonkeyPatch) -> None:
-    node = FakeNode()
+    by_port = connections()
+    node = by_port[7379].node
 
-    connection = Connection(node)
-    connection.run("HELLO", "3")
-
-    def call(_node: NodeClient, *arguments: str, **_: object) -> Reply:
-        return answer(connection, arguments)
+    def call(asked: NodeClient, *arguments: str, **_: object) -> Reply:
+        return answer(by_port[asked.port], arguments)
 
     monkeypatch.setattr(NodeClient, "call", call)
     assert CliRunner().invoke(status).exit_code == 0
@@ -69,13 +76,12 @@ def test_a_member_that_refuses_clients_is_not_called_down(monkeypatch: pytest.Mo
 
 
 def test_a_node_of_the_version_before_tells_its_status(monkeypatch: pytest.MonkeyPatch) -> None:
-    connection = Connection(FakeNode())
-    connection.run("HELLO", "3")
+    by_port = connections()
 
-    def call(_node: NodeClient, *arguments: str, **_: object) -> Reply:
+    def call(asked: NodeClient, *arguments: str, **_: object) -> Reply:
         if arguments == ("RW.MEMBERS", "STATUS"):
             raise NodeError("ERR wrong number of arguments for 'rw.members' command")
-        return answer(connection, arguments)
+        return answer(by_port[asked.port], arguments)
 
     monkeypatch.setattr(NodeClient, "call", call)
     assert CliRunner().invoke(status).exit_code == 0

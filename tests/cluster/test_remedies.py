@@ -164,6 +164,7 @@ def test_a_member_is_started_again_or_replaced(three):
     n3.launch()
     n3.wait_for("if that is lost for good: ringwise replace n3")
     assert "its log says" in attention(n3, "in no cluster yet")
+    assert "ringwise replace n3" in attention(n1, "n3 is back with an empty directory")
     n3.lose()
     follow(attention(n1, "n3 does not answer"), "replace n3", "--port", n1.port)
     assert "start it on an empty directory, with --join" in attention(n2, "n3 was given up for lost")
@@ -173,6 +174,19 @@ def test_a_member_is_started_again_or_replaced(three):
     n3.end()
     assert "was replaced" in (told := n3.refusal("--data-dir", old, code=78)) and f"{old} can be removed" in told
     n3.start()
+    expect_healthy(n1)
+    assert n3.values() == VALUES
+
+
+def test_a_member_that_has_founded_its_own_cluster_joins_again(three):
+    n1, _, n3 = three
+    n3.lose()
+    options, n3.options = n3.options, ["--name", "n3"]
+    n3.start()
+    told = attention(n1, "on an empty disk without --join")
+    n3.lose()
+    follow(told, "replace n3", "--port", n1.port)
+    n3.start(*options)
     expect_healthy(n1)
     assert n3.values() == VALUES
 

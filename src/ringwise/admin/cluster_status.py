@@ -12,9 +12,12 @@ from typing import Any
 
 from ringwise.admin.node_client import NodeClient, NodeError, UnreachableError
 from ringwise.admin.sizes import size_text
+from ringwise.wire.refusals import ACROSS_KEYS, NOT_SERVED, REASONS, SCRIPTS, field_of
 
 NODE_ID_DIGITS = 12  # CLUSTER NODES fills them up to Redis's forty with zeros
 ASKED_AT_ONCE = 8  # members; a silent one costs its thread two seconds
+
+EMPTY, FOREIGN, OTHER_MEMBER = "a node with an empty directory", "a node of another cluster", "another member"
 
 
 @dataclass
@@ -49,6 +52,19 @@ class MemberStatus:
     version: str = ""  # of Ringwise
     hints_waiting: int = 0  # writes that it keeps for other owners, or for the register of their key
     refused_commands: dict[str, int] = field(default_factory=dict)  # that are not served, by name
+    refused_for: dict[str, dict[str, int]] = field(default_factory=dict)  # the others, by reason (wire/refusals.py)
+    silence: str = ""  # why its own address gave no answer
+    in_its_place: str = ""  # what answers at its address instead: EMPTY, FOREIGN or OTHER_MEMBER
+    suspected: bool = False  # by the node that was asked
+
+    @property
+    def is_out_of_reach(self) -> bool:
+        """It serves in the cluster, although it does not answer on this machine."""
+        return self.linked and not (self.answers or self.refusal or self.suspected)
+
+    @property
+    def is_down(self) -> bool:
+        return not (self.answers or self.refusal or self.is_out_of_reach)
 
 
 @dataclass
@@ -111,6 +127,8 @@ def survey(node: NodeClient) -> tuple[ClusterStatus, dict[str, dict[str, str]]]:
     with ThreadPoolExecutor(ASKED_AT_ONCE) as pool:
         asked = list(pool.map(lambda line: _member_status(node, info, line), lines.splitlines()))
     members = [member for member, _ in asked]
+    if any(member.is_out_of_reach for member in members):  # it may have hung or died since the node listed it
+        _update_links(members, node.json("CLUSTER", "NODES"))
     cluster = ClusterStatus(
         cluster=info["cluster_id"],
         epoch=int(info["epoch"]),
@@ -126,6 +144,13 @@ def survey(node: NodeClient) -> tuple[ClusterStatus, dict[str, dict[str, str]]]:
             _add_slots(cluster, node.json("RW.MEMBERS", "STATUS"))
     cluster.attention = _attention(cluster)
     return cluster, {member.id: its_info for member, its_info in asked}
+
+
+def _update_links(members: list[MemberStatus], lines: str) -> None:
+    latest = {member.id: member for member in map(_listed, lines.splitlines())}
+    for member in members:
+        if not member.answers and member.id in latest:
+            member.linked, member.suspected = latest[member.id].linked, latest[member.id].suspected
 
 
 def _add_slots(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
@@ -156,26 +181,25 @@ def change_status(reply: dict[str, Any]) -> ChangeStatus | None:
     )
 
 
-def _member_status(node: NodeClient, known: dict[str, str], line: str) -> tuple[MemberStatus, dict[str, str]]:
-    """Of a line of CLUSTER NODES: id, host:port@peer-port, …, link state, slots. `known`: the INFO of the node that gave it."""
+def _listed(line: str) -> MemberStatus:
+    """Of a line of CLUSTER NODES: id, host:port@peer-port, flags, …, link state, slots."""
     fields = line.split(" ")
-    own_address, _, peer_port = fields[1].partition("@")
-    id_ = fields[0][:NODE_ID_DIGITS]
-    address = known.get(f"address_{id_}", own_address)
-    member = MemberStatus(id_, address, own_address, int(peer_port), fields[7] == "connected")
+    address, _, peer_port = fields[1].partition("@")
+    linked, suspected = fields[7] == "connected", "fail" in fields[2]
+    return MemberStatus(fields[0][:NODE_ID_DIGITS], address, address, int(peer_port), linked, suspected=suspected)
+
+
+def _member_status(node: NodeClient, known: dict[str, str], line: str) -> tuple[MemberStatus, dict[str, str]]:
+    """Of a line of CLUSTER NODES. `known`: the INFO of the node that gave it."""
+    member = _listed(line)
+    member.address = known.get(f"address_{member.id}", member.own_address)
     member.name = known.get(f"member_{member.id}", "")
     member.gossip = known.get(f"state_{member.id}", "")
     member.lost = member.name in known.get("lost_members", "").split(",")
-    host, _, port = own_address.rpartition(":")
-    try:
-        info = NodeClient(host, int(port), node.credentials).info()
-    except UnreachableError:
-        return member, {}
-    except NodeError as error:
-        member.refusal = error.reason
+    if not (info := _ask(node, member, known)):
         return member, {}
     member.answers, member.version = True, _version(info)
-    member.id, member.name, member.epoch = info["node_id"], info["node"], int(info["epoch"])
+    member.name, member.epoch = info["node"], int(info["epoch"])
     member.members_up, member.clients = int(info["members_up"]), int(info["connected_clients"])
     member.commands, member.uptime_s = int(info["total_commands_processed"]), int(info["uptime_in_seconds"])
     member.cut_off = info.get("cut_off") == "1"
@@ -184,11 +208,45 @@ def _member_status(node: NodeClient, known: dict[str, str], line: str) -> tuple[
     member.reap_waiting = int(info.get("reap_waiting", "0"))
     member.reap_waits_for = info.get("reap_waits_for", "")
     member.hints_waiting = int(info["hints_waiting"]) + int(info.get("late_writes_waiting", "0"))
-    pairs = (pair.partition("=") for pair in info.get("refused_commands", "").split(",") if pair)
-    member.refused_commands = {name: int(count) for name, _, count in pairs}
+    member.refused_for = _refusals(info)
+    member.refused_commands = member.refused_for.pop(NOT_SERVED, {})
     prefix = "condition_"
     member.conditions = {name.removeprefix(prefix): text for name, text in info.items() if name.startswith(prefix)}
     return member, info
+
+
+def _ask(node: NodeClient, member: MemberStatus, known: dict[str, str]) -> dict[str, str]:
+    """The member's INFO, or nothing; then `member` gets the reason. An answer counts only if it has the member's id."""
+    # Only its own port reaches it for certain, but a firewall may let through only the one that most clients use.
+    for address in dict.fromkeys((member.own_address, member.address) if member.linked else (member.own_address,)):
+        host, _, port = address.rpartition(":")
+        try:
+            info = NodeClient(host, int(port), node.credentials).info()
+        except UnreachableError as error:
+            member.silence = member.silence or error.reason
+            continue
+        except NodeError as error:
+            member.refusal = error.reason
+            return {}
+        if info.get("node_id") == member.id:
+            return info
+        if not member.silence:
+            is_ours = info.get("cluster_id") == known["cluster_id"]
+            member.in_its_place = EMPTY if info.get("epoch") == "0" else OTHER_MEMBER if is_ours else FOREIGN
+            member.silence = f"{address} leads to {member.in_its_place}"
+    return known if known["node_id"] == member.id else {}
+
+
+def _refusals(info: dict[str, str]) -> dict[str, dict[str, int]]:
+    """By reason and command."""
+    refusals: dict[str, dict[str, int]] = {}
+    tells_reasons = field_of(ACROSS_KEYS) in info  # T6
+    for reason in REASONS:
+        for pair in filter(None, info.get(field_of(reason), "").split(",")):
+            name, _, count = pair.partition("=")
+            is_served = not tells_reasons and name in (*SCRIPTS, "watch", "msetnx")
+            refusals.setdefault(ACROSS_KEYS if is_served else reason, {})[name] = int(count)
+    return refusals
 
 
 def _version(info: dict[str, str]) -> str:
@@ -210,7 +268,26 @@ def _attention(cluster: ClusterStatus) -> list[str]:
         )
     for member in cluster.members:
         name = member.name or member.address
-        if not member.answers and member.lost:
+        if member.is_out_of_reach:
+            lines.append(
+                f"{name} serves in the cluster, but cannot be asked from here ({member.silence}): "
+                "run this command where its clients run, or open that port, or correct its --advertise-clients"
+            )
+        elif member.in_its_place == FOREIGN and not member.answers:
+            replace = "" if member.lost or cluster.needs_recovery else f"run 'ringwise replace {name}', and "
+            lines.append(
+                f"{name} is down, and {member.silence}, as after a start on an empty disk without --join: stop that node; "
+                f"if the data of {name} are lost, {replace}start it on an empty directory, with --join"
+            )
+        elif member.in_its_place == EMPTY and member.lost:
+            lines.append(f"{name} is back with an empty directory, and is about to take its place: its log says more")
+        elif member.in_its_place == EMPTY and not member.answers:
+            remedy = "ringwise recover" if cluster.needs_recovery else f"ringwise replace {name}"
+            lines.append(
+                f"{name} is back with an empty directory, and waits: "
+                f"start it on its own directory; if that is lost for good: {remedy}"
+            )
+        elif not member.answers and member.lost:
             lines.append(f"{name} was given up for lost: start it on an empty directory, with --join, and it is filled")
         elif "max number of clients" in member.refusal:
             lines.append(
@@ -237,7 +314,7 @@ def _attention(cluster: ClusterStatus) -> list[str]:
         if member.answers and member.lost:
             lines.append(f"{name} was given up for lost, and is up: stop it, or it keeps its place after a minute")
         lines += [f"{name}: {text}" for text in member.conditions.values()]
-    silent = [member.name for member in cluster.members if not (member.answers or member.refusal)]
+    silent = [member.name for member in cluster.members if member.is_down]
     if cluster.needs_recovery and silent:
         lines.append(
             f"{', '.join(silent)} cannot be replaced while so many are down; if lost for good: ringwise recover"
@@ -249,14 +326,20 @@ def _attention(cluster: ClusterStatus) -> list[str]:
             f"if it is lost for good: ringwise remove --datacenter {name}"
         )
     short, copies = cluster.under_replicated_slots, cluster.replicas
-    if cluster.formed and short and any(member.filling or not member.answers for member in cluster.members):
+    if (
+        cluster.formed
+        and short
+        and any(member.filling or not (member.answers or member.is_out_of_reach) for member in cluster.members)
+    ):
         lines.append(f"{short:,} slots are under-replicated: fewer than {copies} copies of each are whole and up")
     return lines
 
 
 def state_of(member: MemberStatus) -> str:
+    if member.is_out_of_reach:
+        return "up, not asked"
     if not member.answers:
-        return "refuses" if member.refusal else "down"
+        return "refuses" if member.refusal else "empty" if member.in_its_place == EMPTY else "down"
     if member.cut_off:
         return "cut off"
     if member.filling:

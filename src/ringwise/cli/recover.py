@@ -6,6 +6,7 @@ Both give data up. So the command says which, and asks.
 from __future__ import annotations
 
 import time
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
@@ -23,6 +24,7 @@ from ringwise.core.cluster.losses import Loss, losses, needs_recovery
 from ringwise.core.cluster.paxos import PaxosStateDamaged, saved_document
 from ringwise.runtime.disk_faults import check_engine_files, start_error
 from ringwise.runtime.files import raise_file_limit
+from ringwise.runtime.sockets import address_text
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines import Engines
 from ringwise.storage.errors import DirectoryInUse, StorageError
@@ -66,17 +68,17 @@ def _recover_cluster(node: NodeClient, yes: bool) -> tuple[str, dict[str, object
     lost = [member for member in clients if member.name in down]
     if not lost:
         return "all members are up, so there is nothing to recover", {"lost": [], "epoch": document.epoch}
-    if running := [member.name for member in lost if _is_running(member, clients[member])]:
+    if running := [member for member in lost if _is_running(member, clients[member])]:
         raise click.ClickException(
-            f"the node that was asked has no link to {', '.join(running)}, which answers clients and so is not lost: "
+            f"the node that was asked has no link to {_located(running)}, which answers clients and so is not lost: "
             "mend the network between them, or stop it for good"
         )
     ids, names = [member.id for member in lost], ", ".join(down)
     survivors = [member.name for member in clients if member not in lost]
     lost_slots = losses(document, ids)
     lines = [
-        f"lost for good: {names}",
-        f"the cluster from now on: {', '.join(survivors)}",
+        f"lost for good: {_located(lost)}",
+        f"the cluster from now on: {_located(member for member in clients if member not in lost)}",
         "",
         f"Writes that only {names} had are lost:",
         *(f"  {line}" for loss in lost_slots for line in _describe(loss)),
@@ -85,7 +87,7 @@ def _recover_cluster(node: NodeClient, yes: bool) -> tuple[str, dict[str, object
     ]
     if not needs_recovery(document, ids):
         lines.append(f"Enough members are left for 'ringwise replace {down[0]}', which keeps the number of members.")
-    _confirm(lines, f"Give up {names}?", yes)
+    _confirm(lines, f"Give up {_located(lost)}?", yes)
     epoch = patiently(lambda: node.json("RW.MEMBERS", "RECOVER", *down, timeout_s=DECISION_TIMEOUT_S))["epoch"]
     deadline_s = time.monotonic() + SETTLE_S
     while (is_moving := _status(node)["changing"]) and time.monotonic() < deadline_s:
@@ -97,6 +99,18 @@ def _recover_cluster(node: NodeClient, yes: bool) -> tuple[str, dict[str, object
         + f"\nadd nodes, on empty directories: ringwise serve --join {seed.host}:{seed.peer_port}"
     )
     return text, {"lost": down, "members": survivors, "epoch": epoch, "losses": [each._asdict() for each in lost_slots]}
+
+
+def _located(members: Iterable[Member]) -> str:
+    """Names with addresses. The cluster may have chosen the names, and an operator knows machines by their addresses."""
+
+    def places(member: Member) -> Iterator[str]:
+        yield address_text((member.public_host, member.port))
+        yield f"peers {address_text((member.host, member.peer_port))}"
+        if member.dc:
+            yield f"data centre {member.dc}"
+
+    return ", ".join(f"{member.name} ({', '.join(places(member))})" for member in members)
 
 
 def _status(node: NodeClient) -> Any:
@@ -121,8 +135,8 @@ def _recover_node(directory: Path, node: NodeClient, force: bool, yes: bool) -> 
                 writes = f"its writes since {since:%Y-%m-%d %H:%M:%S} UTC" if lost.newest_ms else "all its writes"
                 lines = [lost.reason, "", f"{identity.name} loses {writes}, unless another member has them.", UNDONE]
                 if others:
-                    lines.append(f"If {', '.join(others)} can run, 'ringwise replace {identity.name}' loses less.")
-                _confirm(lines, "Go on without these writes?", yes)
+                    lines.append(f"If {_located(others)} can run, 'ringwise replace {identity.name}' loses less.")
+                _confirm(lines, f"Let {identity.name} on {directory} go on without these writes?", yes)
                 give_up_log(disk, identity, engine)
     except DirectoryInUse as error:
         raise click.ClickException(f"a node runs on {directory}: stop it first") from error
@@ -134,8 +148,8 @@ def _recover_node(directory: Path, node: NodeClient, force: bool, yes: bool) -> 
     return text, {"lost": lost.reason, "node": identity.name, "newest_ms": lost.newest_ms}
 
 
-def _other_members(document: Document, me: bytes, node: NodeClient, force: bool) -> list[str]:
-    """Their names. Raises ClickException if those that run have all that the node has acknowledged at `quorum`."""
+def _other_members(document: Document, me: bytes, node: NodeClient, force: bool) -> list[Member]:
+    """Raises ClickException if those that run have all that the node has acknowledged at `quorum`."""
     others = {member: client for member, client in clients_of(document, node).items() if member.id != me}
     down = [member.id for member, client in others.items() if not _is_running(member, client)]
     member = document.member(me)
@@ -146,7 +160,7 @@ def _other_members(document: Document, me: bytes, node: NodeClient, force: bool)
             f"'ringwise replace {member.name}', then start {member.name} on an empty directory with --join; "
             "if they have lost writes, too, use --force"
         )
-    return [each.name for each in others]
+    return list(others)
 
 
 def _is_running(member: Member, client: NodeClient) -> bool:

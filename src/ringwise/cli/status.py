@@ -8,6 +8,7 @@ from __future__ import annotations
 import sys
 import time
 from collections import Counter
+from collections.abc import Iterator
 from dataclasses import asdict
 
 import click
@@ -17,6 +18,7 @@ from ringwise.admin.node_client import CallError, NodeClient
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
 from ringwise.cli.output import counted, print_json, print_table, terminal
+from ringwise.wire.refusals import NOT_SERVED, REASONS
 
 ATTENTION = 3
 WATCH_S = 1.0
@@ -124,18 +126,27 @@ def _print(cluster: ClusterStatus) -> None:
         blockers = sorted({name for member in cluster.members for name in member.reap_waits_for.split(",") if name})
         held_up = f", waiting for {', '.join(blockers)}" if blockers else ""
         console.print(f"deleted or expired, and not gone yet: {counted(waiting, 'record')}{held_up}", soft_wrap=True)
-    refused = sum((Counter(member.refused_commands) for member in cluster.members), Counter[str]())
-    del refused["client|maint_notifications"]  # clients try it on each connection, and need only the refusal
-    if refused:
-        names = ", ".join(
-            f"{name.upper().replace('|', ' ')} {count:,}" for name, count in refused.most_common(REFUSED_MAX)
-        )
-        more = f", and {len(refused) - REFUSED_MAX} more in --json" if len(refused) > REFUSED_MAX else ""
-        console.print(f"refused, because they are not served: {names}{more}", soft_wrap=True)
+    for line in _refusals(cluster):
+        console.print(line, soft_wrap=True)
     if cluster.change is not None:
         console.print(f"change under way: {cluster.change}", soft_wrap=True)
     for line in cluster.attention:
         console.print(f"attention: {line}", soft_wrap=True)
+
+
+def _refusals(cluster: ClusterStatus) -> Iterator[str]:
+    """A line for each reason, with the commands that all members have refused for it."""
+    for name, reason in REASONS.items():
+        refused: Counter[str] = Counter()
+        for member in cluster.members:
+            refused.update(member.refused_commands if name == NOT_SERVED else member.refused_for.get(name, {}))
+        del refused["client|maint_notifications"]  # clients try it on each connection, and need only the refusal
+        if refused:
+            names = ", ".join(
+                f"{command.upper().replace('|', ' ')} {count:,}" for command, count in refused.most_common(REFUSED_MAX)
+            )
+            more = f", and {len(refused) - REFUSED_MAX} more in --json" if len(refused) > REFUSED_MAX else ""
+            yield f"refused, because {reason.text}: {names}{more}" + (f"; {reason.remedy}" if reason.remedy else "")
 
 
 def _grouped(hosts: list[str], rows: list[tuple[str, ...]]) -> list[tuple[str, ...]]:

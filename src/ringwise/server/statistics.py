@@ -10,6 +10,7 @@ from collections import Counter, defaultdict
 from collections.abc import Sequence
 
 from ringwise.server.redis_commands import GROUPS
+from ringwise.wire.refusals import IN_SCRIPT, NOT_SERVED, REASONS, SCRIPTS, reason_in
 
 OTHER = "other"
 NAMES_MAX = 64  # beside those of Redis's commands
@@ -17,9 +18,6 @@ CODES_MAX = 128  # as in Redis
 
 _NAME = re.compile(r"[a-z][a-z._]{0,23}(\|[a-z][a-z_-]{0,23})?")
 _CODE = re.compile(rb"-([A-Z][A-Z0-9_]{0,31})[ \r]")
-# What Redis would have served, or may serve in another version.
-_REFUSAL = re.compile(rb"not served|not supported|[Uu]nknown (Redis |sub)?command|^-CROSSSLOT")
-_REFUSAL_BYTES = 200  # of an error, in which it says so
 _WITH_SUBCOMMANDS = frozenset(
     ("client", "cluster", "command", "config", "debug", "function", "latency", "memory", "object", "pubsub", "script",
      "sentinel", "slowlog")
@@ -32,19 +30,29 @@ class Errors:
     def __init__(self) -> None:
         self.by_code: Counter[str] = Counter()  # the first word
         self.failed: Counter[str] = Counter()  # by command, without the refused ones
-        self.refused: Counter[str] = Counter()  # by command, or "command|subcommand"
+        # By reason, and by command or "command|subcommand".
+        self.refusals: dict[str, Counter[str]] = {reason: Counter() for reason in REASONS}
+        self.refused = self.refusals[NOT_SERVED]
         self._names: set[str] = set()
 
     def note(self, reply: bytes, arguments: Sequence[bytes]) -> None:
         """`arguments` are those of the command; none if the error belongs to no command."""
         code = found[1].decode() if (found := _CODE.match(reply)) else OTHER
         self.by_code[code if code in self.by_code or len(self.by_code) < CODES_MAX else OTHER] += 1
-        if not arguments or code == "NOAUTH":  # strangers must not use up the names
+        if code == "NOAUTH":  # strangers must not use up the names
+            return
+        reason = reason_in(reply)
+        if not arguments:
+            if reason is not None:  # such as a request that was too large to be read
+                self.refusals[reason][OTHER] += 1
             return
         words = [word[:32].decode("ascii", "replace").lower() for word in arguments[:4]]
         words = words[2:] if words[0] == "rw.at" and words[2:] else words
-        if _REFUSAL.search(reply, 0, _REFUSAL_BYTES):
-            self.refused[self._bounded("|".join(words[:2]) if words[0] in _WITH_SUBCOMMANDS else words[0])] += 1
+        if reason == NOT_SERVED and words[0] in SCRIPTS:
+            reason = IN_SCRIPT
+        if reason is not None:
+            name = "|".join(words[:2]) if words[0] in _WITH_SUBCOMMANDS else words[0]
+            self.refusals[reason][self._bounded(name)] += 1
         else:
             self.failed[self._bounded(words[0])] += 1
 

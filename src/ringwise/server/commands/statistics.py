@@ -8,6 +8,7 @@ from itertools import accumulate, islice
 from ringwise.server.arguments import integer_of
 from ringwise.server.call import Call
 from ringwise.server.errors import SYNTAX, CommandError
+from ringwise.wire.refusals import REASONS, field_of
 from ringwise.wire.replies import OK, Value
 
 Sections = dict[str, dict[str, object]]
@@ -18,8 +19,9 @@ def counters(call: Call) -> dict[str, Counter[str]]:
     """Since the start of the node."""
     clients = call.client.clients
     rejected: Counter[str] = Counter()
-    for name, count in clients.errors.refused.items():
-        rejected[name.partition("|")[0]] += count
+    for refused in clients.errors.refusals.values():
+        for name, count in refused.items():
+            rejected[name.partition("|")[0]] += count
     return {
         "stats": Counter(
             total_connections_received=clients.connections_total,
@@ -36,7 +38,7 @@ def counters(call: Call) -> dict[str, Counter[str]]:
         "usec": clients.durations.microseconds.copy(),
         "rejected": rejected,
         "failed": clients.errors.failed.copy(),
-        "refused": clients.errors.refused.copy(),
+        **{field_of(reason): refused.copy() for reason, refused in clients.errors.refusals.items()},
         "errors": clients.errors.by_code.copy(),
     }
 
@@ -47,9 +49,12 @@ def sections(call: Call) -> Sections:
     for name, before in call.client.clients.counted_from.items():
         counted[name].subtract(before)
     calls, usec, rejected, failed = (counted[name] for name in ("calls", "usec", "rejected", "failed"))
-    refused = ",".join(f"{name}={count}" for name, count in counted["refused"].most_common() if count)
+    refused = {
+        field: ",".join(f"{name}={count}" for name, count in counted[field].most_common() if count)
+        for field in map(field_of, REASONS)
+    }
     return {
-        "stats": {**counted["stats"], "refused_commands": refused},
+        "stats": {**counted["stats"], **refused},
         "commandstats": {
             f"cmdstat_{name}": f"calls={calls[name]},usec={usec[name]},usec_per_call={usec[name] / max(1, calls[name]):.2f},"
             f"rejected_calls={rejected[name]},failed_calls={failed[name]}"
