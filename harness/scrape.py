@@ -43,11 +43,11 @@ async def _scrape(directory: Path) -> str:
         process._node.conditions.set("clock_ahead", "the clock is ahead", "set it")
         writer.close()
         reader, writer = await asyncio.open_connection("127.0.0.1", base + 1000)
-        writer.write(b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n")
+        writer.write(b"GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n")
         while await reader.readline() != b"\r\n":
             pass
         await reader.readline()
-        writer.write(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+        writer.write(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
         head, _, body = (await reader.read()).partition(b"\r\n\r\n")
         writer.close()
     finally:

@@ -139,7 +139,7 @@ def test_schemathesis_finds_nothing(shared: Cluster) -> None:
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="needs /proc")
 def test_bad_input_costs_the_client_that_sends_it_and_nobody_else(cluster: Cluster) -> None:
     port = cluster.port + 1000
-    put = b"PUT /api/v1/kv/k HTTP/1.1\r\nHost: x\r\nContent-Type: text/plain\r\n"
+    put = b"PUT /api/v1/kv/k HTTP/1.1\r\nHost: localhost\r\nContent-Type: text/plain\r\n"
     assert ask(cluster, 1, "PUT", KEY + "kept", b"x" * 1000)[0] == 200
     pid = cluster.pid(1)
     before = rss_bytes(pid)
@@ -173,7 +173,7 @@ def test_bad_input_costs_the_client_that_sends_it_and_nobody_else(cluster: Clust
             assert b" 400 " in garbage.recv(200)
             heads = dial(b"GET / HTTP/1.1\r\nX: " + b"x" * 500_000)
             assert b" 431 " in heads.recv(200)
-            pipelined = dial(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n" * 20_000 + b"garbage\r\n\r\n")
+            pipelined = dial(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n" * 20_000 + b"garbage\r\n\r\n")
             # Bodies that are slow have taken all the room there is, and give way to others soon.
             until(lambda: ask(cluster, 1, "PUT", KEY + "other", b"x" * 1_000_000)[0] == 200, "room for a body")
             for bad in (b'{"value": ', b"[" * 1_000_000, b"\xff"):

@@ -70,6 +70,14 @@ def _seeds(_ctx: click.Context, _param: click.Parameter, texts: tuple[str, ...])
     return tuple(dict.fromkeys(seeds))
 
 
+def _host_names(_ctx: click.Context, _param: click.Parameter, texts: tuple[str, ...]) -> tuple[str, ...]:
+    names = tuple(word for text in texts for word in text.replace(",", " ").split())
+    for name in names:
+        if not re.fullmatch(r"[A-Za-z0-9._-]{1,254}", name):
+            raise click.BadParameter(f"{name!r} is no name such as db.example.com: no scheme, port or wildcard")
+    return names
+
+
 def _warn_of_unknown_variables(command: click.Command) -> None:
     known = {f"{VARIABLE_PREFIX}_{option.name}".upper() for option in command.params}
     for name in sorted(os.environ.keys() - known):
@@ -110,15 +118,15 @@ def _read_config(ctx: click.Context, param: click.Parameter, path: Path | None) 
     unknown = sorted(values.keys() - known)
     if unknown:
         raise click.BadParameter(f"{path}: unknown key {unknown[0]!r}", ctx, param)
-    if not isinstance(values.get("join", []), list):
-        values["join"] = [values["join"]]
+    repeated = {option.name for option in ctx.command.params if option.multiple}
+    values |= {key: [value] for key, value in values.items() if key in repeated and not isinstance(value, list)}
     for key, value in values.items():
-        if not all(isinstance(each, str | int | float) for each in (value if key == "join" else [value])):
+        if not all(isinstance(each, str | int | float) for each in (value if key in repeated else [value])):
             message = (
                 f"{path}: {key.replace('_', '-')!r} takes a text, a number, true or false; no table, array or date"
             )
             raise click.BadParameter(message, ctx, param)
-    ctx.default_map = {key: [*map(str, value)] if key == "join" else str(value) for key, value in values.items()}
+    ctx.default_map = {key: [*map(str, value)] if key in repeated else str(value) for key, value in values.items()}
     return path
 
 
@@ -205,6 +213,13 @@ PORT = click.IntRange(1, 65535)
     "--insecure",
     is_flag=True,
     help="Listen beyond this machine without a password, where everybody on the network is trusted.",
+)
+@click.option(
+    "--allow-host",
+    multiple=True,
+    callback=_host_names,
+    metavar="NAME,…",
+    help="Without a password: further names that HTTP requests may have as Host and Origin.",
 )
 @click.option(
     "--sync",

@@ -33,6 +33,7 @@ from ringwise.server.http.live import Overview
 from ringwise.server.http.login import OPEN_PATHS, credentials_of, unauthorized
 from ringwise.server.http.message import RETRY_SOON_S, Answer, Refusal
 from ringwise.server.http.operations import Operations
+from ringwise.server.http.sites import Sites
 from ringwise.server.node_interface import Node
 
 BACKLOG = 1024
@@ -186,7 +187,9 @@ class HttpServer:
         tls: ssl.SSLContext | None = None,
         congested: Callable[[], bool] = lambda: False,
         overview: Overview | None = None,
+        sites: Sites | None = None,
     ) -> None:
+        self._sites = sites
         self._congested = congested
         self.loop = loop
         self._passwords = passwords
@@ -239,6 +242,8 @@ class HttpServer:
         try:
             close = False
             try:
+                if self._sites is not None:
+                    self._sites.check(request.method, request.headers)
                 authenticated = self._passwords is None or await self._log_in(self._passwords, request)
                 match = self.app.match(request.method, request.raw_path, request.headers)
                 if match.body_bytes_max is not None:

@@ -64,6 +64,7 @@ from ringwise.runtime.worker import ThreadWorker
 from ringwise.server.clients import Clients, Usage
 from ringwise.server.cluster_session import ClusterSession
 from ringwise.server.commands.table import forwarded_commands
+from ringwise.server.http.sites import Sites
 from ringwise.server.slow_log import SlowLog
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines import Engines
@@ -235,6 +236,7 @@ class Process:
             partition=peers.set_partition if settings.stop_with_stdin and not settings.shares_ports else None,
             save=partial(store.checkpoint, lambda: None),
             report=lambda error, address: log.error("request_failed", error, client=address),
+            warn_of_protocol=log.LimitedWarning("wrong_protocol").log,
             slow_log=SlowLog(elapsed_ms),
             multi=settings.multi,
             standalone=settings.standalone,
@@ -250,7 +252,11 @@ class Process:
         registry = CollectorRegistry()
         limits = replace(LIMITS, connections_max=file_limits.http)
         overview = Overview(loop, node, settings.tls_ca, gather) if gather is not None else None
-        self._http = http = HttpServer(loop, turn, node, registry, limits, passwords, tls, self._is_congested, overview)
+        names = (settings.host, member.host, member.public_host, *settings.allow_host)
+        sites = Sites(names, insecure=settings.insecure) if passwords is None else None
+        self._http = http = HttpServer(
+            loop, turn, node, registry, limits, passwords, tls, self._is_congested, overview, sites
+        )
         registry.register(NodeMetrics(node, store, engine, turn, server, http, settings.data_dir))
         self._huge_pages = HugePages()
 

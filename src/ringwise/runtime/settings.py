@@ -80,6 +80,7 @@ class Settings:
     standalone: bool = False  # the ordinary port says that it is a single server
     redirects: bool = True  # the cluster port may answer MOVED
     script_ms_max: int = 100
+    allow_host: tuple[str, ...] = ()  # further names of the HTTP port, if there is no password
 
     @property
     def seeds(self) -> tuple[tuple[str, int], ...]:

@@ -334,6 +334,9 @@ class Clients:
     # Flushes the memtable, and calls back with None or the error.
     save: Callable[[Callable[[BaseException | None], None]], None] = lambda done: done(OSError("it has no files"))
     report: Callable[[Exception, str], None] = _raise  # logs a mistake of the program, with the address of the client
+    warn_of_protocol: Callable[..., None] = lambda **_: (
+        None
+    )  # logs the `client` that speaks another one, and the `reason`
     multi: bool = True  # whether MULTI is served
     encodings: dict[str, str] = field(default_factory=dict)  # that CONFIG SET has accepted
     standalone: bool = False  # whether the ordinary port says that it is a single server

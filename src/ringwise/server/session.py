@@ -28,7 +28,7 @@ from ringwise.server.node_interface import Node
 from ringwise.server.reply_batch import Pushes, ReplyBatch
 from ringwise.server.transaction import queue_up
 from ringwise.wire.replies import error
-from ringwise.wire.resp import Limits, Request, RequestParser
+from ringwise.wire.resp import NOT_HTTP, NOT_TLS, Limits, Request, RequestParser
 
 # An argument that is longer than a value by more than this is skipped, not kept.
 VALUE_SLACK_BYTES = 1024 * 1024
@@ -477,6 +477,8 @@ class Session(Client):
         elif self._parser.error and not self._backlog:
             self.closing = True
             self._new_batch().fill(0, error(f"ERR {self._parser.error}"))
+            if self._parser.error in (NOT_HTTP, NOT_TLS):
+                self.clients.warn_of_protocol(client=self.address, reason=self._parser.error)
         reads = not self._backlog or (self.blocked is not None and self.blocked.read_bytes < BLOCKED_BYTES_MAX)
         if self._is_reading != reads:
             self._is_reading = reads

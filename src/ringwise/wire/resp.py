@@ -7,7 +7,7 @@ hiredis parses in C, but it was made for replies. It accepts types that a reques
 header claims, and has no inline commands and no limits. So its result counts only if it encodes to the same bytes again
 (`pack_command`, also in C). Both together take a quarter of a microsecond for a request. All other bytes go to `PureParser`:
 unfinished requests, inline commands and garbage. It behaves as Redis's `processMultibulkBuffer` and `processInlineBuffer`,
-with the same error texts.
+with the same error texts. Like Redis, it ends at a line of HTTP: else a web page could send commands as the body of a request (P4).
 
 Invariants
 * `RequestParser` and `PureParser` return the same requests and the same error for the same bytes, however these are split.
@@ -41,6 +41,11 @@ _HUGE_PUSH = re.compile(rb">[0-9]{5}").search
 _HUGE_SET = re.compile(rb"~[0-9]{5}").search
 _HUGE_ATTRIBUTE = re.compile(rb"\|[0-9]{5}").search
 _PUSH, _SET, _ATTRIBUTE = b">~|"
+
+NOT_HTTP = "Protocol error: this port speaks the Redis protocol, and HTTP has another one"
+NOT_TLS = "Protocol error: this port has no TLS"
+_HTTP_WORDS = (b"post", b"host:")  # a browser sends one of them before anything that a page can choose
+_TLS_HELLO = b"\x16\x03"  # a page's server can choose parts of it, such as the session ticket
 
 SKIPPED_FACTOR = 3  # a request with so many times the allowed bytes is not even skipped, but ends the connection
 REDIS_BULK_BYTES_MAX = 512 * 1024 * 1024  # the limit of Redis, which clients may rely on
@@ -322,6 +327,9 @@ class PureParser:
         return int(digits), end + 2 - at
 
     def _parse_inline(self, buffer: bytes, at: int, requests: list[Request]) -> int:
+        if buffer.startswith(_TLS_HELLO, at):
+            self.error = NOT_TLS
+            return 0
         end = buffer.find(b"\n", at)
         length = (end if end >= 0 else len(buffer)) - at
         if length > self._limits.inline_bytes_max:
@@ -331,6 +339,9 @@ class PureParser:
         words = split_words(buffer[at:end])
         if words is None:
             return self._fail("unbalanced quotes in request")
+        if words and words[0].lower() in _HTTP_WORDS:
+            self.error = NOT_HTTP
+            return 0
         if words:
             requests.append(words)
         return end + 1 - at

@@ -24,6 +24,7 @@ _PLAIN: dict[Any, _Schema] = {str: _STRING, dict: {"type": "object"}}
 _ERRORS = {
     400: "The request is wrong, and the message says how",
     401: "The node needs its password, by HTTP Basic or as a bearer token, or the password is wrong",
+    403: "The node has no password, and Host or Origin is not one of its names; nothing was changed",
     404: "There is no such key, or it has expired; or no such bucket",
     405: "The path does not support this method; Allow lists those it supports",
     406: "The value is of another type than those that are accepted",
@@ -104,7 +105,7 @@ def _schemas(config: NodeConfig) -> _Schema:
 
 
 def _operation(route: Route, query: _Schema) -> _Schema:
-    errors = {400, 401, 405, 431, 500, *route.errors}
+    errors = {400, 401, 403, 405, 431, 500, *route.errors}
     shared = [*route.headers]
     if route.path.startswith(ABOUT_KEYS):
         errors |= {501, 503}
