@@ -34,7 +34,7 @@ from ringwise.runtime.sockets import address_text, keep_alive, send_at_once
 from ringwise.runtime.tls import reason_of
 from ringwise.runtime.turn import Turn
 from ringwise.server.call import Command
-from ringwise.server.clients import Clients
+from ringwise.server.clients import TOO_MANY_CLIENTS, Clients
 from ringwise.server.commands.table import TABLE
 from ringwise.server.hot_keys import Use
 from ringwise.server.node_interface import Node
@@ -58,7 +58,6 @@ BACKLOG = 1024
 HANDSHAKE_TIMEOUT_S = 10.0
 HANDSHAKE_STEPS_MAX = 4  # in one event, as each takes up to a millisecond
 
-_TOO_MANY_CLIENTS = b"-ERR max number of clients reached\r\n"
 _READ = selectors.EVENT_READ
 _WRITE = selectors.EVENT_WRITE
 
@@ -492,7 +491,7 @@ class ClientServer:
                 self.loop.call_later(ACCEPT_PAUSE_S, self._resume_accepting, listener)
                 return
             sock.setblocking(False)
-            if len(self.connections) + len(self.handshakes) >= self.clients.connections_max and not self._make_room():
+            if len(self.connections) + len(self.handshakes) >= self.clients.sockets_max and not self._make_room():
                 self._refuse(sock)
                 continue
             send_at_once(sock)
@@ -519,14 +518,9 @@ class ClientServer:
         return self.clients.make_room()
 
     def _refuse(self, sock: socket.socket) -> None:
-        self.clients.connections_refused += 1
+        self.clients.note_refusal(self.node)
         with sock, suppress(OSError):  # the client may be gone already
-            sock.send(_TOO_MANY_CLIENTS)
-        self.node.conditions.set(
-            "clients_refused",
-            f"{self.clients.connections_max} clients are connected, which is the limit, and others are refused",
-            "let clients close idle connections or share them, or start the node with a higher 'ulimit -n'",
-        )
+            sock.send(f"-{TOO_MANY_CLIENTS}\r\n".encode())
 
     def remove(self, connection: Connection) -> None:
         """Forgets a connection that has ended."""

@@ -1,4 +1,7 @@
-"""The commands that need the admin password, if the node has one (P3): those that change members or buckets, or handle files."""
+"""The commands that need the admin password, if the node has one (P3): those that change members or buckets, or handle files.
+
+`Client.visible_clients` keeps applications away from the connections of admins.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +9,7 @@ from collections.abc import Sequence
 
 # By command: the first words with which everybody may use it. b"" stands for the command alone.
 GUARDED: dict[str, set[bytes]] = {
+    "config": {b"GET"},  # and all that names none of `_SETTINGS`
     "rw.backup": {b"TOPOLOGY"},
     "rw.bucket": {b"LIST", b"SHOW"},
     "rw.compact": set(),
@@ -14,9 +18,12 @@ GUARDED: dict[str, set[bytes]] = {
     "rw.replace": {b"", b"STATUS"},
     "rw.restore": set(),
 }
+_SETTINGS = (b"rw.multi",)  # of CONFIG SET: those that change what the commands of an admin do
 NOT_ADMIN = "NOPERM this needs the admin password: log in with it, or give its file to the command with --password-file"
 
 
 def needs_admin(name: str, arguments: Sequence[bytes]) -> bool:
     """For a command of `GUARDED`."""
-    return b"".join(arguments[1:2]).upper() not in GUARDED[name]
+    if b"".join(arguments[1:2]).upper() in GUARDED[name]:
+        return False
+    return name != "config" or any(setting.lower() in _SETTINGS for setting in arguments[2::2])

@@ -29,6 +29,9 @@ WRITTEN_MAX = 64
 
 ADMIN_USER = b"admin"  # may be named with the admin password, as may the default user
 DEFAULT_USER = b"default"  # the only one so far
+# With an admin password, so many connections beyond the limit may try to log in with it. Their files are among the node's own.
+ADMIN_PLACES = 8
+TOO_MANY_CLIENTS = "ERR max number of clients reached"
 
 
 class Passwords(Protocol):
@@ -142,12 +145,17 @@ class Client:
         self.blocked: BlockedCommand | None = None
         self._later = later
         self._abort = abort
+        self.logs_in = False  # its password is being checked
+        self.was_admin = False  # it has logged in with the admin password at some time
+        if clients.is_admin_password is not None and clients.logged_in > clients.connections_max:
+            clients.unauthenticated[self.id] = self  # it has one of the `ADMIN_PLACES`
         self.reset()
 
     def reset(self) -> None:
         """As a new connection: undoes AUTH, HELLO, SELECT, CLIENT SETNAME, SUBSCRIBE and RW.CONSISTENCY."""
         self.unsubscribe_all()
-        self.authenticated = self.clients.passwords is None or self.clients.admits_all
+        is_admitted = self.clients.admits_all and self.id not in self.clients.unauthenticated
+        self.authenticated = self.clients.passwords is None or is_admitted
         self.is_admin = self.clients.is_admin_password is None
         if not self.authenticated:
             self.clients.unauthenticated[self.id] = self
@@ -177,6 +185,24 @@ class Client:
     @property
     def is_blocked(self) -> bool:
         return self.blocked is not None and self.blocked.is_waiting
+
+    @property
+    def may_be_admin(self) -> bool:
+        """Whether it is an admin's, or has not yet shown whose it is."""
+        return self.is_admin or self.logs_in or not self.authenticated or not self.last_command
+
+    def visible_clients(self) -> dict[int, Client]:
+        """The connections that this one may list, unblock and kill, by their numbers (P3)."""
+        sessions = self.clients.sessions
+        if self.is_admin:
+            return sessions
+        return {number: each for number, each in sessions.items() if each is self or not each.may_be_admin}
+
+    def turn_away(self) -> str:
+        """For an application in one of the `ADMIN_PLACES`. Returns the error, after which the connection closes."""
+        self.clients.note_refusal(self.node)
+        self.closing = True
+        return TOO_MANY_CLIENTS
 
     def flush(self) -> None:
         raise NotImplementedError
@@ -397,9 +423,28 @@ class Clients:
         self.sessions.pop(client.id, None)
         self.unauthenticated.pop(client.id, None)
 
+    @property
+    def logged_in(self) -> int:
+        return len(self.sessions) - len(self.unauthenticated)
+
+    @property
+    def sockets_max(self) -> int:
+        return self.connections_max + (ADMIN_PLACES if self.is_admin_password is not None else 0)
+
+    def note_refusal(self, node: Node) -> None:
+        """A client is refused for want of room."""
+        self.connections_refused += 1
+        node.conditions.set(
+            "clients_refused",
+            f"{self.connections_max} clients are connected, which is the limit, and others are refused",
+            "let clients close idle connections or share them, or start the node with a higher 'ulimit -n'",
+        )
+
     def make_room(self) -> bool:
         """Ends the oldest connection that has not sent its password; False if there is none."""
         oldest = next(iter(self.unauthenticated), 0)
         if oldest:
-            self.unauthenticated.pop(oldest).kill()
+            client = self.sessions[oldest]
+            self.remove(client)  # at once, or it would count as logged in
+            client.kill()
         return bool(oldest)

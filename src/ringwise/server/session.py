@@ -253,7 +253,8 @@ class Session(Client):
         shown = [arguments[0], b"(redacted)"] if inner is None or "no_auth" in inner.flags else arguments
         try:
             keys = command.keys_of(arguments) if command.accepts(len(arguments)) else []
-            log.add(self.node, shown, keys, batch.began_ms, self.address, self.name)
+            is_private = self.clients.is_admin_password is not None and (self.was_admin or self.may_be_admin)
+            log.add(self.node, shown, keys, batch.began_ms, self.address, self.name, is_private=is_private)
         except Exception as mistake:  # at the end of a turn, it would stop the node
             self.crash(mistake)
 
@@ -461,7 +462,7 @@ class Session(Client):
         if command is not None and "no_auth" in command.flags:
             self._table.run(self, arguments, self.level, batch, 0)
         else:
-            batch.fill(0, NOAUTH)
+            batch.fill(0, error(self.turn_away()) if self.clients.admits_all else NOAUTH)
 
     def _new_batch(self) -> ReplyBatch:
         """For one reply."""

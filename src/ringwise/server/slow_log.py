@@ -38,6 +38,9 @@ class SlowLog:
     clock_ms: Callable[[], float] = float  # the monotonic one of the node's turns
     slower_than_us: int = 10_000  # negative: none is noted
     entries: deque[Entry] = field(default_factory=lambda: deque(maxlen=128))  # the newest first
+    private: deque[Entry] = field(
+        default_factory=lambda: deque(maxlen=128)
+    )  # likewise, those that only admins may see (P3)
     # Commands that have begun up to this time may be slow. The first reply of a turn reads the clock, and sets it.
     before_ms: float = -inf
     _now_ms: float = 0.0
@@ -57,8 +60,25 @@ class SlowLog:
             self.before_ms = self._now_ms - self.slower_than_us / 1000
         return began_ms <= self.before_ms
 
+    def shown(self, is_admin: bool) -> list[Entry]:
+        """The newest first."""
+        return sorted([*self.entries, *(self.private if is_admin else ())], reverse=True)[: self.entries.maxlen]
+
+    def clear(self, is_admin: bool) -> None:
+        self.entries.clear()
+        if is_admin:
+            self.private.clear()
+
     def add(
-        self, node: Node, arguments: Sequence[bytes], keys: Sequence[bytes], began_ms: float, address: str, name: bytes
+        self,
+        node: Node,
+        arguments: Sequence[bytes],
+        keys: Sequence[bytes],
+        began_ms: float,
+        address: str,
+        name: bytes,
+        *,
+        is_private: bool,
     ) -> None:
         """Notes a command that `is_slow`."""
         duration_us = round((self._now_ms - began_ms) * 1000)
@@ -66,7 +86,8 @@ class SlowLog:
         if duration_us >= 1000 and (late := self._late_nodes(node, keys, began_ms)):
             shown.append(f"(late: {', '.join(late)})".encode())
         self._last_id += 1
-        self.entries.appendleft(Entry(self._last_id, node.now.wall_ms // 1000, duration_us, shown, address, name))
+        entries = self.private if is_private else self.entries
+        entries.appendleft(Entry(self._last_id, node.now.wall_ms // 1000, duration_us, shown, address, name))
         self._room -= 1
         if not self._room:
             self.before_ms = -inf

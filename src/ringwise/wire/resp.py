@@ -7,7 +7,7 @@ hiredis parses in C, but it was made for replies. It accepts types that a reques
 header claims, and has no inline commands and no limits. So its result counts only if it encodes to the same bytes again
 (`pack_command`, also in C). Both together take a quarter of a microsecond for a request. All other bytes go to `PureParser`:
 unfinished requests, inline commands and garbage. It behaves as Redis's `processMultibulkBuffer` and `processInlineBuffer`,
-with the same error texts. Like Redis, it ends at a line of HTTP: else a web page could send commands as the body of a request (P4).
+with the same error texts. Like Redis, it ends at a line of HTTP, or a web page could send commands (P4).
 
 Invariants
 * `RequestParser` and `PureParser` return the same requests and the same error for the same bytes, however these are split.

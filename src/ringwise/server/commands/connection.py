@@ -54,21 +54,27 @@ def auth(call: Call) -> None:
 
 def _log_in(call: Call, user: bytes, password: bytes, welcome: Callable[[], None]) -> None:
     """Calls `welcome`, which answers, if the password is right. Later commands of the client wait."""
-    passwords = call.client.clients.passwords
-    if passwords is None:
+    client, clients = call.client, call.client.clients
+    if clients.passwords is None:
         raise CommandError(NO_USERS)
 
     def checked(refusal: str) -> None:
+        client.logs_in = False
         if refusal:
             call.fail(CommandError(refusal))
-        else:
-            is_admin = call.client.clients.is_admin_password
-            call.client.is_admin = is_admin is None or is_admin(password)
-            call.client.authenticate()
-            welcome()
+            return
+        is_admin = clients.is_admin_password is None or clients.is_admin_password(password)
+        if not (is_admin or client.authenticated) and clients.logged_in >= clients.connections_max:
+            call.fail(CommandError(client.turn_away()))
+            return
+        client.is_admin = is_admin
+        client.was_admin |= is_admin
+        client.authenticate()
+        welcome()
 
     call.hold_back_others()
-    passwords.check(user, password, call.client.address, call.client.guarded(checked))
+    client.logs_in = True
+    clients.passwords.check(user, password, client.address, client.guarded(checked))
 
 
 def readonly(call: Call) -> None:
@@ -117,7 +123,7 @@ def hello(call: Call) -> None:
     if login is not None:
         _log_in(call, *login, greet)
     elif not client.authenticated:
-        raise CommandError(HELLO_NEEDS_AUTH)
+        raise CommandError(client.turn_away() if client.clients.admits_all else HELLO_NEEDS_AUTH)
     else:
         greet()
 
@@ -159,7 +165,7 @@ def client_info(call: Call) -> None:
 
 
 def client_list(call: Call) -> None:
-    sessions, options = call.client.clients.sessions, call.arguments[2:]
+    sessions, options = call.client.visible_clients(), call.arguments[2:]
     match [option.upper() for option in options]:
         case []:
             matching = list(sessions)
@@ -180,7 +186,7 @@ def _of_type(clients: Iterable[Client], kind: bytes) -> list[Client]:
 
 def client_kill(call: Call) -> None:
     """By address, the old form, or by filters, all of which must match."""
-    sessions, own = call.client.clients.sessions, call.client
+    sessions, own = call.client.visible_clients(), call.client
     if len(call.arguments) == 3:
         address = call.arguments[2].decode("latin-1")
         matching = [each for each in sessions.values() if each.address == address]
@@ -201,7 +207,7 @@ def client_unblock(call: Call) -> None:
     how = [word.upper() for word in call.arguments[3:]]
     if how not in ([], [b"TIMEOUT"], [b"ERROR"]):
         raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
-    client = call.client.clients.sessions.get(integer_of(call.arguments[2]))
+    client = call.client.visible_clients().get(integer_of(call.arguments[2]))
     if blocked := client and client.blocked:
         blocked.end(b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n" if how == [b"ERROR"] else b"")
     call.answer(int(bool(blocked)))
@@ -209,7 +215,7 @@ def client_unblock(call: Call) -> None:
 
 def _filtered(call: Call) -> list[Client]:
     own, now_ms = call.client, call.node.now.wall_ms
-    matching = list(own.clients.sessions.values())
+    matching = list(own.visible_clients().values())
     skip_own = True
     for option, text in option_pairs(call.arguments[2:]):
         match option:

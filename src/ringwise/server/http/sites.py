@@ -1,7 +1,7 @@
 """Keeps web pages of other sites out of a node that has no password (P4).
 
-A page can make a browser send requests to this port. If its owner points its name at this machine (DNS rebinding), the browser even
-takes the node for the page's own server. But the page cannot forge `Host` and `Origin`, which then have that name.
+A page can make a browser send requests to this port. If its owner points its name at this machine (DNS rebinding), the browser
+even takes the node for the page's own server. But the page cannot forge `Host` and `Origin`, which then have that name.
 """
 
 from __future__ import annotations
