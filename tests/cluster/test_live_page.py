@@ -7,11 +7,13 @@ import shutil
 import ssl
 import time
 from base64 import b64encode
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import pytest
+import redis
 
 from ringwise.admin.cluster_status import ClusterStatus, MemberStatus
 from ringwise.admin.overview import described
@@ -105,6 +107,7 @@ def test_the_page_follows_the_cluster(cluster, browser, tmp_path):
     browser.wait_for("#verdict", "All is well")
     assert all("75%" in row for row in browser.texts("#members tr"))
     assert browser.texts("#ring .node text") == ["n1", "n2", "n3", "n4"]
+    assert all(text in " ".join(browser.texts("#rates .event")) for text in ("n4 joins", "slots move", "moves end"))
 
     assert not browser.errors
     cluster.kill(1)
@@ -113,6 +116,52 @@ def test_the_page_follows_the_cluster(cluster, browser, tmp_path):
     browser.wait_for("#summary", "seen from n2")
     assert all(error["entry"]["source"] == "network" for error in browser.errors)
     browser.errors.clear()
+
+
+def test_the_page_says_what_clients_can_still_do(cluster, browser, tmp_path):
+    def load(stop):
+        with cluster.client(1) as client:
+            while not stop.wait(0.01):
+                with suppress(redis.ResponseError):  # the page counts them
+                    client.set("k1", "x")
+                    client.get("k1")
+
+    def places():
+        return browser.run(
+            "[...document.querySelectorAll('#members td')].map(cell => [cell.parentNode.dataset.member, "
+            "cell.getBoundingClientRect().x, cell.getBoundingClientRect().y])"
+        )
+
+    with cluster.client(1) as client:
+        client.mset({f"k{number}": "x" for number in range(40)})
+    browser.open(f"http://127.0.0.1:{cluster.port + 1000}/live")
+    browser.wait_for("#verdict", "All is well")
+    assert "Clients can read and write all keys." in browser.texts("header")[0]
+    assert browser.texts("#members .address") == [f"127.0.0.1:{cluster.port + each}" for each in range(3)]
+    before = places()
+    with in_thread(load):
+        until(lambda: browser.run("samples.length > 1 && samples.at(-1).read > 0"), "the load to be plotted")
+        assert browser.texts("#members .errors") == ["0"] * 3
+        assert browser.run("[...document.querySelectorAll('td')].every(cell => cell.scrollWidth <= cell.clientWidth)")
+        browser.screenshots(tmp_path / "healthy")
+
+        cluster.kill(2)
+        browser.wait_for("#levels", "Requests at level all are refused.")
+        browser.wait_for("#rates .event", "n2 down")
+        assert browser.texts("#clients.good") == ["Clients can read and write all keys."]
+        assert places() == before
+        browser.screenshots(tmp_path / "one-dead")
+
+        cluster.kill(3)
+        browser.wait_for("#clients", "Clients can read and write all keys, but only at level one.")
+        browser.wait_for("#latencies .event", "n3 down")
+        browser.wait_for('#members [data-member="n1"] .errors.bad')
+        assert browser.run("samples.at(-1).errors > 0") and places() == before
+        browser.screenshots(tmp_path / "two-dead")
+
+        cluster.command("dev", "start", "2")
+        browser.wait_for("#clients.good")
+        browser.wait_for("#rates .event", "n2 up")
 
 
 def test_a_hundred_nodes_fit_on_the_page(browser, tmp_path):
@@ -132,6 +181,7 @@ def test_a_hundred_nodes_fit_on_the_page(browser, tmp_path):
     ]  # fmt: skip
     status = ClusterStatus("c", 1, True, 6, 0, slots[members[36].id], states, ["n37 does not answer"])
     overview = {**described(document, status, {each.id: {} for each in states}), "node": "n1", "hot": []}
+    overview["clients"] = {"tone": "good", "text": "Clients can read and write all keys.", "details": ""}
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self):
@@ -153,7 +203,8 @@ def test_a_hundred_nodes_fit_on_the_page(browser, tmp_path):
             browser.wait_for("#summary", "100 nodes in 2 data centres")
             assert len(browser.texts("#ring .node")) == 100
             assert {"east", "west"} <= {*browser.texts("#ring text")}
-            assert browser.texts("#members tr")[0].startswith("n37")
+            assert browser.texts("#members tr")[36].startswith("n37")
+            assert browser.texts("#verdict") == ["Needs attention: n37"]
             browser.screenshots(tmp_path / "hundred")
             browser.open("about:blank")
 

@@ -1,4 +1,4 @@
-"""What the live page draws of a cluster: the status, a sample of the ring, the moves of slots, counters and hot keys.
+"""What the live page draws of a cluster: the status, what clients can do, the ring, the moves of slots, counters and hot keys.
 
 A node computes it in a thread (runtime/overview.py). It asks the members as `ringwise status` does, with the viewer's password.
 """
@@ -14,11 +14,14 @@ from pathlib import Path
 
 import msgspec
 
-from ringwise.admin.cluster_status import ClusterStatus, state_of, survey
+from ringwise.admin.availability import Availability, Verdict
+from ringwise.admin.cluster_status import ClusterStatus, MemberStatus, state_of, survey
 from ringwise.admin.hot_keys import most_used
 from ringwise.admin.node_client import Credentials, NodeClient
 from ringwise.core.cluster.document import Document, Member
 from ringwise.core.cluster.ring import SLOTS
+from ringwise.core.config import NodeConfig
+from ringwise.core.consistency import LOCAL_QUORUM, QUORUM, Level
 
 SPOKES = 128  # the slots that are drawn; all 16,384 would blur into one colour
 FLOWS_MAX = 24
@@ -33,9 +36,10 @@ COUNTERS = (
     "used_memory",
     "disk_bytes",
 )
+STOP_WRITES = {"log_failed", "restoring"}  # conditions of a member
 
 
-def overview(document: Document, me: Member, password: str | None, tls_ca: Path | None) -> bytes:
+def overview(document: Document, me: Member, password: str | None, tls_ca: Path | None, config: NodeConfig) -> bytes:
     """As JSON. Raises CallError if the node `me` does not answer, and OSError if `tls_ca` cannot be read."""
     tls = None
     if tls_ca is not None:
@@ -47,7 +51,28 @@ def overview(document: Document, me: Member, password: str | None, tls_ca: Path 
     credentials = Credentials(password, tls, inner)
     cluster, infos = survey(NodeClient(me.public_host, me.cluster_port or me.port, credentials))
     hot = most_used([member.own_address for member in cluster.members if member.answers], credentials, HOT_KEYS)
-    return msgspec.json.encode({**described(document, cluster, infos), "node": me.name, "hot": hot})
+    clients = verdict(document, me, cluster, config)._asdict()
+    return msgspec.json.encode({**described(document, cluster, infos), "node": me.name, "hot": hot, "clients": clients})
+
+
+def verdict(document: Document, me: Member, cluster: ClusterStatus, config: NodeConfig) -> Verdict:
+    """What the clients of `me` can do. A member counts if `me` has a link to it, whether or not it has told its state."""
+    if not document.formed and len(document.members) < config.members_expected:
+        joined = f"{len(document.members)} of {config.members_expected} expected members have joined."
+        return Verdict("bad", "Clients cannot write yet.", joined)
+    ids = {member.id.hex(): member.id for member in document.members}
+    reached = [
+        each for each in cluster.members if each.id in ids and each.linked and each.gossip not in ("dead", "left")
+    ]
+    up = {me.id, *(ids[each.id] for each in reached)}
+    stopped = {ids.get(each.id) for each in cluster.members if STOP_WRITES & each.conditions.keys()}
+    default = LOCAL_QUORUM if len(document.datacenters) > 1 else QUORUM
+    if config.default_level:
+        default = Level.parse(config.default_level.encode())
+    said = Availability(document, me.id, up, up - stopped).verdict(default)
+    if len(document.datacenters) > 1 or any(each.answers and ids.get(each.id) not in up for each in cluster.members):
+        return said._replace(details=f"{said.details} This holds for the clients of {me.name}.")
+    return said
 
 
 def described(document: Document, cluster: ClusterStatus, infos: Mapping[str, Mapping[str, str]]) -> dict[str, object]:
@@ -60,6 +85,8 @@ def described(document: Document, cluster: ClusterStatus, infos: Mapping[str, Ma
             "state": state_of(member),
             "http": http.get(member.name),
             "counters": {name: int(infos[member.id].get(name, 0)) for name in COUNTERS},
+            "keys": int(keys) if (keys := infos[member.id].get("stored_keys")) else None,  # 0.3.0 does not tell them
+            "errors": _errors(member, infos[member.id]),
             "durations": {kind: _buckets(infos[member.id].get(f"durations_{kind}", "")) for kind in ("read", "write")},
         }
         for member in cluster.members
@@ -74,6 +101,14 @@ def described(document: Document, cluster: ClusterStatus, infos: Mapping[str, Ma
         "spokes": [[[names[node] for node in owners] for owners in route.lists] for route in sample],
         "flows": [(names[giver], names[taker], count) for (giver, taker), count in _flows(document)],
     }
+
+
+def _errors(member: MemberStatus, info: Mapping[str, str]) -> int:
+    """The error replies so far, without those that libraries expect: two hints, and a question on each new connection."""
+    hints = sum(int(info.get(f"errorstat_{code}", "0").removeprefix("count=")) for code in ("MOVED", "NOSCRIPT"))
+    return (
+        int(info.get("total_error_replies", 0)) - hints - member.refused_commands.get("client|maint_notifications", 0)
+    )
 
 
 def _buckets(text: str) -> list[tuple[str, int]]:

@@ -8,12 +8,13 @@ from pathlib import Path
 from typing import TypeAlias
 
 from ringwise.core.cluster.document import Document, Member
+from ringwise.core.config import NodeConfig
 from ringwise.core.node import Node
 from ringwise.runtime.settings import StartError
 from ringwise.server.http.message import RETRY_SOON_S, Refusal
 
-# admin/overview.py, which lies above this package. It takes the viewer's password and the file of the authority.
-Gather: TypeAlias = Callable[[Document, Member, str | None, Path | None], bytes]
+# admin/overview.py, which lies above this package. The text is the viewer's password, and the path that of the authority.
+Gather: TypeAlias = Callable[[Document, Member, str | None, Path | None, NodeConfig], bytes]
 
 FRESH_S = 1.0
 FRESH_FOR_MEMBER_S = 0.05  # each member costs the node a few milliseconds, so a large cluster is asked less often
@@ -44,7 +45,7 @@ class Overview:
         if document is None or me is None:
             return "this node is a member of no cluster"
         try:
-            return await asyncio.to_thread(self._gather, document, me, password, self._tls_ca)
+            return await asyncio.to_thread(self._gather, document, me, password, self._tls_ca, self._node.config)
         except (StartError, OSError) as error:
             return f"this node cannot ask the members: {error}"
         finally:

@@ -38,6 +38,7 @@ class KeyEstimate(NodeProtocol):
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
         self.buckets: dict[int, BucketKeys] = {}
+        self.stored = 0  # keys of all buckets in the slots that this node serves
         self.record_bytes = 0  # the mean size of a record
         self._sampled_ms = -SAMPLE_AGE_MS
         self._waiting: list[Callable[[], None]] = []
@@ -120,6 +121,8 @@ class KeyEstimate(NodeProtocol):
                 self._sample(places[1:], found, sizes)
                 return
             self._sampled_ms, self.buckets = self._now.now_ms, found
+            shares = {number: _share(owned, slots_of_bucket(number)) for number in found}
+            self.stored = round(sum(found[number].keys * share for number, share in shares.items()))
             self.record_bytes = sum(sizes.values()) // max(1, len(sizes))
             self._finish()
 
@@ -132,6 +135,10 @@ class KeyEstimate(NodeProtocol):
         waiting, self._waiting = self._waiting, []
         for done in waiting:
             done()
+
+
+def _share(owned: bytes, slots: range) -> float:
+    return owned.count(1, slots.start, slots.stop) / len(slots)
 
 
 def _estimate(

@@ -10,14 +10,19 @@ function showCluster(cluster) {
   for (const member of cluster.members) member.name ||= member.id;
   cluster.members.sort((one, other) => byName(one.datacenter, other.datacenter) || byName(one.name, other.name));
   if (cluster.time_ms !== ring.cluster?.time_ms) {
-    if (recent.length) memberRates = addSample(recent[0], cluster);
+    if (recent.length) {
+      memberRates = addSample(recent[0], cluster);
+      addEvents(recent.at(-1), cluster);
+    }
     if (recent.push(cluster) > WINDOW) recent.shift();
   }
   ring.cluster = cluster;
   const datacenters = new Set(cluster.members.map(member => member.datacenter)).size;
   const versions = [...new Set(cluster.members.map(member => member.version).filter(Boolean))];
-  if (cluster.attention.length) showVerdict("bad", "Needs attention");
-  else showVerdict(cluster.change ? "warn" : "good", cluster.change ? "Slots are moving" : "All is well");
+  showClients(cluster.clients);
+  if (cluster.attention.length) showVerdict(cluster.clients.tone === "good" ? "warn" : "bad", trouble(cluster), "#attention");
+  else if (cluster.change) showVerdict("warn", "Slots are moving", "#change");
+  else showVerdict("good", "All is well", "#");
   show("summary", [
     plural(cluster.members.length, "node") + (datacenters > 1 ? ` in ${datacenters} data centres` : ""),
     `${plural(cluster.replicas, "copy", "copies")} of each key`, `version ${versions.join(" and ")}`, `seen from ${cluster.node}`,
@@ -31,8 +36,21 @@ function showCluster(cluster) {
   drawPlots();
 }
 
-function showVerdict(tone, text) {
-  byId("verdict").className = `pill ${tone}`;
+function showClients({tone, text, details}) {
+  byId("clients").className = tone;
+  show("clients", text);
+  show("levels", details);
+}
+
+// It names the members, since among a hundred their rows may be out of sight.
+function trouble({members}) {
+  const away = members.filter(isAway).map(member => member.name);
+  if (!away.length) return "Needs attention";
+  return `Needs attention: ${away.slice(0, 3).join(", ")}${away.length > 3 ? ` and ${away.length - 3} more` : ""}`;
+}
+
+function showVerdict(tone, text, href) {
+  Object.assign(byId("verdict"), {className: `pill ${tone}`, href, hidden: false});
   show("verdict", text);
   document.title = `Ringwise: ${text}`;
 }
@@ -44,23 +62,24 @@ function showChange(change) {
   byId("change-progress").value = change.planning || !change.moves ? 0 : 1 - (change.moves_left - change.copied) / change.moves;
 }
 
-// Those that are not simply up come first, so that they are in sight among a hundred.
 function showMembers(cluster, hasDatacenters) {
   const percent = slots => `${rounded(Math.round(1000 * slots / cluster.slots) / 10)}%`;
   const most = Math.max(1, ...cluster.members.map(member => member.slots));
-  const members = [...cluster.members].sort((one, other) => (one.state === "up") - (other.state === "up"));
-  show("members", ...members.map(member => {
+  show("members", ...cluster.members.map(member => {
+    const {commands = 0, errors = 0} = memberRates.get(member.id) ?? {};
     const cell = (text, classes = "number wide") => html("td", {class: classes}, member.answers ? text : "–");
     const tone = isAway(member) ? "bad" : member.state === "up" ? "good" : "warn";
     const moves = cluster.change && percent(member.slots_planned) !== percent(member.slots);
     return html(
       "tr", {"data-member": member.name},
-      html("td", {title: member.address}, ...named(member.name), html("span", {class: "quiet"}, hasDatacenters ? ` ${member.datacenter}` : "")),
+      html("td", {title: `${member.name} at ${member.address}`}, ...named(member.name),
+        html("span", {class: "quiet"}, hasDatacenters ? ` ${member.datacenter}` : ""), html("span", {class: "quiet address"}, member.address)),
       html("td", {}, html("span", {class: `pill ${tone}`}, member.state)),
-      html("td", {title: plural(member.slots, "slot")},
-        html("span", {...coloured(member.name, "share"), "--share": `${100 * member.slots / most}%`}),
-        percent(member.slots) + (moves ? ` → ${percent(member.slots_planned)}` : "")),
-      cell(count(memberRates.get(member.id) ?? 0), "number"),
+      html("td", {class: "wide", title: plural(member.slots, "slot")},
+        percent(member.slots) + (moves ? ` → ${percent(member.slots_planned)}` : ""),
+        html("span", {...coloured(member.name, "share"), "--share": `${100 * member.slots / most}%`})),
+      cell(member.keys === null ? "–" : brief(member.keys), "number keys"),
+      cell(count(commands)), cell(brief(errors), errors && member.answers ? "number errors bad" : "number errors"),
       cell(count(member.clients)), cell(size(member.counters.used_memory)), cell(size(member.counters.disk_bytes)),
     );
   }));
@@ -94,7 +113,8 @@ function hotKeyRow({bucket, key, kind, per_second}) {
 function showLoss(error) {
   const {node = "This node", members = []} = ring.cluster ?? {};
   const others = members.filter(member => member.answers && member.http && member.name !== node).slice(0, 3);
-  showVerdict("bad", "No news");
+  showClients({tone: "", text: "What clients can do is not known.", details: ""});
+  showVerdict("bad", "No news", "#lost");
   show("lost", `${node} does not tell the state of the cluster (${error.message}). The page keeps asking.`,
     others.length ? " Or open it at:" : "", ...others.map(({name, http: [host, port]}) =>
       html("a", {href: `${location.protocol}//${host.includes(":") ? `[${host}]` : host}:${port}/live`}, name)));

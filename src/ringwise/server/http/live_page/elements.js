@@ -25,6 +25,7 @@ function show(id, ...children) {
 const sum = numbers => numbers.reduce((total, each) => total + each, 0);
 const count = number => Math.round(number).toLocaleString("en");
 const rounded = number => number.toLocaleString("en", {maximumSignificantDigits: 3});
+const brief = number => number.toLocaleString("en", {notation: "compact", maximumSignificantDigits: number < 1 ? 1 : 3});
 const plural = (number, one, many = one + "s") => `${count(number)} ${number === 1 ? one : many}`;
 function size(bytes) {
   const power = Math.min(4, Math.floor(Math.log10(bytes * 1.0005 || 1) / 3));

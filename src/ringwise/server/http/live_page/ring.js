@@ -7,7 +7,7 @@ const ring = {cluster: null, key: null, pointedAt: null};
 const at = (radius, turn) =>
   [Math.sin(2 * Math.PI * turn), -Math.cos(2 * Math.PI * turn)].map(each => Number((radius * each).toFixed(1)));
 const label = ([x, y], text, kind = "") => svg("text", {x, y, class: kind}, text);
-const isAway = member => !member.answers || member.cut_off || !member.linked;
+const isAway = member => member.state === "down" || member.cut_off || !member.linked;
 
 function drawRing() {
   const {cluster, key} = ring;

@@ -1,0 +1,127 @@
+"""What clients can still do while members are down, in words: the first lines of the live page.
+
+It follows from the owners of each slot, and from how each level counts them (R2). A read or an update needs owners. At a sloppy
+level, fallback nodes can take a plain SET.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Set
+from itertools import groupby
+from math import floor
+from typing import NamedTuple
+
+from ringwise.core.cluster.bucket_rules import level_of
+from ringwise.core.cluster.document import Document, NodeId
+from ringwise.core.cluster.ring import SLOTS, is_grouped, slots_of_bucket
+from ringwise.core.cluster.topology import Topology
+from ringwise.core.consistency import ALL, LOCAL_QUORUM, ONE, QUORUM, STRONG, Level
+
+BUCKETS_NAMED = 3
+
+
+class Shares(NamedTuple):
+    """Of the keys, from 0 to 1: those that clients can read, update, and write with a plain SET."""
+
+    read: float
+    update: float
+    set: float
+
+
+WHOLE, NOTHING = Shares(1, 1, 1), Shares(0, 0, 0)
+
+
+class Verdict(NamedTuple):
+    tone: str  # good: all works at the default levels; warn: something does; bad: nothing does
+    text: str
+    details: str
+
+
+class Availability:
+    """For the clients of the node `me`, which reaches the members `up`. Of these, the `writers` take writes."""
+
+    def __init__(self, document: Document, me: NodeId, up: Set[NodeId], writers: Set[NodeId]) -> None:
+        self._document = document
+        self._up, self._writers = up, writers
+        self._topology = Topology()
+        self._topology.me = me
+        self._topology.install(document)
+
+    def shares(self, level: Level, slots: range = range(SLOTS)) -> Shares:
+        counts = Counter(self._topology.owner_set[slots.start : slots.stop])
+        able = [(self._can(number, level), count) for number, count in counts.items()]
+        return Shares(*(sum(count for can, count in able if can[kind]) / len(slots) for kind in range(3)))
+
+    def _can(self, number: int, level: Level) -> tuple[bool, bool, bool]:
+        """Whether clients can read, update and set the keys of one set of owners."""
+        topology = self._topology
+        read, write = (
+            topology.reachable(number, scope, self._up.__contains__)
+            if level.sloppy
+            else topology.in_scope(number, scope)
+            for scope in (level.read_scope, level.write_scope)
+        )
+        reads = read.votes(self._up & {*read.serving}, reading=True) >= read.needed(level.r)
+        writes = write.votes(self._writers) >= write.needed(level.w)
+        near = [node for node in self._writers if write.datacenter in (None, topology.datacenter_of[node])]
+        fallbacks = sum(
+            node not in write.writers and node not in topology.bootstrapping and topology.members[node].weight > 0
+            for node in near
+            if node in topology.members
+        )
+        sets = level.sloppy and write.votes(self._writers) + fallbacks >= write.needed(level.w)
+        return reads, reads and writes, writes or sets
+
+    def verdict(self, default: Level) -> Verdict:
+        """`default` is the level of the node."""
+        usual, weakest = self.shares(default), self.shares(ONE)
+        buckets = self._buckets(default, usual)
+        if usual == NOTHING and weakest != NOTHING:
+            text = f"Clients can {_phrase(weakest)}, but only at level one."
+            details = [f"Level {default.name}, the default, is refused."]
+        else:
+            text = f"Clients can {_phrase(usual)}{', except in some buckets' if buckets and usual == WHOLE else ''}."
+            details = [f"That is at level {default.name}, the default."]
+            if weakest != usual and usual != WHOLE:
+                details.append(f"At level one, they can {_phrase(weakest)}.")
+        for level, name in ((STRONG, "Locks and level strong"), (ALL, "Requests at level all")):
+            share = self.shares(level).update
+            if share < 1 and level != default:
+                details.append(f"{name} work for {_keys(share)}." if share else f"{name} are refused.")
+        details += buckets[:BUCKETS_NAMED]
+        if buckets[BUCKETS_NAMED:]:
+            details.append(f"Further buckets that lack owners: {len(buckets) - BUCKETS_NAMED}.")
+        tone = "good" if usual == WHOLE and not buckets else "bad" if usual == NOTHING else "warn"
+        return Verdict(tone, text, " ".join(details))
+
+    def _buckets(self, default: Level, usual: Shares) -> list[str]:
+        """A sentence for each bucket that lacks something, and differs from the others by its level or its owners."""
+        of_cluster = LOCAL_QUORUM if self._topology.spans_datacenters else QUORUM
+        known = {(default, range(SLOTS)): usual}
+        sentences = []
+        for rules in self._document.buckets:
+            kind = level_of(rules, of_cluster) if rules.r or rules.w else default, slots_of_bucket(rules.number)
+            shares = known[kind] = known.get(kind) or self.shares(*kind)
+            if is_grouped(rules.number):  # there, a SET is an update (R12)
+                shares = shares._replace(set=shares.update)
+            if shares not in (WHOLE, usual):
+                sentences.append(f"In bucket {rules.label}, they can {_phrase(shares)}.")
+        return sentences
+
+
+def _phrase(shares: Shares) -> str:
+    """Such as "read and update 70% of the keys, and SET all keys"."""
+    if shares == NOTHING:
+        return "neither read nor write"
+    verbs = {"write": shares.set} if shares.set == shares.update else {"update": shares.update, "SET": shares.set}
+    verbs = {"read": shares.read, **verbs}
+    possible = [verb for verb in verbs if verbs[verb]]
+    text = ", and ".join(f"{' and '.join(same)} {_keys(share)}" for share, same in groupby(possible, verbs.__getitem__))
+    refused = " or ".join(verb for verb in verbs if not verbs[verb])
+    return f"{text}, but not {refused}" if refused else text
+
+
+def _keys(share: float) -> str:
+    """Rounded down, so that a few missing keys do not become 100%."""
+    return "all keys" if share == 1 else f"{floor(100 * share) or 'under 1'}% of the keys"
