@@ -4,15 +4,33 @@ from __future__ import annotations
 
 import json
 import subprocess
+import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 import redis
-from tests.cluster.served import Served, serve
+from tests.cluster.served import Served, ports, serve
 
 from .conftest import PATIENCE_S, RINGWISE, free_base, until
+
+# A node whose save of the topology lasts until the file `go` appears, as a sync may on a busy machine.
+SLOW_DISK = """
+import pathlib, time
+from ringwise.cli import main
+from ringwise.storage.disk import OsDisk
+
+def replace(disk, name, data, replace=OsDisk.replace):
+    if name == "topology":
+        pathlib.Path("saving").touch()
+        while not pathlib.Path("go").exists():
+            time.sleep(0.01)
+    replace(disk, name, data)
+
+OsDisk.replace = replace
+main()
+"""
 
 
 def ringwise(*arguments: str) -> str:
@@ -68,13 +86,35 @@ def test_nodes_that_join_at_once_get_a_name_each_and_keep_it(machines: Machines)
     machines.join(1, 2, 3)
     names = [machines.name(number) for number in range(4)]
     assert names[0] == "n1" and sorted(names) == ["n1", "n2", "n3", "n4"]
-    until(lambda: f" {names[2]} ready " in machines.running[2].log.read_text(), "it is ready under its name")
+    assert all(f" {name} ready " in machines.running[number].log.read_text() for number, name in enumerate(names))
 
     machines.stop(2)
     line = serve(machines.cwd(2), "--name", "n9", "--data-dir", "data/n1", base=machines.base + 2)
     assert f"belongs to node {names[2]}, not to n9" in line
     machines.start(2)
     assert machines.name(2) == names[2]
+
+
+@pytest.mark.parametrize("name", ["n1", "n2"], ids=["it founds the cluster", "it joins"])
+def test_a_node_is_ready_only_when_its_disk_has_its_membership_and_name(machines: Machines, name: str) -> None:
+    command = [sys.executable, "-c", SLOW_DISK, "serve", *ports(machines.base + 1), "--data-dir=data"]
+    if name == "n2":
+        machines.start(0)
+        command.append(f"--join={machines.seed}")
+    data, log, saving = (machines.cwd(1) / each for each in ("data", "log", "saving"))
+    with log.open("wb") as file, subprocess.Popen(command, cwd=machines.cwd(1), stderr=file) as node:
+        try:
+            until(saving.exists, "the node to save the topology")
+            with machines.client(1) as client:
+                began = client.info("server")["uptime_in_seconds"]
+                until(lambda: client.info("server")["uptime_in_seconds"] > began + 1, "the node to run on")
+            assert " ready " not in log.read_text()
+            saving.with_name("go").touch()
+            until(lambda: " ready " in log.read_text(), "the node to be ready")
+        finally:
+            node.kill()
+    assert f" {name} ready " in log.read_text()
+    assert json.loads((data / "identity").read_text())["name"] == name and (data / "topology").exists()
 
 
 def test_a_crash_before_the_name_is_written_down(machines: Machines) -> None:

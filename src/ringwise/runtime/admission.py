@@ -22,6 +22,7 @@ from ringwise.runtime.sockets import address_text
 from ringwise.runtime.turn import Turn
 
 POLL_S = 0.05
+SAVE_POLL_S = 0.005
 QUIET_S = 1.0  # a wait is reported when it has lasted so long, and its reason at most so often
 ADDRESS_PAUSE_MS = 1_000.0  # before this node proposes its new address again
 
@@ -39,7 +40,7 @@ class Admission:
         self._format = 0  # of the document in which the address was last checked; 0: not yet a member
 
     async def run(self) -> None:
-        """Returns when the node is a member; raises StartError."""
+        """Returns when the node is a member, and its disk says so; raises StartError."""
         node, settings = self._node, self._settings
         self._peers.dial_seeds(settings.seeds)
         if node.topology.document is not None:
@@ -59,6 +60,9 @@ class Admission:
             raise StartError(refusal.reason) from refusal
         self.dials_members = True
         self._peers.update_dialers()
+        # A worker saves the first topology. Only then is the directory bound to its cluster and name, so that a crash keeps both.
+        while not (node.topology.saved_epoch or self._stop.is_set()):
+            await asyncio.sleep(SAVE_POLL_S)
         await self._turn.ended()
 
     def apply_topology(self, document: Document) -> None:
