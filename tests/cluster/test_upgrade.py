@@ -119,9 +119,14 @@ def test_an_export_of_the_version_before_is_imported(release, tmp_path):
     )
 
 
+@pytest.mark.timeout(350)
 @pytest.mark.parametrize("release", RELEASES[1:])
 def test_clients_notice_nothing_while_a_cluster_is_upgraded_node_by_node(release):
     command = [sys.executable, "-m", "checks.upgrade", f"--from={release}"]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=280, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert f"5 nodes upgraded from {release}" in done.stdout and ": 0 failures" in done.stdout
+    with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as check:
+        try:
+            output, _ = check.communicate()
+        finally:
+            check.terminate()  # it then stops its nodes, which SIGKILL would leave running
+    assert check.returncode == 0, output
+    assert f"5 nodes upgraded from {release}" in output and ": 0 failures" in output
