@@ -1,5 +1,6 @@
 """The planner's promises (T1): distinct owners, racks and hosts apart, balance, and no more movement than needed."""
 
+import random
 from collections import Counter
 from collections.abc import Sequence
 from itertools import combinations, islice
@@ -8,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from ringwise.core.cluster import placement
 from ringwise.core.cluster.document import Member
 from ringwise.core.cluster.placement import Owners, copies_per_rack_and_host, fair_shares, plan
 from ringwise.core.cluster.ring import SLOTS, Ring
@@ -207,3 +209,48 @@ def test_any_cluster_any_change(drawn: list[tuple[float, str, str]], replicas: i
         table = plan(now, replicas, table)
         check_owners(now, table, replicas)
         check_balance(now, table, replicas)
+
+
+LOOKS_MAX = 150 * SLOTS  # of one plan. So many take about two seconds
+
+
+def plan_with_bounded_work(members: Sequence[Member], replicas: int, previous: Owners | None) -> Owners:
+    """Fails as soon as the planner has looked at slots too often."""
+    looks = 0
+
+    class Counting(placement._Balancer):
+        def run(self):
+            givers = self.givers
+
+            def counted(node, slot):
+                nonlocal looks
+                looks += 1
+                assert looks <= LOOKS_MAX
+                return givers(node, slot)
+
+            self.givers = counted
+            super().run()
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(placement, "_Balancer", Counting)
+        placement._first_plan.cache_clear()
+        table = plan(members, replicas, previous)
+    check_owners(members, table, replicas)
+    check_balance(members, table, replicas)
+    return table
+
+
+def test_a_plan_is_quick_if_thousands_of_slots_move_over_other_nodes() -> None:
+    members = labelled(list(zip((3, 3, 1, 3, 1, 0.5, 3), "dabbbab", "yzzyxyx", strict=True)))
+    plan_with_bounded_work(members, 4, None)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(40))
+def test_plans_of_small_uneven_clusters_are_quick(seed: int) -> None:
+    rng = random.Random(seed)
+    count, replicas = rng.randint(5, 9), rng.randint(2, 5)
+    members = labelled([(rng.choice((0.5, 1, 1, 3)), rng.choice("abcd"), rng.choice("xyz")) for _ in range(count)])
+    table: Owners | None = None
+    for now in (members, members[1:], members):
+        table = plan_with_bounded_work(now, replicas, table)

@@ -216,6 +216,14 @@ class _Planner:
                 in_host += self.hosts[other] == host
         return in_rack < self.rack_max and in_host < self.host_max
 
+    def replaceable(self, node: int, *owners: int) -> Sequence[int]:
+        """The owners in a full list whose place another node may take: those of its host or rack, if that has no room."""
+        in_rack = [other for other in owners if self.racks[other] == self.racks[node]]
+        in_host = [other for other in in_rack if self.hosts[other] == self.hosts[node]]
+        if len(in_host) >= self.host_max:
+            return in_host
+        return in_rack if len(in_rack) >= self.rack_max else owners
+
     def place(self, nodes: list[int], position: int, node: int) -> None:
         nodes[position] = node
         self.loads[node] += 1
@@ -319,18 +327,22 @@ class _Planner:
                 by_set.setdefault(set_of[slot], []).append(slot)
             return list(chain.from_iterable(by_set.values()))
 
+        @lru_cache(maxsize=16)
         def near_gaps(node: int) -> list[int]:
             return [slot for slot in near(node) if slot in self.gaps]
 
-        def givers(node: int, slot: int) -> list[int]:
+        replaceable = lru_cache(maxsize=self.slots)(self.replaceable)  # a small cluster has few different lists
+
+        def givers(node: int, slot: int) -> Sequence[int]:
             nodes = self.lists[slot]
-            if node in nodes:
-                return []
-            return [other for position, other in enumerate(nodes) if self.fits(nodes, position, node)]
+            return () if node in nodes else replaceable(node, *nodes)
 
         def new_owners(node: int, slot: int) -> list[int]:
             nodes = self.lists[slot]
-            return [nodes[position] for position in self.gaps[slot] if self.fits(nodes, position, node)]
+            if node in nodes:
+                return []
+            others = replaceable(node, *nodes)
+            return [nodes[position] for position in self.gaps[slot] if nodes[position] in others]
 
         def hand_over(slot: int, giver: int, receiver: int) -> None:
             nodes = self.lists[slot]
@@ -376,7 +388,7 @@ class _Balancer:
         shares: Sequence[float],
         bounds: Bounds,
         near: Callable[[int], Sequence[int]],
-        givers: Callable[[int, int], list[int]],
+        givers: Callable[[int, int], Sequence[int]],
         hand_over: Callable[[int, int, int], None],
     ) -> None:
         self.loads, self.shares = loads, shares
@@ -390,14 +402,16 @@ class _Balancer:
             for receiver in nodes:
                 if self.loads[receiver] < self.low[receiver]:
                     self.receive(receiver, bound)
+        cut_off: set[int] = set()
         for receiver in nodes:
-            while self.loads[receiver] < self.low[receiver] and self.receive_by_chain(receiver, self.low):
+            while self.receive_by_chain(receiver, self.low[receiver], self.low, cut_off):
                 pass
+        cut_off.clear()
         # The sum of the loads is that of the shares, so if one node is above its bounds, another one is below its share.
+        goals = [min(share, high) for share, high in zip(self.shares, self.high, strict=True)]
         while any(self.loads[node] > self.high[node] for node in nodes):
-            receivers = [node for node in nodes if self.loads[node] < min(self.shares[node], self.high[node])]
-            receivers.sort(key=lambda node: (self.loads[node] - self.shares[node], node))
-            if not any(self.receive_by_chain(receiver, self.high) for receiver in receivers):
+            receivers = sorted(nodes, key=lambda node: (self.loads[node] - self.shares[node], node))
+            if not any(self.receive_by_chain(receiver, goals[receiver], self.high, cut_off) for receiver in receivers):
                 break
 
     def receive(self, receiver: int, bound: Sequence[int]) -> None:
@@ -410,9 +424,17 @@ class _Balancer:
             if candidates:
                 self._move(slot, max(candidates, key=lambda node: (loads[node] - shares[node], -node)), receiver)
 
-    def receive_by_chain(self, receiver: int, bound: Sequence[int]) -> bool:
-        """Gives the receiver one more slot, by the shortest chain of moves that begins at a node above its `bound`."""
-        next_move: dict[int, tuple[int, int]] = {receiver: (_GAP, _GAP)}  # by giver: (its receiver, the slot)
+    def receive_by_chain(self, receiver: int, goal: float, bound: Sequence[int], cut_off: set[int]) -> bool:
+        """Gives the receiver slots until it has `goal`, by the shortest chain of moves that begins at a node above its `bound`.
+        False if it got none.
+
+        A search looks at all slots, so there must be few. A chain carries as many slots as it can. If there is none, the nodes
+        that were reached are added to `cut_off`: no later move opens a chain to them, so they are not searched again.
+        """
+        if self.loads[receiver] >= goal or receiver in cut_off:
+            return False
+        # By giver: (its receiver, the slot).
+        next_move = dict.fromkeys((receiver, *cut_off), (_GAP, _GAP))
         queue = deque([receiver])
         while queue:
             node = queue.popleft()
@@ -429,24 +451,26 @@ class _Balancer:
                             self._move(slot, giver, following)
                             hops.append((giver, following))
                             giver = following
-                        if len(self.loads) >= SETS_FROM_MEMBERS:
-                            self._repeat(hops, bound)
+                        self._repeat(hops, goal, bound)
                         return True
                     queue.append(giver)
                 if len(next_move) == len(self.loads):
                     break  # the other slots cannot lead to another node
+        cut_off.update(next_move)
         return False
 
-    def _repeat(self, hops: Sequence[tuple[int, int]], bound: Sequence[int]) -> None:
-        """Moves more slots along a chain of (giver, receiver). With few sets of owners, hundreds may need the same one."""
+    def _repeat(self, hops: Sequence[tuple[int, int]], goal: float, bound: Sequence[int]) -> None:
+        """Moves more slots along a chain of (giver, receiver). Thousands may need the same one."""
 
         def movable(giver: int, receiver: int) -> Iterator[int]:
             yield from (slot for slot in self.near(receiver) if giver in self.givers(receiver, slot))
 
         first, last, candidates = hops[0][0], hops[-1][1], [movable(*hop) for hop in hops]
-        while self.loads[first] > bound[first] and self.loads[last] < self.low[last]:
-            slots = [next(each, _GAP) for each in candidates]
-            if _GAP in slots or len(set(slots)) < len(slots):
+        while self.loads[first] > bound[first] and self.loads[last] < goal:
+            slots: list[int] = []
+            for each in candidates:
+                slots.append(next((slot for slot in each if slot not in slots), _GAP))
+            if _GAP in slots:
                 return
             for slot, hop in zip(slots, hops, strict=True):
                 self._move(slot, *hop)
