@@ -77,6 +77,7 @@ def test_the_words():
     tone, text, details = said(five, 2)
     assert tone == "warn" and re.fullmatch(r"Clients can read and update \d\d% of the keys, and SET all keys\.", text)
     assert "At level one, they can read and write all keys. Locks and level strong work for " in details
+    assert said(three, suspected=True)[:2] == said(three, 2)[:2]  # they hang, and their links are still open
     assert said(three, conditions={"log_failed": "full"}).text == "Clients can read all keys, but not write."
 
 

@@ -56,14 +56,12 @@ def overview(document: Document, me: Member, password: str | None, tls_ca: Path 
 
 
 def verdict(document: Document, me: Member, cluster: ClusterStatus, config: NodeConfig) -> Verdict:
-    """What the clients of `me` can do. A member counts if `me` has a link to it, whether or not it has told its state."""
+    """What the clients of `me` can do. A member counts if `me` has a link to it and does not suspect it."""
     if not document.formed and len(document.members) < config.members_expected:
         joined = f"{len(document.members)} of {config.members_expected} expected members have joined."
         return Verdict("bad", "Clients cannot write yet.", joined)
     ids = {member.id.hex(): member.id for member in document.members}
-    reached = [
-        each for each in cluster.members if each.id in ids and each.linked and each.gossip not in ("dead", "left")
-    ]
+    reached = [each for each in cluster.members if each.id in ids and each.linked and not each.suspected]
     up = {me.id, *(ids[each.id] for each in reached)}
     stopped = {ids.get(each.id) for each in cluster.members if STOP_WRITES & each.conditions.keys()}
     default = LOCAL_QUORUM if len(document.datacenters) > 1 else QUORUM

@@ -74,7 +74,7 @@ function showMembers(cluster, hasDatacenters) {
       "tr", {"data-member": member.name},
       html("td", {title: `${member.name} at ${member.address}`}, ...named(member.name),
         html("span", {class: "quiet"}, hasDatacenters ? ` ${member.datacenter}` : ""), html("span", {class: "quiet address"}, member.address)),
-      html("td", {}, html("span", {class: `pill ${tone}`}, member.state)),
+      html("td", {title: member.state}, html("span", {class: `pill ${tone}`}, member.state)),
       html("td", {class: "wide", title: plural(member.slots, "slot")},
         percent(member.slots) + (moves ? ` → ${percent(member.slots_planned)}` : ""),
         html("span", {...coloured(member.name, "share"), "--share": `${100 * member.slots / most}%`})),
