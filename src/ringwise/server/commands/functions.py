@@ -13,6 +13,7 @@ from ringwise.core.cluster.document_changes import ChangeRefused, check_librarie
 from ringwise.core.errors import Refused
 from ringwise.server.call import Call
 from ringwise.server.clients import Client
+from ringwise.server.cluster_map import cluster_port
 from ringwise.server.commands.scripts import run_script
 from ringwise.server.errors import SYNTAX, CommandError, printable
 from ringwise.server.function import Function
@@ -53,10 +54,12 @@ def load(call: Call) -> None:
         raise CommandError(f"ERR Unknown option given: {printable(options[0])}")
     new = _library_of(code)
     names = {name.lower() for name, _, _ in new.functions}
+    may_repeat = _asks_every_primary(call)
 
     def add(libraries: list[Library]) -> list[Library]:
         others = [each for each in libraries if each.name != new.name]
-        if len(others) < len(libraries) and not options:
+        is_repeated = may_repeat and any(each.code == code for each in libraries)
+        if len(others) < len(libraries) and not options and not is_repeated:
             raise ChangeRefused(f"Library '{printable(new.name)}' already exists")
         if taken := [name for each in others for name, _, _ in each.functions if name.lower() in names]:
             raise ChangeRefused(f"Function {printable(taken[0])} already exists")
@@ -78,12 +81,24 @@ def _library_of(code: bytes) -> Library:
 
 
 def delete(call: Call) -> None:
+    may_repeat = _asks_every_primary(call)
+
     def remove(libraries: list[Library]) -> list[Library]:
-        if all(each.name != call.arguments[2] for each in libraries):
+        if not may_repeat and all(each.name != call.arguments[2] for each in libraries):
             raise ChangeRefused("Library not found")
         return [each for each in libraries if each.name != call.arguments[2]]
 
     _change(call, remove, DONE)
+
+
+def _asks_every_primary(call: Call) -> bool:
+    """Whether the client may be in cluster mode. All but the first node that it asks then find the change made."""
+    client, node = call.client, call.node
+    if client.on_cluster_port:
+        return True
+    if node.id not in node.topology.members:
+        return False
+    return client.clients.map_of(node).port(node.id) != cluster_port(node.topology.members[node.id])
 
 
 def flush(call: Call) -> None:
