@@ -21,12 +21,12 @@ from typing import Any
 from harness import machines
 from harness.kube import ControlPlane, Kubelet
 from harness.machines import Site, check, run
-from harness.servers import run_to_the_end, until
+from harness.servers import BenchmarkError, run_to_the_end, until
 
 from checks.ledger import PATIENCE_S, Ledger
 
 CHART = machines.ROOT / "deploy" / "helm" / "ringwise"
-STEPS = ("evict", "grow", "shrink", "roll")
+STEPS = ("evict", "grow", "roll_back", "shrink", "roll")
 NAMESPACE = "shop"
 POLL_S = 0.5
 CORE, APPS = f"/api/v1/namespaces/{NAMESPACE}", f"/apis/apps/v1/namespaces/{NAMESPACE}"
@@ -79,6 +79,19 @@ class Release:
         ):
             check(self._plane.ask(method, f"{CORE}/{path}", token=token)[0] == 403, f"it may not {method} {path}")
         return "the autoscaler may not read secrets, or delete the volume of a seed"
+
+    def roll_back(self) -> str:
+        """To the revision before the autoscaler, which has three replicas. Later steps show that upgrades still work."""
+        pods = self._nodes()
+        try:
+            outcome = self._plane.helm("rollback", "ringwise", "1", "--namespace", NAMESPACE, "--force-conflicts")
+        except BenchmarkError as refusal:
+            outcome = str(refusal)
+        check(self._replicas() == 4 and self._nodes() == pods, "a rollback stops no node that has data")
+        check("without draining" in outcome, f"Helm says why: {outcome}")
+        scale = f"{APPS}/statefulsets/ringwise/scale"
+        check(self._plane.ask("PATCH", scale, {"spec": {"replicas": 3}})[0] == 422, "nor does kubectl scale")
+        return "the rollback was refused"
 
     def shrink(self) -> str:
         pods = self._kubelet.ready()

@@ -15,7 +15,8 @@ x-image: &image
 
 x-node: &node
   <<: *image
-  restart: on-failure
+  # on-failure would leave the nodes down after a reboot. Stop a node that has left: docker compose stop NAME
+  restart: unless-stopped
   stop_grace_period: 2m
   ulimits: {nofile: 65536}
   environment:

@@ -16,6 +16,11 @@ def test_the_chart_names_the_image_of_this_version():
     assert yaml.safe_load((ROOT / "deploy/helm/ringwise/Chart.yaml").read_text())["appVersion"] == __version__
 
 
+def test_compose_starts_the_nodes_after_a_reboot():
+    services = yaml.safe_load((ROOT / "deploy/compose.yaml").read_text())["services"]
+    assert {services[name]["restart"] for name in ("n1", "n2", "n3")} == {"unless-stopped"}
+
+
 @pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("systemd-analyze"), reason="needs root and systemd-analyze")
 def test_three_machines_with_one_command_line_lose_no_write():

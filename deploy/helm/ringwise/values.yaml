@@ -40,6 +40,9 @@ autoscaler:
   enabled: false
   min: 3
   max: 9
+  # Nothing else may lower the replicas, not even `helm rollback`. This installs a ValidatingAdmissionPolicy, which needs
+  # Kubernetes 1.30, and rights beyond the namespace.
+  guard: true
   options: {}  # of `ringwise autoscale`, such as {node-requests: 30000}
   resources:
     requests: {cpu: 50m, memory: 192Mi}
