@@ -63,6 +63,19 @@ tests:
         eval_time: 3m
         exp_samples:
           - {labels: '{alertname="RingwiseNotReady"}', value: 1}
+  - name: RingwiseNoQuorum
+    interval: 1m
+    input_series:
+      - {series: 'ringwise_ready{job="ringwise",instance="n1:8379"}', values: '1+0x600'}
+      - {series: 'ringwise_quorum{job="ringwise",instance="n1:8379"}', values: '0+0x600'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="RingwiseNoQuorum"}', value: 1}
   - name: RingwiseSevereCondition
     interval: 1m
     input_series:

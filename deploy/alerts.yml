@@ -19,10 +19,19 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} cannot serve quorums"
+          summary: "{{ $labels.instance }} should get no requests"
           description: >-
-            The node runs, but refuses requests or cannot reach a majority of the owners of some keys. `GET /ready` on its HTTP port
-            says why.
+            The node runs, but is cut off, or serves less than another one. `GET /ready` on its HTTP port says why.
+
+      - alert: RingwiseNoQuorum
+        expr: ringwise_quorum == 0 unless ringwise_ready == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot serve quorums, and no other node can do better"
+          description: >-
+            Some keys lack a majority of their owners, or all nodes refuse writes. `ringwise status` says what is wrong and what
+            to do.
 
       - alert: RingwiseSevereCondition
         expr: ringwise_condition{severity="severe"} == 1

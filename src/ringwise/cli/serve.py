@@ -169,6 +169,12 @@ PORT = click.IntRange(1, 65535)
     help="Redis protocol for clients in cluster mode, which ask every node and add up.",
 )
 @click.option(
+    "--sentinel-port",
+    type=PORT,
+    help="One more port for clients that ask a sentinel, such as 26379. Its subscribers get only Sentinel's events, "
+    "which Lettuce's MasterReplica needs.",
+)
+@click.option(
     "--advertise",
     type=_host_and_any_port,
     metavar="HOST[:PORT]",
@@ -362,6 +368,8 @@ def serve(
         raise StartError(f"there is no port {cluster_port} for clients in cluster mode: choose one with --cluster-port")
     if len({port, http_port, peer_port, cluster_port}) < 4:
         raise StartError(f"the four ports must differ: {port}, {http_port}, {peer_port}, {cluster_port}")
+    if options["sentinel_port"] in (port, http_port, peer_port, cluster_port):
+        raise StartError(f"--sentinel-port {options['sentinel_port']} must differ from the other four ports")
     data_dir = data_dir or Path("data") / (name or "n1")
     if processes is not None:
         if name is not None:

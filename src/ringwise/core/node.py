@@ -48,6 +48,7 @@ from ringwise.core.errors import Failure, StampTooFar
 from ringwise.core.gossip.liveness import Liveness
 from ringwise.core.gossip.presets import PRESETS
 from ringwise.core.gossip.readiness import Readiness
+from ringwise.core.gossip.ready_probes import ReadyProbes
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.hybrid_clock import HybridClock
@@ -200,6 +201,7 @@ class Node:
         self.pubsub = Broker(peers, topology, self.now, config, started_ms)
         self.publish, self.receivers = self.pubsub.publish, self.pubsub.receivers
         self.readiness = Readiness(self.id, topology, self.conditions, config, peers.is_up)
+        self.ready_probes = ReadyProbes(peers, topology, self.readiness)
         self.sentinel = Sentinel(peers, topology, self.now, self.pubsub, self.readiness)
 
         self._requests = requests = TopologyRequests(shared, paxos)
@@ -257,7 +259,7 @@ class Node:
             messages.Time: self._skew.receive,
             messages.ShareScripts: self.scripts.receive,
             messages.FeedFrame: self.pubsub.receive,
-            messages.ReadyProbe: self.sentinel.receive,
+            messages.ReadyProbe: self._receive_probe,
             messages.Gossip: self._receive_gossip,
             Hello: self._receive_hello,
             **dict.fromkeys(get_args(PaxosMessage), self._receive_vote),
@@ -395,6 +397,7 @@ class Node:
         self.surplus_copies.tick()
         self.tombstones.tick()
         self.pubsub.tick()
+        self.ready_probes.tick(now_ms)
         self.sentinel.tick()
         if alarms["dot_collision"]:
             self.conditions.set(
@@ -480,6 +483,10 @@ class Node:
         if link.peer in self.topology.former:
             self.paxos.tell_former(link.peer, self.now.now_ms)
         self.liveness.receive(message.packet, self.now.now_ms)
+
+    def _receive_probe(self, link: Link, message: messages.ReadyProbe) -> None:
+        self.ready_probes.receive(link, message)
+        self.sentinel.receive(link, message)
 
     def _receive_hello(self, _link: Link, message: Hello) -> None:
         self.paxos.observe_epoch(message.node, message.epoch, self.now.now_ms)

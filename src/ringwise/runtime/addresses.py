@@ -40,6 +40,8 @@ def check_addresses(settings: Settings) -> None:
     ]
     if not settings.shares_ports:  # otherwise, the supervisor has checked it
         ports.insert(0, ("port", settings.port, socket.SOCK_STREAM))
+    if settings.sentinel_port and not settings.shares_ports:
+        ports.append(("sentinel-port", settings.sentinel_port, socket.SOCK_STREAM))
     check_ports(settings.host, ports)
 
 

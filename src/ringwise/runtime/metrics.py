@@ -42,6 +42,7 @@ TEXTS = {
     "ringwise_build_info": "Always 1; the labels say which version runs.",
     "ringwise_node_info": "Always 1; the labels say which node this is, and of which cluster.",
     "ringwise_ready": "1 if the node is ready for requests, as GET /ready says, else 0.",
+    "ringwise_quorum": "1 if the node can serve quorums for every key, as GET /quorum says, else 0.",
     "ringwise_condition": (
         "1 for each condition that needs a person; `ringwise status` says what to do. A severe one makes the node "
         "refuse requests."
@@ -184,6 +185,7 @@ class NodeMetrics(Collector):
             "ringwise_build_info": By(("version", "python_version"), {(__version__, platform.python_version()): 1}),
             "ringwise_node_info": By(("node", "cluster"), {(node.name, cluster): 1}),
             "ringwise_ready": http.app.why_not_ready() is None,
+            "ringwise_quorum": node.readiness.why_no_quorum() is None,
             "ringwise_condition": By(("name", "severity"), conditions),
             "ringwise_commands_total": By(("family",), _NO_COMMANDS | families),
             "ringwise_hottest_key_share_ratio": max((each.share for each in hottest), default=0.0),

@@ -47,6 +47,7 @@ class Dialer:
         self.found: NodeId = b""  # the node that answers at a seed, as far as this one knows
         self.found_member = False  # it belonged to a cluster when it last said Hello
         self.failure = ""  # the last one; it is logged once, however often it repeats
+        self.is_port_closed = False  # the machine has answered the last attempt so: no node runs there
         self._was_turned_away = False  # since the last link, as by a node with other credentials
         self.refusal = ""  # why this node has refused the node at that address
         self._peers = peers
@@ -133,6 +134,7 @@ class Dialer:
                     self._link = await self._connect(address)
                 finally:
                     self._end_unreturned()
+            self.is_port_closed = False
             await self._link.closed.wait()
             if self._link.hello is not None:
                 self.found = b""
@@ -140,6 +142,7 @@ class Dialer:
                 self._was_turned_away = True
                 self.fail(self._link.close_reason or "closed before its Hello; does it want credentials?")
         except OSError as error:  # or TimeoutError, which is a subclass
+            self.is_port_closed = isinstance(error, ConnectionRefusedError)
             self.fail(error.strerror or "no answer")
         except ValueError as error:  # gossip has brought an impossible host
             self.fail(str(error))

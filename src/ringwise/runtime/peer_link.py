@@ -76,6 +76,7 @@ class PeerLink(asyncio.Protocol):
         self.close_reason = ""
         self.is_probe = False  # it was closed after the Hello, which is all that was needed
         self.has_gap = False  # a partition has dropped frames, so the rest of the stream is useless
+        self.is_incoming = dialled is None
         self._peers = peers
         self._dialled = dialled
         self._judge = judge

@@ -129,6 +129,14 @@ class Peers:
                 self._drop(dialer)
         return [dialer for dialer, _ in self._callers.values()]
 
+    def stopped(self) -> set[NodeId]:
+        """The members whose peer port is closed. Unlike silence, that tells a dead node from a partition (R16)."""
+        return {node for node, dialer in self._dialers.items() if dialer.is_port_closed}
+
+    def has_dialled(self, peer: NodeId) -> bool:
+        """Whether this peer has a link for its own requests to this node."""
+        return any(link.is_incoming and link.peer == peer for link in self.links)
+
     def make_link(self, dialer: Dialer | None = None) -> PeerLink:
         """Without `dialer`, the peer has dialled."""
         return PeerLink(self, dialer.address if dialer is not None else None, partial(self._judge, dialer))

@@ -65,6 +65,7 @@ from ringwise.server.clients import Clients, Usage
 from ringwise.server.cluster_session import ClusterSession
 from ringwise.server.commands.table import forwarded_commands
 from ringwise.server.http.sites import Sites
+from ringwise.server.sentinel_session import SentinelSession
 from ringwise.server.slow_log import SlowLog
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines import Engines
@@ -268,6 +269,7 @@ class Process:
             return
         self._turn.enter()
         self._turn.start()
+        node.ready_probes.start(self._peers)
         self._huge_pages.start()
         self._disk_watch.check()
         self._credentials.watch(self._peers, node.conditions)
@@ -275,6 +277,9 @@ class Process:
             await self._server.listen(settings.host, settings.port)
         await self._http.listen(settings.host, settings.own_http_port or settings.http_port)
         await self._server.listen(settings.host, settings.cluster_port, kind=ClusterSession)
+        if settings.sentinel_port:
+            shared = settings.shares_ports
+            await self._server.listen(settings.host, settings.sentinel_port, kind=SentinelSession, shared=shared)
         await self._peers.listen((settings.host, settings.peer_port))
         await self._gossip.listen((settings.host, settings.peer_port))
         await self._admission.run()
@@ -342,6 +347,8 @@ class Process:
             if former.how != LEFT:
                 raise Replaced(story)
             log.info("left", reason=story)
+            # systemd takes an end before READY=1 for a failure, whatever the code, and would start the node again.
+            systemd.notify(story, ready=True)
         return 0 if clean else 1
 
     async def _flush_for_stop(self) -> bool:

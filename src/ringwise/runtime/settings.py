@@ -81,6 +81,7 @@ class Settings:
     redirects: bool = True  # the cluster port may answer MOVED
     script_ms_max: int = 100
     allow_host: tuple[str, ...] = ()  # further names of the HTTP port, if there is no password
+    sentinel_port: int = 0  # 0: none
 
     @property
     def seeds(self) -> tuple[tuple[str, int], ...]:

@@ -40,7 +40,7 @@ class _Redirect(NamedTuple):
 class ClusterSession(Session):
     """The ordinary port has a plain `Session`, and pays nothing for this."""
 
-    on_cluster_port = True
+    on_cluster_port = True  # until ROLE shows that the client has come for a replica (commands/sentinel.py)
 
     def reset(self) -> None:
         super().reset()
@@ -49,7 +49,7 @@ class ClusterSession(Session):
         self._redirects: dict[int | None, _Redirect] = {}  # by slot, the oldest first
 
     def _run(self, requests: list[Request]) -> None:
-        if self._redirects or self.now.now_ms >= self.clients.next_sample_ms:
+        if self._redirects or (self.now.now_ms >= self.clients.next_sample_ms and self.on_cluster_port):
             self._run_or_redirect(requests)
         else:
             Session._run(self, requests)

@@ -104,3 +104,21 @@ def test_the_replies_have_what_clients_read(world):
     assert others == {b"n2.sim": b"sentinel", b"n3.sim": b"sentinel,s_down,disconnected"}
     assert ask(world, n2, "get-master-addr-by-name", "other") is None
     assert str(ask(world, n2, "MASTER", "other")) == "ERR No such master with that name"
+
+
+def test_node_redis_hears_of_a_master_and_of_a_replica_that_hang(world):
+    n1 = world.machines[0]
+    first = named_by(world, n1)
+    (second,) = set(world.machines) - {n1, first}
+    ask(world, n1, "REPLICAS", "ringwise")
+    subscriber = world.subscriber(n1, b"[-+]sdown", "PSUBSCRIBE")
+    second.pause()
+    world.until(lambda: subscriber.got, 1_400)
+    replica = f"slave {second.name}.sim:7379 {second.name}.sim 7379 @ ringwise {first.name}.sim 7379"
+    assert subscriber.payloads[0] == replica.encode()
+    second.resume()
+    world.run(1_000)
+    subscriber.got.clear()
+    first.pause()
+    world.until(lambda: subscriber.got, 1_400)
+    assert subscriber.payloads == [f"master {name} {first.name}.sim 7379".encode() for name in ("ringwise", "mymaster")]

@@ -1,15 +1,29 @@
-"""Whether clients should use this node: the answer to a load balancer's `/ready`, and to a peer's `ReadyProbe`."""
+"""Whether clients should use this node, whether a rollout may go on, and whether every slot has a majority (R16).
+
+A node is *ready* if it serves as well as any other one in its data centre. It learns how well those serve from their reports
+(ready_probes.py).
+
+Invariant: of the members that reach each other, one is ready. A node yields only to one that serves better, or that is ready.
+"""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import LOCAL
-from ringwise.core.peers.messages import NodeId
+from ringwise.core.peers.messages import NodeId, ReadyProbe, Standing
 from ringwise.core.status_conditions import Conditions
+
+# How far a node has come since its start. It never goes back.
+STARTING = 0
+LINKED = 1  # it has had links in both directions with every member that it or a peer reached
+SETTLED = 2  # it has also had a majority for every slot, without a severe condition
+
+PROBES_MISSED_MAX = 4  # counted and not timed, so that a pause of this node is not held against others
 
 
 class Readiness:
@@ -21,31 +35,108 @@ class Readiness:
         config: NodeConfig,
         is_up: Callable[[NodeId], bool],
     ) -> None:
+        self.stage = SETTLED  # `ReadyProbes.start` sets it back
+        self.up: list[NodeId] = []  # the other members that this node reaches
+        self.stopped: set[NodeId] = set()  # members whose machine says that they do not run
+        # Both by peer, and since `up` last changed: an older report would not know of a death that this node has seen.
+        self.reports: dict[NodeId, tuple[bool, Standing]] = {}  # whether it is ready, and how well it serves
+        self.missed: Counter[NodeId] = Counter()  # probes since its last answer
         self._me, self._topology, self._conditions, self._config, self._is_up = me, topology, conditions, config, is_up
-        self._view: object = None  # what `_lack` depends on: a large cluster has thousands of sets of owners
-        self._lack: str | None = None
+        self._view: object = None  # what `_slots` depends on: a large cluster has thousands of sets of owners
+        self._slots = 0  # of which this node reaches a majority of the owners
+        self._faults: list[str] = []  # severe conditions
 
-    def why_not(self) -> str | None:
-        """Why this node cannot serve quorums now: a severe condition, no cluster, missing members, or too few owners up."""
-        severe = [each.text for each in self._conditions.all() if each.severe]
-        if severe:
-            return "; ".join(severe)
+    def why_not(self, stage: int = LINKED) -> str | None:
+        """Why clients should use other nodes, or None. A rollout asks with SETTLED."""
+        self.update()
+        if absence := self._absence():
+            return absence
+        if self.stage >= stage and self.is_whole:
+            return None
+        if self._is_cut_off():
+            return "this node is cut off from the other members of its data centre"
+        name_of, local = self._topology.name_of, [peer for peer in self.up if peer not in self._topology.distant]
+        reports = {peer: self.reports[peer] for peer in local if peer in self.reports}
+        awaited = [peer for peer in local if peer not in reports and self.missed[peer] <= PROBES_MISSED_MAX]
+        if self._faults and awaited:
+            return self._shortfall()
+        if any((-each.faults, each.slots) > (-len(self._faults), self._slots) for _, each in reports.values()):
+            return self._shortfall()
+        if self.stage < stage and awaited:
+            return f"this node has just started, and {name_of(awaited[0])} has not answered it yet"
+        if self.stage < stage and any(ready and each.stage >= stage for ready, each in reports.values()):
+            return f"this node has just started, and {self._missing_link() or self._shortfall()}"
+        return None
+
+    def why_no_quorum(self) -> str | None:
+        """Why this node cannot serve quorums for every key, or None. All nodes may have the same reason."""
+        return self.why_not() or self._shortfall()
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether no node can serve better, as of the last `update`."""
+        return not self._faults and self._slots == SLOTS
+
+    def report(self) -> ReadyProbe:
+        """The answer to a peer's probe."""
+        is_ready = self.why_not() is None
+        return ReadyProbe(is_ready, Standing(len(self._faults), self._slots, self.stage, self.up))
+
+    def update(self) -> None:
+        """Looks at the links and conditions again."""
         topology = self._topology
+        self._faults = [each.text for each in self._conditions.all() if each.severe]
+        up = [member for member in topology.members if member != self._me and self._is_up(member)]
+        view = topology.epoch, up, len(self._faults)
+        if self._view != view:
+            self._view, self.up, self._slots = view, up, self._slots_with_majority({self._me, *up})
+            self.reports.clear()
+            self.missed.clear()
+        if self.stage == SETTLED or self._absence():
+            return
+        if self.stage == STARTING and (up or len(topology.members) == 1) and not self._missing_link():
+            self.stage = LINKED
+        if self.stage == LINKED and self.is_whole:
+            self.stage = SETTLED
+
+    def _absence(self) -> str | None:
+        topology, expected = self._topology, self._config.members_expected
         if self._me not in topology.members:
             return "this node is a member of no cluster yet"
-        expected = self._config.members_expected
         if not topology.formed and len(topology.members) < expected:
             return f"{len(topology.members)} of {expected} expected members have joined"
-        up = {member for member in topology.members if member == self._me or self._is_up(member)}
-        if self._view != (topology.epoch, up):
-            self._view, self._lack = (topology.epoch, up), self._lack_of_owners(up)
-        return self._lack
-
-    def _lack_of_owners(self, up: set[NodeId]) -> str | None:
-        topology = self._topology
-        for number in set(topology.owner_set[:SLOTS]):  # a bucket with fewer copies may lack some, and the others work
-            replicas = topology.reachable(number, LOCAL, up.__contains__)
-            reachable, copies = len(up.intersection(replicas.serving)), len(replicas.owners)
-            if reachable <= copies // 2:
-                return f"of the {copies} owners of some keys {reachable} can be reached, no majority"
         return None
+
+    def _shortfall(self) -> str | None:
+        if self._faults or self._slots == SLOTS:
+            return "; ".join(self._faults) or None
+        return f"this node reaches no majority of the owners of {SLOTS - self._slots} of {SLOTS} slots"
+
+    def _is_cut_off(self) -> bool:
+        """Whether it is alone in its data centre, where others may serve without it. One other node alone is no better off."""
+        topology = self._topology
+        others = topology.members.keys() - topology.distant - {self._me}
+        if self._slots == SLOTS or not others.isdisjoint(self.up):
+            return False
+        running = others & self._reached_by_peers() if self.reports else others - self.stopped
+        return len(running) > (0 if self.stage == STARTING and not self.up else 1)
+
+    def _missing_link(self) -> str | None:
+        name_of = self._topology.name_of
+        for peer in self.up:
+            if peer not in self.reports or self._me not in self.reports[peer][1].reaches:
+                return f"{name_of(peer)} does not reach it yet"
+        unreached = self._reached_by_peers() - {self._me, *self.up}
+        return f"it does not reach {name_of(min(unreached))} yet, which others do" if unreached else None
+
+    def _reached_by_peers(self) -> set[NodeId]:
+        return self._topology.members.keys() & set().union(*(each.reaches for _, each in self.reports.values()))
+
+    def _slots_with_majority(self, up: set[NodeId]) -> int:
+        topology, total = self._topology, 0
+        # Only those of the default N: a bucket with fewer copies may lack some, and the others work.
+        for number, slots in Counter(topology.owner_set[:SLOTS]).items():
+            replicas = topology.reachable(number, LOCAL, up.__contains__)
+            if len(up.intersection(replicas.serving)) > len(replicas.owners) // 2:
+                total += slots
+        return total

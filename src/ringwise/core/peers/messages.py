@@ -302,10 +302,20 @@ class ScriptsReply(Answer, frozen=True, tag=71):
     texts: list[bytes]
 
 
+class Standing(msgspec.Struct, array_like=True, frozen=True):
+    """How well a node serves (core/gossip/readiness.py)."""
+
+    faults: int  # severe conditions
+    slots: int  # of which it reaches a majority of the owners
+    stage: int
+    reaches: list[NodeId]
+
+
 class ReadyProbe(msgspec.Struct, array_like=True, frozen=True, tag=51):
-    """Asks whether clients should use the receiver. The answer has `ready` (core/pubsub/sentinel.py)."""
+    """Asks whether clients should use the receiver. The answer has `ready` (R15, R16)."""
 
     ready: bool | None = None
+    standing: Standing | None = None  # T6: version 0.3.0 sends none, and ignores it
 
 
 class CheckTombstones(_Request, frozen=True, tag=15):

@@ -3,7 +3,7 @@
 It names *another* node if it can. A client whose node hangs then asks one that does not, and waits for one timeout, not two.
 The choice stays while that node is ready, because clients close their connections when it changes.
 
-Nothing is sent until the first client asks, or subscribes to `+switch-master`.
+Nothing is sent until the first client asks, or subscribes to an event.
 """
 
 from __future__ import annotations
@@ -13,9 +13,11 @@ from itertools import islice
 
 from ringwise.core.cluster.document import Member
 from ringwise.core.cluster.topology import Topology
-from ringwise.core.gossip.readiness import Readiness
+from ringwise.core.config import NodeConfig
+from ringwise.core.gossip.readiness import PROBES_MISSED_MAX, Readiness
+from ringwise.core.gossip.ready_probes import PROBE_INTERVAL_MS
 from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import NodeId, ReadyProbe, encode
+from ringwise.core.peers.messages import NodeId, ReadyProbe
 from ringwise.core.peers.requests import Peers
 from ringwise.core.pubsub.broker import FORMAT_PUBSUB, Broker
 from ringwise.core.pubsub.subscriptions import CHANNEL
@@ -23,20 +25,23 @@ from ringwise.core.turn_clock import TurnClock
 
 SERVICE_NAMES = (b"ringwise", b"mymaster")  # the second one is the default of many libraries
 SWITCH_CHANNEL = b"+switch-master"
-PROBE_INTERVAL_MS = 250.0
-PROBES_MISSED_MAX = 4  # counted and not timed, so that a pause of this node is not held against others
+DOWN_CHANNEL = b"+sdown"
+_TOPICS = (CHANNEL + SWITCH_CHANNEL, CHANNEL + DOWN_CHANNEL)
 CANDIDATES = 2  # that are probed besides the named node, so that its successor is known at once
 
 
 class Sentinel:
     def __init__(self, peers: Peers, topology: Topology, now: TurnClock, broker: Broker, readiness: Readiness) -> None:
         self.switches = 0
+        # For the subscribers at the sentinel port. It knows no members, so no message of the application gets there.
+        self.events = Broker(peers, Topology(), now, NodeConfig(), 0)
         self._peers, self._topology, self._now, self._broker, self._readiness = peers, topology, now, broker, readiness
         self._is_in_use = False
         self._probe_ms = 0.0  # when the next probes are due
         self._missed: dict[NodeId, int] = {}  # by candidate: probes since its last answer
         self._ready: dict[NodeId, bool] = {}  # that answer
         self._named: Member | None = None  # the last one
+        self._replica: Member | None = None  # the last one
         self._askers: list[Callable[[Member | None], None]] = []
 
     def ask(self, done: Callable[[Member | None], None]) -> None:
@@ -47,11 +52,17 @@ class Sentinel:
 
     def replica_of(self, named: Member) -> Member:
         """A ready node for the reads of clients. If it were the named one, a hang would cost them a second timeout."""
-        members = self._topology.members
+        members, before = self._topology.members, self._replica
         ready = [peer for peer in self._alive() if self._ready.get(peer) and peer != named.id]
         if ready:
-            return members[ready[0]]
-        return members[self._peers.me] if self._readiness.why_not() is None else named
+            self._replica = members[before.id if before is not None and before.id in ready else ready[0]]
+        else:
+            self._replica = members[self._peers.me] if self._readiness.why_not() is None else named
+        if before is not None and before.id not in (self._replica.id, named.id, self._peers.me):
+            replica = b"slave %b %b" % (_address(before).replace(b" ", b":"), _address(before))
+            for name in SERVICE_NAMES:
+                self._publish(DOWN_CHANNEL, b"%b @ %b %b" % (replica, name, _address(named)))
+        return self._replica
 
     def others(self) -> list[Member]:
         """The other members in this data centre, beginning with the one that has joined after this node."""
@@ -60,7 +71,7 @@ class Sentinel:
         return [] if at is None else members[at + 1 :] + members[:at]
 
     def tick(self) -> None:
-        if not self._is_in_use and not self._broker.has_subscribers(CHANNEL + SWITCH_CHANNEL):
+        if not (self._is_in_use or self.events.subscriptions.counts or any(map(self._broker.has_subscribers, _TOPICS))):
             return
         if self._now.now_ms >= self._probe_ms:
             self._probe_ms = self._now.now_ms + PROBE_INTERVAL_MS
@@ -68,9 +79,7 @@ class Sentinel:
         self._choose()
 
     def receive(self, link: Link, probe: ReadyProbe) -> None:
-        if probe.ready is None:
-            self._peers.post(link, encode(ReadyProbe(self._readiness.why_not() is None)))
-        elif link.peer in self._missed:
+        if probe.ready is not None and link.peer in self._missed:
             self._missed[link.peer], self._ready[link.peer] = 0, probe.ready
             self._choose()
 
@@ -107,17 +116,24 @@ class Sentinel:
         self._named = chosen or before
         if before is not None and chosen is not None and _address(before) != _address(chosen):
             self._announce(before, chosen)
+        if chosen is not None and self._replica is not None:
+            self.replica_of(chosen)
         askers, self._askers = self._askers, []
         for done in askers:
             done(chosen)
 
     def _announce(self, before: Member, after: Member) -> None:
-        """Only to this node's subscribers: each node has a choice of its own."""
+        """Both events of a failover: most clients wait for the switch, but node-redis hears only the first."""
         self.switches += 1
         for name in SERVICE_NAMES:
-            message = b"%b %b %b" % (name, _address(before), _address(after))
-            for topic in self._broker.subscriptions.matching(SWITCH_CHANNEL, False):
-                self._broker.deliver(topic, SWITCH_CHANNEL, message)
+            self._publish(DOWN_CHANNEL, b"master %b %b" % (name, _address(before)))
+            self._publish(SWITCH_CHANNEL, b"%b %b %b" % (name, _address(before), _address(after)))
+
+    def _publish(self, channel: bytes, message: bytes) -> None:
+        """Only to this node's subscribers: each node has a choice of its own."""
+        for broker in (self._broker, self.events):
+            for topic in broker.subscriptions.matching(channel, False):
+                broker.deliver(topic, channel, message)
 
 
 def _address(member: Member) -> bytes:

@@ -5,14 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ringwise.core.cluster.document import Member
-from ringwise.core.pubsub.sentinel import PROBE_INTERVAL_MS, PROBES_MISSED_MAX, SERVICE_NAMES
+from ringwise.core.gossip.readiness import PROBES_MISSED_MAX
+from ringwise.core.gossip.ready_probes import PROBE_INTERVAL_MS
+from ringwise.core.pubsub.sentinel import SERVICE_NAMES
 from ringwise.server.call import Call
+from ringwise.server.clients import Client
+from ringwise.server.cluster_map import cluster_port
 from ringwise.server.commands.cluster import member_name
 from ringwise.server.errors import CommandError
 from ringwise.wire.replies import NULL_ARRAY, Simple, Value
 
 NO_SUCH_MASTER = "ERR No such master with that name"  # Redis's words
 NO_QUORUM = "NOQUORUM neither this node nor one that it has asked is ready"
+RUBY_ASKS = [b"SENTINEL", b"replicas"]  # in this spelling
 
 
 def master_address(call: Call) -> None:
@@ -34,11 +39,17 @@ def master(call: Call) -> None:
 
 
 def replicas(call: Call) -> None:
-    """One ready node. With an empty list, clients would go on to ask every other node, also one that hangs."""
+    """One ready node. With an empty list, clients would go on to ask every other node, also one that hangs.
+
+    Ruby's client refuses a replica whose ROLE is master. It gets the cluster port, by which `role` knows what it expects.
+    """
+    is_ruby = call.arguments[:2] == RUBY_ASKS and _may_be_ruby(call.client)
 
     def describe(named: Member) -> Value:
         replica = call.node.sentinel.replica_of(named)
-        return _instance(f"{replica.public_host}:{replica.port}", replica, "slave") | {
+        port = cluster_port(replica) if is_ruby else replica.port
+        return _instance(f"{replica.public_host}:{port}", replica, "slave") | {
+            "port": str(port),
             "master-link-status": "ok",
             "master-host": named.public_host,
             "master-port": str(named.port),
@@ -48,6 +59,22 @@ def replicas(call: Call) -> None:
 
     _service(call)
     _answer(call, lambda named: [describe(named)] if named else [])
+
+
+def role(call: Call) -> None:
+    """Every node takes writes. But a client that has come for a replica, as `replicas` describes, finds one."""
+    client = call.client
+    if (client.on_cluster_port or client.reads_replicas) and _may_be_ruby(client):
+        # It is in no cluster mode, so it must get no MOVED, and all keys in a scan.
+        client.on_cluster_port, client.reads_replicas = False, True
+        call.answer(["slave", call.node.member.public_host, call.node.member.port, "connected", 0])
+    else:
+        call.answer(["master", 0, []])
+
+
+def _may_be_ruby(client: Client) -> bool:
+    """Unlike most libraries, redis-rb and redis-client need not tell their names."""
+    return not client.library_name or client.library_name.startswith(("redis-rb", "redis-client"))
 
 
 def sentinels(call: Call) -> None:

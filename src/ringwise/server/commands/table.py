@@ -370,7 +370,7 @@ TABLE = CommandTable((
          "Renames a key. Unless both keys are in one group, both exist for a moment"),
     _row("renamenx", 3, "write fast", (1, 2, 1), copy.rename, "Does what RENAME does, unless the destination exists"),
     _row("reset", 1, HANDSHAKE, NO_KEYS, connection.reset, "Makes this connection as good as new", barrier=True),
-    _row("role", 1, FREE, NO_KEYS, _answers(["master", 0, []]), "Returns master, because every node takes writes"),
+    _row("role", 1, FREE, NO_KEYS, sentinel.role, "Returns master, but slave to a client that has come for a replica"),
     _row("rpop", -2, "write fast", ONE_KEY, lists.pop, "Removes the last elements, and returns them: key [count]"),
     _row("rpoplpush", 3, "write denyoom", (1, 2, 1), pops.move, "Does what LMOVE … RIGHT LEFT does"),
     _row("rpush", -3, "write denyoom fast", ONE_KEY, lists.push, "Adds elements at the end, and returns the length"),

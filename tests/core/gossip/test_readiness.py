@@ -1,0 +1,168 @@
+"""R16 in the simulator: which nodes are ready, which let a rollout go on, and which serve quorums."""
+
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+from tests.core.pubsub.listeners import World
+
+from ringwise.core.gossip.readiness import SETTLED
+from ringwise.core.peers.messages import ReadyProbe, Standing
+from ringwise.sim.small_ring import small_ring
+
+
+def start(world, machine, stopped=()):
+    """As the runtime does."""
+    machine.start()
+
+    def has_dialled(peer):
+        return any(end.host is machine and link is end.other for end in world.network.ends for link in links_of(peer))
+
+    def links_of(peer):
+        return [link for node in world.cluster.nodes if node.id == peer for link in node.peers.links.values()]
+
+    machine.node.ready_probes.start(SimpleNamespace(stopped=lambda: set(stopped), has_dialled=has_dialled))
+
+
+@pytest.fixture
+def world(request):
+    with small_ring():
+        world = World(**getattr(request, "param", {"nodes": 5}))
+        for machine in world.machines:
+            start(world, machine)
+        world.until(lambda: all(node.readiness.why_not() is None for node in world.cluster.nodes))
+        world.run(1_000)
+        yield world
+
+
+def ready(machines, *stage):
+    return [machine.node.readiness.why_not(*stage) is None for machine in machines]
+
+
+def stays(world, holds, duration_ms):
+    assert not world.scheduler.run_until(lambda: not holds(), duration_ms, step_ms=5)
+
+
+def split(world, some, others):
+    pairs = {(one.name, other.name) for one in some for other in others}
+    world.network.block(pairs | {pair[::-1] for pair in pairs})
+    for pair in sorted(pairs):
+        world.network.break_between(*pair)
+
+
+def refuse_dials(world, dialler, acceptor):
+    """As an old answer of DNS does. Returns the function that ends it."""
+    dial = world.network.dial
+
+    def dial_others(one, other):
+        if (one, other) == (dialler, acceptor):
+            world.scheduler.after(10, one.dial_failed, other.name)
+        else:
+            dial(one, other)
+
+    world.network.dial = dial_others
+    return lambda: setattr(world.network, "dial", dial)
+
+
+def fail_disk(machine):
+    machine.node.conditions.set("disk", "its disk has failed", "replace it", severe=True)
+
+
+@pytest.mark.parametrize("lost", [2, 3])
+def test_the_survivors_stay_ready_and_say_that_slots_lack_a_majority(world, lost):
+    survivors = world.machines[lost:]
+    for machine in world.machines[:lost]:
+        machine.crash(False)
+    stays(world, lambda: any(ready(survivors)), 500)
+    stays(world, lambda: all(ready(survivors)), 3_000)
+    for machine in survivors:
+        assert "no majority of the owners of" in machine.node.readiness.why_no_quorum()
+        named = []
+        machine.node.sentinel.ask(named.append)
+        world.until(lambda named=named: named)
+        assert named[0].name in {each.name for each in survivors}
+
+
+def test_a_node_that_reaches_fewer_members_than_another_is_not_ready(world):
+    split(world, world.machines[:1], world.machines[3:])
+    world.run(1_000)
+    assert ready(world.machines) == [False, True, True, True, True]
+    world.network.heal()
+    world.until(lambda: all(ready(world.machines)))
+
+
+def test_a_node_that_is_alone_is_ready_only_if_it_knows_that_the_others_have_stopped(world):
+    first, *others = world.machines
+    split(world, [first], others)
+    world.run(500)
+    assert "cut off" in first.node.readiness.why_not()
+    start(world, first, stopped=[each.node.id for each in others])
+    world.until(lambda: ready([first]) == [True])
+
+
+def test_a_fault_counts_only_while_another_node_lacks_it(world):
+    *first, last = world.machines
+    for machine in first:
+        fail_disk(machine)
+    stays(world, lambda: ready(world.machines) == [False] * 4 + [True], 500)
+    fail_disk(last)
+    world.until(lambda: all(ready(world.machines)), 1_000)
+    assert "its disk has failed" in last.node.readiness.why_no_quorum()
+
+
+@pytest.mark.parametrize("version", ["this", "0.3.0"])
+@pytest.mark.parametrize("direction", [1, -1])
+@pytest.mark.parametrize("world", [{"nodes": 3}], indirect=True)
+def test_a_node_that_starts_is_ready_when_it_has_all_links_in_both_directions(world, direction, version):
+    n1, n2, n3 = world.machines
+    if version == "0.3.0":
+        n2.node.readiness.report = n3.node.readiness.report = lambda: ReadyProbe(True)
+    n1.stop()
+    world.until(lambda: not n1.up)
+    end = refuse_dials(world, *(n1, n2)[::direction])
+    start(world, n1)
+    stays(world, lambda: ready(world.machines) == [False, True, True], 3_000)
+    end()
+    world.until(lambda: all(ready(world.machines, SETTLED)))
+
+
+def test_a_rollout_waits_while_slots_lack_a_majority_but_not_on_all_nodes(world):
+    n1, n2, *survivors = world.machines
+    for machine in (n1, n2, survivors[0]):
+        machine.crash(False)
+    start(world, survivors[0])
+    world.until(lambda: all(ready(survivors)))
+    world.run(500)
+    stays(world, lambda: ready(survivors, SETTLED) == [False, True, True], 2_000)
+    for machine in survivors[1:]:
+        machine.crash(False)
+        start(world, machine)
+    world.until(lambda: all(ready(survivors, SETTLED)))
+
+
+@pytest.mark.parametrize("world", [{"nodes": 6, "datacenters": 2}], indirect=True)
+def test_a_node_compares_itself_with_its_own_data_centre(world):
+    first, *neighbours = world.machines[::2]
+    split(world, [first], neighbours)
+    world.until(lambda: ready([first]) == [False])
+    world.run(500)
+    assert "cut off" in first.node.readiness.why_not()
+    for machine in neighbours:
+        machine.crash(False)
+    world.until(lambda: ready([first]) == [True])
+
+
+def test_a_healthy_cluster_sends_no_probes(world):
+    sent = []
+    for node in world.cluster.nodes:
+        node.ready_probes.receive = lambda _, probe: sent.append(probe)
+    world.run(1_000)
+    assert not sent
+
+
+def test_the_last_release_can_read_an_answer():
+    class Released(msgspec.Struct, array_like=True, tag=51):
+        ready: bool | None = None
+
+    answer = msgspec.msgpack.encode(ReadyProbe(True, Standing(0, 1, 2, [b"n"])))
+    assert msgspec.msgpack.decode(answer, type=Released).ready
