@@ -100,6 +100,19 @@ def test_the_survivors_of_five_nodes_keep_their_clients(tmp_path):
 
 
 @pytest.mark.long
+def test_functions_load_while_the_map_names_an_ordinary_port(cluster):
+    with cluster.client(2) as client:
+        client.set("k", "v")
+        cluster.kill(1)
+        until(lambda: client.info("ringwise")["members_up"] == 2, "n2 to notice")
+    with redis.RedisCluster("127.0.0.1", cluster.port + 1) as client:
+        primaries = sorted(client.get_primaries(), key=lambda each: -each.port)
+        assert primaries[-1].port in (cluster.port + 1, cluster.port + 2)
+        client.execute_command("FUNCTION LOAD", LIBRARY, target_nodes=primaries)
+        client.execute_command("FUNCTION DELETE", "answers", target_nodes=primaries)
+
+
+@pytest.mark.long
 def test_a_node_that_has_left_tells_systemd_that_its_start_has_not_failed(tmp_path):
     cluster = Cluster(tmp_path, "--replicas", "1", nodes=2)
     try:
