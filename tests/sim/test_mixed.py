@@ -5,6 +5,7 @@ from tests.sim.planted import replace_operation
 
 from ringwise.core.cluster import ring
 from ringwise.core.coordinator.held_keys import HeldKeys
+from ringwise.core.coordinator.reserving import Claim
 from ringwise.core.coordinator.updates import Updates
 from ringwise.core.operations.strings import delete
 from ringwise.core.repair.anti_entropy import PeerRepair
@@ -34,6 +35,10 @@ def a_key_is_released_before_its_update(patch):
     patch.setattr(Updates, "read", lambda self, turn: (self.reserving.release(turn), read(self, turn)))
 
 
+def a_step_uses_a_grant_from_before_its_arrival(patch):
+    patch.setattr(Claim, "note_arrival", lambda _self: None)
+
+
 def a_transaction_is_a_batch(patch):
     patch.setattr(OneStep, "run", lambda *_: False)
 
@@ -56,6 +61,7 @@ def a_restore_takes_one_copy(patch):
         (a_del_that_finds_nothing_writes_nothing, "data centres", "last"),
         (a_cache_that_missed_writes_keeps_its_keys, "memory, 3 hints", "last: memory"),
         (a_key_is_released_before_its_update, "nodes", "serial"),
+        (a_step_uses_a_grant_from_before_its_arrival, "nodes", "serial"),
         pytest.param(a_transaction_is_a_batch, "grouped", "total", marks=pytest.mark.long),
         pytest.param(a_step_trusts_its_own_copies, "grouped", "total", marks=pytest.mark.long),
         pytest.param(a_restore_takes_one_copy, "backup", "restored", marks=pytest.mark.long),

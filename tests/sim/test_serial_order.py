@@ -18,6 +18,9 @@ from ringwise.sim.history import Operation
         ([(b"APPEND a", 1), (b"GETDEL", b"a"), (b"DEL", 0)], None, True),
         ([(b"APPEND a", 1), (b"GETDEL", b"a"), (b"DEL", 1)], None, False),
         ([(b"SADD a", 1), (b"SADD a", 1), (b"DEL", 1)], None, False),
+        ([(b"SET 500", b"OK"), (b"PERSIST", 0), (b"APPEND x", 4)], b"500x", True),
+        ([(b"SET 500", b"OK"), (b"PERSIST", 1), (b"APPEND x", 4)], b"500x", False),
+        ([(b"SET 500", b"OK"), (b"PERSIST", 0), (b"APPEND x", 2)], b"1x", False),
     ],
 )
 def test_replies_and_the_last_value_have_to_fit_one_order(racing, shown, fits):

@@ -24,7 +24,7 @@ from ringwise.sim.cluster import Cluster
 from ringwise.sim.history import Operation, Violation
 from ringwise.sim.machine import Machine
 from ringwise.sim.member_changes import MemberChanges
-from ringwise.sim.mixed_workload import EXPIRY_MS_MAX, RACE_MS, READS, Pipeline, plan_key, plan_race
+from ringwise.sim.mixed_workload import EXPIRY_MS_MAX, RACE_MS, READS, Pipeline, plan_key, plan_race, plan_sequence
 from ringwise.sim.nemesis import Nemesis
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import INDEXED_BYTES_MIN, READ_ATTEMPTS, READ_PAUSE_MS, Report, Simulation
@@ -33,6 +33,7 @@ from ringwise.storage import memory
 
 KEYS = 120
 RACES = 20  # keys with racing updates
+SEQUENCES = 8  # keys with plain SETs between their updates
 CALM_MS = 500.0  # before the first fault. Half of the keys begin in it
 FAULTS_MS = 8_000.0
 AFTER_MS = 1_000.0  # clients go on for so long after the last fault
@@ -210,8 +211,26 @@ class MixedSimulation(Simulation):
         self._banks[1].plan(scheduler.now_ms, scheduler.now_ms + 2 * RACE_MS)
         scheduler.run(scheduler.now_ms + 2.5 * RACE_MS)
         self.violations += self._banks[1].check(None, has_faults=False)
+        keys += self._run_sequences(buckets)
         for key in keys:
             self.violations += check_serial_order([each for each in self.history.operations if each.key == key])
+
+    def _run_sequences(self, buckets: Sequence[str]) -> list[bytes]:
+        """Returns their keys. One node is so remote that a whole SET fits into its wait for a reservation."""
+        cluster, rng = self.cluster, self._rng
+        remote = rng.choice([machine for machine in cluster.members if machine.up])
+        cluster.network.remote = remote.name
+        keys = [
+            f"{rng.choice(buckets)}:string:{rng.choice(('%d', '{%d}', '{%d}x')) % number}".encode()
+            for number in range(KEYS + RACES, KEYS + RACES + SEQUENCES)
+        ]
+        for key in keys:
+            plan_sequence(cluster, rng, key, remote)
+        self._scheduler.run(self._scheduler.now_ms + RACE_MS)
+        self._scheduler.run_until(
+            lambda: all(each.outcome != "open" for each in self.history.operations), SETTLE_TIMEOUT_MS, READ_PAUSE_MS
+        )
+        return keys
 
     def _counts(self) -> bool:
         return self._acknowledged >= KEYS

@@ -1,17 +1,19 @@
 """The clients of a mixed history: many keys with a few commands each, so that the last write of a key often meets a fault.
 
-A key is named `bucket:type:number`. No command waits for another one, and each goes to any node that runs.
+A key is named `bucket:type:number`. Outside a sequence, no command waits for another one, and each goes to any node that runs.
 """
 
 import random
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 
 import hiredis
 
 from ringwise.sim.cluster import Cluster
 from ringwise.sim.history import Operation
 from ringwise.sim.machine import Machine
+from ringwise.sim.network import REMOTE_MS
 from ringwise.sim.workload import Connection, encode_command
 
 EXPIRY_MS_MAX = 2_000
@@ -34,6 +36,8 @@ RACING = {
     "set": ("SADD a", "SADD {}", "DEL"),
     "list": ("RPUSH {0} {0}b", "LPUSH {}", "LPOP", "RPOP", "BLPOP 0.5"),
 }
+AFTER_SET = ("GETSET {}00", "GETDEL", "INCR", "APPEND {}", "MULTI {}000", "WATCH {}0000")
+SETS = 3  # of a sequence
 TRANSACTIONS = {  # each counts as one command, whose reply is the list of all replies
     "MULTI": "MULTI; GET {key}; SET {key} {rest}; EXEC",
     "WATCH": "WATCH {key}; GET {key}; MULTI; SET {key} {rest}; EXEC",
@@ -43,9 +47,16 @@ TRANSACTIONS = {  # each counts as one command, whose reply is the list of all r
 class Pipeline:
     """A client that sends some commands at once, notes their replies, and leaves."""
 
-    def __init__(self, cluster: Cluster, machine: Machine, commands: Sequence[tuple[bytes, str, str]]) -> None:
-        """Each command is a key, the other words, and a level or "default". All keys are of one bucket."""
-        self._scheduler, history = cluster.scheduler, cluster.history.operations
+    def __init__(
+        self,
+        cluster: Cluster,
+        machine: Machine,
+        commands: Sequence[tuple[bytes, str, str]],
+        then: Callable[[], object] = lambda: None,
+    ) -> None:
+        """Each command is a key, the other words, and a level or "default". All keys are of one bucket. `then` is called after
+        the last reply."""
+        self._scheduler, self._then, history = cluster.scheduler, then, cluster.history.operations
         self._replies = hiredis.Reader()
         self._received: list[object] = []  # for the first open operation
         self.number = len(history)
@@ -83,6 +94,7 @@ class Pipeline:
                 self._received = []
         if not self.open:
             connection.close()
+            self._then()
 
     def disconnected(self, connection: Connection, reason: str) -> None:
         while self.open:
@@ -119,15 +131,40 @@ def plan_race(cluster: Cluster, rng: random.Random, bucket: str, number: int, co
     commands = RACING[kind] + (("SETNX {}7",) * 3 if conditional and kind == "string" else ())
 
     def send(words: str) -> None:
-        # A node that leaves ends its connections.
-        members = [node.topology.members.get(node.id) for node in cluster.nodes]
-        if names := [each.name for each in members if each and each.weight and each.dc == datacenter]:
+        if names := staying(cluster, datacenter):
             Pipeline(cluster, cluster.machine(rng.choice(names)), [(key, words, "default")])
 
     for step in range(rng.randint(3, 6)):
         cluster.scheduler.at(at_ms + rng.expovariate(0.5), send, rng.choice(commands).format(step + 1))
     cluster.scheduler.at(at_ms + RACE_MS, send, READS[kind])
     return key
+
+
+def plan_sequence(cluster: Cluster, rng: random.Random, key: bytes, remote: Machine) -> None:
+    """Plain SETs through any node, each followed by an update through a remote one. A SET takes no turn, so it may overlap no
+    other write, and each command waits for the one before. But it overlaps a step of the remote node that changes nothing."""
+    scheduler = cluster.scheduler
+
+    def send(words: str, then: Callable[[], object] = lambda: None) -> None:
+        if remote.name in (names := staying(cluster, remote.datacenter)):
+            machine = cluster.machine(rng.choice(names)) if words.startswith("SET") else remote
+            Pipeline(cluster, machine, [(key, words, "default")], partial(scheduler.after, 0.1, then))
+
+    def go_on(left: int) -> None:
+        if left:
+            update = partial(send, rng.choice(AFTER_SET).format(left), partial(go_on, left - 1))
+            send("PERSIST")
+            scheduler.after(rng.uniform(0, 2 * REMOTE_MS), send, f"SET {left}5", update)
+        else:
+            send("GET")
+
+    scheduler.after(rng.uniform(0, RACE_MS / 10), go_on, SETS)
+
+
+def staying(cluster: Cluster, datacenter: str) -> list[str]:
+    """The names of the members that run there. A node that leaves ends its connections."""
+    members = [node.topology.members.get(node.id) for node in cluster.nodes]
+    return [each.name for each in members if each and each.weight and each.dc == datacenter]
 
 
 def _draw(rng: random.Random, weighted: Sequence[tuple[str, int]]) -> str:

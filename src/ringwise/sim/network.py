@@ -24,6 +24,7 @@ from ringwise.wire.frame import FrameReader
 
 DATAGRAM_DELAY = 50  # a late datagram takes so many times as long as others
 WAN_MS = 20.0  # from one data centre to another
+REMOTE_MS = 10.0  # to and from `Network.remote`
 
 
 @dataclass
@@ -125,6 +126,7 @@ class Network:
         self.disturbed_ms = -inf  # when the network was last worse than usual
         self.blocked: set[tuple[str, str]] = set()  # (sender, receiver)
         self.datacenter_of: dict[str, str] = {}  # by host
+        self.remote = ""  # a host that is farther from the others of its data centre, which is no fault
         self.ends: list[LinkEnd] = []  # both ends of every open connection, oldest first
 
     # Connections.
@@ -280,7 +282,9 @@ class Network:
             receiver.datagram(payload)
 
     def _distance_ms(self, sender: Host, receiver: Host) -> float:
-        return 0.0 if self.datacenter_of.get(sender.name) == self.datacenter_of.get(receiver.name) else WAN_MS
+        if self.datacenter_of.get(sender.name) != self.datacenter_of.get(receiver.name):
+            return WAN_MS
+        return REMOTE_MS if self.remote and self.remote in (sender.name, receiver.name) else 0.0
 
     def _delay(self) -> float:
         return self.quality.latency_ms + self._rng.expovariate(1.0) * self.quality.jitter_ms

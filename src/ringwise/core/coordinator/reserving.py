@@ -2,7 +2,7 @@
 
 It asks them one after another, in the order of their ids. So no two coordinators wait for each other, and they are served in the
 order in which they come. With three owners, one of the two is this node, so that takes one round trip. The grants have the
-checksums of the owners: if they agree, no other read is needed.
+checksums of the owners: if they agree, the steps that were waiting when they were asked for need no other read.
 
 Nothing is applied before all are held. So a coordinator can give up an owner that is slow or dead, and begin again.
 tests/core/replica/test_reservation_model.py checks these rules.
@@ -48,6 +48,11 @@ class Claim:
 
     def granted(self, slot: int, rkey: bytes) -> None:
         self.reserving.go_on(self)
+
+    def note_arrival(self) -> None:
+        """One more step waits for it. An owner that was asked before may lack a write which that step has to see."""
+        if None not in self.told and (self.told or (self.request is not None and self.request.id)):
+            self.told += (None,)
 
     def held(self) -> None:
         """All of its owners have granted it."""

@@ -73,7 +73,7 @@ class Turn(Claim, HeldKey):
         self._updates, self.reserving, self.tries = updates, updates.reserving, 0
         self.is_wide = False  # its steps need more than the key whose name is reserved (R12)
         self.key, self.slot, self.rkey, self.bucket = key, slot, rkey, bucket
-        self.peer, self.waiting = me, waiting
+        self.peer, self.waiting, self.request = me, waiting, None
         self.running: list[Waiting] = []
 
     def take_steps(self) -> None:

@@ -6,6 +6,8 @@
 A node takes one turn at a time on a key. Steps that come meanwhile share the next one, so a hot key costs few writes.
 The keys of a group (R12) have one name and take their turns together; group_turn.py runs their steps. A script on a key
 without a hash tag could use such keys, too, but hardly ever does. So it runs here, until it needs more.
+
+Invariant: a step uses only a read that began after it arrived, because a plain SET reserves nothing.
 """
 
 from __future__ import annotations
@@ -90,6 +92,8 @@ class Updates(NodeProtocol):
         elif len(turn.waiting) < WAITING_MAX:
             turn.is_wide |= is_wide
             turn.waiting.append((waits, level, sink, index, self._now.now_ms))
+            if not turn.running:
+                turn.note_arrival()
         else:
             sink.failed(index, Overloaded("key", WAITING_MAX))
 

@@ -11,7 +11,9 @@ from ringwise.sim.history import Operation, Violation
 
 def check_serial_order(operations: Sequence[Operation]) -> Iterator[Violation]:
     """The few operations on a key that was absent before them."""
-    if any(each.outcome != "ok" for each in operations) or not _fits(None, operations):
+    # These fit anywhere, and would only multiply the orders to try.
+    placed = [each for each in operations if (each.call, each.reply) != ((b"PERSIST",), 0)]
+    if any(each.outcome != "ok" for each in operations) or not _fits(None, placed):
         yield Violation("serial", operations[0].key, "no order of the commands explains their replies")
 
 
@@ -36,6 +38,10 @@ def _run(state: Any, call: tuple[bytes, ...]) -> tuple[Any, Any]:
             return state, state
         case (b"SMEMBERS",):
             return state, sorted(state or ())
+        case b"SET", value:
+            return value, b"OK"
+        case (b"PERSIST",):  # no racing key has a time to live
+            return state, 0
         case b"GETSET", value:
             return value, state
         case b"MULTI", value:  # `TRANSACTIONS` in sim/mixed_workload.py
