@@ -210,9 +210,16 @@ def test_a_lock_keeps_its_register():
     assert cluster.ask("WATCH {k}a; MULTI; INCR {k}a; EXEC") == [1]
 
 
-@pytest.mark.parametrize("line", ["WATCH a b", "WATCH a; WATCH b", "MSETNX a 1 b 1", "WATCH a; MULTI; INCR b; EXEC"])
+@pytest.mark.parametrize(
+    "line",
+    [
+        *("WATCH a b", "WATCH a; WATCH b", "MSETNX a 1 b 1", "WATCH a; MULTI; INCR b; EXEC"),
+        "EVAL return%20redis.call('mget','a','b') 2 a b",
+    ],
+)
 def test_the_refusal_names_the_remedy(line):
-    assert Racing(3).client()(line).endswith("ringwise bucket set 1 --grouped")
+    remedy = "grouped bucket, with /1 at the end of the client's URL: ringwise bucket set 1 --grouped"
+    assert Racing(3).client()(line).endswith(remedy)
 
 
 @pytest.mark.long

@@ -1,5 +1,6 @@
 """EVAL and SCRIPT on a cluster. tests/server/lua has the interpreter."""
 
+import tracemalloc
 from dataclasses import replace
 from hashlib import sha1
 from urllib.parse import quote
@@ -73,6 +74,12 @@ def test_the_increments_of_scripts_in_one_turn_become_one_version(cluster):
     assert sum(counter for _, counter in unpack(cluster.record("k")).vector) - before < 5
 
 
+def test_a_script_that_changes_nothing_runs_at_a_level_that_writes_to_more_owners_than_it_reads(cluster):
+    assert (
+        cluster.client()("SET k 1; RW.CONSISTENCY r=2,w=3; " + line("return redis.call('ttl', KEYS[1])", "1 k")) == -1
+    )
+
+
 def test_a_lock_in_a_hash_can_be_released_together_with_another_key(cluster):
     take = "if redis.call('exists', KEYS[1]) == 0 then return redis.call('hincrby', KEYS[1], 'me', 1) end return 0"
     release = "redis.call('set', KEYS[2], 1) return redis.call('del', KEYS[1])"
@@ -86,6 +93,75 @@ def test_a_script_uses_the_keys_of_one_group(cluster):
     assert "--grouped" in client(line(TRANSFER, "2 a b 1"))
     assert "--grouped" in client(line("redis.call('set', KEYS[1], 1) pcall(redis.call, 'get', 'b')", "1 a"))
     assert client("EXISTS a b {k}x") == 1
+
+
+@pytest.mark.parametrize(
+    ("before", "keys", "used"),
+    [
+        ("PING", "2 a 60", 1),
+        ("PING", "2 60 a", 2),
+        ("RW.CONSISTENCY linearizable", "2 {a}x {a}y", 2),
+        ("SET {a}x 0 NX", "2 {a}x {a}y", 1),
+        ("SET {a}y 0 NX", "2 {a}x {a}y", 2),
+    ],
+)
+def test_a_script_may_name_keys_that_it_does_not_use(cluster, before, keys, used):
+    client, script = cluster.client(), line(f"return redis.call('incr', KEYS[{used}])", keys)
+    client(before)
+    assert client(script) == 1
+    assert client(f"{script}; GET {keys.split()[used]}") == "2"
+    assert client(f"MULTI; {script}; {script}; EXEC") == [3, 4]
+
+
+def test_a_watched_transaction_may_name_keys_that_its_script_does_not_use(cluster):
+    client, script = cluster.client(), line("return redis.call('append', KEYS[1], 1)", "2 a 60")
+    assert client(f"WATCH a; MULTI; {script}; EXEC") == [1]
+    assert client(f"WATCH a; MULTI; {line(TRANSFER, '2 a b 1')}; EXEC").startswith("-CROSSSLOT")
+    assert client(line("return redis.call('incr', 'c')", "2 a b")).startswith("-CROSSSLOT")
+    assert client("MGET a b c") == ["1", None, None]
+
+
+@pytest.mark.parametrize("lines", ["{}", "MULTI; {}; INCR k; EXEC"])
+def test_a_script_that_does_not_compile_is_not_kept(cluster, lines):
+    client, digest = cluster.client(), sha1(b"return +").hexdigest()
+    assert "-ERR Error compiling script" in str(client(lines.format(line("return +", "1 k"))))
+    assert client(f"SCRIPT EXISTS {digest}") == [0]
+    assert client(f"EVALSHA {digest} 1 k").startswith("-NOSCRIPT")
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "'publish', 'news', text",
+        "'set', '{k}' .. at, text",
+        "'setrange', '{k}' .. at, #text, 'x'",
+        "'rpush', '{k}list' .. at % 4, text",
+        "'hset', '{k}hash' .. at % 4, at, text",
+    ],
+)
+def test_changes_and_messages_count_towards_the_memory_of_a_script(monkeypatch, command):
+    monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 2**20)
+    cluster = Racing(3)
+    give_time(cluster, 750)
+    script = f"local text = ('x'):rep(1e5) for at = 1, ARGV[1] do redis.call({command}) end return 'done'"
+    client = cluster.client()
+    assert "changed nothing: it needs more than" in client(line(script, "1 k 12"))
+    assert client("EXISTS {k}1 {k}list1 {k}hash1") == 0
+    assert client(line(script, "1 k 4")) == "done"
+
+
+def test_a_script_keeps_only_the_last_value_of_a_key():
+    cluster = Racing(3)
+    give_time(cluster, 750)
+    script = "local text = ('x'):rep(1e6) for at = 1, 30 do redis.call('set', KEYS[1], text) end return 'done'"
+    client = cluster.client()
+    client(line("return 1"))
+    tracemalloc.start()
+    try:
+        assert client(line(script, "1 k")) == "done"
+        assert tracemalloc.get_traced_memory()[1] < interpreter.MEMORY_BYTES_MAX
+    finally:
+        tracemalloc.stop()
 
 
 def test_in_a_grouped_bucket_it_may_use_and_list_all_keys(cluster):
@@ -330,6 +406,13 @@ def test_all_members_have_a_library_until_it_is_deleted(cluster):
     ]
     assert first("FUNCTION DELETE counters") == "OK"
     assert second("FCALL add 1 k 1") == "-ERR Function not found"
+
+
+def test_functions_may_differ_only_in_case():
+    client = Client()
+    each = "redis.register_function('%s', function() return %d end) "
+    assert client("FUNCTION LOAD", "#!lua name=cases\n" + each % ("get", 1) + each % ("GET", 2)) == b"cases"
+    assert [client("FCALL", name, "0") for name in ("get", "GET", "Get")] == [1, 2, "ERR Function not found"]
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,12 @@
 """A step sees the writes from before its arrival, and the times and messages of a key's steps are in their order (R11, R13)."""
 
+from urllib.parse import quote
+
 import pytest
-from tests.server.racing import Grouped, says
+from msgspec import Struct, msgpack
+from tests.server.racing import Grouped, parsed, says
+
+from ringwise.server import group_step
 
 
 def reply_to_late_step(cluster, key, line, before="PING"):
@@ -47,3 +52,195 @@ def test_a_step_sees_a_set_that_was_acknowledged_before_it_arrived(key, line, be
     cluster = Grouped("tagged", 3, rules="CONDITIONS ordered")
     assert reply_to_late_step(cluster, key, line.replace("@", key), before.replace("@", key)) == reply
     assert cluster.ask(f"GET {key}") == value
+
+
+class Skewed(Grouped):
+    """Each clock is 200 ms ahead of the one before."""
+
+    def begin(self, node):
+        node.begin(self.wall_ms + 200 * node.id[0], self.now_ms)
+
+
+KINDS = {  # the kind of bucket, the key, and what makes it so
+    "ordinary": ("tagged", "k", "SET k 0"),
+    "tagged": ("tagged", "{k}n", "SET {k}n 0"),
+    "grouped": ("grouped", "n", "SET n 0"),
+    "linearizable": ("tagged", "k", "SET k 0 NX"),
+}
+each_kind = pytest.mark.parametrize("kind", KINDS)
+
+
+def prepared(kind, count=4, seed=0):
+    bucket, key, first = KINDS[kind]
+    cluster = Skewed(bucket, count, seed)
+    assert cluster.client()(first) == "OK"
+    return cluster, key
+
+
+def script(text, key):
+    return f"EVAL {quote(text)} 1 {key}"
+
+
+def microseconds(time):
+    return int(time[0]) * 1_000_000 + int(time[1])
+
+
+TIMED = "local time = redis.call('time') return {redis.call('incrby', KEYS[1], 1), time, redis.call('ttl', KEYS[1])}"
+WINDOW = """local time = redis.call('time')
+local now = time[1] * 1000000 + time[2]
+redis.call('zremrangebyscore', KEYS[1], 0, now - 60000000)
+if redis.call('zcard', KEYS[1]) >= 10 then return 0 end
+redis.call('zadd', KEYS[1], now, now)
+return 1"""
+
+
+@each_kind
+def test_time_grows_from_each_step_of_a_key_to_the_next(kind):
+    cluster, key = prepared(kind)
+    lines = [script(TIMED, key), f"MULTI; INCR {key}; TIME; EXEC", f"MULTI; TIME; {script(TIMED, key)}; EXEC"]
+    steps = {}
+    for each in cluster.race(says(*lines) for _ in range(8)):
+        if each.line == lines[2]:
+            assert microseconds(each.reply[0]) < microseconds(each.reply[1][1])
+        number, time, *_ = each.reply[1] if each.line == lines[2] else each.reply
+        steps[number] = microseconds(time)
+    times = [steps[number] for number in range(1, 25)]
+    assert times == sorted(set(times))
+
+
+@each_kind
+def test_time_grows_also_if_the_steps_write_nothing(kind):
+    cluster, key = prepared(kind, 3)
+    line = script("redis.call('ttl', KEYS[1]) return redis.call('time')", key)
+    times = [microseconds(cluster.client(node)(line)) for node in [*reversed(cluster.nodes)] * 3]
+    assert times == sorted(set(times))
+
+
+def test_time_grows_when_another_node_becomes_the_proposer():
+    cluster, key = prepared("linearizable", 3)
+    line = "RW.AT linearizable " + script("redis.call('ttl', KEYS[1]) return redis.call('time')", key)
+    first, second, _ = cluster.owners
+    cluster.begin = lambda node: node.begin(cluster.wall_ms + 5_000 * (node is first), cluster.now_ms)
+    before = microseconds(cluster.client(first)(line))
+    cluster.die(cluster.nodes.index(first))
+    assert microseconds(cluster.client(second)(line)) > before
+
+
+@pytest.mark.parametrize("in_transactions", [False, True])
+def test_a_sliding_window_that_names_its_entries_by_time_keeps_its_limit(in_transactions):
+    line = script(WINDOW, "k")
+    lines = [f"MULTI; {line}; {line}; {line}; EXEC"] if in_transactions else [line] * 3
+    history = Skewed("tagged", 3).race(says(*lines) for _ in range(20))
+    assert sum(sum(each.reply) if in_transactions else each.reply for each in history) == 10
+
+
+def test_time_has_microseconds():
+    client = Grouped("tagged", 3).client()
+    assert 0 < microseconds(client("TIME; TIME")) % 1000 < 1000
+
+
+COUNTS = "local n = redis.call('incr', KEYS[1]) redis.call('publish', 'news', n) return n"
+
+
+class Subscriber(list):
+    """The texts of the messages that it gets."""
+
+    protocol, __hash__ = 2, object.__hash__
+
+    def __init__(self, cluster, node):
+        confirmed = []
+        node.pubsub.subscribe(self, b"cnews")
+        node.pubsub.confirm(confirmed.append)
+        cluster.until(lambda: confirmed)
+
+    def push(self, message):
+        self.append(parsed(message)[0][2])
+
+
+def counts_and_publishes(key, name):
+    """Each reply begins with the count."""
+    yield script(f"local n = redis.call('incr', KEYS[1]) redis.call('publish', 'news', '{name}a') return {{n}}", key)
+    yield f"MULTI; INCR {key}; PUBLISH news {name}b; EXEC"
+    yield f"MULTI; INCR {key}; {script(f'return redis.call([[publish]], [[news]], [[{name}c]])', key)}; EXEC"
+
+
+@each_kind
+@pytest.mark.parametrize("seed", range(2))
+def test_messages_arrive_in_the_order_of_their_steps(kind, seed):
+    cluster, key = prepared(kind, seed=seed)
+    subscribers = [Subscriber(cluster, node) for node in cluster.nodes]
+    clients = cluster.start(counts_and_publishes(key, number) for number in range(8))
+    cluster.finish(clients)
+    steps = {
+        each.reply[0]: f"{number}{letter}"
+        for number, client in enumerate(clients)
+        for letter, each in zip("abc", client.history, strict=True)
+    }
+    cluster.until(lambda: all(len(each) >= 24 for each in subscribers))
+    assert subscribers == [[steps[count] for count in range(1, 25)]] * 4
+
+
+def test_pipelines_on_two_keys_keep_the_order_of_their_connections_and_of_each_key():
+    cluster = Grouped("tagged", 3)
+    subscriber = Subscriber(cluster, cluster.nodes[0])
+    text = "redis.call('publish', 'news', KEYS[1] .. redis.call('incr', KEYS[1]) .. ARGV[1])"
+    pipelines = [
+        ";".join(f"{script(text, key)} :{number}:{at}" for at, key in enumerate(keys))
+        for number, keys in enumerate(("abab", "baba", "abba"))
+    ]
+    cluster.race(map(says, pipelines))
+    cluster.until(lambda: len(subscriber) == 12)
+    parts = [each.split(":") for each in subscriber]
+    for key in "ab":
+        assert [count for count, _, _ in parts if count[0] == key] == [f"{key}{count}" for count in range(1, 7)]
+    for number in "012":
+        assert [at for _, client, at in parts if client == number] == list("0123")
+
+
+def test_a_subscriber_on_a_hung_node_holds_up_only_steps_that_publish_and_not_for_long():
+    cluster = Grouped("tagged", 5)
+    hung, ask = cluster.others[0], cluster.client(cluster.owners[0])
+    subscriber = Subscriber(cluster, hung)
+    cluster.frozen.add(hung.id)
+    began_ms = cluster.now_ms
+    assert [ask(script(COUNTS, "k")), ask("INCR k")] == [1, 2]
+    assert cluster.now_ms - began_ms < 100
+    assert [ask(script(COUNTS, "k")) for _ in range(3)] == [3, 4, 5]
+    assert cluster.now_ms - began_ms < 1_500
+    cluster.frozen.clear()
+    cluster.until(lambda: len(subscriber) == 4 and not any(node.exclusions.queues for node in cluster.nodes))
+    assert subscriber == list("1345")
+
+
+def test_a_step_that_fails_ends_its_turn_to_publish():
+    cluster = Grouped("tagged", 3)
+    ask = cluster.client()
+    outside = script("return redis.call('get', 'other')", "k")
+    assert ask(f"WATCH k; MULTI; {outside}; PUBLISH news x; EXEC").startswith("-CROSSSLOT")
+    assert ask(f"MULTI; {outside}; PUBLISH news x; EXEC")[1] == 0
+    cluster.until(lambda: not any(node.exclusions.queues for node in cluster.nodes))
+
+
+class EarlierTask(Struct, array_like=True):
+    """As release 0.3.0 sends and reads it."""
+
+    key: bytes
+    is_several: bool
+    protocol: int
+    sent_ms: int
+    lines: list[list[bytes]]
+    watched: dict[bytes, bytes]
+    is_optional: bool
+
+
+def test_a_node_of_the_release_before_may_send_or_run_a_step_that_publishes(monkeypatch):
+    class Decoder:
+        def decode(self, data):
+            return msgpack.decode(msgpack.encode(msgpack.decode(data, type=EarlierTask)), type=group_step.Task)
+
+    monkeypatch.setattr(group_step, "_TASK", Decoder())
+    cluster = Grouped("tagged", 4)
+    subscriber, ask = Subscriber(cluster, cluster.owners[0]), cluster.client(cluster.others[0])
+    assert [ask(script(COUNTS, "k")), ask("MULTI; INCR k; PUBLISH news 2; EXEC")] == [1, [2, 1]]
+    cluster.until(lambda: len(subscriber) == 2)
+    assert subscriber == ["1", "2"]

@@ -77,6 +77,13 @@ class HybridClock:
         self.last = stamp = self.last + 2
         return stamp
 
+    def next_us(self, wall_ms: int) -> int:
+        """The time in microseconds since 1970. It is later than all that this clock has told, and than those of the clocks whose
+        stamps it has seen."""
+        time_us = -(-max(self.last, stamp_at(wall_ms)) * 1000 >> LOGICAL_BITS)  # rounded up
+        self.last = stamp_at(time_us) // 1000 + 1
+        return time_us
+
     def observe(self, stamp: int, wall_ms: int) -> None:
         """Advances the clock past a stamp of another node or client, or raises StampTooFar."""
         ahead_ms = (stamp >> LOGICAL_BITS) - wall_ms

@@ -60,6 +60,7 @@ from ringwise.core.peers.messages import Hello, Message, NodeId
 from ringwise.core.peers.requests import Peers
 from ringwise.core.peers.scripts import Scripts
 from ringwise.core.pubsub.broker import Broker
+from ringwise.core.pubsub.publishing_turns import PublishingTurns
 from ringwise.core.pubsub.sentinel import Sentinel
 from ringwise.core.rebalancing.given_up_slots import GivenUpSlots
 from ringwise.core.rebalancing.scheduler import Rebalancing
@@ -200,6 +201,7 @@ class Node:
         self.scripts = Scripts(peers, topology, self.now)
         self.pubsub = Broker(peers, topology, self.now, config, started_ms)
         self.publish, self.receivers = self.pubsub.publish, self.pubsub.receivers
+        self.publishing_turns = PublishingTurns(self.exclusions.enter, self.pubsub)
         self.readiness = Readiness(self.id, topology, self.conditions, config, peers.is_up)
         self.ready_probes = ReadyProbes(peers, topology, self.readiness)
         self.sentinel = Sentinel(peers, topology, self.now, self.pubsub, self.readiness)

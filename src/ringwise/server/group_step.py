@@ -28,12 +28,16 @@ from ringwise.server.function import function_of
 from ringwise.server.node_interface import Node
 from ringwise.server.steps import Commands, reply_to
 from ringwise.server.view import Names, View
+from ringwise.wire.replies import Value
 from ringwise.wire.resp import Request
 
 T = TypeVar("T")
 
 REPLIES_BYTES_MAX = 32 * 1024 * 1024  # they go to another node in one frame
 ABSENT = b"-"  # begins the fingerprint of a key without a record
+# Among which nodes that of the client has its turn to publish (R13): none, those of its data centre, or all.
+NO_TURN, LOCAL_TURN, GLOBAL_TURN = range(3)
+NEEDS_TURN = b"?"  # begins the outcome of a step that has done nothing, because it needs the turn in the next byte
 
 
 class Task(Struct, array_like=True, gc=False):
@@ -46,6 +50,8 @@ class Task(Struct, array_like=True, gc=False):
     lines: list[Request]
     watched: dict[bytes, bytes]  # the lines run only if the keys have these fingerprints
     is_optional: bool  # the lines can also run one after another
+    turn: int = GLOBAL_TURN  # an older node takes none, and does not know NEEDS_TURN (T6)
+    publishes: bool = False  # the node of the client has messages of its own to send with it
 
 
 class Result(NamedTuple):
@@ -65,7 +71,7 @@ def result_of(outcome: bytes) -> Result:
 
 class TooLong(Refused):
     code = "EXECABORT"
-    text = f"Transaction discarded because its replies have more than {REPLIES_BYTES_MAX} bytes"
+    text = f"Transaction discarded because its replies and messages have more than {REPLIES_BYTES_MAX} bytes"
 
 
 class TooSlow(Refused):
@@ -83,6 +89,8 @@ class GroupView(View):
     is_atomic = True
     is_conditional = False  # a change rests on a condition that has to hold in a partition, too (R7)
     scripts_ms, allowance_ms = 0.0, inf  # how long the scripts of the step have taken, and may take
+    time: Value = None  # that the present script was told
+    pending_bytes = 0  # of its changes and messages
 
     def __init__(self, node: Node, table: CommandTable, drafts: Drafts, sent_ms: int) -> None:
         self.node, self.table, self._drafts = node, table, drafts
@@ -91,6 +99,7 @@ class GroupView(View):
         self.keys, self.in_register, self.sloppy = drafts.keys, drafts.in_register, drafts.is_sloppy
         self.is_reserved = drafts.is_reserved
         self.later: list[Request] = []  # commands without keys, which run once the step is stored
+        self._record_bytes: dict[bytes, int] = {}  # by key, of the records that count in `pending_bytes`
 
     def read_all(self, keys: Sequence[bytes], names: Names = None) -> Sequence[bytes]:
         return [self._drafts.draft(key).record if can_be(self, key) else b"" for key in keys]
@@ -99,7 +108,21 @@ class GroupView(View):
         if self.target is not None and self.target.bucket is not self.bucket:
             raise OutsideGroup(b"")
         self.is_conditional |= conditional
-        return self._drafts.draft(key, changes=True).apply(operation, *arguments, **named)
+        draft = self._drafts.draft(key, changes=True)
+        before = draft.written
+        result = draft.apply(operation, *arguments, **named)
+        if draft.sum is not None:
+            self.pending_bytes += sum(map(len, self.arguments))
+        elif (after := draft.written) is not before:
+            self._count_change(key, after, arguments)
+        return result
+
+    def _count_change(self, key: bytes, record: bytes, arguments: Sequence[object]) -> None:
+        if type(record) is bytes:
+            self.pending_bytes += len(record) - self._record_bytes.get(key, 0)
+            self._record_bytes[key] = len(record)
+        else:  # a large collection shares its other members with the state before
+            self.pending_bytes += sum([len(each) for each in arguments if isinstance(each, bytes)])
 
     def number(self, key: bytes) -> bytes:
         pending = self._drafts.open(key, False).sum
@@ -110,7 +133,9 @@ class GroupView(View):
             raise Refused("in a script, a write with a CONTEXT needs IFCURRENT")
         return super().write(key, write)
 
-    def mark(self) -> tuple[int, int]:
+    def begin_script(self) -> tuple[int, int]:
+        """Returns the mark for `undo`."""
+        self.counter, self.time, self.pending_bytes, self._record_bytes = None, None, 0, {}
         return self._drafts.mark(), len(self.later)
 
     def undo(self, mark: tuple[int, int]) -> None:
@@ -122,23 +147,23 @@ class GroupView(View):
 class GroupCommands(WideStep):
     """`result_of` reads its outcome."""
 
-    __slots__ = ("_node", "_table", "_task")
+    __slots__ = ("_node", "_table", "task")
 
     def __init__(self, node: Node, table: CommandTable, task: Task) -> None:
         self.name, self.key, self.is_several = COMMANDS, task.key, task.is_several
-        self._node, self._table, self._task = node, table, task
+        self._node, self._table, self.task = node, table, task
 
     def arguments(self) -> Arguments:
-        return msgpack.encode(self._task), 0  # two of them, unlike `Commands`
+        return msgpack.encode(self.task), 0  # two of them, unlike `Commands`
 
     def parts(self) -> Sequence[bytes]:
         parts: list[bytes] = []
-        for line in self._task.lines:
+        for line in self.task.lines:
             parts += line[1:]
         return parts
 
     def run_in(self, drafts: Drafts) -> bytes:
-        task, mark = self._task, drafts.mark()
+        task, mark = self.task, drafts.mark()
         view = GroupView(self._node, self._table, drafts, task.sent_ms)
         fingerprints = {key: _fingerprint(drafts.draft(key)) for key in task.watched} if task.watched else task.watched
         room, replies, later = REPLIES_BYTES_MAX, [], []
@@ -149,17 +174,23 @@ class GroupCommands(WideStep):
             except OutOfTime:
                 raise (NoStep(TooSlow.text) if task.is_optional else TooSlow()) from None
             later.append(view.later)
-            if (room := room - len(replies[-1])) < 0:
+            room -= len(replies[-1]) + (sum([len(part) for each in view.later for part in each]) if view.later else 0)
+            if room < 0:
                 raise NoStep(TooLong.text) if task.is_optional and len(task.lines) == 1 else TooLong()
         if view.is_conditional and drafts.bucket.rules.conditions == "agreed" and not drafts.in_register:
             self._ask_for_agreement(drafts, mark)
+        if task.turn != GLOBAL_TURN and (any(later) or (task.publishes and replies)):
+            needed = GLOBAL_TURN if drafts.in_register else LOCAL_TURN
+            if task.turn < needed:
+                drafts.undo(mark)
+                return NEEDS_TURN + bytes([needed])
         return replies[0] if later == [[]] and not fingerprints else msgpack.encode((fingerprints, replies, later))
 
     def _ask_for_agreement(self, drafts: Drafts, mark: int) -> None:
         """Only one key can be agreed on. Conditions on several are ordered, unless their commands can do without a step."""
         used = drafts.used(mark)
         if self.is_several or used.keys() != {self.key}:
-            if self._task.is_optional:
+            if self.task.is_optional:
                 raise InRegister(b"")
         elif drafts.is_sloppy or not drafts.is_reserved or used[self.key][0] is not used[self.key][1]:
             raise InRegister(self.key)

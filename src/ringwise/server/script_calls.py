@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from ringwise.core.cluster.ring import tag_of
 from ringwise.core.errors import Failure
-from ringwise.server.commands import pubsub
+from ringwise.server.commands import clock, pubsub
 from ringwise.server.commands.string_parts import type_of
 from ringwise.server.errors import CommandError, wrong_arity
 from ringwise.server.function import Function, function_of
@@ -22,17 +22,17 @@ UNKNOWN = error("ERR Unknown Redis command called from script")
 WRONG_ARITY = error("ERR Wrong number of args calling Redis command from script")
 NOT_ALLOWED = error("ERR This Redis command is not allowed from script")
 READ_ONLY = error("ERR Write commands are not allowed from read-only scripts.")
+PENDING_BYTES_MIN = 4096  # fewer are not worth a look at Lua's memory
 _COLLECTIONS = frozenset(("hash", "list", "set", "sorted-set"))
 
 
 class ScriptCalls:
-    """Of one run of a script."""
+    """Of one run of a script. `hold` gets the bytes of its changes and messages."""
 
-    def __init__(self, view: GroupView, may_write: bool) -> None:
-        self._view, self._may_write = view, may_write
+    def __init__(self, view: GroupView, may_write: bool, hold: Callable[[int], None]) -> None:
+        self._view, self._may_write, self._hold = view, may_write, hold
         self._first: Request | None = None  # of the commands on keys
         self._has_written = self._has_several = self._has_collection = False
-        view.counter = None
 
     @property
     def is_conditional(self) -> bool:
@@ -63,15 +63,19 @@ class ScriptCalls:
             return WRONG_ARITY
         function = command.handler if isinstance(command.handler, Function) else function_of(view.table, line)
         if function is None or command.group == "scripting":
-            return _without_keys(view, command.name, line, protocol)
-        if "write" in command.flags:
-            if not self._may_write:
-                return READ_ONLY
-            self._has_written = True
-            self._has_collection |= command.group in _COLLECTIONS
-        self._has_several = self._first is not None
-        self._first, view.protocol, view.target = self._first or line, protocol, None
-        return reply_to(view, function, line)
+            reply = _without_keys(view, command.name, line, protocol)
+        else:
+            if "write" in command.flags:
+                if not self._may_write:
+                    return READ_ONLY
+                self._has_written = True
+                self._has_collection |= command.group in _COLLECTIONS
+            self._has_several = self._first is not None
+            self._first, view.protocol, view.target = self._first or line, protocol, None
+            reply = reply_to(view, function, line)
+        if view.pending_bytes > PENDING_BYTES_MIN:
+            self._hold(view.pending_bytes)
+        return reply
 
 
 def _without_keys(view: GroupView, name: str, line: Request, protocol: int) -> bytes:
@@ -90,9 +94,16 @@ def _ping(_view: GroupView, line: Request) -> Value:
 
 
 def _publish(view: GroupView, line: Request) -> Value:
-    channel, _, sharded = pubsub.checked(view.node.config, line)
+    channel, message, sharded = pubsub.checked(view.node.config, line)
     view.later.append(line)
+    view.pending_bytes += len(channel) + len(message)
     return view.node.receivers(channel, sharded)
+
+
+def _time(view: GroupView, _line: Request) -> Value:
+    """It stands still during a script, as in Redis."""
+    view.time = view.time or clock.time_of(view.node)
+    return view.time
 
 
 def _select(view: GroupView, line: Request) -> Value:
@@ -116,7 +127,7 @@ def _scan(view: GroupView, line: Request) -> Value:
 _WITHOUT_KEYS: dict[str, Callable[[GroupView, Request], Value]] = {
     "ping": _ping,
     "echo": lambda _view, line: line[1],
-    "time": lambda view, _line: [str(view.now_ms // 1000), str(view.now_ms % 1000 * 1000)],
+    "time": _time,
     "wait": lambda _view, _line: 0,  # nothing is stored before the script ends
     "select": _select,
     "publish": _publish,

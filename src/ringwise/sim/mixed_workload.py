@@ -52,7 +52,7 @@ class Pipeline:
         cluster: Cluster,
         machine: Machine,
         commands: Sequence[tuple[bytes, str, str]],
-        then: Callable[[], object] = lambda: None,
+        then: Callable[[], None] = lambda: None,
     ) -> None:
         """Each command is a key, the other words, and a level or "default". All keys are of one bucket. `then` is called after
         the last reply."""
@@ -145,7 +145,7 @@ def plan_sequence(cluster: Cluster, rng: random.Random, key: bytes, remote: Mach
     other write, and each command waits for the one before. But it overlaps a step of the remote node that changes nothing."""
     scheduler = cluster.scheduler
 
-    def send(words: str, then: Callable[[], object] = lambda: None) -> None:
+    def send(words: str, then: Callable[[], None] = lambda: None) -> None:
         if remote.name in (names := staying(cluster, remote.datacenter)):
             machine = cluster.machine(rng.choice(names)) if words.startswith("SET") else remote
             Pipeline(cluster, machine, [(key, words, "default")], partial(scheduler.after, 0.1, then))

@@ -261,13 +261,16 @@ class RegisterProposer(NodeProtocol):
             if unknown:
                 key.runs = {}
         key.waiting = [] if ballot else [operation for operation in again if operation.number > known_upto]
+        stamp = self._clock.last
         for operation in again:
             if (ballot or operation.number <= known_upto) and operation not in unknown:
                 result = self._run_one(key, operation, new_state)
                 new_state = result.after
                 results.append(result)
         key.runs[ballot] = results
-        if new_state is state and not key.changes and all(each.operation.number <= known_upto for each in results):
+        # If a step has told the time, the next ballot brings the clock of the next proposer past it.
+        is_same = new_state is state and not (ballot and self._clock.last > stamp)
+        if is_same and not key.changes and all(each.operation.number <= known_upto for each in results):
             self.end(key, ballot, ballot, accepted)
         else:
             next_ballot, heir = self._next_ballot(ballot), self._handover.heir

@@ -187,7 +187,7 @@ class Reserving(NodeProtocol):
     def _send(self, request: _Request) -> None:
         """A frame that cannot be sent is like one that is lost: `tick` gives the owner up."""
         request.id, request.started_ms = self._peers.next_id(), self._now.now_ms
-        frame = encode(Reserve(request.id, self._topology.epoch, request.slots, request.released))
+        frame = encode(Reserve(request.id, self._topology.epoch, request.slots, request.released, self._clock.last))
         if request.slots:
             self._peers.ask(request.peer, request, frame)
         elif (link := self._peers.links.get(request.peer)) is not None:
@@ -196,6 +196,8 @@ class Reserving(NodeProtocol):
     def receive(self, link: Link, message: Granted) -> None:
         """HOT"""
         self._peers.answered(link.peer, message.id)
+        if message.stamp > self._clock.last:
+            self._clock.follow(message.stamp, self._now.wall_ms)
         if self._slow_ms and self._slow_ms.pop(link.peer, None) is not None:
             self._choices = {}
         if message.refused:

@@ -13,6 +13,7 @@ from ringwise.core.errors import Failure
 from ringwise.core.operations.group import WideStep
 from ringwise.core.operations.table import Step
 from ringwise.core.peers.messages import NodeId
+from ringwise.core.replica.reservations import IN_REGISTER
 from ringwise.core.sink import Sink
 
 # Of the steps of one turn: a few milliseconds, and half a frame, because the names of replaced members go twice (B3).
@@ -99,6 +100,10 @@ class Turn(Claim, HeldKey):
         """Whether a step could use other keys of the group."""
         return any(isinstance(step, WideStep) for step, _, _, _, _ in self.running)
 
+    def are_grants_alike(self, checksum: bytes | None) -> bool:
+        """Whether the others have told this checksum of an ordinary record, even if that is no read for the steps."""
+        return checksum not in (None, IN_REGISTER) and {*self.told} == {None, checksum}
+
     def names(self) -> Names:
         each = [step.names() for step, _, _, _, _ in self.running]
         return None if None in each else {name for names in each for name in names or ()}
@@ -110,11 +115,15 @@ class Turn(Claim, HeldKey):
         self._updates.read(self)
 
     def fallback_counted(self, index: int) -> None:
+        self.is_wide |= self.may_widen()  # only there a script learns of it
         for _, _, sink, number, _ in self.running:
             sink.fallback_counted(number)
 
     def found(self, index: int, record: bytes) -> None:
-        self._updates.apply(self, record)
+        if self.is_wide:
+            self._updates.read(self)
+        else:
+            self._updates.apply(self, record)
 
     def stored(self, index: int, record: bytes) -> None:
         self.writes -= 1

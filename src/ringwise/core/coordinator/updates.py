@@ -135,7 +135,7 @@ class Updates(NodeProtocol):
             self.end(turn)
         elif agree and checksum is not None and checksum != IN_REGISTER and not turn.is_wide:
             self.apply(turn, b"")
-        elif turn.is_wide or turn.may_widen():
+        elif turn.is_wide or (turn.may_widen() and not turn.are_grants_alike(checksum)):
             self._widen(turn, agree and checksum is not None)
         elif checksum is None:
             self._loader.load(turn.slot, turn.rkey, partial(self.read, turn), partial(turn.failed, 0))
@@ -180,7 +180,7 @@ class Updates(NodeProtocol):
                 raise Interrupted
         except Interrupted:
             turn.is_wide = True
-            self._widen(turn, is_read=True)
+            self._widen(turn, is_read=not found)
             return
         after = draft.record or self._keys.with_tombstone(turn, b"")
         # R2: W owners must have what the replies rest on. A write has all of a small record, but only the changes of a large one.

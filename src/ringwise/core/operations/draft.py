@@ -64,6 +64,11 @@ class Draft(Struct, eq=False):
         self._record, self.sum = record, None
 
     @property
+    def written(self) -> bytes:
+        """The record without `sum`."""
+        return self._record
+
+    @property
     def default_expiry_ms(self) -> int:
         """Of a new value, by the rules of its bucket; 0: never."""
         ttl_s = self.bucket.rules.ttl_s

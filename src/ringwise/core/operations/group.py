@@ -49,7 +49,9 @@ def no_step(bucket: Bucket, reason: str) -> NoStep:
     if bucket.grouped:
         return NoStep(reason)
     label = bucket.label if bucket.number else "1"
-    return NoStep(f"{reason}; any keys work together in a grouped bucket: ringwise bucket set {label} --grouped")
+    url = f"with /{label} at the end of the client's URL" if label.isdigit() else f"after SELECT {label}"
+    remedy = f"any keys work together in a grouped bucket, {url}: ringwise bucket set {label} --grouped"
+    return NoStep(f"{reason}; {remedy}")
 
 
 def refusal_of(bucket: Bucket, interruption: Interrupted) -> Refused:
@@ -67,7 +69,8 @@ class Drafts:
 
     def __init__(self, bucket: Bucket, wall_ms: int, now_ms: int) -> None:
         self.bucket, self.wall_ms, self.now_ms = bucket, wall_ms, now_ms
-        self._uses: list[tuple[bytes, Draft, bytes]] = []  # each with the record before it
+        # For each mark: the keys that were used since, with their records then. Those in between are not kept alive.
+        self._uses: list[dict[bytes, tuple[Draft, bytes]]] = [{}]
 
     def open(self, key: bytes, changes: bool) -> Draft:
         """Raises OutsideGroup or InRegister."""
@@ -79,20 +82,24 @@ class Drafts:
 
     def draft(self, key: bytes, changes: bool = False) -> Draft:
         draft = self.open(key, changes)
-        self._uses.append((key, draft, draft.record))
+        self._uses[-1].setdefault(key, (draft, draft.record))
         return draft
 
     def mark(self) -> int:
-        return len(self._uses)
+        if self._uses[-1]:
+            self._uses.append({})
+        return len(self._uses) - 1
 
     def undo(self, mark: int) -> None:
         """Drops the changes since the mark. The keys still count as used."""
-        for _, draft, record in reversed(self._uses[mark:]):
-            draft.record = record
+        for uses in reversed(self._uses[mark:]):
+            for draft, record in uses.values():
+                draft.record = record
 
     def used(self, mark: int) -> dict[bytes, tuple[bytes, bytes]]:
         """The keys that were used since the mark, with their records then and now."""
-        return {key: (record, draft.record) for key, draft, record in reversed(self._uses[mark:])}
+        since = reversed(self._uses[mark:])
+        return {key: (record, draft.record) for uses in since for key, (draft, record) in uses.items()}
 
 
 class _OneDraft(Drafts):
@@ -101,7 +108,7 @@ class _OneDraft(Drafts):
     in_register = True
 
     def __init__(self, key: bytes, draft: Draft) -> None:
-        self.bucket, self.wall_ms, self.now_ms, self._uses = draft.bucket, draft.wall_ms, draft.now_ms, []
+        self.bucket, self.wall_ms, self.now_ms, self._uses = draft.bucket, draft.wall_ms, draft.now_ms, [{}]
         self._key, self._draft = key, draft
 
     def open(self, key: bytes, changes: bool) -> Draft:
@@ -121,7 +128,7 @@ class _Attempt(_OneDraft):
         if changes and draft.sum is not None:
             self._has_added = True
         else:
-            self._uses.append((key, draft, draft.record))
+            self._uses[-1].setdefault(key, (draft, draft.record))
         return draft
 
     def undo(self, mark: int) -> None:
@@ -141,6 +148,9 @@ class WideStep(Step):
     __slots__ = ("is_several", "key")
 
     key: bytes  # one of the group
+
+    def names(self) -> None:
+        """It may be about any member."""
 
     def run_in(self, drafts: Drafts) -> Outcome:
         """If it raises anything, the caller drops its changes."""

@@ -440,6 +440,7 @@ class Reserve(_Request, frozen=True, tag=30):
 
     slots: dict[bytes, int]
     released: dict[bytes, bytes]  # the checksum of what the sender has written, or b""
+    stamp: int = 0  # the sender's greatest, so that the next holder's time is later
 
 
 class Granted(msgspec.Struct, array_like=True, frozen=True, tag=31):
@@ -448,6 +449,7 @@ class Granted(msgspec.Struct, array_like=True, frozen=True, tag=31):
     id: int
     checksums: dict[bytes, bytes]  # by row key
     refused: int = 0  # why it does not wait for some
+    stamp: int = 0  # the owner's greatest
 
 
 class Line(NamedTuple):

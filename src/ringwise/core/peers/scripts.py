@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from hashlib import sha1
 
+from xxhash import xxh3_64_intdigest
+
 from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.peers.link import Link, Request
@@ -42,6 +44,7 @@ class Scripts:
 
     def __init__(self, peers: Peers, topology: Topology, now: TurnClock) -> None:
         self._peers, self._topology, self._now = peers, topology, now
+        self._publishers: set[int] = set()  # hashes of texts (R13)
         self._forget()
 
     def __len__(self) -> int:
@@ -53,6 +56,18 @@ class Scripts:
     def note(self, text: bytes) -> None:
         """On this node alone."""
         self._seen.add(text)
+
+    def has_published(self, text: bytes) -> bool:
+        """In its last run for a client of this node."""
+        return bool(self._publishers) and xxh3_64_intdigest(text) in self._publishers
+
+    def note_run(self, text: bytes, has_published: bool) -> None:
+        if not has_published:
+            self._publishers.discard(xxh3_64_intdigest(text))
+        elif len(self._publishers) < SCRIPTS_MAX:
+            self._publishers.add(xxh3_64_intdigest(text))
+        else:
+            self._publishers = {xxh3_64_intdigest(text)}
 
     def load(self, text: bytes, done: Callable[[], None]) -> None:
         self._loaded.add(text)

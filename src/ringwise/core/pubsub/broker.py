@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from math import inf
-from typing import Protocol
+from typing import Protocol, TypeAlias
 
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
@@ -25,6 +25,8 @@ from ringwise.wire.replies import bulk, push
 
 FORMAT_PUBSUB = 11  # of the topology: all members know the frames of a feed (T6)
 _KINDS = {CHANNEL: b"message", PATTERN: b"pmessage", SHARD_CHANNEL: b"smessage"}
+
+Channel: TypeAlias = tuple[bytes, bool]  # its name, and whether it is a shard channel
 
 
 class Subscriber(Protocol):
@@ -49,6 +51,7 @@ class Broker:
         self._epoch = 0  # of the document whose members have feeds
         self._confirmations: deque[tuple[int, Callable[[None], None]]] = deque()  # by version
         self._publishers: list[Callable[[None], None]] = []  # that wait for congested feeds
+        self._deliveries: list[tuple[dict[Feed, int], Callable[[], None]]] = []  # wait for so many messages of feeds
 
     # -- subscribers
 
@@ -109,6 +112,28 @@ class Broker:
                     self._congested[feed] = None
             self.due |= feeds
         return receivers
+
+    def after_delivery(self, channels: Iterable[Channel], done: Callable[[], None]) -> None:
+        """Calls `done`, now or later, when the subscribers have got this node's messages so far, but for those on nodes that
+        are dead or silent."""
+        counts, matching = self.subscriptions.counts, self.subscriptions.matching
+        nodes = {node for channel in channels for topic in matching(*channel) for node in counts[topic]}
+        awaited = {
+            feed: feed.added
+            for peer, feed in self._feeds.items()
+            if peer in nodes or (feed.was_up and not feed.is_known)
+        }
+        if self._is_delivered(awaited):
+            done()
+        else:
+            self._deliveries.append((awaited, done))
+
+    def _is_delivered(self, awaited: Mapping[Feed, int]) -> bool:
+        dead, feeds = self._peers.dead, self._feeds
+        return all(
+            feed.settled >= count or feed.is_silent or feed.peer in dead or feed.peer not in feeds
+            for feed, count in awaited.items()
+        )
 
     def receivers(self, channel: bytes, sharded: bool = False) -> int:
         """What `publish` would return."""
@@ -204,6 +229,13 @@ class Broker:
         """Answers the clients that need not wait any longer."""
         while self._confirmations and self._is_acknowledged(self._confirmations[0][0]):
             self._confirmations.popleft()[1](None)
+        if self._deliveries:
+            deliveries, self._deliveries = self._deliveries, []
+            for awaited, go_on in deliveries:
+                if self._is_delivered(awaited):
+                    go_on()
+                else:
+                    self._deliveries.append((awaited, go_on))
         if self._congested:
             self._congested = {feed: None for feed in self._congested if feed.is_congested}
         if self._publishers and not self._congested:

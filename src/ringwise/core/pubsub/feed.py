@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from math import inf
+from typing import NamedTuple
 
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import FeedBatch, FeedFrame, NodeId, Published
@@ -33,6 +34,13 @@ def size_of(message: Published) -> int:
     return ENTRY_BYTES + len(message.channel) + len(message.payload)
 
 
+class _Sent(NamedTuple):
+    batch: FeedBatch
+    size: int  # in bytes
+    version: int  # of the subscriptions that it completes, or -1
+    start: int  # so many messages had left the queue before it
+
+
 class Feed:
     """`run` tells this run of the node from others. `own` has the numbers of its subscribers, by topic."""
 
@@ -47,15 +55,16 @@ class Feed:
         self._run, self._now, self._subscriptions, self._own = run, now, subscriptions, own
         self._queue: deque[Published] = deque()
         self._queued_bytes = 0
+        self.added = 0  # messages so far
         self._waits_since_ms = now.now_ms  # for a first frame or an acknowledgement; infinity: for neither
         self._peer_run = 0  # 0: not heard in this session
-        self._unacknowledged: deque[tuple[FeedBatch, int, int]] = deque()  # with their bytes, and `version`
+        self._unacknowledged: deque[_Sent] = deque()
         self._begin(1)
 
     def _begin(self, session: int) -> None:
         if self._peer_run:
             self._subscriptions.forget(self.peer)
-        self.dropped += sum(len(batch.messages) for batch, _, _ in self._unacknowledged)
+        self.dropped += sum(len(each.batch.messages) for each in self._unacknowledged)
         self._unacknowledged.clear()
         self._session, self._peer_run = session, 0
         self.version = -1  # of this node's subscriptions that the peer has acknowledged
@@ -78,12 +87,18 @@ class Feed:
     def is_congested(self) -> bool:
         return self._queued_bytes > QUEUE_BYTES_HIGH and self.was_up and not self.is_silent
 
+    @property
+    def settled(self) -> int:
+        """How many of the first messages the peer has delivered, or will never get."""
+        return self._unacknowledged[0].start if self._unacknowledged else self.added - len(self._queue)
+
     def change(self, topic: bytes, count: int) -> None:
         if self._peer_run:
             self._changes[topic] = count
 
     def add(self, message: Published) -> None:
         self._queue.append(message)
+        self.added += 1
         self._queued_bytes += size_of(message)
         while self._queued_bytes > QUEUE_BYTES_MAX:
             self._take()
@@ -158,8 +173,8 @@ class Feed:
 
     def _acknowledge(self, received: int) -> None:
         waiting = self._unacknowledged
-        while waiting and waiting[0][0].number < received:
-            _, size, version = waiting.popleft()
+        while waiting and waiting[0].batch.number < received:
+            _, size, version, _ = waiting.popleft()
             self._unacknowledged_bytes -= size
             self._sent = max(0, self._sent - 1)
             self.version = max(self.version, version)
@@ -180,7 +195,7 @@ class Feed:
         while room > 0 and (self._has_news or self._changes or (self._queue and self.is_known)):
             changes: dict[bytes, int] = {}
             messages: list[Published] = []
-            size = ENTRY_BYTES
+            size, start = ENTRY_BYTES, self.added - len(self._queue)
             while self._changes and size < BATCH_BYTES_MAX:
                 topic, count = self._changes.popitem()
                 changes[topic] = count
@@ -196,7 +211,7 @@ class Feed:
                 if self._waits_since_ms == inf:
                     self._note_progress()
                 batch = FeedBatch(self._numbered, self._asked, answered, changes, messages)
-                self._unacknowledged.append((batch, size, complete))
+                self._unacknowledged.append(_Sent(batch, size, complete, start))
                 self._unacknowledged_bytes += size
                 self._numbered += 1
                 self._has_news = False
@@ -204,7 +219,7 @@ class Feed:
     def frames(self) -> Iterator[FeedFrame]:
         """Those that are due. A silent peer gets one batch at a time, so that its link does not fill with copies."""
         end = min(1, len(self._unacknowledged)) if self.is_silent else len(self._unacknowledged)
-        batches: list[FeedBatch | None] = [self._unacknowledged[at][0] for at in range(self._sent, end)]
+        batches: list[FeedBatch | None] = [self._unacknowledged[at].batch for at in range(self._sent, end)]
         for batch in batches or ([None] if self._owes_frame else []):
             yield FeedFrame(self._session, self._run, self._peer_run, self._received, self._now.now_ms, batch)
         self._sent, self._owes_frame = max(self._sent, end), False

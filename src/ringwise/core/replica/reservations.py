@@ -4,6 +4,7 @@
                                 └ no ─▶ queued, until the holder releases it, its link breaks, or a request timeout has passed
 
 Reservations are in memory only, and no data depend on them. If one ends early, two updates may run at once, and merge.
+Releases and grants carry the sender's stamp, so the clock of each holder is past that of the one before.
 
 Invariant: a queue has at most one entry for each node, because a node takes one turn at a time on a key.
 """
@@ -123,6 +124,8 @@ class Reservations(NodeProtocol):
 
     def receive(self, link: Link, message: Reserve) -> None:
         """The answer comes at once, so that contention never looks like a late peer. HOT"""
+        if message.stamp > self._clock.last:
+            self._clock.follow(message.stamp, self._now.wall_ms)
         for rkey, written in message.released.items():
             self.release(link.peer, message.id - 1, rkey, written)
         if not message.slots:
@@ -139,13 +142,13 @@ class Reservations(NodeProtocol):
                     self.tell(asker, slot, rkey)
                 else:
                     checksums[rkey] = checksum
-        self._peers.post(link, encode(Granted(message.id, checksums, refused)))
+        self._peers.post(link, encode(Granted(message.id, checksums, refused, self._clock.last)))
 
     def tell(self, asker: _Remote, slot: int, rkey: bytes) -> None:
         """Tells another node that it holds the key, as soon as the record is in memory (B4)."""
 
         def post(checksum: bytes) -> None:
-            self._peers.post(asker.link, encode(Granted(asker.id, {rkey: checksum})))
+            self._peers.post(asker.link, encode(Granted(asker.id, {rkey: checksum}, 0, self._clock.last)))
 
         if (checksum := self.checksum(slot, rkey)) is None:
             self._loader.load(slot, rkey, lambda: self.tell(asker, slot, rkey), lambda _error: post(UNKNOWN))

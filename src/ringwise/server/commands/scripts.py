@@ -1,4 +1,4 @@
-"""EVAL and SCRIPT. A script is a step on a group of keys (R12): server/lua runs it, and script_calls.py its commands."""
+"""EVAL, FCALL and SCRIPT. A script is a step on a group of keys (R12): server/lua runs it, and script_calls.py its commands."""
 
 from __future__ import annotations
 
@@ -16,10 +16,11 @@ from ringwise.server.call import Call
 from ringwise.server.clients import Client
 from ringwise.server.errors import CommandError
 from ringwise.server.function import Function
-from ringwise.server.group_call import as_script
+from ringwise.server.group_call import as_script, in_later_turn
 from ringwise.server.group_step import GroupView, OutOfTime
 from ringwise.server.lua.interpreter import Overtime, ScriptLimit, interpreter
 from ringwise.server.lua.shebang import flags_of
+from ringwise.server.node_interface import Node, document_of
 from ringwise.server.script_calls import ScriptCalls
 from ringwise.server.script_pacing import Pacing
 from ringwise.server.script_upgrade import ScriptByCondition
@@ -67,8 +68,8 @@ def run_script(
     no_time = OutOfTime if view.allowance_ms == inf else Later
     if allowance_ms <= 0:
         raise no_time
-    lua, calls, mark = interpreter(), ScriptCalls(view, not is_read_only), view.mark()
-    seed = node.rng.getrandbits(31)
+    lua, mark = interpreter(), view.begin_script()
+    calls, seed = ScriptCalls(view, not is_read_only, lua.hold), node.rng.getrandbits(31)
     try:
         reply = lua.run(
             text, arguments, key_count, calls.run, protocol, seed, allowance_ms, function, node.config.script_ms_max
@@ -87,11 +88,12 @@ def run_script(
 
 
 def _with_text(client: Client, line: Request) -> Request:
-    """The node that runs a script gets its text."""
+    """The node that runs a script gets its text. Raises a Failure, or Later."""
     scripts = client.node.scripts
     if line[0][4:7].lower() != b"sha":
         if scripts.get(digest_of(line[1])) is None:
             _check(client, line[1])
+            _compile(client.node, line[1])
             scripts.note(line[1])
         return line
     text = scripts.get(line[1].lower())
@@ -107,6 +109,19 @@ def _check(client: Client, text: bytes) -> None:
     flags_of(text)
 
 
+def _compile(node: Node, text: bytes) -> None:
+    """Within the share that scripts have of a turn. Raises CommandError, or Later."""
+    lua, pacing = interpreter(), _PACING.setdefault(node.scripts, Pacing())
+    if not (allowance_ms := pacing.allowance_ms(node, text, is_urgent=False)):
+        raise Later
+    try:
+        lua.check(text, False, allowance_ms, node.config.script_ms_max)
+    except Overtime:
+        raise Later from None
+    finally:
+        pacing.count(node, text, lua.spent_ms, lua.spent_ms, allowance_ms)
+
+
 def _start(function: Function, call: Call, may_fetch: bool = True) -> None:
     node, line = call.node, call.arguments
     try:
@@ -114,6 +129,8 @@ def _start(function: Function, call: Call, may_fetch: bool = True) -> None:
             ScriptByCondition(call, line[3], _with_text(call.client, line)).begin()
         else:
             as_script(function, call)
+    except Later:
+        in_later_turn(call, partial(_start, function, call))
     except _NoScript:
         if not may_fetch or len(line[1]) != DIGEST_BYTES:
             raise
@@ -121,6 +138,29 @@ def _start(function: Function, call: Call, may_fetch: bool = True) -> None:
 
 
 eval_ = Function(_eval, _start, _with_text)
+
+
+def _fcall(view: GroupView, code: bytes, key_count: int, *rest: bytes) -> Value:
+    *arguments, name, flags = rest
+    return run_script(view, code, key_count, arguments, set(flags.split()), name)
+
+
+def _with_code(client: Client, line: Request) -> Request:
+    """With the code of the library in place of the name, and the name and the flags at the end. The case of the name matters
+    only between functions that differ in nothing else."""
+    found, wanted = [], line[1].lower()
+    for library in document_of(client.node).libraries:
+        for name, _, flags in library.functions:
+            if name.lower() == wanted:
+                found.append([line[0], library.code, *line[2:], name, b" ".join(flags)])
+                if name == line[1]:
+                    return found[-1]
+    if len(found) != 1:
+        raise CommandError("ERR Function not found")
+    return found[0]
+
+
+fcall = Function(_fcall, as_script, _with_code)
 
 
 def script_load(call: Call) -> None:

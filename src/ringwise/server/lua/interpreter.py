@@ -67,7 +67,7 @@ class Interpreter:
         self._line: Request = []
         self._began_s = self._time_ms_max = 0.0
         self.spent_ms = 0.0  # by the last script
-        self._bytes_max = 0
+        self._bytes_max = self._held_bytes = 0
         self._open()
 
     def run(
@@ -94,7 +94,7 @@ class Interpreter:
         if text != self._text:
             self._text, self._digest = text, digest_of(text)
         self._arguments, self._call = arguments, call
-        self._bytes_max = self._lua.get_memory_used() + MEMORY_BYTES_MAX
+        self._bytes_max, self._held_bytes = self._lua.get_memory_used() + MEMORY_BYTES_MAX, 0
         collects = gc.isenabled()
         gc.disable()  # or a script could be stopped for the time of Python's garbage collector
         time_ms_max = time_ms_max or TIME_MS_MAX
@@ -124,9 +124,17 @@ class Interpreter:
         finally:
             del raised  # or it would form a circle with its traceback
 
-    def check(self, text: bytes, is_library: bool = False) -> bytes:
-        """Raises CommandError if it cannot be compiled. Returns the functions of a library, as an encoded reply."""
-        reply = self.run(text, (), 0, None, 2, 0, function=b"" if is_library else None)
+    def hold(self, size: int) -> None:
+        """For `call`: the caller keeps so many bytes for the script, which count towards its memory. Raises ScriptLimit."""
+        self._bytes_max, self._held_bytes = self._bytes_max + self._held_bytes - size, size
+        if self._lua.get_memory_used() > self._bytes_max:
+            raise ScriptLimit(b"memory")
+
+    def check(
+        self, text: bytes, is_library: bool = False, allowance_ms: float = inf, time_ms_max: int | None = None
+    ) -> bytes:
+        """Raises CommandError if it cannot be compiled, or Overtime. Returns the functions of a library, as an encoded reply."""
+        reply = self.run(text, (), 0, None, 2, 0, allowance_ms, b"" if is_library else None, time_ms_max)
         if reply[:1] == b"-":
             raise CommandError(reply[1:-2].decode("utf-8", "backslashreplace"))
         return reply

@@ -1,0 +1,60 @@
+"""Brings the messages of steps to all subscribers in the order of the steps (R13).
+
+    exclude other nodes ─▶ the steps that wait here run ─▶ their messages leave, and their replies
+        ─▶ the nodes of the subscribers acknowledge them ─▶ the next node's turn
+
+A message leaves from the node of its client, so that it keeps its place among the others of that connection. The exclusion is not
+the reservation of the key: steps that publish nothing wait for no subscriber.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Protocol, TypeAlias
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consistency import Level
+from ringwise.core.pubsub.broker import Broker, Channel
+
+Leave: TypeAlias = Callable[[Iterable[Channel]], None]  # a step has ended, and has published to these
+
+
+class Exclude(Protocol):
+    """`Exclusions.enter` (core/coordinator/exclusion.py)."""
+
+    def __call__(
+        self, key: bytes, level: Level, bucket: Bucket, start: Callable[[Callable[[], None]], None]
+    ) -> None: ...
+
+
+class PublishingTurns:
+    """The steps of this node's clients that publish, and wait for their turn."""
+
+    def __init__(self, exclude: Exclude, broker: Broker) -> None:
+        self._exclude, self._broker = exclude, broker
+        self._waiting: dict[tuple[int, bytes, int], list[Callable[[Leave], None]]] = {}  # one for each connection
+
+    def enter(self, key: bytes, level: Level, bucket: Bucket, start: Callable[[Leave], None]) -> None:
+        """Calls `start`, now or later, when no other node's step on the group of the key can publish."""
+        name = b"{%b}" % bucket.group_of(key)  # the name of a grouped bucket is empty, and is that of its reservation
+        place = bucket.number, name, level.code
+        if place in self._waiting:
+            self._waiting[place].append(start)
+        else:
+            self._waiting[place] = [start]
+            self._exclude(name, level, bucket, partial(self._run, place))
+
+    def _run(self, place: tuple[int, bytes, int], end: Callable[[], None]) -> None:
+        starts = self._waiting.pop(place)
+        left, channels = len(starts), set[Channel]()
+
+        def leave(published: Iterable[Channel]) -> None:
+            nonlocal left
+            left -= 1
+            channels.update(published)
+            if not left:
+                self._broker.after_delivery(channels, end)
+
+        for start in starts:
+            start(leave)
