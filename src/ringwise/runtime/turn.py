@@ -115,6 +115,7 @@ class Turn:
         self._wall_ns = time.time_ns()
         self.began_ms = now_ms = elapsed_ms()
         self._node.begin(self._wall_ns // 1_000_000, now_ms)
+        self._node.advance(self._wall_ns % 1_000_000 / 1e6)  # a step that a peer's frame begins may ask for TIME
         self._loop.call_soon(self._end)
 
     def enter_clients(self) -> None:
