@@ -7,7 +7,7 @@ Reads and writes (`operations`):
     ghost      a refused write was not applied
     twice      an operation is coordinated once. Only a blind write may be sent to a second owner (R1), or written again (V5)
     dots       no dot names two writes (V2), and stamps grow (V1). The witness notices this when it happens
-    siblings   reads show exactly the concurrent versions (V1)
+    siblings   reads show exactly the concurrent versions, and a write with a context replaces exactly what that has seen (V1)
     converged  after a read at `all`, the owners have the same record
     shadowed   a SET is newer than the writes that were acknowledged before it began, where W + W > N (V5)
     blind      a DEL or SET … GET has seen the writes that were acknowledged before it began, where R + W > N

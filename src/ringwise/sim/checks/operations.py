@@ -15,7 +15,19 @@ from ringwise.core.data.causal_context import Context
 from ringwise.core.data.counter import is_session
 from ringwise.sim.checks.bucket_rules import check_bucket_rules, expected_values, may_have_expired
 from ringwise.sim.checks.merging_types import check_merging, is_merging
-from ringwise.sim.history import BUCKETS, MERGED, READS, Flushes, History, N, Operation, Vector, Violation, bucket_of
+from ringwise.sim.history import (
+    BUCKETS,
+    LAST_WINS,
+    MERGED,
+    READS,
+    Flushes,
+    History,
+    N,
+    Operation,
+    Vector,
+    Violation,
+    bucket_of,
+)
 from ringwise.sim.witness import KeyVersions, Version, Witness, covers, show_dot, show_vector
 
 
@@ -55,9 +67,10 @@ class KeyHistory:
 
     def context_of(self, reading: Operation) -> Vector:
         """The dots that the context in a reply covers."""
-        if not reading.new_context:
-            return {}
-        return dict(Context.parse(reading.new_context, context_key(bucket_of(self.key), self.key)).vector)
+        return self.parse_context(reading.new_context) if reading.new_context else {}
+
+    def parse_context(self, context: bytes) -> Vector:
+        return dict(Context.parse(context, context_key(bucket_of(self.key), self.key)).vector)
 
     def covered_by(self, reading: Operation) -> Vector:
         """The same, and the dots that were collected by then (V8)."""
@@ -128,6 +141,8 @@ def _check_ending(key: KeyHistory, ending: Ending) -> Iterator[Violation]:
         if operation.outcome == "refused" and applied:
             yield key.violation("ghost", f"{operation} was refused, but applied", operation)
         yield from _check_coordinators(key, operation, written)
+        if operation.kind == "put" and operation.context and written and bucket_of(key.key) != LAST_WINS:
+            yield from _check_context(key, operation, written[0])
     yield from _check_siblings(key, ending, key.versions.visible(covered))
 
 
@@ -159,6 +174,14 @@ def _check_siblings(key: KeyHistory, ending: Ending, visible: list[Version]) -> 
         if replaced or missing:
             text = f"{name} still has the replaced versions {replaced}, and misses {missing}"
             yield key.violation("siblings", text, reading)
+
+
+def _check_context(key: KeyHistory, put: Operation, version: Version) -> Iterator[Violation]:
+    """A version replaces what its client has seen. The witness knows only the context that has reached the record."""
+    sent = key.parse_context(put.context)
+    if version.seen != sent:
+        text = f"{put} had seen {show_vector(sent)}, and replaces {show_vector(version.seen)}"
+        yield key.violation("siblings", text, put)
 
 
 def _check_coordinators(key: KeyHistory, operation: Operation, written: list[Version]) -> Iterator[Violation]:
