@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import TypeAlias
 
 import pytest
@@ -10,11 +11,14 @@ import pytest
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import OPERATIONS
 from ringwise.sim.scenario import Scenario
-from ringwise.sim.simulator import run
+from ringwise.sim.simulator import Report, run
+from ringwise.sim.small_ring import small_ring
 
 Patch: TypeAlias = pytest.MonkeyPatch
-# The fault, its scenario, the checks that may find it, and how many seeds they may need.
-Fault: TypeAlias = tuple[Callable[[Patch], None], Scenario, set[str], int]
+# The fault, its scenario, and the checks that may find it.
+Fault: TypeAlias = tuple[Callable[[Patch], None], Scenario, set[str]]
+# Any change of a protocol gives each seed another history. So a scenario is made for one seed in five to find its fault, or more.
+SEEDS_MAX = 80
 
 
 def replace_operation(patch: Patch, name: str, faulty: Callable[..., object]) -> None:
@@ -27,17 +31,30 @@ def replace_operation(patch: Patch, name: str, faulty: Callable[..., object]) ->
     patch.setattr(Draft, "apply", applied)
 
 
+def run_short(seed: int, scenario: Scenario) -> Report:
+    """A history with as many faults as usual, at a third of the cost: it is half as long, and has fewer slots and ticks."""
+    mix = replace(scenario.mix, operations=scenario.mix.operations // 2)
+    with small_ring():
+        return run(seed, replace(scenario, mix=mix, duration_ms=scenario.duration_ms / 2, tick_ms=50.0))
+
+
 def expect_caught(
-    fault: Callable[[Patch], None], scenario: Scenario, checks: set[str], seeds: int, patch: Patch, first: int = 1
+    fault: Callable[[Patch], None],
+    scenario: Scenario,
+    checks: set[str],
+    patch: Patch,
+    seeds: Sequence[int] = range(1, SEEDS_MAX + 1),
 ) -> None:
     """Fail the test if none of the checks finds the fault."""
     fault(patch)
     failed: set[str] = set()
-    for seed in range(first, first + seeds):
-        failed |= {violation.partition(":")[0] for violation in run(seed, scenario).violations}
-        if failed & checks:
+    for seed in seeds:
+        found = {violation.partition(":")[0] for violation in run_short(seed, scenario).violations}
+        # A fault that no longer fits the code raises exceptions, and nodes that die of them break promises, too.
+        if found & checks and "exception" not in found - checks:
             return
-    pytest.fail(f"not found in {seeds} seeds; other violations: {sorted(failed) or 'none'}")
+        failed |= found
+    pytest.fail(f"not found in {len(seeds)} seeds; violations: {sorted(failed) or 'none'}")
 
 
 def planting_test(faults: list[Fault]) -> Callable[[Fault, Patch], None]:

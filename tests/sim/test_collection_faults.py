@@ -8,29 +8,35 @@ from typing import Any
 
 import pytest
 from msgspec import structs
-from tests.sim.planted import Fault, Patch, expect_caught, planting_test, replace_operation
+from tests.sim.planted import SEEDS_MAX, Fault, Patch, expect_caught, planting_test, replace_operation, run_short
 from tests.sim.scenarios import ADDING, ADDING_MEMBERS, FIELDS, KILLS, NETWORK, SCORED
 
+from ringwise.core.data import collection_sync, versions
 from ringwise.core.data import indexed_collection as rows
-from ringwise.core.data import versions
 from ringwise.core.data.causal_context import DotSet
 from ringwise.core.data.deltas import Steps
 from ringwise.core.data.indexed_collection import Covered, IndexedCollection
 from ringwise.core.data.record import Dot
 from ringwise.core.operations.sets import set_add
-from ringwise.sim.scenario import LONG_TURN_MS, MIXES, Scenario
-from ringwise.sim.simulator import is_indexed, run
+from ringwise.sim.scenario import LONG_TURN_MS, Scenario
+from ringwise.sim.simulator import is_indexed
 from ringwise.storage.replay import Replay
 
-FIRST = len(MIXES)  # the first seed in which all collections are indexed (simulator.run)
+INDEXED = [seed for seed in range(SEEDS_MAX) if is_indexed(seed)]
 
 MEMBERS = replace(ADDING, mix=ADDING_MEMBERS)
 CROWDED = replace(MEMBERS, turn_ms=LONG_TURN_MS)  # several writers in one turn
 PARTITIONS = replace(NETWORK, mix=ADDING_MEMBERS)
 LOST_CHANGES = replace(
-    NETWORK, faults=("loss",), mix=replace(ADDING_MEMBERS, sets=8, kinds=(("add", 5), ("remove", 5), ("members", 2)))
+    NETWORK, faults=("loss",), mix=replace(ADDING_MEMBERS, sets=4, kinds=(("add", 5), ("remove", 5), ("members", 2)))
 )
-RESTARTS = replace(KILLS, mix=ADDING_MEMBERS, memtable_bytes=20_000, segment_bytes=4_000)
+OUTAGES = replace(LOST_CHANGES, faults=("crash", "loss"))
+RESTARTS = replace(KILLS, mix=ADDING_MEMBERS, memtable_bytes=4_000, segment_bytes=4_000)
+
+
+def many_steps(patch: Patch) -> None:
+    """This is no fault: small collections remember their last changes as large ones do, and send those instead of everything."""
+    patch.setattr(rows, "STEPS_SHARE", 0.01)
 
 
 def gap_taken_for_seen(patch: Patch) -> None:
@@ -44,7 +50,9 @@ def gap_taken_for_seen(patch: Patch) -> None:
 
 
 def missing_change_taken_for_applied(patch: Patch) -> None:
-    """V3: a node does not ask for a change of which it only knows the dot."""
+    """V3: a node does not ask for a change of which it only knows the dot, and nobody notices that the states differ."""
+    many_steps(patch)
+    patch.setattr(collection_sync, "_contradicts", lambda *_: False)
     patch.setattr(rows, "_missing_changes", lambda *_: frozenset())
 
 
@@ -65,6 +73,7 @@ def new_changes_not_sent(patch: Patch) -> None:
 
 def only_the_last_change_sent(patch: Patch) -> None:
     """A reader that lacks several changes gets one."""
+    many_steps(patch)
     missed_by = Steps.missed_by
     patch.setattr(Steps, "missed_by", lambda self, reader: (missed_by(self, reader) or ())[-1:] or None)
 
@@ -93,36 +102,45 @@ def second_writer_of_a_turn_lost(patch: Patch) -> None:
 
 
 FAULTS: list[Fault] = [
-    (gap_taken_for_seen, PARTITIONS, {"member", "siblings", "converged", "stale"}, 8),
-    (missing_change_taken_for_applied, LOST_CHANGES, {"member", "siblings", "converged", "stale"}, 20),
-    (removal_without_names, MEMBERS, {"member", "siblings", "converged"}, 4),
-    (removal_without_names, replace(ADDING, mix=FIELDS), {"member", "siblings", "converged"}, 4),
-    (new_changes_not_sent, MEMBERS, {"member", "stale"}, 8),
-    (only_the_last_change_sent, MEMBERS, {"member", "stale"}, 12),
-    (replay_without_the_base, RESTARTS, {"member", "stale", "lost", "dots", "converged"}, 8),
-    (changes_of_the_other_side_lost_in_a_merge, MEMBERS, {"member", "stale"}, 12),
-    (second_writer_of_a_turn_lost, CROWDED, {"member"}, 4),
+    (gap_taken_for_seen, PARTITIONS, {"member", "siblings", "converged", "stale"}),
+    (missing_change_taken_for_applied, LOST_CHANGES, {"member", "siblings", "converged", "stale"}),
+    (removal_without_names, MEMBERS, {"member", "siblings", "converged"}),
+    (removal_without_names, replace(ADDING, mix=FIELDS), {"member", "siblings", "converged"}),
+    (new_changes_not_sent, MEMBERS, {"member", "stale"}),
+    (only_the_last_change_sent, OUTAGES, {"member", "stale"}),
+    (replay_without_the_base, RESTARTS, {"member", "stale", "lost", "dots", "converged"}),
+    (changes_of_the_other_side_lost_in_a_merge, MEMBERS, {"member", "stale"}),
+    (second_writer_of_a_turn_lost, CROWDED, {"member"}),
 ]
 NAMES = [f"{fault.__name__}-{number}" for number, (fault, *_) in enumerate(FAULTS)]
 
 
-@pytest.mark.parametrize(("fault", "scenario", "checks", "seeds"), FAULTS, ids=NAMES)
+@pytest.mark.parametrize(("fault", "scenario", "checks"), FAULTS, ids=NAMES)
 @pytest.mark.long
 def test_a_deliberate_fault_is_caught(
-    fault: Callable[[Patch], None], scenario: Scenario, checks: set[str], seeds: int, monkeypatch: Patch
+    fault: Callable[[Patch], None], scenario: Scenario, checks: set[str], monkeypatch: Patch
 ) -> None:
-    expect_caught(fault, scenario, checks, seeds, monkeypatch, first=FIRST)
+    expect_caught(fault, scenario, checks, monkeypatch, INDEXED)
 
 
 @pytest.mark.parametrize(
     "scenario",
-    [MEMBERS, CROWDED, PARTITIONS, LOST_CHANGES, RESTARTS, *(replace(ADDING, mix=mix) for mix in (FIELDS, SCORED))],
+    [
+        MEMBERS,
+        CROWDED,
+        PARTITIONS,
+        LOST_CHANGES,
+        OUTAGES,
+        RESTARTS,
+        *(replace(ADDING, mix=mix) for mix in (FIELDS, SCORED)),
+    ],
 )
 @pytest.mark.long
-def test_the_scenarios_have_no_violation_without_the_faults(scenario: Scenario) -> None:
-    for seed in (FIRST, FIRST + 1):
-        assert is_indexed(seed)
-        assert run(seed, scenario).violations == []
+def test_the_scenarios_have_no_violation_without_the_faults(scenario: Scenario, monkeypatch: Patch) -> None:
+    if scenario in (LOST_CHANGES, OUTAGES):
+        many_steps(monkeypatch)
+    for seed in INDEXED[:2]:
+        assert run_short(seed, scenario).violations == []
 
 
 test_a_fault_can_be_planted = planting_test(FAULTS)

@@ -66,19 +66,19 @@ def no_hint_if_the_relay_fails(patch: Patch) -> None:
 
 
 FAULTS: list[Fault] = [
-    (local_quorum_counts_distant_owners, TWO, {"placed"}, 6),
-    (each_quorum_counts_all_votes_together, TWO, {"placed"}, 6),
-    (relay_acknowledges_for_the_others, TWO, {"placed"}, 6),
-    (local_write_is_forwarded_to_any_data_centre, WITH_NON_OWNERS, {"placed"}, 6),
-    (no_hint_if_the_relay_fails, ONLY_WRITES, {"handed"}, 6),
+    (local_quorum_counts_distant_owners, TWO, {"placed"}),
+    (each_quorum_counts_all_votes_together, TWO, {"placed"}),
+    (relay_acknowledges_for_the_others, TWO, {"placed"}),
+    (local_write_is_forwarded_to_any_data_centre, WITH_NON_OWNERS, {"placed"}),
+    (no_hint_if_the_relay_fails, ONLY_WRITES, {"handed"}),
 ]
 
 
-@pytest.mark.parametrize(("fault", "scenario", "checks", "seeds"), FAULTS, ids=[fault.__name__ for fault, *_ in FAULTS])
+@pytest.mark.parametrize(("fault", "scenario", "checks"), FAULTS, ids=[fault.__name__ for fault, *_ in FAULTS])
 def test_a_deliberate_fault_is_caught(
-    fault: Callable[[Patch], None], scenario: Scenario, checks: set[str], seeds: int, monkeypatch: Patch
+    fault: Callable[[Patch], None], scenario: Scenario, checks: set[str], monkeypatch: Patch
 ) -> None:
-    expect_caught(fault, scenario, checks, seeds, monkeypatch)
+    expect_caught(fault, scenario, checks, monkeypatch)
 
 
 @pytest.mark.parametrize("scenario", [WITH_NON_OWNERS, ONLY_WRITES, None])

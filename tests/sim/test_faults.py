@@ -11,14 +11,15 @@ from typing import Any
 
 import msgspec
 import pytest
-from tests.sim.planted import Fault, Patch, expect_caught, planting_test, replace_operation
+from tests.sim.planted import Fault, Patch, expect_caught, planting_test, replace_operation, run_short
 from tests.sim.scenarios import ADDING, ADDING_MEMBERS, FIELDS, KILLS, NETWORK, SCORED, WRITES
 
 from ringwise.core import topology_requests
+from ringwise.core.cluster import ring
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.bucket_rules import flush_all
 from ringwise.core.cluster.document import Document
-from ringwise.core.cluster.ring import POSITIONS_END, SLOTS, slot_of
+from ringwise.core.cluster.ring import slot_of
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.forward_receiver import ForwardReceiver
@@ -53,7 +54,7 @@ from ringwise.core.topology_requests import TopologyRequests
 from ringwise.sim.network import Quality
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import run
-from ringwise.sim.workload import COUNTERS, FLUSHES, Mix
+from ringwise.sim.workload import FLUSHES, Mix
 from ringwise.storage import walk
 from ringwise.storage.commitlog import CommitLog
 from ringwise.storage.identity import Identity
@@ -78,12 +79,15 @@ SCANS = replace(
     # Most keys are written once, and an owner may miss this write.
     mix=Mix(kinds=(("set", 3), ("get", 1)), levels=(("quorum", 1),), keys=400, stampede=0.0, scans=0.5),
 )
+WHOLE_SCANS = replace(SCANS, mix=replace(SCANS.mix, scans=0.1, scan_counts=(1000,)))
 # The memtable is flushed nearly all the time, and a page has the names of one owner.
 FLUSHING = replace(
     SCANS, memtable_bytes=5_000, work_ms=100.0, faults=("skew",), mix=replace(SCANS.mix, levels=(("r=1,w=3", 1),))
 )
 # Most keys are not on disk yet.
-FIRST_FLUSHES = replace(FLUSHING, nodes=3, faults=("slow disk",), mix=replace(FLUSHING.mix, scans=1.0, keys=1000))
+FIRST_FLUSHES = replace(
+    FLUSHING, nodes=3, faults=("slow disk",), mix=replace(FLUSHING.mix, keys=400, scan_counts=(1000,))
+)
 ONE_SLOT = replace(SCANS, mix=replace(SCANS.mix, tag=b"{t}", keys=100))
 FLUSHED = Scenario(
     faults=("partition", "one way", "pause", "crash", "loss"),
@@ -91,13 +95,21 @@ FLUSHED = Scenario(
         FLUSHES, levels=(("quorum", 1),), kinds=(("set", 10), ("get", 6), ("inspect", 12), ("flush", 1)), keys=8
     ),
 )
+# A node tells the others of a decision when that is on its disk, which takes long.
+SLOW_FLUSHES = Scenario(
+    work_ms=200.0,
+    faults=("skew",),
+    mix=replace(FLUSHED.mix, kinds=(("set", 10), ("inspect", 30), ("flush", 1)), others=0),
+)
 # Writes are under way all the time, and no frame is lost.
 SLOW = Scenario(
     faults=("skew",),
     network=Quality(100.0, 100.0),
-    mix=replace(WRITES, kinds=(("set", 1),), keys=4),
+    mix=replace(WRITES, kinds=(("set", 1),), keys=2, stampede=0.0),
     repairs=True,
 )
+# A coordinator has missed the last write of a key, and with it the time of a faster clock.
+SKEWED = Scenario(faults=("skew", "loss"), mix=Mix(kinds=(("set", 1),), levels=(("quorum", 1),), keys=1, stampede=0.0))
 REPAIRS = replace(NETWORK, repairs=True)
 HINTS = replace(NETWORK, mix=WRITES, hints=True)  # few reads, since they repair what handoff forgets
 # Each key is written about once, so a lost write stays lost.
@@ -110,6 +122,9 @@ LOST_DISKS = replace(
     faults=("empty disk", "partition", "one way", "loss"),
     mix=replace(WRITES, kinds=(("set", 1), ("inspect", 1)), levels=(("strong", 1),), keys=100, stampede=0.0),
 )
+STRONG_FALLBACKS = replace(FALLBACKS, mix=replace(LOST_DISKS.mix, keys=10))
+# Many writes are only on the lost disk and on one other owner.
+FEW_COPIES = replace(LOST_DISKS, faults=("crash", *3 * ["empty disk"]))
 # Frames arrive twice while keys are loaded, and every owner has to answer.
 DOUBLED = replace(
     DISORDER,
@@ -315,8 +330,8 @@ def cursor_one_too_far(patch: Patch) -> None:
 
     def next_name(self: ScanCoordinator, cursor: int) -> int:
         found: list[int] = []
-        self._store.names(self._buckets.home.prefix, cursor, POSITIONS_END, 1, lambda _, upto: found.append(upto))
-        return found[0] if found and found[0] < POSITIONS_END else cursor
+        self._store.names(self._buckets.home.prefix, cursor, ring.POSITIONS_END, 1, lambda _, upto: found.append(upto))
+        return found[0] if found and found[0] < ring.POSITIONS_END else cursor
 
     patch.setattr(ScanCoordinator, "_next_name", next_name, raising=False)
     patch.setattr(ScanCoordinator, "scan", beyond)
@@ -511,6 +526,7 @@ def difference_believed_once(patch: Patch) -> None:
     """R5: keys are exchanged at the first difference, although a write may be under way."""
     add = KeyExchange.add
     patch.setattr(KeyExchange, "add", lambda self, key: add(self, key._replace(seen_ms=-inf)))
+    patch.setattr(KeyExchange, "_is_unchanged", lambda *_: True)
     patch.setattr(KeyExchange, "merge", RecordFetch.merge)
 
 
@@ -627,8 +643,10 @@ def purge_of_one_bucket_takes_another(patch: Patch) -> None:
     begin: Any = Purge.__init__
 
     def beyond(self: Purge, *arguments: Any) -> None:
-        *before, void, purged, failed = arguments
-        begin(self, *before, [(bytes(6), b"\0\1" + bytes(4)), *void[void[0][0] == bytes(6) :]], purged, failed)
+        *before, void, purged, failed, clock_ms = arguments
+        begin(
+            self, *before, [(bytes(6), b"\0\1" + bytes(4)), *void[void[0][0] == bytes(6) :]], purged, failed, clock_ms
+        )
 
     patch.setattr(Purge, "__init__", beyond)
 
@@ -648,12 +666,12 @@ def flushed_rows_stay_in_the_merkle_trees(patch: Patch) -> None:
 
 def node_counts_during_bootstrap(patch: Patch) -> None:
     """T4: an empty node counts as an owner as soon as it has its place."""
-    patch.setattr(hash_responder, "BULK_KEYS", 4)  # so that the bootstrap takes some time
+    patch.setattr(hash_responder, "BULK_KEYS", 1)  # so that the bootstrap takes some time
     install = Topology.install
 
     def serve(self: Topology, document: Document) -> bool:
         installed = install(self, document)
-        self.serving.replace(list(self.owners), range(SLOTS))
+        self.serving.replace(list(self.owners), range(ring.SLOTS))
         self.sets[:] = [msgspec.structs.replace(replicas, serving=replicas.owners) for replicas in self.sets]
         return installed
 
@@ -665,111 +683,99 @@ def bootstrap_from_one_donor(patch: Patch) -> None:
     patch.setattr(Bootstrap, "_has_enough", lambda self: any(donor.done for donor in self.donors.values()))
 
 
+def racing(mix: Mix) -> Scenario:
+    """Updates take turns only at a majority. At `one`, they are concurrent."""
+    return replace(ADDING, nodes=3, mix=replace(mix, levels=(("one", 1),)))
+
+
 # Few keys, so that many changes of one come at once.
 ADDING_FIELDS = Mix(kinds=(("hincr", 6), ("fields", 2)), levels=(("quorum", 1),), hashes=12)
 ADDING_SCORES = Mix(kinds=(("zincr", 6), ("scores", 2)), levels=(("quorum", 1),), sorted_sets=14)
 ESTIMATES = Mix(kinds=(("pfadd", 5), ("estimate", 3)), levels=(("quorum", 1),), estimates=4)
 FAULTS: list[Fault] = [
-    (one_acknowledgement_too_few, NETWORK, {"stale", "lost", "shadowed", "blind"}, 4),
-    (repeated_answer_counted_twice, DOUBLED, {"copies"}, 4),
-    (newer_answer_ignored, NETWORK, {"stale"}, 4),
-    (refusal_after_a_lost_coordinator, FORWARDS, {"ghost"}, 12),
-    (forward_coordinated_twice, DISORDER, {"twice", "ghost"}, 4),
-    (coordinated_by_a_node_that_is_no_owner, replace(FORWARDS, faults=("break",)), {"dots"}, 4),
-    (differences_not_repaired, NETWORK, {"backwards", "converged"}, 8),
-    (unseen_siblings_dropped, NETWORK, {"siblings"}, 4),
-    (merge_keeps_the_newest_only, NETWORK, {"siblings", "lost"}, 4),
-    (shadowed_write_not_repeated, replace(NETWORK, faults=("skew", "partition")), {"shadowed"}, 16),
-    (incarnation_kept_after_a_crash, LOST_TAILS, {"dots"}, 24),
-    (acknowledged_before_it_is_logged, KILLS, {"lost", "stale"}, 16),
-    (acknowledged_before_it_is_synced, POWER, {"lost", "stale"}, 8),
-    (key_on_disk_taken_for_absent, LOADED, {"siblings", "lost", "stale", "dots"}, 4),
-    (scan_of_one_owner, SCANS, {"missed"}, 16),
-    (page_to_the_last_end, SCANS, {"missed"}, 8),
-    (cursor_one_too_far, SCANS, {"missed"}, 4),
-    (keys_of_one_position_on_two_pages, ONE_SLOT, {"missed"}, 4),
-    (frozen_memtable_forgotten, FIRST_FLUSHES, {"missed"}, 40),
-    (last_entry_not_replayed, KILLS, {"lost", "stale"}, 16),
-    (log_cut_below_what_is_synced, replace(KILLS, segment_bytes=4_000), {"lost", "stale", "exception"}, 8),
-    (sync_covers_later_writes, POWER, {"lost", "stale"}, 24),
-    (
-        flush_acknowledged_before_owners_know,
-        replace(FLUSHED, nodes=5, faults=("partition",)),
-        {"flushed", "stale"},
-        24,
-    ),
-    (old_incarnation_accepted, FLUSHED, {"flushed", "lost", "stale"}, 24),
-    (coordinators_ignore_a_flush, FLUSHED, {"flushed"}, 4),
-    (flush_of_one_bucket_voids_another, FLUSHED, {"lost", "stale"}, 4),
-    (purge_of_one_bucket_takes_another, FLUSHED, {"lost", "stale"}, 4),
-    (flushed_rows_stay_in_the_merkle_trees, replace(FLUSHED, repairs=True), {"tree"}, 4),
-    (hint_forgotten_on_handover, LOST_HANDOVERS, {"handed"}, 4),
-    (silence_leaves_no_hint, HINTS, {"handed"}, 24),
-    (fallback_counted_at_strong, FALLBACKS, {"backwards", "stale"}, 16),
-    (own_copy_and_hint_counted_as_two, replace(FALLBACKS, nodes=3), {"stale", "lost", "shadowed", "blind"}, 32),
-    (absence_at_a_fallback_believed, replace(FALLBACKS, mix=replace(WRITES, levels=(("quorum", 1),))), {"stale"}, 16),
-    (copy_of_a_fallback_dropped_when_sent, replace(FALLBACKS, network=Quality(100.0, 100.0)), {"lost", "handed"}, 16),
-    (increment_written_as_a_sum, Scenario(mix=COUNTERS), {"counted"}, 4),
-    (increment_sent_to_a_second_owner, ADDING, {"counted"}, 16),
+    (one_acknowledgement_too_few, NETWORK, {"stale", "lost", "shadowed", "blind"}),
+    (repeated_answer_counted_twice, DOUBLED, {"copies"}),
+    (newer_answer_ignored, NETWORK, {"stale"}),
+    (refusal_after_a_lost_coordinator, FORWARDS, {"ghost"}),
+    (forward_coordinated_twice, DISORDER, {"twice", "ghost"}),
+    (coordinated_by_a_node_that_is_no_owner, replace(FORWARDS, faults=("break",)), {"dots"}),
+    (differences_not_repaired, NETWORK, {"backwards", "converged"}),
+    (unseen_siblings_dropped, NETWORK, {"siblings"}),
+    (merge_keeps_the_newest_only, NETWORK, {"siblings", "lost"}),
+    (shadowed_write_not_repeated, SKEWED, {"shadowed"}),
+    (incarnation_kept_after_a_crash, LOST_TAILS, {"dots"}),
+    (acknowledged_before_it_is_logged, KILLS, {"lost", "stale"}),
+    (acknowledged_before_it_is_synced, POWER, {"lost", "stale"}),
+    (key_on_disk_taken_for_absent, LOADED, {"siblings", "lost", "stale", "dots"}),
+    (scan_of_one_owner, WHOLE_SCANS, {"missed"}),
+    (page_to_the_last_end, SCANS, {"missed"}),
+    (cursor_one_too_far, SCANS, {"missed"}),
+    (keys_of_one_position_on_two_pages, ONE_SLOT, {"missed"}),
+    (frozen_memtable_forgotten, FIRST_FLUSHES, {"missed"}),
+    (last_entry_not_replayed, KILLS, {"lost", "stale"}),
+    (log_cut_below_what_is_synced, replace(KILLS, segment_bytes=4_000), {"lost", "stale", "exception"}),
+    (sync_covers_later_writes, POWER, {"lost", "stale"}),
+    (flush_acknowledged_before_owners_know, SLOW_FLUSHES, {"flushed", "stale"}),
+    (old_incarnation_accepted, FLUSHED, {"flushed", "lost", "stale"}),
+    (coordinators_ignore_a_flush, FLUSHED, {"flushed"}),
+    (flush_of_one_bucket_voids_another, FLUSHED, {"lost", "stale"}),
+    (purge_of_one_bucket_takes_another, FLUSHED, {"lost", "stale"}),
+    (flushed_rows_stay_in_the_merkle_trees, replace(FLUSHED, repairs=True), {"tree"}),
+    (hint_forgotten_on_handover, LOST_HANDOVERS, {"handed"}),
+    (silence_leaves_no_hint, HINTS, {"handed"}),
+    (fallback_counted_at_strong, STRONG_FALLBACKS, {"backwards", "stale"}),
+    (own_copy_and_hint_counted_as_two, replace(FALLBACKS, nodes=3), {"stale", "lost", "shadowed", "blind"}),
+    (absence_at_a_fallback_believed, replace(FALLBACKS, mix=replace(WRITES, levels=(("quorum", 1),))), {"stale"}),
+    (copy_of_a_fallback_dropped_when_sent, replace(FALLBACKS, network=Quality(100.0, 100.0)), {"lost", "handed"}),
+    (increment_written_as_a_sum, racing(ADDING.mix), {"counted"}),
+    (increment_sent_to_a_second_owner, ADDING, {"counted"}),
     (
         repeated_increment_with_a_new_dot,
         replace(ADDING, mix=replace(ADDING.mix, kinds=(("once", 10), ("count", 1)))),
         {"counted"},
-        16,
     ),
-    (removal_of_a_member_removes_all, replace(ADDING, mix=ADDING_MEMBERS), {"member"}, 8),
-    (members_merged_without_their_context, replace(ADDING, mix=ADDING_MEMBERS), {"member", "siblings"}, 8),
+    (removal_of_a_member_removes_all, replace(ADDING, mix=ADDING_MEMBERS), {"member"}),
+    (members_merged_without_their_context, replace(ADDING, mix=ADDING_MEMBERS), {"member", "siblings"}),
+    (field_increment_written_as_a_sum, racing(ADDING_FIELDS), {"counted"}),
+    (contributions_of_others_replaced, racing(ADDING_SCORES), {"counted"}),
+    (removal_of_a_field_removes_all, replace(ADDING, mix=SCORED), {"member"}),
+    (fields_merged_without_their_context, replace(ADDING, mix=FIELDS), {"member", "siblings"}),
+    (estimate_replaces_unread_versions, replace(ADDING, mix=ESTIMATES), {"member"}),
+    (newest_estimate_shown_alone, racing(ESTIMATES), {"member"}),
+    (difference_believed_once, SLOW, {"needless"}),
+    (tree_not_updated_by_merges, REPAIRS, {"tree"}),
+    (refutation_ignored, replace(NETWORK, faults=("partition", "pause")), {"unseen"}),
+    (suspected_too_briefly, PAUSES, {"death"}),
+    (node_counts_during_bootstrap, replace(FEW_COPIES, network=Quality(50.0, 50.0)), {"stale", "backwards", "dots"}),
     (
-        field_increment_written_as_a_sum,
-        replace(ADDING, mix=replace(ADDING_FIELDS, levels=(("one", 1),))),
-        {"counted"},
-        8,
+        bootstrap_from_one_donor,
+        replace(FEW_COPIES, mix=replace(FEW_COPIES.mix, kinds=(("set", 1),), keys=300)),
+        {"filled", "stale", "lost"},
     ),
-    (
-        contributions_of_others_replaced,
-        replace(ADDING, mix=replace(ADDING_SCORES, levels=(("one", 1),))),
-        {"counted"},
-        8,
-    ),
-    (removal_of_a_field_removes_all, replace(ADDING, mix=SCORED), {"member"}, 8),
-    (fields_merged_without_their_context, replace(ADDING, mix=FIELDS), {"member", "siblings"}, 8),
-    (estimate_replaces_unread_versions, replace(ADDING, mix=ESTIMATES), {"member"}, 8),
-    (newest_estimate_shown_alone, replace(ADDING, mix=ESTIMATES), {"member"}, 8),
-    (difference_believed_once, SLOW, {"needless"}, 48),  # one history in seven shows the fault
-    (tree_not_updated_by_merges, REPAIRS, {"tree"}, 4),
-    (refutation_ignored, replace(NETWORK, faults=("partition", "pause")), {"unseen"}, 4),
-    (suspected_too_briefly, PAUSES, {"death"}, 8),
-    (
-        node_counts_during_bootstrap,
-        replace(LOST_DISKS, network=Quality(50.0, 50.0)),
-        {"stale", "backwards", "dots"},
-        16,
-    ),
-    (bootstrap_from_one_donor, LOST_DISKS, {"filled", "stale", "lost"}, 24),
-    (failed_sync_repeated, replace(POWER, faults=("bad disk", "crash all")), {"lost", "stale"}, 16),
+    (failed_sync_repeated, replace(POWER, faults=("bad disk", "crash all")), {"lost", "stale"}),
 ]
 
 
-@pytest.mark.parametrize(("fault", "scenario", "checks", "seeds"), FAULTS, ids=[fault.__name__ for fault, *_ in FAULTS])
+@pytest.mark.parametrize(("fault", "scenario", "checks"), FAULTS, ids=[fault.__name__ for fault, *_ in FAULTS])
 @pytest.mark.long
 def test_a_deliberate_fault_is_caught(
-    fault: Callable[[Patch], None], scenario: Scenario, checks: set[str], seeds: int, monkeypatch: Patch
+    fault: Callable[[Patch], None], scenario: Scenario, checks: set[str], monkeypatch: Patch
 ) -> None:
-    expect_caught(fault, scenario, checks, seeds, monkeypatch)
+    expect_caught(fault, scenario, checks, monkeypatch)
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3, 4])
 @pytest.mark.long
 def test_no_node_is_called_dead_for_a_pause(seed: int) -> None:
     """The scenario of the liveness faults has no violation without them."""
-    assert run(seed, PAUSES).violations == []
+    assert run_short(seed, PAUSES).violations == []
 
 
 @pytest.mark.long
 def test_writes_under_way_are_no_difference() -> None:
     """The scenario of the fault has no violation without it."""
     for seed in (1, 2, 3, 4):
-        assert run(seed, SLOW).violations == []
+        assert run_short(seed, SLOW).violations == []
 
 
 @pytest.mark.long
@@ -777,7 +783,7 @@ def test_a_scan_shows_all_keys_of_one_position(monkeypatch: Patch) -> None:
     """The scenario of the fault has no violation without it."""
     few_positions(monkeypatch)
     for seed in (1, 2):
-        assert run(seed, ONE_SLOT).violations == []
+        assert run_short(seed, ONE_SLOT).violations == []
 
 
 @pytest.mark.parametrize("mix", [ADDING_FIELDS, ADDING_SCORES, FIELDS, SCORED, ESTIMATES])
@@ -788,11 +794,30 @@ def test_hashes_and_sorted_sets_lose_nothing(mix: Mix) -> None:
     assert report.violations == [] and report.operations > 700
 
 
+@pytest.mark.parametrize("scenario", [LOST_DISKS, FEW_COPIES], ids=["partitions", "few copies"])
 @pytest.mark.long
-def test_a_lost_disk_loses_nothing() -> None:
-    """The scenario of these faults has no violation without them."""
+def test_a_lost_disk_loses_nothing(scenario: Scenario) -> None:
+    """The scenarios of these faults have no violation without them."""
     for seed in (1, 2, 3, 4):
-        assert run(seed, LOST_DISKS).violations == []
+        assert run_short(seed, scenario).violations == []
+
+
+@pytest.mark.parametrize(
+    "scenario",
+    [
+        NETWORK,
+        SKEWED,
+        WHOLE_SCANS,
+        FIRST_FLUSHES,
+        SLOW_FLUSHES,
+        STRONG_FALLBACKS,
+        racing(ADDING.mix),
+        racing(ESTIMATES),
+    ],
+)
+@pytest.mark.long
+def test_the_scenarios_have_no_violation_without_the_faults(scenario: Scenario) -> None:
+    assert run_short(1, scenario).violations == []
 
 
 test_a_fault_can_be_planted = planting_test(FAULTS)

@@ -8,10 +8,11 @@ from dataclasses import replace
 import pytest
 from tests.sim.move_faults import (
     earlier_owner_counts_alone,
+    in_long_steps,
     new_owner_counts_alone,
     read_before_it_is_copied,
 )
-from tests.sim.planted import Fault, Patch, expect_caught, planting_test
+from tests.sim.planted import Fault, Patch, expect_caught, planting_test, run_short
 from tests.sim.scenarios import NETWORK, WRITES
 
 from ringwise.sim.network import Quality
@@ -21,24 +22,37 @@ READS_AND_WRITES = replace(WRITES, kinds=(("set", 1), ("inspect", 1)), levels=((
 MOVES = replace(NETWORK, spares=2, faults=("partition", "one way", "loss", "crash"), mix=READS_AND_WRITES)
 # Copying takes some time.
 FAR = replace(MOVES, network=Quality(50.0, 50.0))
-# Writes and new documents often miss a node.
-SLOW_MOVES = replace(MOVES, nodes=4, spares=1, network=Quality(5.0, 20.0), faults=("loss", "partition", "one way"))
+# Writes and new documents often miss a node, or reach it late.
+SLOW_MOVES = replace(
+    MOVES,
+    spares=1,
+    network=Quality(1.0, 50.0),
+    faults=("loss", "skew"),
+    mix=replace(READS_AND_WRITES, kinds=(("set", 1),)),
+)
 
 
 STRONG = {"votes", "moved", "stale", "lost", "backwards", "shadowed", "blind"}
 FAULTS: list[Fault] = [
-    (new_owner_counts_alone, SLOW_MOVES, STRONG, 16),
-    (earlier_owner_counts_alone, SLOW_MOVES, STRONG, 16),
-    (read_before_it_is_copied, FAR, STRONG, 16),
+    (new_owner_counts_alone, SLOW_MOVES, STRONG),
+    (earlier_owner_counts_alone, SLOW_MOVES, STRONG),
+    (read_before_it_is_copied, FAR, STRONG),
 ]
 
 
-@pytest.mark.parametrize(("fault", "scenario", "checks", "seeds"), FAULTS, ids=[fault.__name__ for fault, *_ in FAULTS])
+@pytest.mark.parametrize(("fault", "scenario", "checks"), FAULTS, ids=[fault.__name__ for fault, *_ in FAULTS])
 @pytest.mark.long
 def test_a_deliberate_fault_is_caught(
-    fault: Callable[[Patch], None], scenario: Scenario, checks: set[str], seeds: int, monkeypatch: Patch
+    fault: Callable[[Patch], None], scenario: Scenario, checks: set[str], monkeypatch: Patch
 ) -> None:
-    expect_caught(fault, scenario, checks, seeds, monkeypatch)
+    expect_caught(fault, scenario, checks, monkeypatch)
+
+
+@pytest.mark.parametrize("scenario", [SLOW_MOVES, FAR], ids=["slow", "far"])
+@pytest.mark.long
+def test_the_scenarios_have_no_violation_without_the_faults(scenario: Scenario, monkeypatch: Patch) -> None:
+    in_long_steps(monkeypatch)
+    assert run_short(1, scenario).violations == []
 
 
 test_a_fault_can_be_planted = planting_test(FAULTS)

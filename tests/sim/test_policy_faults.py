@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from msgspec import structs
-from tests.sim.planted import Fault, Patch, expect_caught, planting_test
+from tests.sim.planted import Fault, Patch, expect_caught, planting_test, run_short
 from tests.sim.scenarios import KILLS, NETWORK
 
 from ringwise.core.cluster.bucket_catalog import Bucket
@@ -23,7 +23,6 @@ from ringwise.sim import machine
 from ringwise.sim.checks.bucket_rules import union
 from ringwise.sim.history import EXPIRING
 from ringwise.sim.scenario import Scenario
-from ringwise.sim.simulator import run
 from ringwise.sim.workload import POLICIES
 
 PARTITIONS = replace(NETWORK, mix=POLICIES)
@@ -80,29 +79,29 @@ def one_sibling_not_merged(patch: Patch) -> None:
 
 
 FAULTS: list[Fault] = [
-    (siblings_shown_although_the_last_write_wins, PARTITIONS, {"policy"}, 4),
-    (oldest_version_wins, PARTITIONS, {"siblings", "value"}, 8),
-    (no_expiry_for_updates, CRASHES, {"expired"}, 4),
-    (no_expiry_for_writes_with_a_context, CRASHES, {"expired"}, 4),
-    (merged_value_replaces_later_versions, PARTITIONS, {"policy"}, 12),
-    (nothing_is_merged, PARTITIONS, {"siblings"}, 4),
-    (one_sibling_not_merged, PARTITIONS, {"policy"}, 4),
+    (siblings_shown_although_the_last_write_wins, PARTITIONS, {"policy"}),
+    (oldest_version_wins, PARTITIONS, {"siblings", "value"}),
+    (no_expiry_for_updates, CRASHES, {"expired"}),
+    (no_expiry_for_writes_with_a_context, CRASHES, {"expired"}),
+    (merged_value_replaces_later_versions, PARTITIONS, {"policy"}),
+    (nothing_is_merged, PARTITIONS, {"siblings"}),
+    (one_sibling_not_merged, PARTITIONS, {"policy"}),
 ]
 
 
-@pytest.mark.parametrize(("fault", "scenario", "checks", "seeds"), FAULTS, ids=[each[0].__name__ for each in FAULTS])
+@pytest.mark.parametrize(("fault", "scenario", "checks"), FAULTS, ids=[each[0].__name__ for each in FAULTS])
 @pytest.mark.long
 def test_a_deliberate_fault_is_caught(
-    fault: Callable[[Patch], None], scenario: Scenario, checks: set[str], seeds: int, monkeypatch: Patch
+    fault: Callable[[Patch], None], scenario: Scenario, checks: set[str], monkeypatch: Patch
 ) -> None:
-    expect_caught(fault, scenario, checks, seeds, monkeypatch, first=0)
+    expect_caught(fault, scenario, checks, monkeypatch)
 
 
 @pytest.mark.parametrize("scenario", [PARTITIONS, CRASHES], ids=["partitions", "crashes"])
 @pytest.mark.long
 def test_the_scenarios_have_no_violation_without_the_faults(scenario: Scenario) -> None:
     for seed in range(3):
-        assert run(seed, scenario).violations == []
+        assert run_short(seed, scenario).violations == []
 
 
 test_a_fault_can_be_planted = planting_test(FAULTS)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 import pytest
-from tests.sim.planted import Fault, Patch, expect_caught, planting_test
+from tests.sim.planted import Fault, Patch, expect_caught, planting_test, run_short
 
 from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.data.dots import DotSource
@@ -29,15 +29,19 @@ COLLECTION = Scenario(
     mix=DELETIONS,
     faults=("partition", "one way", "break", "loss", "crash", "pause"),
 )
-# An owner that missed a delete does not get it later.
+# An owner that missed a delete does not get it later, and few keys are written again, which would hide the damage.
+# Rounds are short, and no frame is lost: a round that misses an answer waits for most of the history.
 FORGETFUL = replace(
     COLLECTION,
     nodes=3,
     hints=False,
     repairs=False,
-    faults=("loss", "break"),
-    mix=replace(DELETIONS, kinds=(("set", 1), ("delete", 1)), levels=(("quorum", 1),), keys=40, stampede=0.0),
+    power=True,
+    faults=("crash",),
+    mix=replace(DELETIONS, kinds=(("set", 1), ("delete", 1)), levels=(("quorum", 1),), keys=120, stampede=0.0),
 )
+# Many writes come between the last check of a tombstone and its drop.
+REWRITTEN = replace(FORGETFUL, faults=("slow disk",), network=Quality(100.0, 50.0), mix=replace(FORGETFUL.mix, keys=40))
 SLOW_NETWORK = replace(COLLECTION, network=Quality(50.0, 50.0))
 EMPTY = Mix(
     kinds=(
@@ -113,27 +117,33 @@ def actors_of_dropped_records_used_again(patch: Patch) -> None:
 
 
 FAULTS: list[Fault] = [
-    (dropped_after_a_grace_period, FORGETFUL, RETURNED, 32),
-    (dropped_when_a_majority_agrees, FORGETFUL, RETURNED, 32),
-    (any_record_counts_as_the_tombstone, FORGETFUL, RETURNED, 32),
-    (dropped_although_written_again, COLLECTION, RETURNED, 8),
-    (living_record_taken_for_dead, COLLECTION, RETURNED, 8),
-    (actors_of_dropped_records_used_again, COLLECTION, {"dots"}, 8),
+    (dropped_after_a_grace_period, FORGETFUL, RETURNED),
+    (dropped_when_a_majority_agrees, FORGETFUL, RETURNED),
+    (any_record_counts_as_the_tombstone, FORGETFUL, RETURNED),
+    (dropped_although_written_again, REWRITTEN, RETURNED),
+    (living_record_taken_for_dead, REWRITTEN, RETURNED),
+    (actors_of_dropped_records_used_again, COLLECTION, {"dots"}),
 ]
 
 
-@pytest.mark.parametrize(("fault", "scenario", "checks", "seeds"), FAULTS, ids=[fault.__name__ for fault, *_ in FAULTS])
+@pytest.mark.parametrize(("fault", "scenario", "checks"), FAULTS, ids=[fault.__name__ for fault, *_ in FAULTS])
 @pytest.mark.long
 def test_a_deliberate_fault_is_caught(
-    fault: Callable[[Patch], None], scenario: Scenario, checks: set[str], seeds: int, monkeypatch: Patch
+    fault: Callable[[Patch], None], scenario: Scenario, checks: set[str], monkeypatch: Patch
 ) -> None:
-    expect_caught(fault, scenario, checks, seeds, monkeypatch)
+    expect_caught(fault, scenario, checks, monkeypatch)
+
+
+@pytest.mark.parametrize("scenario", [FORGETFUL, REWRITTEN], ids=["forgetful", "rewritten"])
+@pytest.mark.long
+def test_the_scenarios_have_no_violation_without_the_faults(scenario: Scenario) -> None:
+    for seed in (1, 2):
+        assert run_short(seed, scenario).violations == []
 
 
 @pytest.mark.parametrize("scenario", [COLLECTION, SLOW_NETWORK], ids=["usual", "slow"])
 @pytest.mark.long
 def test_no_deleted_value_comes_back(scenario: Scenario) -> None:
-    """The scenarios of the faults have no violation without them."""
     for seed in (1, 2, 3):
         assert run(seed, scenario).violations == []
 

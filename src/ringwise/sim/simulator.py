@@ -32,7 +32,6 @@ from ringwise.sim.small_ring import replaced
 from ringwise.sim.workload import REGISTERS, Client, Workload
 
 CLIENTS = 5
-DURATION_MS = 60_000.0
 FORM_TIMEOUT_MS = 20_000.0
 ROUGH_MS = 5_000.0
 ROUGH_FAULTS = ("crash", "crash all", "crash while writing", "break", "loss", "disorder", "partition")
@@ -99,7 +98,7 @@ class Simulation:
         for number, settings in SETTINGS.items() if scenario.mix.policies else ():
             cluster.change_buckets(partial(bucket_rules.change, label=str(number), settings=settings))
         began_ms = scheduler.now_ms
-        until_ms = began_ms + DURATION_MS
+        until_ms = began_ms + scenario.duration_ms
         workload = Workload(
             scheduler,
             self._rng,

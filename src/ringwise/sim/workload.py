@@ -75,6 +75,7 @@ class Mix:
     operations: int = 1_000
     stampede: float = 0.25  # how often a client starts one
     scans: float = 0.0  # how often a client begins a scan; it then takes a page with each of its next commands
+    scan_counts: tuple[int, ...] = (1, 3, 10, 1000)  # keys in a page. With few, a scan lasts for much of the history
 
 
 # Flushes of one bucket or of all. Puts have no contexts here, since a context from before a flush covers versions that are void.
@@ -320,7 +321,7 @@ class Client:
             if not workload.mix.scans or rng.random() >= workload.mix.scans:
                 return []
             level = workload.any_level()
-            count = rng.choice((1, 3, 10, 1000))
+            count = rng.choice(workload.mix.scan_counts)
             scan = self._scan = Scan(self.number, level, LEVELS[level][0], count, workload.scheduler.now_ms)
             workload.history.scans.append(scan)
         page = self._begin("scan", b"", scan.level)
