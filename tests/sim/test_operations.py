@@ -251,10 +251,21 @@ def test_dots_issued_twice(story: Story) -> None:
     assert "dots" in story.end(first, first, first)
 
 
+def test_a_write_replaces_a_sibling_that_its_client_has_not_seen(story: Story) -> None:
+    first = story.write("a", b"")
+    second = story.write("a", first)
+    third = story.write("a", second, "put", context=versions.context_of(second))
+    put = story.history.operations[-1]
+    put.context = versions.context_of(second).token(KEY)
+    assert story.end(third, third, third) == []
+    put.context = versions.context_of(first).token(KEY)
+    assert story.end(third, third, third) == ["siblings"]
+
+
 def test_twice(story: Story) -> None:
     first = story.write("a", b"", "put", context=Context(stamp=1))
     operation = story.history.operations[-1]
-    operation.context = b"some"
+    operation.context = Context(stamp=1).token(KEY)
     again = story.nodes["b"].write(b"", Write(operation.value, context=Context()), story.stamp)
     story.witness.dots_issued("b", b"b" * 6, b"", again, Context())
     story.witness.record_stored("b", RKEY, again)
