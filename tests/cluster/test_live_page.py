@@ -138,6 +138,7 @@ def test_the_page_says_what_clients_can_still_do(cluster, browser, tmp_path):
     browser.wait_for("#verdict", "All is well")
     assert "Clients can read and write all keys." in browser.texts("header")[0]
     assert browser.texts("#members .address") == [f"127.0.0.1:{cluster.port + each}" for each in range(3)]
+    until(lambda: browser.texts("#members .keys") == ["40"] * 3, "the keys of each member")
     before = places()
     with in_thread(load):
         until(lambda: browser.run("samples.length > 1 && samples.at(-1).read > 0"), "the load to be plotted")

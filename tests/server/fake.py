@@ -124,6 +124,7 @@ class FakeKeyEstimate:
     """Exact, and at once."""
 
     record_bytes = 50
+    stored = 0
 
     def __init__(self, node: FakeNode) -> None:
         self._node = node

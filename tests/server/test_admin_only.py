@@ -166,3 +166,8 @@ def test_an_application_does_not_find_an_admin_in_the_slow_log(log_in):
     seen = app.run("SLOWLOG", "GET")
     assert b"mine" in seen and b"secret" not in seen and b"127.0.0.1:1" not in seen
     assert app.run("SLOWLOG", "LEN") == b":1\r\n"
+    assert re.search(rb"(?s)mine.*secret", admin.run("SLOWLOG", "GET"))
+    app.run("SLOWLOG", "RESET")
+    assert b"secret" in admin.run("SLOWLOG", "GET")
+    admin.run("SLOWLOG", "RESET")
+    assert admin.run("SLOWLOG", "LEN") == b":0\r\n"

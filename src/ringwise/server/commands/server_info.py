@@ -417,6 +417,7 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
                 f"durations_{kind}": ",".join(f"{bound}={count:.0f}" for bound, count in buckets)
                 for kind, buckets in usage.durations.items()
             },
+            "stored_keys": node.key_estimate.stored,
             "hints_waiting": node.hints.waiting,
             "late_writes_waiting": len(node.late_writes.keys),
             "hints_kept": node.hints.kept,

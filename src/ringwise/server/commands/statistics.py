@@ -77,18 +77,18 @@ def slowlog_get(call: Call) -> None:
         raise CommandError(SYNTAX)
     trouble = "ERR count should be greater than or equal to -1"
     count = integer_of(call.arguments[2], trouble, -1) if call.arguments[2:] else _SHOWN
-    entries = islice(call.client.clients.slow_log.entries, count if count >= 0 else None)
+    entries = islice(call.client.clients.slow_log.shown(call.client.is_admin), count if count >= 0 else None)
     call.answer(
         [[each.id, each.time_s, each.duration_us, [*each.arguments], each.address, each.name] for each in entries]
     )
 
 
 def slowlog_len(call: Call) -> None:
-    call.answer(len(call.client.clients.slow_log.entries))
+    call.answer(len(call.client.clients.slow_log.shown(call.client.is_admin)))
 
 
 def slowlog_reset(call: Call) -> None:
-    call.client.clients.slow_log.entries.clear()
+    call.client.clients.slow_log.clear(call.client.is_admin)
     call.reply(OK)
 
 
