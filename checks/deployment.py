@@ -132,7 +132,7 @@ class Cluster:
     def lose_two(self) -> str:
         """The survivor must have all writes from before a repair. Of later ones, it may lack those that were on their way."""
         safe = set(self.ledger.acknowledged)
-        self._ringwise("repair")
+        self._ringwise("repair", "--watch")
         survivor, *lost = self.machines
         self._lose(*lost)
         until(lambda: self._info(survivor)["members_up"] == 1, "the survivor misses both", PATIENCE_S)

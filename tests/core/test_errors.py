@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import pytest
 from tests.core.nodes import Cluster, Heard
 from tests.core.outcomes import error
+from tests.server.racing import Racing
 
 from ringwise.core.consistency import QUORUM
 from ringwise.core.coordinator.scan import Page
@@ -36,3 +38,14 @@ def test_the_error_for_too_few_owners_fits_the_operation() -> None:
     for failure in (write, read, page, flushed):
         assert isinstance(failure, QuorumNotReached) and failure.reply().startswith("NOQUORUM ")
     assert str(QuorumNotReached(needed=1, acknowledged=0)).endswith("; try again"), "there is no level below one owner"
+
+
+@pytest.mark.parametrize("command", ["GET k", "SET k 2", "INCR k"])
+def test_nobody_is_advised_a_lower_level_for_a_linearizable_key(command):
+    cluster = Racing(3)
+    ask = cluster.client(cluster.nodes[0])
+    ask("SET k 1 NX")
+    cluster.run()
+    for other in cluster.nodes[1:]:
+        cluster.cut(cluster.nodes[0], other)
+    assert str(ask(f"RW.AT one {command}")).endswith("needs a majority at any level")

@@ -61,6 +61,16 @@ class ReadNotAnswered(QuorumNotReached):
         return f"{acknowledged} of {needed} needed owners answered; {_or_less(needed)}"
 
 
+class NoMajority(QuorumNotReached):
+    """A linearizable key needs a majority at any level (V10)."""
+
+    def _text(self, needed: int, acknowledged: int) -> str:
+        return (
+            f"{acknowledged} of {needed} needed owners answered, nothing was changed; "
+            "try again: a linearizable key needs a majority at any level"
+        )
+
+
 class FlushNotAgreed(QuorumNotReached):
     """Too few voters could be reached to decide a flush (T3). A flush has no consistency level."""
 

@@ -35,7 +35,7 @@ from ringwise.core.data import versions
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.data.record import BALLOT_BYTES, UNKNOWN
 from ringwise.core.data.register import NO_BALLOT, NODE_BYTES, ballot_of, is_fast, node_in, stamp_of, votes_needed
-from ringwise.core.errors import Failure, Flushed, Overloaded, QuorumNotReached, UnknownOutcome
+from ringwise.core.errors import Failure, Flushed, NoMajority, Overloaded, UnknownOutcome
 from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.strings import DELETE
@@ -171,7 +171,7 @@ class RegisterProposer(NodeProtocol):
         replicas = self._topology.in_scope(self._topology.owner_set[key.slot], scope)
         nodes = {node for node in replicas.writers if self._peers.is_up(node)}
         if not replicas.is_majority(nodes):
-            self._fail(key, QuorumNotReached(replicas.needed(MAJORITY), replicas.votes(nodes)))
+            self._fail(key, NoMajority(replicas.needed(MAJORITY), replicas.votes(nodes)))
             return
         key.round = round_ = Round(question, replicas, state, self._now.now_ms, self._last_operation, nodes)
         for node in sorted(nodes):
@@ -399,7 +399,7 @@ class RegisterProposer(NodeProtocol):
         for operation in late:
             if operation in refused:
                 needed = len(self._topology.owners[key.slot]) // 2 + 1
-                operation.sink.failed(operation.index, QuorumNotReached(needed, 0))
+                operation.sink.failed(operation.index, NoMajority(needed, 0))
             else:
                 self._fail_one(key, operation, "no majority has answered in time")
 
