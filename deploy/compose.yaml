@@ -24,7 +24,7 @@ x-node: &node
     RINGWISE_SERVE_EXPECT: "3"
     RINGWISE_SERVE_PASSWORD_FILE: /run/secrets/password
   healthcheck:
-    test: [CMD, python, -c, "import urllib.request as r; r.urlopen('http://127.0.0.1:8379/ready', timeout=4)"]
+    test: [CMD, python, -c, "import urllib.request as r; r.urlopen('http://127.0.0.1:8379/quorum', timeout=4)"]
     interval: 10s
     timeout: 5s
     start_period: 2m

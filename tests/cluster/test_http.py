@@ -196,9 +196,10 @@ def test_bad_input_costs_the_client_that_sends_it_and_nobody_else(cluster: Clust
 
 def test_with_two_nodes_dead_quorums_are_refused_and_one_is_served(cluster: Cluster) -> None:
     assert ask(cluster, 1, "PUT", KEY + "k", {"value": 1})[0] == 200
-    assert ask(cluster, 1, "GET", "/ready")[0] == 200
+    until(lambda: ask(cluster, 1, "GET", "/quorum")[0] == 200, "the node to have its links")
     cluster.kill(2, 3)
-    until(lambda: ask(cluster, 1, "GET", "/ready")[0] == 503, "the node to be not ready")
+    until(lambda: ask(cluster, 1, "GET", "/quorum")[0] == 503, "the node to lack a majority")
+    until(lambda: ask(cluster, 1, "GET", "/ready")[0] == 200, "the node to find that no other one runs")
     assert ask(cluster, 1, "GET", "/health")[0] == 200
     status, headers, told = ask(cluster, 1, "PUT", KEY + "k", {"value": 2})
     assert (status, told["outcome"], "retry-after" in headers) == (503, "not_applied", True)

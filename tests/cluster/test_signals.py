@@ -90,6 +90,7 @@ def test_the_survivors_of_five_nodes_keep_their_clients(tmp_path):
             with cluster.client(5) as client:
                 until(lambda up=survivors: client.info("ringwise")["members_up"] == len(up), "n5 to notice")
             until(lambda up=survivors: {status(cluster, node, "/ready") for node in up} == {200}, "all to be ready")
+            assert {status(cluster, node, "/quorum") for node in survivors} == {503}
             sentinel = redis.Sentinel([("127.0.0.1", cluster.port + 4)])
             assert sentinel.discover_master("ringwise")[1] - cluster.port + 1 in survivors
             with sentinel.master_for("ringwise") as client:

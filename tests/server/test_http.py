@@ -544,6 +544,8 @@ def test_the_document_is_valid_and_describes_the_replies(http: Http) -> None:
         ("GET", "/api/v1/kv", "/api/v1/kv", None, 200),
         ("GET", "/health", "/health", None, 200),
         ("GET", "/ready", "/ready", None, 200),
+        ("GET", "/ready/rollout", "/ready/rollout", None, 200),
+        ("GET", "/quorum", "/quorum", None, 200),
     ):
         answer = http(method, target, body)
         assert answer.status == status

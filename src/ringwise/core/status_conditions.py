@@ -15,7 +15,7 @@ class Condition(NamedTuple):
     name: str  # for programs: it never changes
     message: str
     remedy: str
-    severe: bool  # the node refuses requests because of it, and `/ready` answers 503
+    severe: bool  # the node refuses requests because of it, and `/quorum` answers 503
 
     @property
     def text(self) -> str:

@@ -87,8 +87,9 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 10
             failureThreshold: 6
+          # It never fails on all pods for a reason that they share. A new pod fails it while a rolling update has to wait.
           readinessProbe:
-            httpGet: {path: /ready, port: http, scheme: {{ $scheme }}}
+            httpGet: {path: /ready/rollout, port: http, scheme: {{ $scheme }}}
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 3

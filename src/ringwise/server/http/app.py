@@ -13,6 +13,7 @@ from typing import TypeAlias
 
 from ringwise.core.config import NodeConfig
 from ringwise.core.errors import Failure
+from ringwise.core.gossip.readiness import SETTLED, Readiness
 from ringwise.server.http import batch, keys, live
 from ringwise.server.http.bodies import Health, Ready
 from ringwise.server.http.message import (
@@ -77,7 +78,9 @@ class App:
             "live_key": live.key,
             "health": _health,
             "metrics": self._show_metrics,
-            "ready": self._ready,
+            "ready": partial(self._ready, Readiness.why_not),
+            "rollout": partial(self._ready, partial(Readiness.why_not, stage=SETTLED)),
+            "quorum": partial(self._ready, Readiness.why_no_quorum),
         }
         self._served: dict[str, dict[str, tuple[Route, Handler]]] = {}  # by path and method
         for route in (*ROUTES, *live.LIVE_ROUTES):
@@ -123,8 +126,10 @@ class App:
         """Why this node should get no requests now, None if it should."""
         return self._why_not() or self._operations.node.readiness.why_not()
 
-    async def _ready(self, operations: Operations, _request: Request) -> Answer:
-        reason = self.why_not_ready()
+    async def _ready(
+        self, why_not: Callable[[Readiness], str | None], operations: Operations, _request: Request
+    ) -> Answer:
+        reason = self._why_not() or why_not(operations.node.readiness)
         if reason is not None:
             raise Refusal(503, "not_ready", reason, {"Retry-After": str(RETRY_SOON_S)})
         ready: Ready = {

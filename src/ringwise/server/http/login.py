@@ -9,7 +9,7 @@ from ringwise.server.clients import DEFAULT_USER
 from ringwise.server.http.message import Refusal
 
 # Load balancers cannot log in. Without a password they get only the status.
-OPEN_PATHS = ("/health", "/ready")
+OPEN_PATHS = ("/health", "/ready", "/ready/rollout", "/quorum")
 
 
 def credentials_of(headers: Mapping[str, str]) -> tuple[bytes, bytes] | None:
