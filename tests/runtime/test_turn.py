@@ -63,6 +63,17 @@ def test_inputs_that_are_ready_together_are_one_turn() -> None:
     uvloop.run(scenario())
 
 
+def test_a_turn_that_no_client_begins_knows_its_microseconds(monkeypatch):
+    async def scenario():
+        node, told = FakeNode(), []
+        node.advance = told.append
+        monkeypatch.setattr(time, "time_ns", lambda: 1_700_000_000_000_250_000)
+        Turn(asyncio.get_running_loop(), node, node, _nothing, _raise).enter()
+        assert told == [0.25]
+
+    uvloop.run(scenario())
+
+
 def test_ticks_and_slices_run_inside_turns_until_stopped() -> None:
     async def scenario() -> None:
         node = FakeNode()
