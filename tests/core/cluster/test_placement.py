@@ -211,7 +211,7 @@ def test_any_cluster_any_change(drawn: list[tuple[float, str, str]], replicas: i
         check_balance(now, table, replicas)
 
 
-LOOKS_MAX = 150 * SLOTS  # of one plan. So many take about two seconds
+LOOKS_MAX = 80 * SLOTS  # at a slot, in one plan. So many take about two seconds of processor time
 
 
 def plan_with_bounded_work(members: Sequence[Member], replicas: int, previous: Owners | None) -> Owners:

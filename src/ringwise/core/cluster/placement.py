@@ -394,6 +394,8 @@ class _Balancer:
         self.loads, self.shares = loads, shares
         self.low, self.high = bounds
         self.near, self.givers, self.hand_over = near, givers, hand_over
+        # By node, once all its slots were searched: no others can give it a slot. Later searches end when they have these.
+        self.possible_givers: dict[int, set[int]] = {}
 
     def run(self) -> None:
         nodes = range(len(self.loads))
@@ -402,16 +404,14 @@ class _Balancer:
             for receiver in nodes:
                 if self.loads[receiver] < self.low[receiver]:
                     self.receive(receiver, bound)
-        cut_off: set[int] = set()
         for receiver in nodes:
-            while self.receive_by_chain(receiver, self.low[receiver], self.low, cut_off):
+            while self.receive_by_chain(receiver, self.low[receiver], self.low):
                 pass
-        cut_off.clear()
         # The sum of the loads is that of the shares, so if one node is above its bounds, another one is below its share.
         goals = [min(share, high) for share, high in zip(self.shares, self.high, strict=True)]
         while any(self.loads[node] > self.high[node] for node in nodes):
             receivers = sorted(nodes, key=lambda node: (self.loads[node] - self.shares[node], node))
-            if not any(self.receive_by_chain(receiver, goals[receiver], self.high, cut_off) for receiver in receivers):
+            if not any(self.receive_by_chain(receiver, goals[receiver], self.high) for receiver in receivers):
                 break
 
     def receive(self, receiver: int, bound: Sequence[int]) -> None:
@@ -424,40 +424,43 @@ class _Balancer:
             if candidates:
                 self._move(slot, max(candidates, key=lambda node: (loads[node] - shares[node], -node)), receiver)
 
-    def receive_by_chain(self, receiver: int, goal: float, bound: Sequence[int], cut_off: set[int]) -> bool:
+    def receive_by_chain(self, receiver: int, goal: float, bound: Sequence[int]) -> bool:
         """Gives the receiver slots until it has `goal`, by the shortest chain of moves that begins at a node above its `bound`.
-        False if it got none.
-
-        A search looks at all slots, so there must be few. A chain carries as many slots as it can. If there is none, the nodes
-        that were reached are added to `cut_off`: no later move opens a chain to them, so they are not searched again.
-        """
-        if self.loads[receiver] >= goal or receiver in cut_off:
+        False if it got none."""
+        if self.loads[receiver] >= goal:
             return False
-        # By giver: (its receiver, the slot).
-        next_move = dict.fromkeys((receiver, *cut_off), (_GAP, _GAP))
+        next_move: dict[int, tuple[int, int]] = {receiver: (_GAP, _GAP)}  # by giver: (its receiver, the slot)
         queue = deque([receiver])
         while queue:
             node = queue.popleft()
-            for slot in self.near(node):
-                for giver in self.givers(node, slot):
-                    if giver in next_move:
-                        continue
-                    next_move[giver] = (node, slot)
-                    if self.loads[giver] > bound[giver]:
-                        # The slots of a chain differ, because each belongs to its giver and not to its receiver.
-                        hops: list[tuple[int, int]] = []
-                        while giver != receiver:
-                            following, slot = next_move[giver]
-                            self._move(slot, giver, following)
-                            hops.append((giver, following))
-                            giver = following
-                        self._repeat(hops, goal, bound)
-                        return True
-                    queue.append(giver)
-                if len(next_move) == len(self.loads):
-                    break  # the other slots cannot lead to another node
-        cut_off.update(next_move)
+            for giver, slot in self._offers(node, next_move):
+                next_move[giver] = (node, slot)
+                if self.loads[giver] > bound[giver]:
+                    # The slots of a chain differ, because each belongs to its giver and not to its receiver.
+                    hops: list[tuple[int, int]] = []
+                    while giver != receiver:
+                        following, slot = next_move[giver]
+                        self._move(slot, giver, following)
+                        hops.append((giver, following))
+                        giver = following
+                    self._repeat(hops, goal, bound)
+                    return True
+                queue.append(giver)
         return False
+
+    def _offers(self, node: int, reached: Iterable[int]) -> Iterator[tuple[int, int]]:
+        """Each node that is not yet reached and can give this one a slot, with the best such slot."""
+        wanted = set(self.possible_givers.get(node, range(len(self.loads)))).difference(reached)
+        found: set[int] = set()
+        for slot in self.near(node):
+            if not wanted:
+                return
+            for giver in self.givers(node, slot):
+                found.add(giver)
+                if giver in wanted:
+                    wanted.remove(giver)
+                    yield giver, slot
+        self.possible_givers[node] = found
 
     def _repeat(self, hops: Sequence[tuple[int, int]], goal: float, bound: Sequence[int]) -> None:
         """Moves more slots along a chain of (giver, receiver). Thousands may need the same one."""
@@ -479,3 +482,5 @@ class _Balancer:
         self.hand_over(slot, giver, receiver)
         self.loads[giver] -= 1
         self.loads[receiver] += 1
+        for node, possible in self.possible_givers.items():
+            possible.update(self.givers(node, slot))
