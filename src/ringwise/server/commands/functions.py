@@ -1,4 +1,4 @@
-"""FUNCTION and FCALL. Libraries are in the topology document, so they are stored, and every member has them."""
+"""FUNCTION. Libraries are in the topology document, so they are stored, and every member has them."""
 
 from __future__ import annotations
 
@@ -12,39 +12,17 @@ from ringwise.core.cluster.document import FORMAT_STEPS, Document, Library
 from ringwise.core.cluster.document_changes import ChangeRefused, check_libraries
 from ringwise.core.errors import Refused
 from ringwise.server.call import Call
-from ringwise.server.clients import Client
 from ringwise.server.cluster_map import cluster_port
-from ringwise.server.commands.scripts import run_script
 from ringwise.server.errors import SYNTAX, CommandError, printable
-from ringwise.server.function import Function
 from ringwise.server.gather import when_done
-from ringwise.server.group_call import NOT_YET, as_script
-from ringwise.server.group_step import GroupView
+from ringwise.server.group_call import NOT_YET
 from ringwise.server.lua.interpreter import interpreter
 from ringwise.server.node_interface import document_of
 from ringwise.server.pages import matcher_of
 from ringwise.server.view import DONE
 from ringwise.wire.replies import Value
-from ringwise.wire.resp import Request
 
 _FIRST_LINE = re.compile(rb"#!(?i:lua) +(?i:name)=(\w+)[ \r]*\n")
-
-
-def _fcall(view: GroupView, code: bytes, key_count: int, *rest: bytes) -> Value:
-    *arguments, name, flags = rest
-    return run_script(view, code, key_count, arguments, set(flags.split()), name)
-
-
-def _with_code(client: Client, line: Request) -> Request:
-    """With the code of the library in place of the name, and the name and the flags at the end."""
-    for library in document_of(client.node).libraries:
-        for name, _, flags in library.functions:
-            if name.lower() == line[1].lower():
-                return [line[0], library.code, *line[2:], name, b" ".join(flags)]
-    raise CommandError("ERR Function not found")
-
-
-fcall = Function(_fcall, as_script, _with_code)
 
 
 def load(call: Call) -> None:

@@ -202,11 +202,6 @@ def config_rewrite(_call: Call) -> None:
     )
 
 
-def time_(call: Call) -> None:
-    wall_ms = call.node.now.wall_ms
-    call.answer([str(wall_ms // 1000), str(wall_ms % 1000 * 1000)])
-
-
 def lolwut(call: Call) -> None:
     """The ring, with as many places as there are members up to twelve."""
     if len(call.arguments) > 1 and call.arguments[1].upper() == b"VERSION" and len(call.arguments) > 2:
