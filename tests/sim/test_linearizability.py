@@ -7,11 +7,13 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.sim.planted import expect_caught, run_short
 
 from ringwise.core.data import versions
 from ringwise.sim.checks.linearizability import OK, Call, Model, Register, Reply, Set, State, check
 from ringwise.sim.history import Outcome
-from ringwise.sim.simulator import run
+from ringwise.sim.scenario import Scenario
+from ringwise.sim.workload import REGISTERS
 
 
 def call(began_ms: float, ended_ms: float, command: str, reply: Reply = None, outcome: Outcome = "ok") -> Call:
@@ -319,6 +321,9 @@ def test_a_wrong_reply_in_a_long_run_is_found(seed: int, kind: str) -> None:
 
 
 def test_an_expiry_that_each_node_judges_by_its_own_clock_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(versions, "with_agreed_expiry", lambda record, _wall_ms: record)
-    violations = (violation for seed in (12, *range(1, 12)) for violation in run(seed, linearizable=True).violations)
-    assert any("not linearizable" in violation for violation in violations)
+    def own_clock(patch: pytest.MonkeyPatch) -> None:
+        patch.setattr(versions, "with_agreed_expiry", lambda record, _wall_ms: record)
+
+    skewed = Scenario(mix=REGISTERS, faults=("skew",))
+    assert run_short(1, skewed).violations == []
+    expect_caught(own_clock, skewed, {"linearizable"}, monkeypatch)

@@ -22,8 +22,8 @@ FAULTS: dict[str, tuple[SyncMode, Any, str, str, str]] = {
     "a start does not sync": ("batch", commitlog, "read_log", "file.sync()", "pass"),
     "a lost block counts as damage": ("batch", commitlog, "read_log", "entry.synced > gap[2]", "name == gap[0]"),
     "checksums are not compared": ("batch", entries, "_entry_at", "if checksum.digest()", "if False and b''"),
-    "syncs are rare": ("periodic", Store, "end_turn", "SYNC_EVERY_MS", "3_000"),
-    "nobody waits for a slow sync": ("periodic", Store, "end_turn", "= now_ms >= self._sync_due_ms", "= False"),
+    "syncs are rare": ("periodic", Store, "_sync_if_due", "SYNC_EVERY_MS", "3_000"),
+    "nobody waits for a slow sync": ("periodic", Store, "_sync_if_due", "= now_ms >= self._sync_due_ms", "= False"),
 }
 
 
