@@ -11,6 +11,7 @@ from ringwise.core.coordinator import group_turn, key_estimate
 from ringwise.core.coordinator.held_keys import HeldKeys
 from ringwise.core.peers import messages
 from ringwise.server import steps
+from ringwise.wire.refusals import reason_in
 
 PAIR = "{k}a {k}b"
 
@@ -265,3 +266,22 @@ def test_no_command_leaves_its_connection_waiting():
     assert ask("SET m 1; MOVE m 1; MOVE nothing 2; GET 2; MULTI; INCR a; INCR a; EXEC") == [1, 2]
     client = Connection(FakeNode())
     assert client.send(request("MULTI") + request("EXISTS", "a", "") + request("EXEC")).endswith(b"*1\r\n:0\r\n")
+
+
+@pytest.mark.parametrize(
+    ("lines", "reason"),
+    [
+        ("WATCH k; MULTI; INCR j; EXEC", "across_keys"),
+        ("WATCH k; WATCH j", "across_keys"),
+        ("WATCH k; MULTI;" + "INCR k;" * 300 + "EXEC", "one_step"),
+        ("WATCH k; MULTI;" + f"SET k {'x' * 1_000_000};" * 9 + "EXEC", "one_step"),
+        ("WATCH k; MULTI; INCR k; RW.AT one GET k; EXEC", "one_step"),
+        ("WATCH k; MULTI; SELECT 1; EXEC", "one_step"),
+        ("WATCH k; SELECT 1; WATCH k", "one_step"),
+        ("RW.CONSISTENCY linearizable; WATCH {k}a {k}b", "one_step"),
+    ],
+    ids=["keys", "watched keys", "commands", "bytes", "levels", "buckets", "watched buckets", "linearizable"],
+)
+def test_after_watch_a_grouped_bucket_is_advised_only_for_keys_of_different_groups(lines, reason):
+    reply = Grouped("tagged", 3).client()(lines)
+    assert (reason_in(reply.encode()), "--grouped" in reply) == (reason, reason == "across_keys")

@@ -32,10 +32,6 @@ _CHANGE_THE_MEANING = frozenset(("select", "rw.consistency"))  # of later comman
 _TIME = [b"EVAL_RO", b"return redis.call('time')", b"0"]  # as a line that every owner can run in a step
 
 
-def not_one_step(bucket: Bucket) -> Failure:
-    return CommandError(f"EXECABORT {no_step(bucket, NOT_ONE_STEP)}")
-
-
 class OneStep:
     """Collects the commands of a transaction that are on keys. Others, such as PING, run afterwards. TIME is part of the
     step, and messages leave as soon as it is stored."""
@@ -84,6 +80,11 @@ class OneStep:
         self._writes |= "write" in command.flags
         self._has_script |= command.group == "scripting"
         return is_one_group(self._call.node.bucket, {*keys, *islice(self._keys, 1)}) and len(self._levels) == 1
+
+    def refusal(self, watched: Bucket) -> Failure:
+        """For watched commands that are no step. A grouped bucket helps only if their groups differ."""
+        is_across_groups = watched is self._call.node.bucket and not is_one_group(watched, self._keys)
+        return CommandError(f"EXECABORT {no_step(watched, NOT_ONE_STEP) if is_across_groups else NOT_ONE_STEP}")
 
     def _add_without_keys(self, command: Command, position: int, line: Request) -> bool:
         has_steps = self._call.node.topology.format >= FORMAT_STEPS

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.consistency import LEVELS, Level
 from ringwise.core.errors import Failure
-from ringwise.core.operations.group import no_step
+from ringwise.core.operations.group import NoStep, no_step
 from ringwise.server.arguments import check_key, distinct
 from ringwise.server.call import Call, CommandTable, misfit, subcommand_of
 from ringwise.server.clients import Client
@@ -22,7 +22,7 @@ from ringwise.server.command_queue import CommandQueue, Watch
 from ringwise.server.errors import CommandError
 from ringwise.server.group_call import GroupCall, is_one_group
 from ringwise.server.group_step import Result
-from ringwise.server.one_step import OneStep, not_one_step
+from ringwise.server.one_step import OneStep
 from ringwise.server.reply_batch import ReplyBatch
 from ringwise.wire.replies import OK, error
 from ringwise.wire.resp import Request
@@ -127,12 +127,9 @@ def watch(call: Call) -> None:
     client, node = call.client, call.node
     keys = [check_key(call, key) for key in distinct(call.arguments[1:])]
     before = client.watch or Watch(node.bucket, {}, node.now.now_ms)
-    is_linearizable = call.level.linearizable and len(keys) > 1
-    if (
-        before.bucket is not node.bucket
-        or is_linearizable
-        or not is_one_group(node.bucket, {*keys, *before.fingerprints})
-    ):
+    if before.bucket is not node.bucket or (call.level.linearizable and len(keys) > 1):
+        raise NoStep(NO_WATCH)
+    if not is_one_group(node.bucket, {*keys, *before.fingerprints}):
         raise no_step(node.bucket, NO_WATCH)
     if not client.clients.multi:
         raise CommandError(SWITCHED_OFF)
@@ -168,7 +165,7 @@ def exec_(call: Call) -> None:
     )
     if not (all(step.add(*each) for each in lines) and step.run(batch.go_on_with)):
         if watched is not None:
-            raise not_one_step(watched.bucket)
+            raise step.refusal(watched.bucket)
         batch.run_ready()
 
 
