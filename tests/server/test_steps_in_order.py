@@ -244,3 +244,28 @@ def test_a_node_of_the_release_before_may_send_or_run_a_step_that_publishes(monk
     assert [ask(script(COUNTS, "k")), ask("MULTI; INCR k; PUBLISH news 2; EXEC")] == [1, [2, 1]]
     cluster.until(lambda: len(subscriber) == 2)
     assert subscriber == ["1", "2"]
+
+
+@pytest.mark.parametrize(
+    ("line", "reply", "value"),
+    [("SETEX k 100 1", "OK", "1"), ("MSET k 1", "OK", "1"), ("DEL k", 1, None), ("GET k", "0", "0")],
+)
+def test_a_plain_command_with_a_message_goes_on_to_another_owner_if_the_first_hangs(line, reply, value):
+    cluster = Grouped("tagged", 5)
+    ask, subscriber = cluster.client(cluster.others[0]), Subscriber(cluster, cluster.others[1])
+    ask("SET k 0")
+    cluster.frozen.add(cluster.owners[0].id)
+    assert ask(f"MULTI; {line}; PUBLISH news x; EXEC") == [reply, 1]
+    cluster.frozen.clear()
+    cluster.until(lambda: subscriber and not any(node.exclusions.queues for node in cluster.nodes))
+    assert (ask("GET k"), subscriber) == (value, ["x"])
+
+
+@each_kind
+@pytest.mark.parametrize("seed", range(3))
+def test_the_last_message_is_that_of_the_set_that_stays(kind, seed):
+    cluster, key = prepared(kind, seed=seed)
+    subscribers = [Subscriber(cluster, node) for node in cluster.nodes]
+    cluster.race(says(f"MULTI; PUBLISH news {number}; SET {key} {number}; EXEC") for number in range(4))
+    cluster.until(lambda: all(len(each) == 4 for each in subscribers))
+    assert subscribers == [subscribers[0]] * 4 and subscribers[0][-1] == cluster.ask(f"GET {key}")

@@ -12,6 +12,7 @@ from ringwise.core.cluster.ring import HASHTAG
 from ringwise.core.consistency import LOCAL, LOCAL_QUORUM, QUORUM, STRONG, Level
 from ringwise.core.errors import Busy, Failure, QuorumNotReached
 from ringwise.core.operations.group import Drafts, Later, NoStep, OutsideGroup, refusal_of
+from ringwise.core.pubsub.broker import Channel
 from ringwise.core.pubsub.publishing_turns import Leave
 from ringwise.core.sink import Sink
 from ringwise.server.arguments import can_be, distinct
@@ -67,6 +68,22 @@ def finish(call: Call, result: Result, at: int) -> bytes:
     return result.replies[at]
 
 
+def turn_for(call: Call, level: Level, needed: int = LOCAL_TURN) -> int:
+    is_local = needed == LOCAL_TURN and level.read_scope == LOCAL and call.node.topology.spans_datacenters
+    return LOCAL_TURN if is_local else GLOBAL_TURN
+
+
+def enter_turn(call: Call, key: bytes, turn: int, start: Callable[[Leave], None]) -> None:
+    """Waits for a turn to publish (R13), after the earlier commands of the connection, whose messages and writes come first."""
+    node, level = call.node, LOCAL_QUORUM if turn == LOCAL_TURN else QUORUM
+    enter = partial(node.publishing_turns.enter, key, level, node.bucket, call.client.guarded(start))
+    call.client.after_earlier(call.batch, call.index, enter)
+
+
+def channels_of(published: Sequence[Request]) -> set[Channel]:
+    return {(line[1], line[0].lower() == b"spublish") for line in published}
+
+
 class GroupCall(Sink):
     """`apart` runs the lines one after another, if they turn out to be no step. Without it, the call fails then.
 
@@ -98,10 +115,8 @@ class GroupCall(Sink):
         self._leave: Leave | None = None  # while it has a turn to publish
 
     def begin_in_turn(self, needed: int = LOCAL_TURN) -> None:
-        """After the earlier commands of its connection, whose messages and writes come first."""
-        call, node = self._call, self._call.node
-        is_local = needed == LOCAL_TURN and self._level.read_scope == LOCAL and node.topology.spans_datacenters
-        self.step.task.turn, level = (LOCAL_TURN, LOCAL_QUORUM) if is_local else (GLOBAL_TURN, QUORUM)
+        call = self._call
+        self.step.task.turn = turn_for(call, self._level, needed)
         if self._writes and not call.updating:
             call.begin_update(list(self._keys))
 
@@ -109,13 +124,12 @@ class GroupCall(Sink):
             self._leave, self._tries = leave, 0
             self.begin()
 
-        enter = partial(node.publishing_turns.enter, self.step.key, level, node.bucket, call.client.guarded(start))
-        call.client.after_earlier(call.batch, call.index, enter)
+        enter_turn(call, self.step.key, self.step.task.turn, start)
 
     def _end_turn(self, published: Sequence[Request] = ()) -> None:
         leave, self._leave = self._leave, None
         if leave is not None:
-            leave({(line[1], line[0].lower() == b"spublish") for line in published})
+            leave(channels_of(published))
 
     def begin(self) -> None:
         call, node = self._call, self._call.node

@@ -11,6 +11,7 @@ from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure
 from ringwise.core.operations.group import Later, no_step
+from ringwise.core.pubsub.publishing_turns import Leave
 from ringwise.server.arguments import can_be
 from ringwise.server.call import Call, Command
 from ringwise.server.command_queue import Watch
@@ -18,10 +19,11 @@ from ringwise.server.commands import pubsub
 from ringwise.server.errors import CommandError
 from ringwise.server.function import function_of
 from ringwise.server.gather import Gather
-from ringwise.server.group_call import GroupCall, finish, is_one_group
+from ringwise.server.group_call import GroupCall, channels_of, enter_turn, finish, is_one_group, turn_for
 from ringwise.server.group_step import ABSENT, Result
+from ringwise.server.reply_batch import ReplyBatch
 from ringwise.server.steps import ARGUMENTS_MAX, BYTES_MAX, COMMANDS_MAX, Probe, RecordView, reply_to
-from ringwise.wire.replies import NULL_ARRAY, error, integer
+from ringwise.wire.replies import NULL_ARRAY, OK, error, integer
 from ringwise.wire.resp import Request
 
 NOT_ONE_STEP = (
@@ -105,6 +107,21 @@ class OneStep:
         parts |= {at: partial(_publish, call, line) for at, line in self._messages.items() if at < self._barrier_at}
         return {at: partial(bytes, part()) if at < self._barrier_at else part for at, part in sorted(parts.items())}
 
+    def _run_alone(self, key: bytes, done: Callable[[Mapping[int, Callable[[], bytes]]], None]) -> None:
+        """One read or blind write with messages. Unlike a step, it may go on to another owner if the first one hangs."""
+        call, (line,), (level,) = self._call, self._lines.values(), self._levels.values()
+
+        def start(leave: Leave) -> None:
+            def replied(reply: bytes) -> None:
+                try:
+                    done(self._finished(Result({}, [reply], [[]])))
+                finally:
+                    leave(channels_of([*self._messages.values()]))
+
+            call.table.run(call.client, line, level, _OneReply(call, replied), 0)
+
+        enter_turn(call, key, turn_for(call, level), start)
+
     def run(self, done: Callable[[Mapping[int, Callable[[], bytes]]], None]) -> bool:
         """Returns False if they are no step after all. Otherwise `done` gets the replies of those that have run, or EXEC is
         answered here."""
@@ -146,6 +163,8 @@ class OneStep:
             return False
         elif watch and was_absent and node.now.now_ms - watch.since_ms > node.config.collect_after_ms:
             call.reply(NULL_ARRAY[call.client.protocol])  # it may have come and gone without a trace (V8)
+        elif len(lines) == 1 and (probe.is_blind if self._writes else probe.reads) and not (watch or grouped):
+            self._run_alone(keys[0], done)
         else:
             step = GroupCall(call, keys, lines, level, replied, None if watch else partial(done, {}), watched, messages)
             if messages:
@@ -153,6 +172,19 @@ class OneStep:
             else:
                 step.begin()
         return True
+
+
+class _OneReply(ReplyBatch):
+    def __init__(self, call: Call, replied: Callable[[bytes], None]) -> None:
+        super().__init__(call.client, 1)
+        self._replied = call.client.guarded(replied)
+
+    def fill(self, index: int, reply: bytes) -> None:
+        self.client.updating.add(b"")  # the command may just have ended the hold of its transaction
+        self._replied(reply)
+
+    def stored(self, index: int, record: bytes) -> None:
+        self.fill(index, OK)
 
 
 def _publish(call: Call, line: Request) -> bytes:

@@ -63,6 +63,7 @@ class Probe(RecordView):
     """Finds out what commands need, from their first use of the view."""
 
     conditional = reads = False
+    is_blind = False  # a command sets or deletes without a look, so a second owner may repeat it (R1)
     runs_alone = False  # a command makes siblings on purpose, or has refused the level
 
     def __init__(self, node: Node, table: CommandTable, lines: Sequence[Request], level: Level | None = None) -> None:
@@ -92,7 +93,16 @@ class Probe(RecordView):
 
     def write(self, key: bytes, write: Write) -> bytes:
         self.runs_alone |= write.context is not None and not write.if_current
+        self.is_blind |= not write.if_current
         raise Suspended
+
+    def put(self, key: bytes, value: bytes, expiry_ms: int = 0) -> None:
+        self.is_blind = True
+        super().put(key, value, expiry_ms)
+
+    def delete(self, keys: Sequence[bytes]) -> int:
+        self.is_blind = True
+        return super().delete(keys)
 
 
 def reply_to(view: View, function: Function | None, line: Request, values: Sequence[Any] | None = None) -> bytes:
