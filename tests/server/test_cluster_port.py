@@ -188,3 +188,38 @@ def test_lettuce_gets_no_unknown_address_and_no_dead_node():
     assert Client(node_of(1), "Lettuce")(f"GET {key_of(2)}") == moved(key_of(2), 1)
     lines = Client(node_of(2, down=[0]), "Lettuce")("CLUSTER NODES").splitlines()
     assert [line.split()[1] for line in lines] == [b"127.0.0.1:7380@9380", b"127.0.0.1:10381@9381"]
+
+
+def unnamed(node, clients, kind=ClusterSession, host="10.0.0.1"):
+    client = Client.__new__(Client)
+    client.node, client.connection = node, Connection(node, clients, kind)
+    client.connection.session.address = f"{host}:50000"
+    return client
+
+
+@pytest.mark.parametrize("kind", [Session, ClusterSession])
+@pytest.mark.parametrize("before", ["PING", "READONLY", "HELLO 2"])
+def test_role_says_master_and_changes_nothing(kind, before):
+    client = unnamed(node_of(1), Clients(), kind)
+    assert client.pipeline(before, "ROLE")[1] == [b"master", 0, []]
+    assert client("DBSIZE") == (len(KEYS) if kind is Session else 0)
+
+
+def test_only_the_host_that_has_just_asked_for_a_replica_as_ruby_does_finds_one():
+    node, clients = node_of(1), Clients()
+    node.sentinel.ask = lambda done: done(ALL[2])
+    (fields,) = unnamed(node, clients, Session)("SENTINEL replicas ringwise")
+    assert int(fields[fields.index(b"port") + 1]) == node.member.cluster_port
+    ruby = unnamed(node, clients)
+    assert ruby("ROLE")[0] == b"slave" and sorted(ruby("KEYS *")) == KEYS
+    others = [unnamed(node, clients, Session), unnamed(node, clients, host="10.0.0.2"), unnamed(node, clients)]
+    others[2]("CLIENT SETINFO LIB-NAME go-redis")
+    assert [each("ROLE")[0] for each in others] == [b"master"] * 3
+    node.now.now_ms += 60_000
+    assert (ruby("ROLE")[0], unnamed(node, clients)("ROLE")[0]) == (b"slave", b"master")
+
+
+def test_a_node_that_is_not_ready_lets_ruby_ask_the_next_one():
+    node = node_of(1, down=(0, 2))
+    node.sentinel.ask = lambda done: done(ALL[0])
+    assert unnamed(node, Clients(), Session)("SENTINEL replicas ringwise") == []

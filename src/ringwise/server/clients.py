@@ -112,7 +112,7 @@ class Client:
     `later` runs a callback as an input of a coming turn, `abort` closes the connection without sending what is left.
     """
 
-    on_cluster_port = False
+    on_cluster_port = came_for_replica = False
 
     def __init__(
         self,
@@ -398,6 +398,8 @@ class Clients:
     # For MOVED (cluster_session.py): when the next command is looked at, and until when each slot is not redirected again.
     next_sample_ms: float = 0.0
     slots_paused: dict[int, float] = field(default_factory=dict)
+    # For ROLE (commands/sentinel.py): until when each host is expected to come for a replica, the earliest first.
+    replica_seekers: dict[str, float] = field(default_factory=dict)
     replies: ReplyCache = field(default_factory=ReplyCache)
     hot_keys: HotKeys = field(default_factory=HotKeys)
     sessions: dict[int, Client] = field(default_factory=dict)  # by connection number, in order of arrival

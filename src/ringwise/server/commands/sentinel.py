@@ -18,6 +18,7 @@ from ringwise.wire.replies import NULL_ARRAY, Simple, Value
 NO_SUCH_MASTER = "ERR No such master with that name"  # Redis's words
 NO_QUORUM = "NOQUORUM neither this node nor one that it has asked is ready"
 RUBY_ASKS = [b"SENTINEL", b"replicas"]  # in this spelling
+SEEKER_MS = 5_000.0  # in this time, it connects to the replica
 
 
 def master_address(call: Call) -> None:
@@ -41,13 +42,17 @@ def master(call: Call) -> None:
 def replicas(call: Call) -> None:
     """One ready node. With an empty list, clients would go on to ask every other node, also one that hangs.
 
-    Ruby's client refuses a replica whose ROLE is master. It gets the cluster port, by which `role` knows what it expects.
+    Ruby's client refuses a replica whose ROLE is master. It gets the cluster port of this node, where `role` expects it.
     """
     is_ruby = call.arguments[:2] == RUBY_ASKS and _may_be_ruby(call.client)
 
     def describe(named: Member) -> Value:
-        replica = call.node.sentinel.replica_of(named)
+        replica = call.node.member if is_ruby else call.node.sentinel.replica_of(named)
         port = cluster_port(replica) if is_ruby else replica.port
+        if is_ruby:
+            seekers, host = _seekers(call.client), _host_of(call.client)
+            seekers.pop(host, None)
+            seekers[host] = call.node.now.now_ms + SEEKER_MS
         return _instance(f"{replica.public_host}:{port}", replica, "slave") | {
             "port": str(port),
             "master-link-status": "ok",
@@ -58,18 +63,38 @@ def replicas(call: Call) -> None:
         }
 
     _service(call)
-    _answer(call, lambda named: [describe(named)] if named else [])
+    if is_ruby and call.node.readiness.why_not() is not None:
+        call.answer([])  # it asks the next node
+    else:
+        _answer(call, lambda named: [describe(named)] if named else [])
 
 
 def role(call: Call) -> None:
-    """Every node takes writes. But a client that has come for a replica, as `replicas` describes, finds one."""
+    """Every node takes writes. But a client that has come for a replica, as `replicas` describes, finds one.
+
+    Ruby's handshake may be a bare ROLE, as from any other client. Only its question just before tells it from those. If it comes
+    later, for one more connection of a pool, it is told master, and asks again.
+    """
     client = call.client
-    if (client.on_cluster_port or client.reads_replicas) and _may_be_ruby(client):
+    if client.on_cluster_port and _host_of(client) in _seekers(client) and _may_be_ruby(client):
         # It is in no cluster mode, so it must get no MOVED, and all keys in a scan.
-        client.on_cluster_port, client.reads_replicas = False, True
+        client.on_cluster_port, client.came_for_replica = False, True
+    if client.came_for_replica:
         call.answer(["slave", call.node.member.public_host, call.node.member.port, "connected", 0])
     else:
         call.answer(["master", 0, []])
+
+
+def _seekers(client: Client) -> dict[str, float]:
+    """The hosts that are still expected."""
+    seekers = client.clients.replica_seekers
+    while seekers and seekers[oldest := next(iter(seekers))] <= client.now.now_ms:
+        del seekers[oldest]
+    return seekers
+
+
+def _host_of(client: Client) -> str:
+    return client.address.rpartition(":")[0]
 
 
 def _may_be_ruby(client: Client) -> bool:
