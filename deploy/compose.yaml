@@ -15,13 +15,14 @@ x-image: &image
 
 x-node: &node
   <<: *image
-  # on-failure would leave the nodes down after a reboot. Stop a node that has left: docker compose stop NAME
+  # on-failure would leave the nodes down after a reboot. This restarts after any exit, so a node that has left idles.
   restart: unless-stopped
   stop_grace_period: 2m
   ulimits: {nofile: 65536}
   environment:
     RINGWISE_SERVE_JOIN: n1:9379,n2:9379,n3:9379
     RINGWISE_SERVE_EXPECT: "3"
+    RINGWISE_SERVE_IDLE_AT_END: "yes"
     RINGWISE_SERVE_PASSWORD_FILE: /run/secrets/password
   healthcheck:
     test: [CMD, python, -c, "import urllib.request as r; r.urlopen('http://127.0.0.1:8379/quorum', timeout=4)"]

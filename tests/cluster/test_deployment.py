@@ -19,6 +19,7 @@ def test_the_chart_names_the_image_of_this_version():
 def test_compose_starts_the_nodes_after_a_reboot():
     services = yaml.safe_load((ROOT / "deploy/compose.yaml").read_text())["services"]
     assert {services[name]["restart"] for name in ("n1", "n2", "n3")} == {"unless-stopped"}
+    assert {services[name]["environment"]["RINGWISE_SERVE_IDLE_AT_END"] for name in ("n1", "n2", "n3")} == {"yes"}
 
 
 @pytest.mark.long

@@ -113,8 +113,9 @@ def test_functions_load_while_the_map_names_an_ordinary_port(cluster):
         client.execute_command("FUNCTION DELETE", "answers", target_nodes=primaries)
 
 
-@pytest.mark.long
-def test_a_node_that_has_left_tells_systemd_that_its_start_has_not_failed(tmp_path):
+@pytest.fixture
+def former(tmp_path):
+    """The command that starts a node that has left."""
     cluster = Cluster(tmp_path, "--replicas", "1", nodes=2)
     try:
         cluster.start()
@@ -124,10 +125,29 @@ def test_a_node_that_has_left_tells_systemd_that_its_start_has_not_failed(tmp_pa
     finally:
         cluster.abandon()
     port = free_base(1)
-    command = [RINGWISE, "serve", f"--port={port}", f"--http-port={port + 1000}", f"--peer-port={port + 2000}"]
+    ports = [f"--port={port}", f"--http-port={port + 1000}", f"--peer-port={port + 2000}"]
+    return [RINGWISE, "serve", *ports, f"--data-dir={tmp_path / 'data/n2'}"]
+
+
+@pytest.mark.long
+def test_a_node_that_has_left_can_idle_so_that_docker_does_not_start_it_again(former):
+    variables = {**os.environ, "RINGWISE_SERVE_IDLE_AT_END": "yes"}
+    with subprocess.Popen(former, env=variables, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as node:
+        try:
+            assert any(" idle " in line and "left the cluster" in line for line in node.stdout)
+            with pytest.raises(subprocess.TimeoutExpired):
+                node.wait(1)
+        finally:
+            node.terminate()
+            node.communicate(timeout=PATIENCE_S)
+    assert node.returncode == 0
+
+
+@pytest.mark.long
+def test_a_node_that_has_left_tells_systemd_that_its_start_has_not_failed(former):
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as systemd:
-        systemd.bind(f"\0ringwise-test-{port}")
-        variables = {**os.environ, "NOTIFY_SOCKET": f"@ringwise-test-{port}"}
-        subprocess.run([*command, "--data-dir=data/n2"], cwd=tmp_path, env=variables, timeout=PATIENCE_S, check=True)
+        systemd.bind(f"\0ringwise-test-{os.getpid()}")
+        variables = {**os.environ, "NOTIFY_SOCKET": f"@ringwise-test-{os.getpid()}"}
+        subprocess.run(former, env=variables, timeout=PATIENCE_S, check=True)
         told = systemd.recv(4096)
     assert b"left the cluster" in told and b"READY=1" in told

@@ -336,6 +336,12 @@ PORT = click.IntRange(1, 65535)
 @click.option(
     "--multi/--no-multi", default=True, show_default=True, help="Serve MULTI. Only keys of one group are isolated."
 )
+@click.option(
+    "--idle-at-end",
+    is_flag=True,
+    help="When this node has left or was removed, idle until it is stopped, for Docker, which would start it again for ever. "
+    "It has no effect with --processes.",
+)
 @click.option("--debug-commands", is_flag=True, help="Serve DEBUG SLEEP, for tests of clients.")
 @click.option("--own-http-port", type=PORT, hidden=True)
 @click.option("--process-count", type=click.IntRange(1), hidden=True)

@@ -103,9 +103,14 @@ def run(settings: Settings, gather: Gather | None = None) -> int:
 
 async def _main(settings: Settings, file_limits: FileLimits, gather: Gather | None) -> int:
     loop = asyncio.get_running_loop()
-    stop = asyncio.Event()
+    stop, signalled = asyncio.Event(), asyncio.Event()
+
+    def on_signal() -> None:
+        stop.set()
+        signalled.set()
+
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop.set)
+        loop.add_signal_handler(number, on_signal)
     if settings.stop_with_stdin:
         loop.add_reader(sys.stdin.fileno(), _read_stdin, stop)
     loop.set_exception_handler(_handle_exception)
@@ -127,7 +132,7 @@ async def _main(settings: Settings, file_limits: FileLimits, gather: Gather | No
         tune_garbage_collector()
         await stop.wait()
     finally:
-        code = await process.stop()
+        code = await process.stop(signalled if settings.idle_at_end and not settings.stop_with_stdin else None)
     return code
 
 
@@ -308,8 +313,8 @@ class Process:
         if not self._stop.is_set():
             self._credentials.reload(self._peers, self._node.conditions)
 
-    async def stop(self) -> int:
-        """Stops cleanly; returns the exit code. Raises Replaced."""
+    async def stop(self, idle_until: asyncio.Event | None = None) -> int:
+        """Stops cleanly; returns the exit code. Raises Replaced. A node that is no member any more waits for the event."""
         log.info("stopping")
         self._stop.set()
         self._turn.enter()
@@ -344,6 +349,9 @@ class Process:
         log.info("stopped", clean=clean)
         if former is not None:
             story = f"{former.story}; {self._settings.data_dir} can be removed"
+            if idle_until is not None:
+                log.info("idle", reason=story)
+                await idle_until.wait()
             if former.how != LEFT:
                 raise Replaced(story)
             log.info("left", reason=story)

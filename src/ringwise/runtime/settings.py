@@ -82,6 +82,7 @@ class Settings:
     script_ms_max: int = 100
     allow_host: tuple[str, ...] = ()  # further names of the HTTP port, if there is no password
     sentinel_port: int = 0  # 0: none
+    idle_at_end: bool = False  # a node that is no member any more waits for a signal before it exits
 
     @property
     def seeds(self) -> tuple[tuple[str, int], ...]:
