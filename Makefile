@@ -80,7 +80,8 @@ test:
 	$(PYTEST)
 
 slow-programs: test-programs
-	@scripts/debian-packages chromium curl e2fsprogs golang-go haproxy iproute2 libfaketime npm prometheus-redis-exporter systemd
+	@scripts/debian-packages chromium curl e2fsprogs haproxy iproute2 libfaketime prometheus-redis-exporter systemd \
+	  default-jdk-headless maven nodejs npm golang-go
 
 test-slow: test-bytecode slow-programs
 	$(PYTEST) --left-out -m 'cluster or found_a_bug'
