@@ -47,7 +47,7 @@ class Dialer:
         self.found: NodeId = b""  # the node that answers at a seed, as far as this one knows
         self.found_member = False  # it belonged to a cluster when it last said Hello
         self.failure = ""  # the last one; it is logged once, however often it repeats
-        self.is_port_closed = False  # the machine has answered the last attempt so: no node runs there
+        self.is_port_closed = False  # the last attempt was refused: no node runs there, or a firewall rejects (R16)
         self._was_turned_away = False  # since the last link, as by a node with other credentials
         self.refusal = ""  # why this node has refused the node at that address
         self._peers = peers

@@ -87,7 +87,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 10
             failureThreshold: 6
-          # It never fails on all pods for a reason that they share. A new pod fails it while a rolling update has to wait.
+          # It fails on a pod that is cut off, or serves less than another. A new pod fails it while a rolling update has to wait.
           readinessProbe:
             httpGet: {path: /ready/rollout, port: http, scheme: {{ $scheme }}}
             periodSeconds: 2
