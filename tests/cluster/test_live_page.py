@@ -175,7 +175,8 @@ def test_a_hundred_nodes_fit_on_the_page(browser, tmp_path):
     slots, _ = count_slots(document)
     states = [
         MemberStatus(
-            each.name, each.host, each.host, 9379, True, answers=each.name != "n37", name=each.name,
+            each.name, each.host, each.host, 9379, linked=each.name != "n37", answers=each.name != "n37",
+            name=each.name,
             datacenter=each.dc, slots=slots[each.id], version="0.3.0",
         )
         for each in members

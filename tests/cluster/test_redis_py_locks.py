@@ -32,7 +32,7 @@ def r(request):
 
 def test_the_lock_of_redis_py_passes_its_own_tests(shared: Cluster, tmp_path: Path) -> None:
     package = f"redis=={version('redis')}"
-    options = ["--quiet", "--no-deps", "--no-binary", ":all:", "--dest", str(tmp_path)]
+    options = ["--quiet", "--no-deps", "--no-binary", "redis", "--dest", str(tmp_path)]
     command = [sys.executable, "-m", "pip", "download", *options, package]
     fetched = subprocess.run(command, capture_output=True, text=True, timeout=200, check=False)
     if fetched.returncode:

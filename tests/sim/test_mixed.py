@@ -83,6 +83,7 @@ def test_a_mixed_history_passes_and_counts(seed):
 
 
 @pytest.mark.long
+@pytest.mark.found_a_bug
 def test_slots_are_given_up_with_a_tiny_cache():
     assert MixedSimulation(231).scenario.cache_bytes <= 1_000
     assert not run_mixed(231).violations
