@@ -56,7 +56,7 @@ class IdleNode:
         self.restore: Any = None
         self.tombstones: Any = None
         self.merging: Any = None
-        self.key_estimate: Any = None
+        self.key_counts: Any = None
         self.bucket = Bucket(BucketRules())
         self._record = DotSource(self.id, b"0000").put(b"", b"x" * 100, 1 << 16)
 

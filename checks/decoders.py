@@ -66,6 +66,9 @@ from ringwise.storage.commitlog import CommitLog
 from ringwise.storage.engine import read_each
 from ringwise.storage.errors import StorageError
 from ringwise.storage.store import Store
+from ringwise.storage.summaries import rows as summary_rows
+from ringwise.storage.summaries.deaths import DeathIndex
+from ringwise.storage.summaries.summaries import Summaries
 from ringwise.wire.frame import FrameDamaged, FrameReader, frame
 from ringwise.wire.resp import PureParser, RequestParser
 
@@ -282,6 +285,33 @@ def dev_layout() -> Decoder:
 def drain_note() -> Decoder:
     sample = msgspec.json.encode(Drain("n4", "cluster", 9))
     return Decoder([sample], lambda data: decode_drain(_text(data), "the note"), (StartError,))
+
+
+@covers("storage/summaries/rows.py", "storage/summaries/deaths.py")
+def summary_row() -> Decoder:
+    """The bytes as the head, as the summary of a slot, and as a row of the index of deaths. A store opens, and reads them."""
+    keys = [b"\xfet\0\0\0", b"\xfes\0\0\0" + bytes(8), b"\xfed\0\0\0" + bytes(13)]
+
+    def decode(data: bytes) -> object:
+        medium, taken = Medium(), list[list[bytes]]()
+        medium.summaries = dict.fromkeys(keys, data)
+        engine = ModelEngine(medium)
+        summaries = Summaries(DeathIndex(engine, _Inline()), list, float)
+        head = summary_rows.load(engine, summaries)
+        summaries.deaths.take(1, 1, taken.append)
+        return head, taken, [bucket.leaves_of(0) for bucket in summaries.buckets.values()]
+
+    samples = [summary_rows.Head(0, 5, b"\1\0\1", 7, 1 << 40), [b"a row key", b"another one"]]
+    return Decoder([*map(msgspec.msgpack.encode, samples), bytes(range(100))], decode, ())
+
+
+class _Inline:
+    def submit(self, work: Callable[[], object], done: Callable[[object], None]) -> None:
+        try:
+            result = work()
+        except Exception as error:  # a worker hands it on
+            result = error
+        done(result)
 
 
 @covers("storage/btree.py")

@@ -21,11 +21,14 @@ import random
 import sys
 from collections import Counter
 from dataclasses import dataclass
+from functools import reduce
+from operator import xor
 
-from ringwise.core.cluster.ring import slot_of
+from ringwise.core.cluster.ring import ALL_SLOTS, slot_of
 from ringwise.core.data.dots import DotSource
-from ringwise.core.data.keys import BucketIncarnation, storage_key
+from ringwise.core.data.keys import BUCKET_BYTES, BucketIncarnation, storage_key
 from ringwise.core.peers.messages import encode_chunk
+from ringwise.core.replica.merkle_tree import term
 from ringwise.sim.disk import Crash, PowerFailure, TornDisk
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.sim.scheduler import Scheduler
@@ -114,6 +117,7 @@ class Machine:
             identity.begin(self._store.position, rng.randbytes)
         except StorageError as error:
             raise Violation(f"the node does not start: {error}") from error
+        self._store.set_live_buckets({rkey[:BUCKET_BYTES] for _, rkey in ROWS}, (), [])
         self._dots = DotSource(identity.node, identity.incarnation)
         self._waiting: list[Write] = []
         self._counts["torn ends"] += self._store.recovery.torn_bytes > 0
@@ -124,6 +128,7 @@ class Machine:
         scheduler.run(scheduler.now_ms + rng.uniform(0, TURN_MS_MAX))
         if store.failed:
             raise Violation(store.failure)
+        self._check_summaries()
         self._last_turn_ms = scheduler.now_ms
         chunks, writes = [], []
         for slot, rkey in rng.sample(ROWS, rng.randint(0, 2)):
@@ -169,6 +174,18 @@ class Machine:
         if lost_ms:
             self._check_window(lost_ms)
         self._lost_power = False
+
+    def _check_summaries(self) -> None:
+        """S9: the tree and the counts of a slot that is ready are those of its records."""
+        store, slot = self._store, self._rng.choice(ROWS)[0]
+        if store.tree.ready[slot]:
+            store.settle(len(ROWS))
+            records = {row[1]: writes[-1].record for row, writes in self._writes.items() if row[0] == slot}
+            root = reduce(xor, [term(rkey, record[:8]) for rkey, record in records.items()])
+            counts = store.counts(min(records)[:BUCKET_BYTES], bytes(slot) + b"\1" + bytes(ALL_SLOTS - slot - 1))
+            if store.tree.roots[slot] != root or counts is None or counts.keys != sum(map(bool, records.values())):
+                raise Violation(f"the summary of slot {slot} is not that of its records")
+            self._counts["summaries checked"] += 1
 
     def _check_window(self, lost_ms: list[float]) -> None:
         if self._config.sync_mode == "batch" or not self._lost_power:

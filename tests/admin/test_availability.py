@@ -107,6 +107,5 @@ def test_each_node_counts_the_keys_that_it_stores():
     cluster, keys = Cluster(5), [f"k{number}" for number in range(100)]
     assert all(is_served(cluster, "SET", key, "v") for key in keys)
     for node in cluster.nodes:
-        node.key_estimate.update(lambda: None)
         cluster.run()
-        assert node.key_estimate.stored == sum(node.id in node.topology.owners[slot_of(key.encode())] for key in keys)
+        assert node.key_counts.stored == sum(node.id in node.topology.owners[slot_of(key.encode())] for key in keys)

@@ -14,7 +14,7 @@ from tests.server.fake import Connection
 
 from ringwise.admin.node_client import NodeClient
 from ringwise.cli.repair import repair
-from ringwise.core.cluster.ring import slot_of, slot_of_row
+from ringwise.core.cluster.ring import ALL_SLOTS, slot_of, slot_of_row
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL
 
@@ -70,7 +70,7 @@ def scene(monkeypatch):
 def test_slots_without_a_tree_are_compared(scene, treeless, lacking):
     scene.empty(lacking)
     for number in treeless:
-        scene.cluster.stores[number].tree.forget_all()
+        scene.cluster.stores[number].tree.ready[:] = bytes(ALL_SLOTS)
     assert scene.repair().exit_code == 0
     assert [store.records for store in scene.cluster.stores] == scene.whole
 
@@ -86,7 +86,7 @@ def test_only_shared_slots_are_listed(monkeypatch):
 
 def test_one_slot_without_a_tree_is_not_called_equal(scene):
     scene.empty(1)
-    scene.cluster.stores[1].tree.forget_all()
+    scene.cluster.stores[1].tree.ready[:] = bytes(ALL_SLOTS)
     told = json.loads(scene.repair("--slot", str(slot_of(b"k7")), "--json").stdout)
     assert (told["equal"], told["sent"], len(scene.cluster.stores[1].records)) == (1, 1, 1)
 
@@ -98,7 +98,7 @@ def test_trees_that_are_dropped_during_the_round(scene):
     real_root = tree.root
 
     def root(shared):
-        tree.forget_all()  # so its hashes are those of an empty node
+        tree.ready[:] = bytes(ALL_SLOTS)  # so its hashes are those of an empty node
         return real_root(shared)
 
     tree.root = root
@@ -108,7 +108,7 @@ def test_trees_that_are_dropped_during_the_round(scene):
 
 def test_progress_is_shown(scene, monkeypatch):
     monkeypatch.setattr("ringwise.cli.jobs.LINE_EVERY_S", 0)
-    scene.cluster.stores[0].tree.forget_all()
+    scene.cluster.stores[0].tree.ready[:] = bytes(ALL_SLOTS)
     percents = [int(line.split()[1].rstrip("%,")) for line in scene.repair().stderr.splitlines()]
     assert percents == sorted(percents) and len(set(percents)) > 5
 

@@ -15,7 +15,7 @@ from ringwise import __version__
 from ringwise.admin.cluster_status import ChangeStatus, ClusterStatus, MemberStatus, _add_slots
 from ringwise.admin.node_client import NodeClient, NodeError, Reply
 from ringwise.cli import cli
-from ringwise.cli.status import ATTENTION, status
+from ringwise.cli.status import ATTENTION, _background, status
 
 ONE_AT_A_TIME = Lock()  # `status` asks the members in threads
 
@@ -145,3 +145,20 @@ def test_no_address_is_cut_off_in_a_pipe(monkeypatch):
     cluster = ClusterStatus("c", 1, True, 3, 0, 0, members, [])
     monkeypatch.setattr(import_module("ringwise.cli.status"), "cluster_status", lambda _node: cluster)
     assert address in CliRunner().invoke(status).output
+
+
+def test_background_work_that_is_behind_says_so():
+    def member(name, **fields):
+        return MemberStatus(name, "", "", 0, True, name=name, **fields)
+
+    members = [
+        member("n1", scrubbed_s_ago=9_000, scrub_percent=0, compaction_bytes=5_000_000, reap_behind_s=3),
+        member("n2", scrub_percent=41, compaction_bytes=2_500_000_000, reap_behind_s=600, slots_without_summary=7),
+        member("of 0.3.0"),
+    ]
+    assert list(_background(ClusterStatus("c", 1, True, 3, 0, 0, members, []))) == [
+        "last scrub: n1 2 h ago, n2 never (now at 41%)",
+        "n2 has 2.5 GB to compact",
+        "n2 is 10 min behind with deleted and expired keys",
+        "n2 reads 7 slots to make their trees and counts",
+    ]

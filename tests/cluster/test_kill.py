@@ -168,7 +168,12 @@ def test_status_tells_who_is_down(cluster: Cluster) -> None:
         client.set("key", "value")
     healthy = cluster.command("status", "--port", port)
     assert "formed, 3 copies" in healthy and "attention" not in healthy
-    assert [line.split()[:2] for line in healthy.splitlines()[2:]] == [["n1", "up"], ["n2", "up"], ["n3", "up"]]
+    assert [line.split()[:2] for line in healthy.splitlines()[2:]] == [
+        ["n1", "up"],
+        ["n2", "up"],
+        ["n3", "up"],
+        ["last", "scrub:"],
+    ]
     cluster.kill(3)
     with cluster.client(1) as client:
         until(lambda: client.info("ringwise")["members_up"] == 2, "n1 to see that n3 is gone")

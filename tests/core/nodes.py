@@ -8,6 +8,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Collection, Sequence
 from functools import cache, partial
+from itertools import islice
 from typing import TypeVar
 
 import msgspec
@@ -20,13 +21,15 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, key_of, position_of
+from ringwise.core.data.lifetime import NEVER, lifetime
 from ringwise.core.errors import Failure, RecordDamaged
 from ringwise.core.handoff.hints import BUCKET as HINTS
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.node import Node
 from ringwise.core.peers.messages import Message, NodeId, decode
+from ringwise.core.replica import counts
 from ringwise.core.replica.merkle_tree import MerkleTree
-from ringwise.core.replica.store_interface import DigestsCallback, LogFailed, NamesCallback
+from ringwise.core.replica.store_interface import Backlog, DigestsCallback, LogFailed, NamesCallback
 from ringwise.core.sink import Sink
 from ringwise.server.commands.table import forwarded_commands
 from ringwise.storage.record_search import whole_if_small
@@ -57,6 +60,8 @@ class DictStore:
         self.tree = MerkleTree()
         self.tree.clear()
         self.position_of = cache(lambda rkey: position_of(slot_of_row(rkey), key_of(rkey)))
+        self.lifetime = cache(lifetime)
+        self.looks_ms = {}  # when a dead record is due again
         self.victims: list[bytes] = []
         self.walks = 0
         self.walking: list[Callable[[], None]] = []
@@ -157,20 +162,54 @@ class DictStore:
 
         return self.digests(start, end, limit, wanted, listed)
 
-    def search(
-        self,
-        start: int,
-        end: int,
-        limit: int,
-        wanted: bytes,
-        accepts: Callable[[bytes], bool],
-        then: DigestsCallback,
-    ) -> bool:
+    def search(self, start, end, limit, wanted, accepts, then):
         def named(names: list[tuple[int, bytes]] | None, upto: int) -> None:
             held = [(rkey, self.records[rkey]) for _, rkey in names or [] if wanted[slot_of_row(rkey)]]
             then(None if names is None else [(rkey, record[:8]) for rkey, record in held if accepts(record)], upto)
 
         return self.names(b"", start, end, limit, named)
+
+    def judge(self, bucket, start, end, limit, verdict, then):
+        def named(names, upto):
+            rkeys = [bucket + len(key).to_bytes(2) + key for _, key in names or ()]
+            judged = [(rkey, verdict(None if rkey in self.damaged else self.records[rkey])) for rkey in rkeys]
+            then(names and [each for each in judged if each[1]], upto)
+
+        return self.names(bucket, start, end, limit, named)
+
+    def settle(self, _limit):
+        return True
+
+    def counts(self, bucket, wanted):
+        if not self.tree.all_ready(wanted):
+            return None
+        own = [
+            record
+            for rkey, record in self.records.items()
+            if rkey.startswith(bucket) and (not wanted or wanted[slot_of_row(rkey)])
+        ]
+        return counts.unpack(sum(counts.pack(record, lifetime(record)) for record in own))
+
+    def due(self, question, then):
+        """It has no index, and searches."""
+        until_ms = question.until_ms
+        rows = (
+            (rkey, record)
+            for rkey, record in self.records.items()
+            if self.looks_ms.get(rkey, 0) <= until_ms
+            and rkey[:BUCKET_BYTES] in self.live
+            and self.lifetime(record).due_ms <= until_ms
+        )
+        page = list(islice(rows, question.limit))
+        self.looks_ms.update((rkey, until_ms + question.pause_ms) for rkey, _ in page)
+        wanted = [(rkey, record) for rkey, record in page if question.wanted[slot_of_row(rkey)]]
+        accepted = [(rkey, record[:8]) for rkey, record in wanted if question.accepts(record)]
+        then(accepted, len(page), until_ms if len(page) == question.limit else NEVER)
+
+    backlog = Backlog()
+
+    def scrub(self, _wall_ms):
+        return []
 
     memory_keys = 0
 

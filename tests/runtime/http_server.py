@@ -26,7 +26,7 @@ class Node(FakeNode, IdleNode):
     turns = 0
 
     def advance(self, past_ms): ...
-    def begin(self, wall_ms: int, now_ms: float) -> None:
+    def begin(self, wall_ms: int, now_ms: float, past_ms: float = 0.0) -> None:
         self.turns += 1
 
     def get(self, key: bytes, level: Level, sink: Sink, index: int, *, about: About | None = None) -> None:

@@ -49,7 +49,7 @@ class Handler(IdleNode):
         self.datagrams.append(Outgoing(b"", Address(host, port, 1, 2, 3), payload, False))
 
     def advance(self, past_ms): ...
-    def begin(self, wall_ms: int, now_ms: float) -> None:
+    def begin(self, wall_ms: int, now_ms: float, past_ms: float = 0.0) -> None:
         self.turns += 1
 
 

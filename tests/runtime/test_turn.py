@@ -24,7 +24,7 @@ class FakeNode:
             raise RuntimeError(call)
 
     def advance(self, past_ms): ...
-    def begin(self, wall_ms: int, now_ms: float) -> None:
+    def begin(self, wall_ms: int, now_ms: float, past_ms: float = 0.0) -> None:
         assert wall_ms > 1_500_000_000_000 and now_ms > 0
         self._note("begin")
 
@@ -66,7 +66,7 @@ def test_inputs_that_are_ready_together_are_one_turn() -> None:
 def test_a_turn_that_no_client_begins_knows_its_microseconds(monkeypatch):
     async def scenario():
         node, told = FakeNode(), []
-        node.advance = told.append
+        node.begin = lambda _wall_ms, _now_ms, past_ms: told.append(past_ms)
         monkeypatch.setattr(time, "time_ns", lambda: 1_700_000_000_000_250_000)
         Turn(asyncio.get_running_loop(), node, node, _nothing, _raise).enter()
         assert told == [0.25]

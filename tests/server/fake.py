@@ -20,7 +20,7 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.explain import ANSWERED, Copy, Explanation
-from ringwise.core.coordinator.key_estimate import BucketKeys
+from ringwise.core.coordinator.key_counts import BucketKeys
 from ringwise.core.coordinator.read_batch import About
 from ringwise.core.coordinator.scan import Done, Page
 from ringwise.core.data import versions
@@ -40,6 +40,7 @@ from ringwise.core.pubsub.publishing_turns import PublishingTurns
 from ringwise.core.pubsub.sentinel import Sentinel
 from ringwise.core.repair.bootstrap import Donor
 from ringwise.core.repair.tally import RepairTally
+from ringwise.core.replica.store_interface import Backlog
 from ringwise.core.sink import Sink
 from ringwise.core.status_conditions import Conditions
 from ringwise.core.topology_requests import LostMember
@@ -111,7 +112,7 @@ class NoFilling:
 
 
 class NoReaping:
-    waiting = collected = expired = rounds = failed = 0
+    waiting = collected = expired = rounds = failed = behind_ms = 0
     waits_for: list[NodeId] = []  # noqa: RUF012
 
 
@@ -120,7 +121,7 @@ class NoMerging:
     merged = failed = 0
 
 
-class FakeKeyEstimate:
+class FakeKeyCounter:
     """Exact, and at once."""
 
     record_bytes = 50
@@ -128,7 +129,6 @@ class FakeKeyEstimate:
 
     def __init__(self, node: FakeNode) -> None:
         self._node = node
-        self.elsewhere = {}
 
     @property
     def buckets(self) -> dict[int, BucketKeys]:
@@ -142,7 +142,9 @@ class FakeKeyEstimate:
     def update(self, done: Callable[[], None]) -> None:
         done()
 
-    update_all = update
+    def count(self, bucket, first_only, done):
+        """DBSIZE has to read the keys."""
+        done(None)
 
 
 class NoFallbacks:
@@ -187,7 +189,7 @@ class FakeNode:
         self.records: dict[bytes, bytes] = {}
         self.merging: Any = NoMerging()
         self.conditions = Conditions()
-        self.key_estimate: Any = FakeKeyEstimate(self)
+        self.key_counts: Any = FakeKeyCounter(self)
         self.bucket = Bucket(BucketRules())
         self.buckets: dict[str, FakeNode] = {"0": self}  # that were selected
         self.hints: Any = NoHints()
@@ -199,6 +201,7 @@ class FakeNode:
         self.sloppy = False  # a stand-in counts for whatever is asked
         self.bootstrap: Any = NoFilling()
         self.restore: Any = None
+        self.store = SimpleNamespace(backlog=Backlog())
         self.tombstones: Any = NoReaping()
         self.delay = delay
         self.waiting: list[Callable[[], None]] = []
@@ -272,7 +275,7 @@ class FakeNode:
 
         self._answer(second)
 
-    def scan(self, cursor: int, count: int, level: Level, done: Done, first_only: bool = False) -> None:
+    def scan(self, cursor: int, count: int, level: Level, done: Done, first_only=False, names_only=False) -> None:
         self.log.append(("scan", b"%d" % cursor, level.name))
         if b"" in self.fail:
             self._answer(partial(done, self.fail[b""]))

@@ -7,7 +7,7 @@ from tests.core.nodes import Heard
 from tests.server.fake import Connection, FakeNode, request
 from tests.server.racing import Grouped, Racing, says
 
-from ringwise.core.coordinator import group_turn, key_estimate
+from ringwise.core.coordinator import group_turn, key_counts
 from ringwise.core.coordinator.held_keys import HeldKeys
 from ringwise.core.peers import messages
 from ringwise.server import steps
@@ -257,7 +257,7 @@ def test_every_node_counts_the_keys_of_a_grouped_bucket():
         assert "db1:keys=3,expires=1," in info and "named_buckets:0\r" in info
     cluster.ask("DEL a b c")
     cluster.run()
-    cluster.now_ms += key_estimate.SAMPLE_AGE_MS
+    cluster.now_ms += key_counts.FRESH_MS
     assert not any("db1" in cluster.ask("INFO keyspace", node) for node in cluster.nodes)
 
 

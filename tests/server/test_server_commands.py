@@ -228,10 +228,10 @@ def test_info_has_what_monitoring_tools_read() -> None:
     assert both("INFO keyspace") == b"# Keyspace\r\ndb0:keys=2,expires=1,avg_ttl=2000\r\n"
 
 
-def test_info_does_not_wait_for_a_slow_disk() -> None:
+def test_info_does_not_wait_for_a_silent_owner() -> None:
     both = Two()
     waiting: list[Callable[[], None]] = []
-    both.node.key_estimate.update_all = waiting.append
+    both.node.key_counts.update = waiting.append
     assert both.first.run("INFO") == b""
     both.node.pass_time(KEYSPACE_MS)
     assert b"redis_version" in both.first.settle()

@@ -49,6 +49,7 @@ from ringwise.core.repair import hash_responder
 from ringwise.core.repair.bootstrap import Bootstrap
 from ringwise.core.repair.key_exchange import KeyExchange
 from ringwise.core.repair.record_fetch import RecordFetch
+from ringwise.core.replica.merkle_tree import MerkleTree
 from ringwise.core.replica.replica import Replica
 from ringwise.core.topology_requests import TopologyRequests
 from ringwise.sim.network import Quality
@@ -58,10 +59,11 @@ from ringwise.sim.workload import FLUSHES, Mix
 from ringwise.storage import walk
 from ringwise.storage.commitlog import CommitLog
 from ringwise.storage.identity import Identity
-from ringwise.storage.merkle_trees import MerkleTrees
 from ringwise.storage.purge import Purge
 from ringwise.storage.replay import Replay
 from ringwise.storage.store import Store
+from ringwise.storage.summaries import catch_up
+from ringwise.storage.summaries.bucket import BucketSummary
 
 POWER = Scenario(power=True, work_ms=100.0, faults=("crash all after a reply",), mix=WRITES)
 LOST_TAILS = replace(POWER, faults=("crash after a send",), mix=replace(WRITES, kinds=(("set", 1),), keys=60))
@@ -324,9 +326,10 @@ def cursor_one_too_far(patch: Patch) -> None:
         done: Any,
         first_only: bool = False,
         bucket: Bucket | None = None,
+        names_only: bool = False,
     ) -> None:
         at = self._next_name(cursor) if cursor else 0  # type: ignore[attr-defined]
-        scan(self, at, count, level, done, first_only, bucket)
+        scan(self, at, count, level, done, first_only, bucket, names_only)
 
     def next_name(self: ScanCoordinator, cursor: int) -> int:
         found: list[int] = []
@@ -538,7 +541,7 @@ def tree_not_updated_by_merges(patch: Patch) -> None:
         store: Any = self._store
         count = len(store._written_rkeys)
         state = merge(self, *arguments)
-        for column in (store._written_slots, store._written_rkeys, store._written_bases, store._written_records):
+        for column in (store._written_slots, store._written_rkeys, store._written_before, store._written_records):
             del column[count:]
         return state
 
@@ -652,13 +655,15 @@ def purge_of_one_bucket_takes_another(patch: Patch) -> None:
 
 
 def flushed_rows_stay_in_the_merkle_trees(patch: Patch) -> None:
-    """R5: the trees are not built again after a flush of one of several buckets."""
+    """R5: a flushed bucket stays in the trees."""
+    include = MerkleTree.include
+    patch.setattr(MerkleTree, "include", lambda tree, prefix, bucket: bucket and include(tree, prefix, bucket))
+    patch.setattr(BucketSummary, "clear", lambda _: None)
 
-    def follow(self: MerkleTrees, live: frozenset[bytes], _fresh: object) -> None:
-        self._live = live
-        self._generation += 1
 
-    patch.setattr(MerkleTrees, "set_live_buckets", follow)
+def replayed_records_are_not_in_the_summaries(patch: Patch) -> None:
+    """S9: a start takes the stored summaries for those of all its records."""
+    patch.setattr(catch_up.ReplayedRows, "_compare", lambda *_: catch_up._Result({}, [], set()))
 
 
 # A lost member's place.
@@ -753,6 +758,7 @@ FAULTS: list[Fault] = [
         {"filled", "stale", "lost"},
     ),
     (failed_sync_repeated, replace(POWER, faults=("bad disk", "crash all")), {"lost", "stale"}),
+    (replayed_records_are_not_in_the_summaries, replace(KILLS, repairs=True), {"tree"}),
 ]
 
 

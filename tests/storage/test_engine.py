@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -214,7 +215,7 @@ def test_a_walk_jumps_over_other_buckets(reopen: Open, monkeypatch: pytest.Monke
 
 def test_rows_of_one_position_are_on_one_page(reopen: Open, monkeypatch: pytest.MonkeyPatch) -> None:
     # A position lacks the last bits.
-    monkeypatch.setattr("ringwise.core.data.keys.hash48", lambda key: key[-1:] + b"same" + key[3:4])
+    monkeypatch.setattr("ringwise.core.data.keys.xxh3_64_digest", lambda key: key[-1:] + b"same" + key[3:4])
     engine = reopen()
     keys = [b"{s}%d-%d" % (n, m) for m in range(2) for n in range(4)]
     flush(engine, {storage_key(slot_of(key), BUCKET.row_key(key)): b"r" for key in sorted(keys)}, 1)
@@ -421,3 +422,15 @@ def test_the_blocks_of_deleted_sstables_leave_the_cache(tmp_path):
         sizes.append(engine.cache_bytes)
     engine.close()
     assert sizes[-1] < 2 * sizes[1]
+
+
+def test_an_engine_that_is_opened_again_has_its_filters_and_its_cache(tmp_path: Path) -> None:
+    def keys(first):
+        return [storage_key(1, BUCKET.row_key(b"%d" % number)) for number in range(first, first + 2_000)]
+
+    with closing(LsmEngine(tmp_path)) as engine:
+        flush(engine, dict.fromkeys(keys(0), b"v" * 1_000), 1, slice_=100)
+    with closing(LsmEngine(tmp_path, 3 << 20)) as engine:
+        assert engine._db.property_int_value("rocksdb.block-cache-capacity") == 3 << 20
+        assert engine.get_many(keys(2_000)[:500]) == [b""] * 500
+        assert engine.cache_bytes < 100_000, "blocks of records were read for absent keys"

@@ -6,6 +6,7 @@ import json
 import random
 from collections.abc import Iterator
 from contextlib import closing, suppress
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -17,7 +18,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END, slot_of
 from ringwise.core.data.keys import BucketIncarnation, first_incarnation, storage_key
 from ringwise.runtime.settings import cgroup_limits
 from ringwise.sim.engine import Medium, ModelEngine
-from ringwise.storage import compression, page_cache
+from ringwise.storage import cold_reads, compression, page_cache
 from ringwise.storage.btree import BtreeEngine
 from ringwise.storage.engine import Engine, read_each
 from ringwise.storage.engines import Engines
@@ -262,7 +263,9 @@ def test_b4_the_event_loop_reads_a_b_tree_only_while_it_is_in_the_page_cache(tmp
     monkeypatch.setattr(page_cache, "_faults", lambda: faults[0])
     monkeypatch.setattr(page_cache, "WARM_READS", 2)
     monkeypatch.setattr(page_cache, "SLOW_S", 0.0)
-    monkeypatch.setattr(page_cache, "SLOW_READS_MAX", 1000)
+    monkeypatch.setattr(page_cache, "LONG_S", 0.0)
+    monkeypatch.setattr(page_cache, "LONG_CALL_S", 60.0)
+    monkeypatch.setattr(page_cache, "LONG_READS_MAX", 1000)
     with closing(Machine(tmp_path, "btree")) as machine:
         model = {b"%d" % number: machine.put(b"%d" % number, b"v" * 1000) for number in range(60)}
         machine.put(b"large", random.Random(1).randbytes(20_000))
@@ -283,6 +286,87 @@ def test_b4_the_event_loop_reads_a_b_tree_only_while_it_is_in_the_page_cache(tmp
         assert all(find(key) for key in keys), "until the end of the turn"
         machine.store.end_turn()
         assert machine.store.cache_bytes <= 20_000
+
+
+def test_b4_an_absent_key_and_a_cached_block_need_no_worker_however_slow_the_disk_is(tmp_path, monkeypatch):
+    monkeypatch.setattr(page_cache, "LONG_CALL_S", 0.0)
+    with closing(Machine(tmp_path, "lsm")) as machine:
+        model = {b"%d" % number: machine.put(b"%d" % number, b"v" * 1000) for number in range(200)}
+        machine.flush()
+        machine.crash()
+
+        def find(key):
+            return machine.store.find(slot_of(key), machine.bucket.row_key(key))
+
+        assert find(b"0") is None, "its block is on the disk"
+        for key in model:
+            assert machine.get(key) == model[key]
+        machine.store.end_turn()
+        assert [find(b"absent:%d" % number) for number in range(100)] == [b""] * 100
+        assert [find(key) for key in model] == list(model.values())
+
+
+def test_b4_the_event_loop_reads_sstables_while_they_are_in_the_page_cache_and_stays_away_after_a_wait(
+    tmp_path, monkeypatch
+):
+    faults, now_s = [0], [0.0]
+    monkeypatch.setattr(page_cache, "_faults", lambda: faults[0])
+    monkeypatch.setattr(page_cache, "perf_counter", lambda: now_s[0])
+    monkeypatch.setattr(page_cache, "WARM_READS", 4)
+    monkeypatch.setattr(page_cache, "LONG_READS_MAX", 1000)
+    with closing(Engines(tmp_path)) as engines:
+        rows = {storage_key(slot, LSM.row_key(b"k")): bytes([slot]) * 5000 for slot in range(20)}
+        flush(engines, rows, 1)
+    with closing(Engines(tmp_path)) as engines:
+        keys = list(rows)
+        assert engines.get_now(keys[5]) is None
+        engines.get_many(keys[:4])
+        assert engines.get_now(keys[5]) == rows[keys[5]]
+        faults[0] += 1
+        engines.lsm._page_cache.read_on_loop(0.02)
+        for now_s[0], expected in ((3.9, None), (4.1, rows[keys[10]])):
+            engines.get_many(keys[:4])
+            assert engines.get_now(keys[10]) == expected
+
+
+def test_b4_short_waits_for_the_disk_take_the_event_loop_two_milliseconds_in_a_row(monkeypatch):
+    now_s = [0.0]
+    monkeypatch.setattr(page_cache, "_faults", count().__next__)
+    monkeypatch.setattr(page_cache, "perf_counter", lambda: now_s[0])
+    watch = page_cache.PageCacheWatch()
+
+    def worker_reads(records, took_s):
+        with watch.in_worker(records):
+            now_s[0] += took_s
+        return watch.is_warm
+
+    assert not worker_reads(page_cache.WARM_READS, 0.02) and worker_reads(page_cache.WARM_READS, 0.005)
+    waits = 0
+    while watch.is_warm:
+        watch.read_on_loop(0.0003)
+        waits += 1
+    assert waits == 7 and not worker_reads(32, 0.009) and worker_reads(32, 0.001)
+
+
+def test_b4_the_event_loop_reads_only_so_many_keys_in_a_turn(tmp_path, monkeypatch):
+    monkeypatch.setattr(cold_reads, "NOW_KEYS_MAX", 3)
+    with closing(Machine(tmp_path, "lsm")) as machine:
+        machine.put(b"k", b"v")
+        machine.flush()
+        machine.crash()
+        machine.get(b"k")
+        machine.store.end_turn()
+        rows = [(slot_of(key), machine.bucket.row_key(key)) for key in (b"a", b"b", b"c", b"d")]
+        assert [machine.store.find(*row) for row in rows] == [b"", b"", b"", None]
+        machine.store.end_turn()
+        assert machine.store.find(*rows[-1]) == b""
+
+
+def test_filters_and_indexes_take_memory_from_the_records(tmp_path):
+    with closing(Engines(tmp_path, cache_bytes=1000)) as engines:
+        assert engines.take_memory(1 << 20) == 0
+        flush(engines, {storage_key(1, LSM.row_key(b"%d" % n)): b"v" for n in range(8000)}, 1, slice_=1000)
+        assert 10_000 < engines.take_memory(1 << 20) < 50_000 and engines.take_memory(5_000) == 5_000
 
 
 # -- memory

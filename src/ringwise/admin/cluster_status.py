@@ -56,6 +56,11 @@ class MemberStatus:
     silence: str = ""  # why its own address gave no answer
     in_its_place: str = ""  # what answers at its address instead: EMPTY, FOREIGN or OTHER_MEMBER
     suspected: bool = False  # by the node that was asked
+    reap_behind_s: int = 0  # for so long its next dead record has been due
+    compaction_bytes: int = 0  # that its engine has to rewrite
+    scrubbed_s_ago: int | None = None  # since its scrub last finished; None if it never has
+    scrub_percent: int | None = None  # of the pass that is under way; None in a version without a scrub
+    slots_without_summary: int = 0  # which its scrub reads first
 
     @property
     def is_out_of_reach(self) -> bool:
@@ -207,6 +212,9 @@ def _member_status(node: NodeClient, known: dict[str, str], line: str) -> tuple[
     member.fill_percent = int(info.get("fill_percent", "100"))
     member.reap_waiting = int(info.get("reap_waiting", "0"))
     member.reap_waits_for = info.get("reap_waits_for", "")
+    for name in ("reap_behind_s", "compaction_bytes", "scrubbed_s_ago", "scrub_percent", "slots_without_summary"):
+        if info.get(name):
+            setattr(member, name, int(info[name]))
     member.hints_waiting = int(info["hints_waiting"]) + int(info.get("late_writes_waiting", "0"))
     member.refused_for = _refusals(info)
     member.refused_commands = member.refused_for.pop(NOT_SERVED, {})

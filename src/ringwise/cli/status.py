@@ -15,6 +15,7 @@ import click
 
 from ringwise.admin.cluster_status import ClusterStatus, change_status, cluster_status, state_of
 from ringwise.admin.node_client import CallError, NodeClient
+from ringwise.admin.sizes import size_text
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
 from ringwise.cli.output import counted, print_json, print_table, terminal
@@ -23,6 +24,8 @@ from ringwise.wire.refusals import NOT_SERVED, REASONS
 ATTENTION = 3
 WATCH_S = 1.0
 REFUSED_MAX = 10  # commands that are named
+COMPACTION_BYTES_SHOWN = 1_000_000_000  # less takes seconds
+BEHIND_S_SHOWN = 60
 
 
 @click.command()
@@ -126,12 +129,35 @@ def _print(cluster: ClusterStatus) -> None:
         blockers = sorted({name for member in cluster.members for name in member.reap_waits_for.split(",") if name})
         held_up = f", waiting for {', '.join(blockers)}" if blockers else ""
         console.print(f"deleted or expired, and not gone yet: {counted(waiting, 'record')}{held_up}", soft_wrap=True)
-    for line in _refusals(cluster):
+    for line in (*_background(cluster), *_refusals(cluster)):
         console.print(line, soft_wrap=True)
     if cluster.change is not None:
         console.print(f"change under way: {cluster.change}", soft_wrap=True)
     for line in cluster.attention:
         console.print(f"attention: {line}", soft_wrap=True)
+
+
+def _background(cluster: ClusterStatus) -> Iterator[str]:
+    """When each member last finished a scrub, and its background work that is behind."""
+    scrubs = []
+    for member in cluster.members:
+        if member.scrub_percent is not None:
+            ended = "never" if member.scrubbed_s_ago is None else f"{_time_text(member.scrubbed_s_ago)} ago"
+            scrubs.append(f"{member.name} {ended}" + f" (now at {member.scrub_percent}%)" * bool(member.scrub_percent))
+    if scrubs:
+        yield f"last scrub: {', '.join(scrubs)}"
+    for member in cluster.members:
+        if member.compaction_bytes >= COMPACTION_BYTES_SHOWN:
+            yield f"{member.name} has {size_text(member.compaction_bytes)} to compact"
+        if member.reap_behind_s >= BEHIND_S_SHOWN:
+            yield f"{member.name} is {_time_text(member.reap_behind_s)} behind with deleted and expired keys"
+        if member.slots_without_summary:
+            yield f"{member.name} reads {counted(member.slots_without_summary, 'slot')} to make their trees and counts"
+
+
+def _time_text(seconds: int) -> str:
+    unit, size = next((each for each in (("d", 86_400), ("h", 3_600), ("min", 60)) if seconds >= 2 * each[1]), ("s", 1))
+    return f"{seconds // size} {unit}"
 
 
 def _refusals(cluster: ClusterStatus) -> Iterator[str]:

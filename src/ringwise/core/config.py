@@ -32,7 +32,7 @@ class NodeConfig:
     repair_confirm_ms: int = 2_000  # a difference has to last so long: by then, a write under way has ended
     repair_keys_per_s: int = 20_000  # that repair exchanges: a quarter of the writes of a busy node
     collect_after_ms: int = 10_000  # from the deletion or expiry of a record to its collection (V8); 0: never
-    collect_interval_ms: int = 10_000  # between two searches for such records
+    collect_interval_ms: int = 10_000  # until a dead record that is still there is looked at again
     membership: str = "lan"  # a name in core/gossip/presets.py, for the speed of the network between members (R6)
     bootstrap_keys_per_s: int = 200_000  # that an empty node copies (T4); less if its donors are busy
     # Between two steps of the moves of slots (T4), and up to twice as long. A step takes all nodes some milliseconds at the same

@@ -29,7 +29,7 @@ from ringwise.core.coordinator.explain import Explanation, Explanations
 from ringwise.core.coordinator.forward_receiver import ForwardReceiver
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.held_keys import HeldKeys
-from ringwise.core.coordinator.key_estimate import KeyEstimate
+from ringwise.core.coordinator.key_counts import KeyCounter
 from ringwise.core.coordinator.late_handover import LateHandover
 from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.coordinator.merge_functions import MergeFunctions, Merger, NoMerger
@@ -184,7 +184,7 @@ class Node:
         steps = partial(commands, self)
         self.forward_receiver = ForwardReceiver(shared, reads, self.writes, self.updates, registers, steps)
         self.merging = MergeFunctions(shared, self.reads, self.writes, merger or NoMerger())
-        self.key_estimate = KeyEstimate(shared)
+        self.key_counts = KeyCounter(shared)
         self._explanations = Explanations(shared, self.hints, self.fallbacks)
 
         self.repair = AntiEntropy(shared, self.catch_up, self.eviction, reservations, registers.settle)
@@ -246,7 +246,7 @@ class Node:
             messages.Granted: self.reserving.receive,
             messages.Awaiting: self.waiters.receive,
             messages.Wake: self.waiters.woken,
-            messages.KeyCounts: self.key_estimate.receive,
+            messages.KeyCounts: self.key_counts.receive,
             messages.Fetch: self.catch_up.serve,
             messages.AskRegisters: self.acceptor.answer,
             messages.AcceptStates: self.acceptor.accept_from,
@@ -314,8 +314,8 @@ class Node:
         """The wall-clock time of this turn."""
         return self.now.wall_ms
 
-    def begin(self, wall_ms: int, now_ms: float) -> None:
-        """Starts a turn."""
+    def begin(self, wall_ms: int, now_ms: float, past_ms: float = 0.0) -> None:
+        """Starts a turn, `past_ms` after the beginning of its millisecond: a step in it may ask for TIME."""
         now = self.now
         idle_ms = now_ms - (now.now_ms or now_ms)  # a tick comes every few milliseconds
         now.begin(wall_ms, now_ms)
@@ -324,7 +324,7 @@ class Node:
         if idle_ms > self.config.request_timeout_ms / 2:
             self.forward_receiver.paused()
             self.pubsub.paused()
-        self.clock.advance(now.wall_ms)
+        self.clock.advance(now.wall_ms, int(past_ms * 65536))
 
     def advance(self, past_ms: float) -> None:
         """An input has come so long after the millisecond in which the turn began. Stamps follow that, because two writes that
@@ -380,6 +380,7 @@ class Node:
         self.reads.quorum.tick()
         self._explanations.tick()
         self.scans.tick()
+        self.key_counts.tick()
         self.forwarding.tick()
         self.reservations.tick()
         self.updates.tick()
@@ -398,6 +399,7 @@ class Node:
         self.rebalancing.tick()
         self.surplus_copies.tick()
         self.tombstones.tick()
+        self.loader.repair_scrubbed(self.now.wall_ms)
         self.pubsub.tick()
         self.ready_probes.tick(now_ms)
         self.sentinel.tick()
@@ -633,8 +635,10 @@ class BucketView:
     def update(self, key: bytes, operation: str, arguments: Arguments, level: Level, sink: Sink, index: int) -> None:
         self.run(key, Step(operation, arguments), level, sink, index)
 
-    def scan(self, cursor: int, count: int, level: Level, done: Done, first_only: bool = False) -> None:
-        self._node.scan(cursor, count, level, done, first_only, self.bucket)
+    def scan(
+        self, cursor: int, count: int, level: Level, done: Done, first_only: bool = False, names_only: bool = False
+    ) -> None:
+        self._node.scan(cursor, count, level, done, first_only, self.bucket, names_only)
 
     def flush(self, done: Callable[[Failure | None], None]) -> None:
         self._node.flush(done, self.bucket)

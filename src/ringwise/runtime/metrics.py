@@ -102,6 +102,7 @@ TEXTS = {
     ),
     "ringwise_repair_keys_total": "Keys that repair has updated, on this node (received) or on others (sent).",
     "ringwise_tombstones": "Deleted and expired records that wait to be removed.",
+    "ringwise_tombstones_behind_seconds": "For how long the next deleted or expired record has been due to be looked at.",
     "ringwise_tombstones_collected_total": "Deleted and expired records that were removed.",
     "ringwise_tombstone_rounds_failed_total": "Rounds of tombstone collection that failed.",
     "ringwise_bootstrap_active": "1 while the node copies the data of slots that it is to own, else 0.",
@@ -117,6 +118,10 @@ TEXTS = {
     "ringwise_dot_collisions_total": "Times that two versions had the same dot but different contents, which must never happen.",
     "ringwise_memory_bytes": "Estimated memory by use: the memtable, cached records, cached blocks, and memory buckets.",
     "ringwise_evicted_keys_total": "Keys that buckets of the engine memory have evicted on this node.",
+    "ringwise_compaction_backlog_bytes": "About how much RocksDB has to rewrite until its levels are in order.",
+    "ringwise_scrub_ended_timestamp_seconds": "When the scrub last finished reading all records. It is 0 if it never has.",
+    "ringwise_scrub_progress_ratio": "How far the present pass of the scrub is, from 0 to 1. It is 0 between two passes.",
+    "ringwise_slots_without_tree": "Slots whose Merkle trees and counts the scrub has to make anew. Repair waits for them.",
     "ringwise_flush_pressure_ratio": "How full the memtable is. A flush is due at 1, and above 2 the node refuses writes.",
     "ringwise_disk_bytes": "Size of the files in the data directory, by kind.",
     "ringwise_disk_free_bytes": "Free space of the file system with the data directory.",
@@ -240,6 +245,7 @@ class NodeMetrics(Collector):
             "ringwise_repair_differing_keys_total": repair.differing,
             "ringwise_repair_keys_total": By(("direction",), {"received": repair.received, "sent": repair.sent}),
             "ringwise_tombstones": tombstones.waiting,
+            "ringwise_tombstones_behind_seconds": tombstones.behind_ms / 1000,
             "ringwise_tombstones_collected_total": tombstones.collected,
             "ringwise_tombstone_rounds_failed_total": tombstones.failed,
             "ringwise_bootstrap_active": bootstrap.active,
@@ -254,7 +260,7 @@ class NodeMetrics(Collector):
         }
 
     def _resources(self) -> dict[str, Value]:
-        store, engine = self.store, self.engine
+        store, engine, backlog = self.store, self.engine, self.store.backlog
         memory = {
             "memtable": store.memtable_bytes,
             "record_cache": store.cache_bytes,
@@ -265,6 +271,10 @@ class NodeMetrics(Collector):
         values: dict[str, Value] = {
             "ringwise_memory_bytes": By(("use",), memory),
             "ringwise_evicted_keys_total": self.node.eviction.evicted,
+            "ringwise_compaction_backlog_bytes": backlog.compaction_bytes,
+            "ringwise_scrub_ended_timestamp_seconds": backlog.scrubbed_ms / 1000,
+            "ringwise_scrub_progress_ratio": backlog.scrub_share,
+            "ringwise_slots_without_tree": backlog.unknown_slots,
             "ringwise_flush_pressure_ratio": store.pressure,
             "ringwise_disk_bytes": By(("kind",), {"log": store.log_bytes, "tables": engine.table_bytes}),
             "ringwise_disk_free_bytes": disk.free,

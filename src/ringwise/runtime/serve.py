@@ -173,7 +173,8 @@ class Process:
         if identity.incarnation:
             check_engine_files(settings.data_dir)
         config = _node_config(settings)
-        engine = Engines(settings.data_dir, block_cache_mb(settings.cache_mb) * MEBIBYTE, file_limits.engine)
+        block_cache_bytes = block_cache_mb(settings.cache_mb) * MEBIBYTE
+        engine = Engines(settings.data_dir, block_cache_bytes, file_limits.engine, memtable_bytes=config.memtable_bytes)
         conditions = Conditions()
         self._disk_watch = DiskWatch(disk, self._worker, conditions)
         self._condition_log = log.ConditionLog(conditions)

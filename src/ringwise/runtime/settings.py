@@ -120,7 +120,7 @@ def machine_memory_mb() -> int:
 
 
 def block_cache_mb(cache_mb: int) -> int:
-    """For RocksDB's filters, indexes and blocks, beside the cache of records. A filter takes 1.25 bytes a key."""
+    """For RocksDB's filters, indexes and blocks, beside the cache of records. If that is too little, it takes from that cache."""
     return max(8, cache_mb // 4)
 
 

@@ -22,7 +22,7 @@ from ringwise.runtime.histogram import Histogram
 class TurnHandler(Protocol):
     """What a turn needs of a node."""
 
-    def begin(self, wall_ms: int, now_ms: float) -> None: ...
+    def begin(self, wall_ms: int, now_ms: float, past_ms: float) -> None: ...
     def advance(self, past_ms: float) -> None: ...
     def end_turn(self) -> None: ...
     def tick(self, delay_ms: float) -> None: ...
@@ -114,8 +114,7 @@ class Turn:
         self._open = True
         self._wall_ns = time.time_ns()
         self.began_ms = now_ms = elapsed_ms()
-        self._node.begin(self._wall_ns // 1_000_000, now_ms)
-        self._node.advance(self._wall_ns % 1_000_000 / 1e6)  # a step that a peer's frame begins may ask for TIME
+        self._node.begin(self._wall_ns // 1_000_000, now_ms, self._wall_ns % 1_000_000 / 1e6)
         self._loop.call_soon(self._end)
 
     def enter_clients(self) -> None:

@@ -26,6 +26,7 @@ from ringwise.storage.store import StoreConfig
 
 ASK_TIMEOUT_MS = 10_000.0  # nodes that have just started may not have dialled each other yet
 # A history is short, so background work begins sooner than in a real cluster.
+SCRUB_INTERVAL_MS = 5_000
 COLLECT_AFTER_MS = 200
 REPAIR_INTERVAL_MS = 5_000
 REPLACE_PAUSE_MS = 400.0  # between two requests to replace a lost node
@@ -60,6 +61,7 @@ class Cluster:
             cache_bytes=scenario.cache_bytes,
             segment_bytes=scenario.segment_bytes,
             removed_rows=scenario.removed_rows,
+            scrub_interval_ms=SCRUB_INTERVAL_MS,
         )
         names = [f"n{number}" for number in range(1, scenario.nodes + scenario.spares + 1)]
         self.machines = [

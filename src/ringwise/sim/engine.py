@@ -8,6 +8,8 @@ from bisect import bisect_left
 from collections.abc import Collection, Iterable, Sequence
 
 from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.data.keys import is_btree_row
+from ringwise.storage.engine import SUMMARY_KEYS
 from ringwise.storage.errors import FlushFailed, ReadFailed
 from ringwise.storage.walk import end_key, walk_engine
 
@@ -18,6 +20,7 @@ class Medium:
     def __init__(self) -> None:
         self.records: dict[bytes, bytes] = {}
         self._keys: list[bytes] | None = []  # sorted. None if records came or went since
+        self.summaries: dict[bytes, bytes] = {}
         self.position = 0
         self.stamp = 0
         self.flushes = 0
@@ -30,10 +33,11 @@ class Medium:
     def write(self, records: Iterable[tuple[bytes, bytes]]) -> None:
         """Put records under their keys. An empty record removes the key."""
         for key, record in records:
+            rows = self.summaries if key.startswith(SUMMARY_KEYS) else self.records
             if record:
-                self.records[key] = record
+                rows[key] = record
             else:
-                self.records.pop(key, None)
+                rows.pop(key, None)
         self._keys = None
 
     def damage(self, key: bytes) -> None:
@@ -45,8 +49,10 @@ class Medium:
 class ModelEngine:
     """The `Engine` of a simulated process."""
 
-    def __init__(self, medium: Medium) -> None:
+    def __init__(self, medium: Medium, is_cached: bool = False) -> None:
+        """`is_cached`: the event loop may read the rows of all buckets, and not only those of `btree`."""
         self._medium = medium
+        self._is_cached = is_cached
         self._asked_now = 0
         self.fail_reads = False
         self.fail_flushes = False
@@ -74,14 +80,23 @@ class ModelEngine:
 
     def get_now(self, key: bytes) -> bytes | None:
         """Four times the page cache has the record, and then four times it has not."""
+        if not (self._is_cached or is_btree_row(key[2:])):
+            return None
         self._asked_now += 1
         return None if self.fail_reads or self._asked_now & 4 else self._medium.records.get(key, b"")
+
+    def take_memory(self, spare_bytes: int) -> int:
+        return 0
 
     def flush(self) -> "ModelWriter":
         return ModelWriter(self, self._medium)
 
     def busy(self) -> bool:
         return self.behind
+
+    @property
+    def compaction_bytes(self) -> int:
+        return 0
 
     def count(self) -> int:
         return len(self._medium.records)
@@ -92,6 +107,10 @@ class ModelEngine:
         first = bisect_left(keys, start)
         last = min(bisect_left(keys, end), first + limit)
         return [(key, medium.records[key]) for key in keys[first:last]]
+
+    def summaries(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
+        self._check_reads()
+        return sorted(row for row in self._medium.summaries.items() if start <= row[0] < end)[:limit]
 
     def rows(
         self, live: Collection[bytes], start: int, end: int, limit: int, wanted: bytes = b""

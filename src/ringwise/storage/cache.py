@@ -17,6 +17,7 @@ from ringwise.core.data.register import is_register
 SHARDS = 256
 ENTRY_BYTES = 260  # what CPython spends on an entry: two objects' headers, the dictionary's cell and the list's node
 EXCESS_BYTES_MAX = 8 * 1024 * 1024  # within a turn
+SHRINK_BYTES_MAX = 1024 * 1024  # two milliseconds
 
 
 class RecordCache:
@@ -25,7 +26,7 @@ class RecordCache:
     def __init__(self, bytes_max: int, on_evicted: Callable[[bytes], None]) -> None:
         """`on_evicted` gets the row key of each record, but not of absent rows."""
         self._shards: list[OrderedDict[bytes, bytes]] = [OrderedDict() for _ in range(SHARDS)]
-        self._bytes_max = bytes_max
+        self.bytes_max = bytes_max
         self._on_evicted = on_evicted
         self._next_shard = 0
         self.bytes = 0
@@ -54,21 +55,25 @@ class RecordCache:
         self._remove(shard, rkey)
         shard[rkey] = record
         self.bytes += len(rkey) + memory_size_of(record) + ENTRY_BYTES
-        if self.bytes > self._bytes_max:
+        if self.bytes > self.bytes_max:
             self._evict(shard)
 
     def add_until_trim(self, slot: int, rkey: bytes, record: bytes) -> bool:
         """Adds a new entry, and evicts none: callers rely on records that they have just found. False if there is no room."""
-        if self.bytes > self._bytes_max + EXCESS_BYTES_MAX:
+        if self.bytes > self.bytes_max + EXCESS_BYTES_MAX:
             return False
         self._shards[slot % SHARDS][rkey] = record
-        self.bytes += len(rkey) + memory_size_of(record) + ENTRY_BYTES
+        self.bytes += len(rkey) + (len(record) if type(record) is bytes else memory_size_of(record)) + ENTRY_BYTES
         self.needs_trim = True
         return True
 
     def trim(self) -> None:
         self.needs_trim = False
         self._evict(None)
+
+    def resize(self, bytes_max: int) -> None:
+        """Call it in each tick: it shrinks by a little at a time, because evictions hold the event loop."""
+        self.bytes_max = max(bytes_max, min(self.bytes_max, self.bytes - SHRINK_BYTES_MAX))
 
     def insert_flushed(self, slot: int, records: Iterable[tuple[bytes, bytes]]) -> None:
         """Records of one slot, which the engine has now. Removed ones (b"") leave the cache, because the engine knows of them.
@@ -82,7 +87,7 @@ class RecordCache:
             if record and (not is_memory_row(rkey) or is_register(record)):
                 shard[rkey] = record
                 self.bytes += len(rkey) + memory_size_of(record) + ENTRY_BYTES
-                if self.bytes > self._bytes_max:
+                if self.bytes > self.bytes_max:
                     self._evict(shard)
 
     def drop(self, is_void: Callable[[bytes], bool]) -> Iterator[None]:
@@ -100,7 +105,7 @@ class RecordCache:
     def _evict(self, newest: OrderedDict[bytes, bytes] | None) -> None:
         """Until the size fits, or only the last record of shard `newest` is left."""
         empty_shards = 0
-        while self.bytes > self._bytes_max and empty_shards < SHARDS:
+        while self.bytes > self.bytes_max and empty_shards < SHARDS:
             self._next_shard = (self._next_shard + 1) % SHARDS
             shard = self._shards[self._next_shard]
             if len(shard) <= (shard is newest):
@@ -108,7 +113,7 @@ class RecordCache:
                 continue
             empty_shards = 0
             rkey, record = shard.popitem(last=False)
-            self.bytes -= len(rkey) + memory_size_of(record) + ENTRY_BYTES
+            self.bytes -= len(rkey) + (len(record) if type(record) is bytes else memory_size_of(record)) + ENTRY_BYTES
             if rkey in self.pinned:
                 self.pinned[rkey] = record
             if record:

@@ -2,7 +2,7 @@
 
     load() ─▶ queue ─▶ submit(), once a turn ─▶ worker: read, check ─▶ cache ─▶ the callbacks of the key, in order
 
-A small record of a B-tree that is in the page cache needs none of this (`read_now`).
+A small record that the engine finds without the disk needs none of this, and neither does an absent one (`read_now`).
 
 Invariants
 * A key is read once, however many operations wait for it. They continue in the order in which they came.
@@ -18,17 +18,32 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from xxhash import xxh3_64_digest
+
 from ringwise.core.data.indexed_collection import INDEX_FROM_BYTES, indexed_if_large
 from ringwise.core.data.keys import storage_key
 from ringwise.core.data.outline import add_outline
-from ringwise.core.data.record import FORM_AT, REGISTER, ROWS, UNDECODABLE, is_intact, memory_size_of
+from ringwise.core.data.record import (
+    COUNT_AT,
+    FORM_AT,
+    GENERAL,
+    PLAIN,
+    REGISTER,
+    ROWS,
+    UNDECODABLE,
+    is_intact,
+    memory_size_of,
+)
 from ringwise.storage.cache import RecordCache
 from ringwise.storage.engine import Engine, Worker, read_each
 
 GROUP_KEYS = 256  # the callbacks of a group take the event loop about a millisecond
 GROUP_BYTES = 16 * 1024 * 1024  # then the rest of a group waits for the next one
 READ_KEYS = 32  # in one call of the engine, which reads fewer if they are large
+NOW_KEYS_MAX = 512  # that the event loop reads in a turn: some milliseconds
 GROUPS_IN_FLIGHT = 2  # the worker's other threads are for the log's sync and for flushes
+
+_SIMPLE = bytes([PLAIN]), bytes([GENERAL])  # records that the store keeps as they are
 
 
 class ColdReads:
@@ -51,6 +66,7 @@ class ColdReads:
         self._callbacks: dict[bytes, list[Callable[[], None]]] = {}
         self._queue: list[tuple[int, bytes]] = []
         self._in_flight = 0
+        self._now_keys = 0  # in this turn
         self.flushes = 0  # that have ended; the store counts them
 
     def load(self, slot: int, rkey: bytes, then: Callable[[], None]) -> bool:
@@ -64,17 +80,20 @@ class ColdReads:
         return True
 
     def read_now(self, slot: int, rkey: bytes) -> bytes | None:
-        """Brings a record that is not in memory into the cache, and returns it. None if it has to be loaded."""
-        if rkey in self._callbacks:  # B1: earlier operations come first
+        """Brings a record that is not in memory into the cache, and returns it. None if it has to be loaded. HOT"""
+        if rkey in self._callbacks or self._now_keys >= NOW_KEYS_MAX:  # B1: earlier operations come first
             return None
+        self._now_keys += 1
         record = self._engine.get_now(storage_key(slot, rkey))
-        if record is None or may_be_large_collection(record):
-            return None
-        record = checked(record)
+        if record and not (
+            xxh3_64_digest(record[FORM_AT:]) == record[:FORM_AT] and record[FORM_AT:COUNT_AT] in _SIMPLE
+        ):
+            record = None if may_be_large_collection(record) else checked(record)
         return record if record is not None and self._cache.add_until_trim(slot, rkey, record) else None
 
     def submit(self) -> None:
-        """Give the queue to the worker."""
+        """Give the queue to the worker. Called at the end of each turn."""
+        self._now_keys = 0
         while self._queue and self._in_flight < GROUPS_IN_FLIGHT:
             group, self._queue = self._queue[:GROUP_KEYS], self._queue[GROUP_KEYS:]
             keys = [storage_key(slot, rkey) for slot, rkey in group]

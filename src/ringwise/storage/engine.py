@@ -19,6 +19,7 @@ T = TypeVar("T")
 Pairs = list[tuple[bytes, bytes]]  # (storage key, record)
 
 READ_BYTES = 16 * 1024 * 1024  # with so many, a call of an engine need not read further records
+SUMMARY_KEYS = b"\xfe"  # the first byte of the keys of summaries/rows.py, which sort behind all storage keys
 
 
 class Worker(Protocol):
@@ -63,7 +64,10 @@ class Engine(Protocol):
         """
 
     def get_now(self, key: bytes) -> bytes | None:
-        """The record of a `btree` bucket, or b"", if that takes only microseconds. Else None. Called on the event loop."""
+        """The record, or b"", if that takes only microseconds. Else None. Called on the event loop."""
+
+    def take_memory(self, spare_bytes: int) -> int:
+        """Returns how many of these bytes it uses from now on, to keep its filters and indexes in memory."""
 
     def flush(self) -> FlushWriter:
         """Begin a flush. There is one at a time. Raises FlushFailed."""
@@ -71,11 +75,18 @@ class Engine(Protocol):
     def busy(self) -> bool:
         """Whether the engine is behind with its own work, so that the next flush should wait (S5)."""
 
+    @property
+    def compaction_bytes(self) -> int:
+        """About how much it has to rewrite until it is up to date."""
+
     def count(self) -> int:
         """About how many records it has."""
 
     def scan(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         """Up to `limit` (storage key, record) with start <= key < end, ascending; fewer of large ones. Raises ReadFailed."""
+
+    def summaries(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
+        """As `scan`, for the rows from SUMMARY_KEYS on. A flush adds them as it adds records, and nothing else shows them."""
 
     def rows(
         self, live: Collection[bytes], start: int, end: int, limit: int, wanted: bytes = b""

@@ -1,6 +1,6 @@
 """The engines on a node's disk, as one `Engine`. The incarnation in a key says which one has the row (S6).
 
-    engine/    RocksDB (lsm.py): buckets of `lsm`, the snapshots of `memory` buckets, hints, and the position of the log
+    engine/    RocksDB (lsm.py): buckets of `lsm`, the snapshots of `memory` buckets, hints, summaries, and the log position
     btree/     LMDB (btree.py): buckets of `btree`. It is made by the first flush that has such rows
 
 A flush has to reach both or none (S2). RocksDB's ingest decides:
@@ -40,10 +40,15 @@ class Engines:
     """The engines in a data directory, or in a snapshot of one."""
 
     def __init__(
-        self, path: Path, cache_bytes: int = 128 * 1024 * 1024, open_files_max: int = 1024, read_only: bool = False
+        self,
+        path: Path,
+        cache_bytes: int = 128 * 1024 * 1024,
+        open_files_max: int = 1024,
+        read_only: bool = False,
+        memtable_bytes: int = 256 * 1024 * 1024,
     ) -> None:
-        """The two limits are RocksDB's: LMDB has one file, and the system's page cache. Raises StorageError."""
-        self.lsm = LsmEngine(path / LSM_DIRECTORY, cache_bytes, open_files_max, read_only)
+        """The limits are RocksDB's: LMDB has one file, and the system's page cache. Raises StorageError."""
+        self.lsm = LsmEngine(path / LSM_DIRECTORY, cache_bytes, open_files_max, read_only, memtable_bytes)
         self.btree: BtreeEngine | None = None
         self._btree_path = path / BTREE_DIRECTORY
         self._has_journal: bool = self._journal(self.lsm.btree_position).exists()  # the B-tree may lack its rows
@@ -83,14 +88,26 @@ class Engines:
         return records
 
     def get_now(self, key: bytes) -> bytes | None:
-        # LMDB touches all pages of a record before it tells the size.
-        return None if self.btree is None or self.lsm.sizes.may_be_large(key) else self.btree.get_now(key)
+        """HOT"""
+        lsm = self.lsm
+        if lsm.sizes.has_large and lsm.sizes.may_be_large(key):  # both engines read a record before they tell its size
+            return None
+        if self.btree is None:
+            return lsm.get_now(key)
+        return self.btree.get_now(key) if _is_for_btree(key) else lsm.get_now(key)
+
+    def take_memory(self, spare_bytes: int) -> int:
+        return self.lsm.take_memory(spare_bytes)
 
     def flush(self) -> _Writer:
         return _Writer(self, self.lsm.flush())
 
     def busy(self) -> bool:
         return self.lsm.busy()
+
+    @property
+    def compaction_bytes(self) -> int:
+        return self.lsm.compaction_bytes
 
     def count(self) -> int:
         return sum(engine.count() for engine in self._all)
@@ -103,6 +120,9 @@ class Engines:
                 end = page[-1][0] + b"\0"
             pairs += page
         return sorted(pair for pair in pairs if pair[0] < end)[:limit]
+
+    def summaries(self, start: bytes, end: bytes, limit: int) -> Pairs:
+        return self.lsm.summaries(start, end, limit)
 
     def rows(self, live: Collection[bytes], start: int, end: int, limit: int, wanted: bytes = b"") -> tuple[Rows, int]:
         of_btree = set(filter(is_btree_row, live))

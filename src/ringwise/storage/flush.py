@@ -2,6 +2,7 @@
 
     WRITING    sorted by storage key, into SSTables         on the loop, a few records at a time;
                                                             a worker encodes large collections
+               then the summaries (summaries/rows.py)
     FINISHING  the engine syncs the SSTables, and takes     in a worker
                them in with the log position, in one step
     MOVING     from the frozen memtable into the cache      on the loop, a few records at a time
@@ -37,6 +38,7 @@ class Flush:
     def __init__(
         self,
         tables: list[dict[bytes, bytes]],
+        summaries: Callable[[], Iterator[Pairs]],
         position: int,
         engine: Engine,
         worker: Worker,
@@ -45,6 +47,7 @@ class Flush:
     ) -> None:
         """`on_flushed` is called when the engine has the records, or with the error."""
         self._tables = tables
+        self._summaries = summaries
         self._position = position
         self._stamp = engine.stamp
         self._worker = worker
@@ -103,6 +106,9 @@ class Flush:
         for pairs in _sorted_runs(self._tables):
             self._stamp = max([self._stamp, *[max_stamp(record) for _, record in pairs if record]])
             yield from self._add(writer, pairs)
+        for pairs in self._summaries():
+            writer.add(pairs)
+            yield
         self._writing = False
         self._worker.submit(lambda: writer.finish(self._position, self._stamp), self._finished)
 

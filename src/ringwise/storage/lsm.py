@@ -8,7 +8,8 @@ one edit of RocksDB's manifest, so records and position arrive together or not a
 
 In rocksdict 0.3, `SstFileWriter.finish` and `ingest_external_file` sync correctly, but hold the interpreter lock meanwhile. So
 filters and indexes have partitions, which are built while records are written, files have a limited size, and a sync saves most
-data before `finish`, without the lock. `get` with a list releases the lock.
+data before `finish`, without the lock. `get` with a list releases the lock. With one key it does not, so only the event loop
+calls it, and only while that proves fast (page_cache.py). Otherwise the loop asks RocksDB for what its own cache can tell (B4).
 
 Once RocksDB has found the disk full, it waits for as much room as the input of a compaction takes, even if all of that is void.
 rocksdict has no `Resume`. So a purge that follows such an error first closes the database, and opens it again.
@@ -26,6 +27,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from struct import Struct
 from tempfile import TemporaryDirectory
+from time import perf_counter
 from typing import Any
 
 from rocksdict import (
@@ -47,7 +49,7 @@ from rocksdict import (
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.errors import RecordDamaged
 from ringwise.storage.disk import sync_path
-from ringwise.storage.engine import READ_BYTES
+from ringwise.storage.engine import READ_BYTES, SUMMARY_KEYS
 from ringwise.storage.errors import (
     BlockDamaged,
     EngineDamaged,
@@ -56,6 +58,7 @@ from ringwise.storage.errors import (
     ReadFailed,
     UnknownFormat,
 )
+from ringwise.storage.page_cache import PageCacheWatch
 from ringwise.storage.record_sizes import RecordSizes
 from ringwise.storage.shared_lock import SharedLock
 from ringwise.storage.walk import Rows, end_key, occupied_ranges, walk_engine
@@ -73,12 +76,13 @@ _ENGINE_FILES = re.compile(
 )
 
 _FILE_BYTES = 64 * 1024 * 1024  # `finish` holds the interpreter lock about 4 ms for each of this size
-_LEVEL_BASE_BYTES = 1024 * 1024 * 1024
+_LEVEL_BASE_BYTES_MIN = 32 * 1024 * 1024
 _COMPACTION_BYTES_PER_S = 64 * 1024 * 1024  # leaves most of a cheap SSD to reads and the commit log (S5)
-_COMPACTION_FILES = 16  # a flush of the default memtable makes up to four files
+_COMPACTION_FILES = 4  # in level 0, where a read has to ask the filter of each file
 _BUSY_FILES = 64  # with more files that are not compacted, reads are slow: flushes wait, then writers (S5)
 _REOPEN_BYTES = 1024 * 1024  # of free space, for the manifest and the options that RocksDB writes when it opens
 _BLOOM_BITS = 10  # for each key: 1% of the reads of absent keys read a block in vain
+_INDEX_SHARE = 100  # an index takes about a hundredth of its file
 
 
 class LsmEngine:
@@ -90,16 +94,20 @@ class LsmEngine:
         cache_bytes: int = 128 * 1024 * 1024,
         open_files_max: int = 1024,
         read_only: bool = False,
+        memtable_bytes: int = 256 * 1024 * 1024,
     ) -> None:
-        """At most `open_files_max` SSTables stay open. Others are opened when they are read."""
+        """At most `open_files_max` SSTables stay open. Others are opened when they are read. The levels have sizes that fit
+        flushes of `memtable_bytes`."""
         self._path = Path(path)
         self._staging = self._path / _STAGING
         if not read_only:
             self._prepare_directory()
         for manifest in self._path.glob("MANIFEST-*"):
             _check_manifest(manifest)
-        self._options = _options(cache_bytes)
-        self._limits = cache_bytes, open_files_max
+        self._cache, self._cache_bytes_min = Cache(cache_bytes), cache_bytes
+        self._options = _options(self._cache)
+        self._limits = open_files_max, memtable_bytes
+        self._page_cache = PageCacheWatch()
         self._links = ExitStack()
         self._lock = SharedLock()  # exclusive while the database is opened again
         self._numbers: dict[str, int] = {}
@@ -135,8 +143,28 @@ class LsmEngine:
         return []
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes]:
-        with self._reading():
+        with self._reading(), self._page_cache.in_worker(len(keys)):
             return [record or b"" for record in self._db.get(list(keys)) or []]
+
+    def get_now(self, key: bytes) -> bytes | None:
+        """HOT. It needs no lock, because no other thread runs Python during these calls, and a closed database raises."""
+        try:
+            if not self._page_cache.is_warm:
+                may_exist, cached = self._db.key_may_exist(key, True)  # type: ignore[misc]  # a pair, with `fetch`
+                return (cached or None) if may_exist else b""
+            began_s = perf_counter()
+            record: bytes = self._db.get(key, b"")  # type: ignore[assignment]
+        except Exception:  # rocksdict raises bare Exception. `get_many` meets the error again, and reports it
+            return None
+        self._page_cache.read_on_loop(perf_counter() - began_s)
+        return record
+
+    def take_memory(self, spare_bytes: int) -> int:
+        # Blocks of records pass through the same cache, and push out filters that have more than about half of it.
+        wanted = 2 * (self.count() * _BLOOM_BITS // 8 + self.table_bytes // _INDEX_SHARE)
+        taken = max(0, min(spare_bytes, wanted - self._cache_bytes_min))
+        self._cache.set_capacity(self._cache_bytes_min + taken)
+        return taken
 
     def flush(self) -> LsmWriter:
         self._flushes += 1
@@ -145,6 +173,10 @@ class LsmEngine:
 
     def busy(self) -> bool:
         return self._number("rocksdb.num-files-at-level0") >= _BUSY_FILES
+
+    @property
+    def compaction_bytes(self) -> int:
+        return self._number("rocksdb.estimate-pending-compaction-bytes")
 
     def count(self) -> int:
         return self._number("rocksdb.estimate-num-keys")
@@ -160,6 +192,12 @@ class LsmEngine:
         return self._number("rocksdb.block-cache-usage")
 
     def scan(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
+        return self._pairs(start, min(end, SUMMARY_KEYS), limit)
+
+    def summaries(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
+        return self._pairs(start, end, limit)
+
+    def _pairs(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         pairs: list[tuple[bytes, bytes]] = []
         size = 0
         with self._iterate(end) as keys:
@@ -236,11 +274,11 @@ class LsmEngine:
 
     def _open(self, read_only: bool) -> None:
         directory = self._links.enter_context(_links_to(self._path)) if read_only else str(self._path)
-        options = _options(*self._limits)
+        options = _options(self._cache, *self._limits)
         options.set_disable_auto_compactions(self._is_paused)
-        self._db = Rdict(
-            directory, options, access_type=AccessType.read_only() if read_only else AccessType.read_write()
-        )
+        access = AccessType.read_only() if read_only else AccessType.read_write()
+        # Unless the column family is named, rocksdict takes its options from the last run's file, without cache and filters.
+        self._db = Rdict(directory, options, {"default": options}, access)
         self._is_open = True
         if not read_only:  # else the blocks of deleted SSTables would fill the cache
             self._db.set_options({"uncache_aggressiveness": "300"})
@@ -405,30 +443,30 @@ def _up_to(end: bytes) -> ReadOptions:
     return bounds
 
 
-def _options(cache_bytes: int, open_files_max: int = 0) -> Options:
+def _options(cache: Cache, open_files_max: int = 0, memtable_bytes: int = 0) -> Options:
     table = BlockBasedOptions()
     table.set_bloom_filter(_BLOOM_BITS, False)
-    table.set_block_cache(Cache(cache_bytes))
+    table.set_block_cache(cache)
     table.set_format_version(5)
     table.set_index_type(BlockBasedIndexType.two_level_index_search())
     table.set_partition_filters(True)
-    table.set_metadata_block_size(16 * 1024)
-    table.set_cache_index_and_filter_blocks(True)  # so that cache_bytes limits them, too
+    table.set_metadata_block_size(4 * 1024)  # a part that is not in the cache costs as much as a block of records
+    table.set_cache_index_and_filter_blocks(True)  # so that the cache limits them, too
     table.set_pin_top_level_index_and_filter(True)
     table.set_pin_l0_filter_and_index_blocks_in_cache(True)
     options = Options(raw_mode=True)
     options.create_if_missing(True)
     options.set_block_based_table_factory(table)
-    options.set_compression_type(DBCompressionType.lz4())
+    options.set_compression_type(DBCompressionType.lz4())  # Zstandard would double the time of a read
     options.set_writable_file_max_buffer_size(128 * 1024)  # short writes, because they run on the event loop
     if open_files_max:  # for the database, not for a writer of SSTables
-        # Without a dictionary: to train one, RocksDB keeps a whole SSTable in memory, and a block has many records anyway.
-        options.set_bottommost_compression_type(DBCompressionType.zstd())
+        # As large as the files of level 0 together, or each compaction of them would rewrite many times their size.
+        level_base_bytes = max(_LEVEL_BASE_BYTES_MIN, 2 * memtable_bytes)
         options.set_max_background_jobs(2)
         options.set_ratelimiter(_COMPACTION_BYTES_PER_S, 100_000, 10)
         options.set_max_open_files(open_files_max)
-        options.set_target_file_size_base(_FILE_BYTES)
-        options.set_max_bytes_for_level_base(_LEVEL_BASE_BYTES)
+        options.set_target_file_size_base(min(_FILE_BYTES, level_base_bytes // 2))
+        options.set_max_bytes_for_level_base(level_base_bytes)
         options.set_level_zero_file_num_compaction_trigger(_COMPACTION_FILES)
         options.set_keep_log_file_num(3)
         options.set_max_log_file_size(1024 * 1024)

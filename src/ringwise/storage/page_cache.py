@@ -1,8 +1,10 @@
-"""Tells whether a mapped file is in the page cache, so that the event loop may read it without a worker (B4).
+"""Tells whether the event loop may read the files of an engine itself, which costs a fraction of a worker (B4).
 
-The system counts the page faults of each thread that needed the disk. Workers read until they have had none for many records.
-Then the event loop reads, until it has one. So it waits for the disk at most once in WARM_READS reads, and never if the file is
-much larger than the memory.
+It may while they are in the page cache, or on a disk that answers in a fraction of a millisecond. The system counts the reads of
+each thread that needed the disk. Workers read until WARM_READS records have come without a long wait. Then the event loop reads:
+
+* Short waits for the disk may take a quarter of its time, and two milliseconds in a row. Workers read the rest.
+* After a long wait it keeps away for 200 times as long, and the workers have to prove the disk again.
 """
 
 from __future__ import annotations
@@ -10,43 +12,58 @@ from __future__ import annotations
 import resource
 from collections.abc import Iterator
 from contextlib import contextmanager
+from time import perf_counter
 
 WARM_READS = 1_000
+LONG_CALL_S = 0.015  # of a worker, which also waits for the interpreter lock
 SLOW_S = 0.0001  # a read from memory takes some microseconds
-SLOW_READS_MAX = 3  # in a row: each waits for the interpreter lock, because a worker is busy
+LONG_S = 0.005
+LONG_READS_MAX = 3  # in a row, on a file system that counts no reads. Fewer may have waited for a processor
+SHORT_PAUSES, LONG_PAUSES = 4, 200  # times the wait
+AHEAD_S = 0.008  # of pauses that the event loop may owe
+PAUSE_S_MAX = 60.0
 
 _THREAD = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)
 
 
 class PageCacheWatch:
-    """For one file."""
+    """For one engine."""
 
     def __init__(self) -> None:
         self.is_warm = False
-        self._reads = 0  # of workers, since the last fault
-        self._slow_reads = 0
+        self._reads = 0  # of workers, since the last long wait
+        self._paid_s = 0.0  # when the pauses for the event loop's waits are over
+        self._long_reads = 0  # of the event loop, in a row
         self._loop_faults = 0
 
     @contextmanager
     def in_worker(self, count: int) -> Iterator[None]:
         """Around so many reads."""
-        before, is_warm = _faults(), False
+        before, began_s, is_quick = _faults(), perf_counter(), False
         try:
             yield
-            is_warm = _faults() == before
+            is_quick = perf_counter() - began_s <= LONG_CALL_S * (count if _faults() == before else 1)
         finally:
-            self._reads = self._reads + count if is_warm else 0
-            self.is_warm = self._reads >= WARM_READS
+            self._reads = self._reads + count if is_quick else 0
+            self.is_warm = self._reads >= WARM_READS and (self.is_warm or began_s >= self._paid_s)
 
     def read_on_loop(self, took_s: float) -> None:
         if took_s < SLOW_S:
-            self._slow_reads = 0
+            self._long_reads = 0
             return
-        self._slow_reads += 1
-        before, self._loop_faults = self._loop_faults, _faults()
-        if self._loop_faults != before or self._slow_reads >= SLOW_READS_MAX:
-            self.is_warm, self._reads, self._slow_reads = False, 0, 0
+        before, self._loop_faults, now_s = self._loop_faults, _faults(), perf_counter()
+        self._long_reads += took_s >= LONG_S
+        if self._loop_faults == before and self._long_reads < LONG_READS_MAX:
+            return
+        if took_s >= LONG_S:
+            self.is_warm, self._reads, self._long_reads = False, 0, 0
+            self._paid_s = now_s + min(PAUSE_S_MAX, LONG_PAUSES * took_s)
+        else:
+            self._paid_s = max(self._paid_s, now_s) + SHORT_PAUSES * took_s
+            self.is_warm = self._paid_s <= now_s + AHEAD_S
 
 
 def _faults() -> int:
-    return resource.getrusage(_THREAD).ru_majflt
+    """Grows when this thread reads from a disk, through a mapped file or by a call."""
+    usage = resource.getrusage(_THREAD)
+    return usage.ru_majflt + usage.ru_inblock

@@ -32,7 +32,7 @@ Tables = list[dict[bytes, bytes]]
 Ranges = Sequence[tuple[bytes, bytes]]
 
 
-def _void_test(ranges: Ranges) -> Callable[[bytes], bool]:
+def void_test(ranges: Ranges) -> Callable[[bytes], bool]:
     """A function that tells whether a row key is in one of the ranges (low <= prefix < high, ascending)."""
 
     @cache
@@ -108,7 +108,7 @@ class Purge:
             self._dropped_ranges += dropped_ranges or 0
 
     def _purge_memory(self) -> Iterator[None]:
-        is_void = _void_test(self._void)
+        is_void = void_test(self._void)
         for tables in self._layers():
             yield from self._purge_tables(tables, is_void)
         yield from self._cache.drop(is_void)

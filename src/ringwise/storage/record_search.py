@@ -1,9 +1,9 @@
-"""Reads a page of this node's records: to find dead ones (V8), or to send them to a new owner (T4).
+"""Reads a page of this node's records: for a scan (R9), a new owner (T4), or a comparison of caches (S7).
 
     row keys ─▶ in memory: judged at once       only on disk: a worker reads and judges them, past the cache ─▶ then()
 
 A function tells what the result has of each record: a part of it, or b"" to leave it out. It gets None for a record that cannot
-be read, which the next operation on its key repairs (S4).
+be read, which the next operation on its key repairs (S4), and for those behind `bytes_max` from the disk.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from ringwise.storage.cold_reads import may_be_large_collection
 from ringwise.storage.engine import Engine, Worker, read_each
 
 WHOLE_BYTES_MAX = 16 * 1024  # a page of such records takes some MiB
+READ_KEYS = 64  # in one call of the engine
 
 Select: TypeAlias = Callable[[bytes | None], bytes]
 
@@ -39,6 +40,7 @@ def search(
     engine: Engine,
     worker: Worker,
     select: Select,
+    bytes_max: float,
     then: DigestsCallback,
     names: list[tuple[int, bytes]] | None,
     upto: int,
@@ -62,15 +64,19 @@ def search(
         then(selected + on_disk, upto)
 
     if cold:
-        worker.submit(lambda: _read_selected(engine, cold, select), done)
+        worker.submit(lambda: _read_selected(engine, cold, select, bytes_max), done)
     else:
         done([])
 
 
-def _read_selected(engine: Engine, rows: Sequence[tuple[int, bytes]], select: Select) -> list[tuple[bytes, bytes]]:
-    records = read_each(engine, [storage_key(slot, rkey) for slot, rkey in rows])
-    return [
-        (rkey, part)
-        for (_, rkey), record in zip(rows, records, strict=True)
-        if (part := select(record if record is not None and is_intact(record) else None))
-    ]
+def _read_selected(
+    engine: Engine, rows: Sequence[tuple[int, bytes]], select: Select, bytes_max: float
+) -> list[tuple[bytes, bytes]]:
+    records = read_each(engine, [storage_key(slot, rkey) for slot, rkey in rows], READ_KEYS)
+    selected, size = [], 0
+    for _, rkey in rows:
+        record = next(records) if size < bytes_max else None
+        size += len(record or b"")
+        if part := select(record if record is not None and is_intact(record) else None):
+            selected.append((rkey, part))
+    return selected

@@ -1,7 +1,7 @@
 """The size of the largest record that each slot has had, so that one call of an engine reads only a few large ones (B4).
 
 RocksDB reads all keys of a call before it returns any, and tells no size beforehand. So each flush saves this table. Records of a
-version that kept none get into it when they are first read, which the Merkle trees do after a start.
+version that kept none get into it when they are first read, which the scrub does after the first start.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ class RecordSizes:
 
     def __init__(self, saved: bytes = b"") -> None:
         self._units = bytearray(saved.ljust(ALL_SLOTS, b"\0"))
+        self.has_large = any(saved)
 
     def encode(self) -> bytes:
         """Empty if no record was large."""
@@ -28,7 +29,7 @@ class RecordSizes:
         """Takes (storage key, record)."""
         for key, record in pairs:
             if len(record) >= UNIT_BYTES:
-                slot = _slot_of(key)
+                slot, self.has_large = _slot_of(key), True
                 self._units[slot] = max(self._units[slot], min(255, len(record) // UNIT_BYTES))
 
     def may_be_large(self, key: bytes) -> bool:
@@ -37,7 +38,7 @@ class RecordSizes:
     def first_of(self, keys: Sequence[bytes]) -> Sequence[bytes]:
         """The keys up to the one with which the records may reach READ_BYTES."""
         left = READ_BYTES // UNIT_BYTES
-        for count, key in enumerate(keys, 1):
+        for count, key in enumerate(keys if self.has_large else (), 1):
             left -= self._units[_slot_of(key)]
             if left <= 0:
                 return keys[:count]

@@ -17,24 +17,30 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from itertools import compress
+from math import inf
 
 from ringwise.core.cluster.document import BucketRules
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
-from ringwise.core.data.keys import BUCKET_BYTES, is_btree_row, key_of
+from ringwise.core.data.keys import BUCKET_BYTES, key_of
 from ringwise.core.data.record import CHECKSUM_BYTES, Indexed, size_of
 from ringwise.core.data.register import is_register
 from ringwise.core.handoff.hints import BUCKET as HINTS
+from ringwise.core.replica.counts import Counts
 from ringwise.core.replica.merkle_tree import MerkleTree
-from ringwise.core.replica.store_interface import DigestsCallback, NamesCallback
+from ringwise.core.replica.store_interface import DigestsCallback, DueCallback, DueQuestion, NamesCallback
 from ringwise.storage.cache import RecordCache
 from ringwise.storage.cold_reads import ColdReads
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.memory import MemoryEngine
-from ringwise.storage.merkle_trees import MerkleTrees
 from ringwise.storage.record_search import Select, checksum_if, search, whole_if_small
+from ringwise.storage.summaries.deaths import DeathIndex
+from ringwise.storage.summaries.due_records import DueRecords
+from ringwise.storage.summaries.listings import Listings
+from ringwise.storage.summaries.summaries import Summaries
 from ringwise.storage.walk import Walks
 
 NEW_BUCKETS_MAX = 64  # whose complete slots are known: 20 KB each
+JUDGED_BYTES = 4 * 1024 * 1024  # that a page of a scan reads from the disk
 
 
 class Records:
@@ -62,9 +68,11 @@ class Records:
         self._walks = Walks(engine, worker, self.layers, self._has_older)
         self.memory = MemoryEngine(worker, self._walks, self._reads, self._cache, self._peek)
         self._memory_buckets = self.memory.buckets
-        self._trees = MerkleTrees(engine, worker, self.layers, self._walks.rows, lambda: self._reads.flushes, clock_ms)
-        self._written_slots, self._written_rkeys = self._trees.written_slots, self._trees.written_rkeys
-        self._written_bases, self._written_records = self._trees.written_bases, self._trees.written_records
+        self._summaries = summaries = Summaries(DeathIndex(engine, worker), self.layers, clock_ms)
+        self._listings = Listings(summaries, engine, worker, self.layers, self._walks.rows, lambda: self._reads.flushes)
+        self._due = DueRecords(summaries, engine, worker, self.peek_many)
+        self._written_slots, self._written_rkeys = summaries.written_slots, summaries.written_rkeys
+        self._written_before, self._written_records = summaries.written_before, summaries.written_records
 
     def find(self, slot: int, rkey: bytes) -> bytes | None:
         """The record; b"" if there is surely none; None if only the disk can tell (`load`). HOT"""
@@ -75,31 +83,31 @@ class Records:
             if not self._has_older:
                 return b""
             record = self._find_older(slot, rkey)
-            if record is None and is_btree_row(rkey):
+            if record is None:
                 return self._reads.read_now(slot, rkey)
         return record
 
     def put(self, slot: int, rkey: bytes, base: bytes | None, record: bytes) -> None:
         """Set the record. The caller appends it in the same turn, and has `base` from `find`. HOT."""
-        if base is None:
-            self._trees.doubt(slot)
-        else:
-            self._written_slots.append(slot)
-            self._written_rkeys.append(rkey)
-            self._written_bases.append(base)
-            self._written_records.append(record)
         table = self.tables[slot]
+        before = table.get(rkey)
+        if before is None:
+            before = self._older_of(slot, rkey, base) if self._has_older else b""
+        self._written_slots.append(slot)
+        self._written_rkeys.append(rkey)
+        self._written_before.append(before)
+        self._written_records.append(record)
         if type(record) is not bytes and isinstance(record, Indexed) and rkey not in table:
             self._collection_bytes += record.memory_size
         elif not record and not rkey.startswith(HINTS.prefix):
             self._removed += 1
-            self._removed_bytes += len(rkey) + size_of(table.get(rkey) or self._cache.get(slot, rkey) or b"")
+            self._removed_bytes += len(rkey) + size_of(before)
         table[rkey] = record
         if self._memory_buckets and (bucket := self._memory_buckets.get(rkey[:BUCKET_BYTES])):
             bucket.put(slot, rkey, record)
 
     def peek_many(self, slots: Sequence[int], rkeys: Sequence[bytes]) -> list[bytes | None]:
-        """`find` for background work on many keys: it keeps none from being evicted, and reads no B-tree. HOT"""
+        """`find` for background work on many keys: it keeps none from being evicted, and asks no engine. HOT"""
         tables = self.tables
         if self._frozen or self._memory_buckets or not self._has_older:
             return list(map(self._peek, slots, rkeys))
@@ -117,7 +125,7 @@ class Records:
             tables[slot][rkey] = b""
         self._written_slots += slots
         self._written_rkeys += rkeys
-        self._written_bases += [record[:CHECKSUM_BYTES] for record in present]
+        self._written_before += present
         self._written_records += nothing
         self._removed += len(rkeys)
         self._removed_bytes += sum(map(len, rkeys)) + sum(map(size_of, present))
@@ -128,44 +136,35 @@ class Records:
     ) -> list[int]:
         """Put each record that was made from the present one, by its base, or that has no present one. Returns the positions
         of the others. HOT: `find` and `put` for a frame of writes, in one loop."""
-        tables, has_older = self.tables, self._has_older
+        tables, has_older, note_before = self.tables, self._has_older, self._written_before.append
         others: list[int] = []
-        absent: list[int] = []  # here, though not on the node that made the record
         unlisted = b"?" if has_older else b""  # the first is no base
         for position, rkey in enumerate(rkeys):
             table = tables[slots[position]]
-            if table.get(rkey, unlisted)[:CHECKSUM_BYTES] == bases[position]:
-                table[rkey] = records[position]
-                continue
-            slot, base, record, present = slots[position], bases[position], records[position], table.get(rkey)
-            if present is None and has_older:
-                present = self._find_older(slot, rkey)
-                if present is None:
+            present: bytes | None = table.get(rkey, unlisted)
+            if present[:CHECKSUM_BYTES] != bases[position]:  # type: ignore[index]  # not None yet
+                base = bases[position]
+                if present == b"?":
+                    present = self._find_older(slots[position], rkey)
+                    if present is None:
+                        present = self._reads.read_now(slots[position], rkey)
+                if present is None or (
+                    present[:CHECKSUM_BYTES] != base
+                    # Without a record here, it is taken unless it is a delta, or a state that the owners vote on.
+                    and (present or len(base) > CHECKSUM_BYTES or is_register(records[position]))
+                ):
                     others.append(position)
                     continue
-            if present:
-                if present[:CHECKSUM_BYTES] != base:
-                    others.append(position)
-                    continue
-            elif base:
-                # A delta without its record, or a state that the owners vote on.
-                if len(base) > CHECKSUM_BYTES or is_register(record):
-                    others.append(position)
-                    continue
-                absent.append(position)
-            table[rkey] = record
-        if others or absent:
+            note_before(present)  # type: ignore[arg-type]  # not None any more
+            table[rkey] = records[position]
+        if others:
             replaced = bytearray(b"\x01") * len(rkeys)
             for position in others:
                 replaced[position] = 0
-            bases = list(bases)
-            for position in absent:
-                bases[position] = b""
             slots, rkeys = tuple(compress(slots, replaced)), tuple(compress(rkeys, replaced))
-            bases, records = tuple(compress(bases, replaced)), tuple(compress(records, replaced))
+            records = tuple(compress(records, replaced))
         self._written_slots += slots
         self._written_rkeys += rkeys
-        self._written_bases += bases
         self._written_records += records
         if self._memory_buckets:
             self.memory.put_many(slots, rkeys, records)
@@ -187,30 +186,41 @@ class Records:
         def listed(rows: list[tuple[int, bytes]] | None, upto: int) -> None:
             then(None if rows is None else sorted({(position, key_of(rkey)) for position, rkey in rows}), upto)
 
-        return self._walks.rows({bucket}, start, end, limit, b"", listed, removed=False)
+        return self._walks.rows({bucket}, start, end, limit, self._summaries.occupied(bucket), listed, removed=False)
 
     @property
     def tree(self) -> MerkleTree:
         """The Merkle tree, without the changes that wait for `fold` (R5)."""
-        return self._trees.tree
+        return self._summaries.tree
 
     @property
     def mended(self) -> int:
-        """Leaves of the tree that were found wrong."""
-        return self._trees.mended
+        """Leaves of the tree, and summaries of slots, that were found wrong."""
+        return self._summaries.mended
 
     def fold(self, limit: int) -> bool:
         """Fold up to `limit` changes into the tree. Returns whether it now has all of them."""
-        return self._trees.fold(limit)
+        return self._summaries.fold(limit)
+
+    def settle(self, limit: int) -> bool:
+        """The same for the counts and the index of deaths."""
+        return self._summaries.settle(limit)
+
+    def counts(self, bucket: bytes, wanted: bytes) -> Counts | None:
+        """Of a bucket in the `wanted` slots; None while some of them are not ready. Empty: all slots as they are."""
+        return self._summaries.counts(bucket, wanted)
+
+    def due(self, question: DueQuestion, then: DueCallback) -> None:
+        """Find the records that may have something to collect (V8)."""
+        self._due.find(question, then)
 
     def digests(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
         """List (row key, checksum) of all live buckets; False if too many listings wait."""
-        return self._trees.digests(start, end, limit, wanted, then)
+        return self._listings.digests(start, end, limit, wanted, then)
 
     def cached(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
         """The same for the `memory` buckets alone."""
-        search_page = partial(search, self.peek_many, self._engine, self._worker, checksum_if(bool), then)
-        return self._walks.rows(set(self._memory_buckets), start, end, limit, wanted, search_page, removed=False)
+        return self._search(set(self._memory_buckets), start, end, limit, wanted, checksum_if(bool), then)
 
     def search(
         self,
@@ -222,16 +232,30 @@ class Records:
         then: DigestsCallback,
     ) -> bool:
         """List (row key, checksum) of the accepted records among about `limit` rows; False if too many walks wait."""
-        return self._search(start, end, limit, wanted, checksum_if(accepts), then)
+        return self._search(self._summaries.live, start, end, limit, wanted, checksum_if(accepts), then)
 
     def small_records(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
         """List (row key, record), with the checksum in the place of a large record; False if too many walks wait."""
-        return self._search(start, end, limit, wanted, whole_if_small, then)
+        return self._search(self._summaries.live, start, end, limit, wanted, whole_if_small, then)
 
-    def _search(self, start: int, end: int, limit: int, wanted: bytes, select: Select, then: DigestsCallback) -> bool:
-        live = (self._live or frozenset()) - {HINTS.prefix}
-        search_page = partial(search, self.peek_many, self._engine, self._worker, select, then)
-        return self._walks.rows(live, start, end, limit, wanted, search_page, removed=False)
+    def judge(self, bucket: bytes, start: int, end: int, limit: int, verdict: Select, then: DigestsCallback) -> bool:
+        """List (row key, verdict) of a bucket; False if too many walks wait."""
+        wanted = self._summaries.occupied(bucket)
+        return self._search({bucket}, start, end, limit, wanted, verdict, then, JUDGED_BYTES)
+
+    def _search(
+        self,
+        buckets: Collection[bytes],
+        start: int,
+        end: int,
+        limit: int,
+        wanted: bytes,
+        select: Select,
+        then: DigestsCallback,
+        bytes_max: float = inf,
+    ) -> bool:
+        search_page = partial(search, self.peek_many, self._engine, self._worker, select, bytes_max, then)
+        return self._walks.rows(buckets, start, end, limit, wanted, search_page, removed=False)
 
     def set_memory_buckets(self, rules: Mapping[bytes, BucketRules], fresh: Collection[bytes]) -> None:
         """The live incarnations that have the engine `memory`, with their rules."""
@@ -262,9 +286,11 @@ class Records:
         """About the memory of the records in the cache."""
         return self._cache.bytes
 
-    def _set_live(self, live: Collection[bytes], fresh: Collection[bytes]) -> None:
+    def _set_live(
+        self, live: Collection[bytes], fresh: Collection[bytes], is_void: Callable[[bytes], bool] | None
+    ) -> None:
         self._live = frozenset({*live, HINTS.prefix})
-        self._trees.set_live_buckets(frozenset(live), fresh)
+        self._summaries.set_live_buckets(frozenset(live), is_void)
         for prefix in self._complete_in.keys() - self._live:
             del self._complete_in[prefix]
         for prefix in sorted(fresh):
@@ -276,6 +302,13 @@ class Records:
         """As `find`, for background work: it does not keep a key from being evicted."""
         record = self.tables[slot].get(rkey)
         return self._find_older(slot, rkey) if record is None else record
+
+    def _older_of(self, slot: int, rkey: bytes, base: bytes | None) -> bytes:
+        """The record that a `put` replaces, if the memtable has none."""
+        record = self._find_older(slot, rkey)
+        if record is None and base != b"" and not rkey.startswith(HINTS.prefix):  # hints are removed unread
+            self._summaries.doubt(slot)
+        return record or b""
 
     def _find_older(self, slot: int, rkey: bytes) -> bytes | None:
         if self._frozen:

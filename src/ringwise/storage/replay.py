@@ -29,8 +29,10 @@ class Replay:
         self.records = 0
         self.size_bytes = 0  # of these records with their keys
         self.collection_bytes = 0  # memory of indexed collections
+        self.unfinished: dict[bytes, bytes] = {}  # by row key
         for key, record in engine.unfinished():
             slot, rkey = split_storage_key(key)
+            self.unfinished[rkey] = record
             self._put(slot, rkey, record)
             self.records += 1
             self.size_bytes += len(rkey) + len(record)

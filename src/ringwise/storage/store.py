@@ -19,6 +19,8 @@ from operator import countOf
 from typing import TypeVar
 
 from ringwise.core.data.keys import is_btree_row, is_memory_row
+from ringwise.core.hybrid_clock import wall_of
+from ringwise.core.replica.store_interface import Backlog
 from ringwise.core.status_conditions import Conditions
 from ringwise.storage.checkpoints import Checkpoints
 from ringwise.storage.commitlog import CommitLog, SyncMode
@@ -26,12 +28,15 @@ from ringwise.storage.disk import Disk
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.errors import FlushFailed, WritingEnded
 from ringwise.storage.flush import Flush
-from ringwise.storage.merkle_trees import FOLD_RUN
-from ringwise.storage.purge import Purge
+from ringwise.storage.purge import Purge, void_test
 from ringwise.storage.reclaim import SpaceReclaimer
 from ringwise.storage.records import Records, empty_tables
 from ringwise.storage.replay import Replay
 from ringwise.storage.store_log import MEBIBYTE, RETRY_MS, ROOM_BYTES, StoreLog
+from ringwise.storage.summaries import rows
+from ringwise.storage.summaries.catch_up import ReplayedRows
+from ringwise.storage.summaries.scrub import Scrub
+from ringwise.storage.summaries.summaries import SETTLE_RUN, UNSETTLED_MAX
 
 T = TypeVar("T")
 
@@ -44,7 +49,11 @@ STOP_RECORDS_MAX = 50_000  # with more in the log, a clean stop flushes them, so
 STOP_BYTES_MAX = 64 * MEBIBYTE
 CHECKPOINT_MS = 300_000.0  # with buckets of `btree` or `memory`, a write is flushed after so long at the latest
 UNDER_WAY_BYTES = 32 * MEBIBYTE  # that other nodes may still send to a store which is overloaded
-FREEZE_PRESSURE = 1.5  # a flush this late waits for nothing
+GIVE_UP_PRESSURE = 1.9  # a flush this late does not wait for the summaries of the replayed rows
+GIVE_UP_GROWTH = 0.4  # unless the replay itself has filled the memtable so much
+DEATH_BYTES = 150  # of memory, for an entry of the index of deaths
+LENT_CACHE_SHARE = 0.75  # at most, for summaries, filters and indexes
+SUMMARY_BYTES = 12 * MEBIBYTE  # those of one large bucket; more come out of the cache
 ENTRY_BYTES = 200  # what CPython spends on an entry of the memtable, beside the bytes of the chunk
 
 
@@ -58,6 +67,7 @@ class StoreConfig:
     segment_bytes: int = 64 * MEBIBYTE  # the log is cut by whole segments
     removed_rows: int = 100_000  # cause a flush even if the memtable has room, because it frees memory and log
     cold_queue_max: int = 100_000  # operations that wait for the disk; further ones are refused at once
+    scrub_interval_ms: int = 86_400_000  # from the end of a pass of the scrub to the next one
 
 
 class Store(Records, StoreLog):
@@ -80,6 +90,7 @@ class Store(Records, StoreLog):
         self._segment_bytes = config.segment_bytes
 
         Records.__init__(self, engine, worker, clock_ms, config.cache_bytes, config.cold_queue_max)
+        self._cache_bytes_max = config.cache_bytes
         self._memtable_bytes_max = config.memtable_bytes
         self._memtable_bytes = 0  # as if it had every record that was appended since the last freeze
         self._memtable_records = 0
@@ -107,6 +118,14 @@ class Store(Records, StoreLog):
         self._frozen_records = self._frozen_removed = 0  # that were logged, and removed, before the last freeze
         self._count_memtable()
 
+        head = rows.load(engine, self._summaries)
+        self._summaries.deaths.now_ms = wall_of(self.stamp)
+        self._catch_up = ReplayedRows(self._summaries, engine, worker, self.tables, replay.unfinished)
+        self._give_up_pressure = max(GIVE_UP_PRESSURE, self.pressure + GIVE_UP_GROWTH)
+        self._scrub = Scrub(self._summaries, self._listings, head, config.scrub_interval_ms, clock_ms)
+        self._share_cache()
+        self._cache.resize(self._record_bytes_max)
+
     def compute(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         """Run a job in a worker."""
         self._worker.submit(job, then)
@@ -116,7 +135,7 @@ class Store(Records, StoreLog):
     ) -> None:
         """From now on, rows of other incarnations are void. The `fresh` ones have none yet."""
         self._has_timed_flushes = any(is_btree_row(prefix) or is_memory_row(prefix) for prefix in live)
-        self._set_live(live, fresh)
+        self._set_live(live, fresh, void_test(void) if void else None)
         if void:
             self._purge = Purge(
                 self.layers,
@@ -133,6 +152,24 @@ class Store(Records, StoreLog):
         """Flushes all writes so far. Then a worker runs `job`, while no other flush begins. `then` gets its result, its
         exception, or that of the flush."""
         self._checkpoints.add(job, then)
+
+    def scrub(self, wall_ms: int) -> list[tuple[int, bytes]]:
+        """Tells the scrub the time, and returns the damaged rows that other owners have to repair (S4)."""
+        scrub = self._scrub
+        scrub.set_time(wall_ms)
+        if not scrub.damaged:
+            return []
+        damaged, scrub.damaged = scrub.damaged, []
+        for slot, rkey in damaged:
+            if rkey and rkey not in self.tables[slot] and (record := self._find_older(slot, rkey)):
+                self.put(slot, rkey, None, record)  # the cache has it, so the next flush can write it again
+                self._summaries.doubt(slot)
+                self._flush_due = True
+        return damaged
+
+    @property
+    def backlog(self) -> Backlog:
+        return self._scrub.backlog._replace(compaction_bytes=self._engine.compaction_bytes)
 
     @property
     def needs_last_flush(self) -> bool:
@@ -198,8 +235,12 @@ class Store(Records, StoreLog):
             return False
         deadline_ms = self._clock_ms() + budget_ms
         self.memory.background()
-        self._trees.keep_up()
-        self._trees.rebuild()
+        if not self._catch_up.is_done:
+            self._catch_up.submit()
+        if self._summaries.keep_up():
+            self._cache.resize(self._record_bytes_max)
+            if self._catch_up.is_done:
+                self._scrub.step()
         flush = self._flush
         if flush is None:
             if self._purge is None:
@@ -207,8 +248,10 @@ class Store(Records, StoreLog):
             elif self._purge_some(self._purge, deadline_ms):
                 return True
             if not self._is_flush_due():
+                return self._summaries.unsettled > UNSETTLED_MAX and not self._settle_until(deadline_ms, UNSETTLED_MAX)
+            if not self._catch_up.is_done and self.pressure < self._give_up_pressure:
                 return False
-            if not self._fold_until(deadline_ms) and self.pressure < FREEZE_PRESSURE:
+            if not self._settle_until(deadline_ms, 0):
                 return True
             flush = self._freeze()
         if flush.failed:
@@ -250,6 +293,8 @@ class Store(Records, StoreLog):
             or self._logged_records >= REPLAY_RECORDS_MAX * share
             or self._collection_bytes >= COLLECTIONS_FACTOR * self._memtable_bytes_max * share
             or self._removed - self._frozen_removed >= self._removed_max * share
+            or self._summaries.deaths.unflushed * DEATH_BYTES >= self._memtable_bytes_max
+            or self._scrub.needs_flush
         )
         if not due and self._memtable_bytes < self._memtable_bytes_max * share:
             return False  # nearly always, and `busy` takes some microseconds
@@ -270,12 +315,13 @@ class Store(Records, StoreLog):
         self._memtable_bytes = self._memtable_bytes * count // max(1, self._memtable_records)
         self._memtable_records = count
 
-    def _fold_until(self, deadline_ms: float) -> bool:
-        """Fold changes into the Merkle tree. Returns whether so few are left that a flush may begin."""
-        while not self._trees.fold(FOLD_RUN):
+    def _settle_until(self, deadline_ms: float, left: int) -> bool:
+        """Settle rows of the summaries. Returns whether no more than so many are left."""
+        while self._summaries.unsettled > left or (not left and self._summaries.written_rkeys):
+            self._summaries.settle(SETTLE_RUN)
             if self._clock_ms() >= deadline_ms:
                 break
-        return self._trees.unfolded <= FOLD_RUN
+        return self._summaries.unsettled <= left
 
     def _freeze(self) -> Flush:
         """Begin a flush. It includes records that are put and not yet appended in this turn; they will also be replayed."""
@@ -284,11 +330,15 @@ class Store(Records, StoreLog):
         self._frozen_records, self._frozen_removed = self._frozen_records + self._logged_records, self._removed
         self._frozen_ms, self._logged_records = self._clock_ms(), 0
         self._early = self._draw_early()
-        self._trees.fold(self._trees.unfolded)  # a dirty row must be in the memtable
+        self._catch_up.give_up()
+        assert not (self._summaries.unsettled or self._summaries.written_rkeys)
+        summaries = rows.FrozenSummaries(self._summaries, self._scrub.freeze(self.position))
         self._frozen, self.tables = self.tables, empty_tables()
         self._has_older = self._walks.on_disk = True
         self._memtable_bytes = self._memtable_records = self._collection_bytes = 0
-        self._flush = Flush(self._frozen, self.position, self._engine, self._worker, self._cache, self._flushed)
+        self._flush = Flush(
+            self._frozen, summaries.runs, self.position, self._engine, self._worker, self._cache, self._flushed
+        )
         return self._flush
 
     def _flushed(self, error: BaseException | None) -> None:
@@ -306,8 +356,16 @@ class Store(Records, StoreLog):
             return
         self.conditions.clear("flush_failed")
         self._reads.flushes += 1
+        self._summaries.deaths.flushed()
         self._log.cut(self._engine.position)
         self._checkpoints.end_flush()
+        self._share_cache()
+
+    def _share_cache(self) -> None:
+        """Filters and indexes come first: a few bytes of them save a read from the disk, and a record takes hundreds."""
+        spare = int(self._cache_bytes_max * LENT_CACHE_SHARE)
+        summaries = min(spare, max(0, self._summaries.memory_bytes - SUMMARY_BYTES))
+        self._record_bytes_max = self._cache_bytes_max - summaries - self._engine.take_memory(spare - summaries)
 
     def _reclaim(self) -> None:
         removed = self._removed, self._removed_bytes

@@ -85,6 +85,26 @@ def test_every_key_is_on_one_page_in_order(size: int, count: int) -> None:
         assert scan_all(cluster, node, count) == by_position(KEYS)
 
 
+@pytest.mark.parametrize("size", [3, 5])
+def test_only_keys_on_which_the_owners_differ_are_read_for_their_names(size):
+    cluster, heard = Cluster(size), Heard()
+    fill(cluster)
+    node, (deleted, expired, missed, revived) = cluster.nodes[0], KEYS[:4]
+    stale = {key: max(store.records.get(node.bucket.row_key(key), b"") for store in cluster.stores) for key in KEYS}
+    node.update(deleted, "delete", (), QUORUM, heard, 0)
+    node.update(revived, "delete", (), QUORUM, heard, 1)
+    node.write(expired, versions.Write(b"v", expiry_ms=cluster.wall_ms - 1), QUORUM, heard, 2)
+    cluster.run()
+    for key, record in ((missed, b""), (revived, stale[revived])):  # at one owner
+        cluster.by_id[node.topology.owners[slot_of(key)][0]].store.records[node.bucket.row_key(key)] = record
+    read, get, pages = [], node.reads.get, []
+    node.reads.get = lambda key, *arguments, **named: read.append(key) or get(key, *arguments, **named)
+    node.scan(0, 1_000, Level.parse(b"r=3"), pages.append, names_only=True)
+    cluster.run()
+    assert sorted(read) == sorted([missed, revived])
+    assert [key for key, _ in pages[0].found] == by_position([missed, *KEYS[4:]])
+
+
 def test_an_empty_store_is_one_page() -> None:
     cluster = Cluster()
     assert scan_all(cluster, cluster.nodes[0]) == []

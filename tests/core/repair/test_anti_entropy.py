@@ -281,7 +281,7 @@ def test_a_comparison_waits_while_the_link_is_full() -> None:
 def test_a_wrong_tree_alone_exchanges_nothing() -> None:
     scene = Scene()
     leaf = leaf_of(slot_of(b"k7"), b"k7")
-    scene.cluster.stores[1].tree.add(leaf, 12345)
+    scene.cluster.stores[1].tree.add(row(b"")[:6], leaf, 12345)
     scene.round()
     tally = scene.a.repair.tally
     assert tally.equal == 1 and tally.differing == 0 and not tally.unanswered

@@ -5,12 +5,12 @@ from __future__ import annotations
 from functools import reduce
 from operator import xor
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
-from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS, slot_of
+from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.data.keys import BucketIncarnation, position_of
-from ringwise.core.replica.merkle_tree import GROUP_SLOTS, GROUPS, LEAF_SHIFT, LEAVES, MerkleTree, leaf_of, term
+from ringwise.core.replica.merkle_tree import GROUP_SLOTS, LEAF_SHIFT, LEAVES, MerkleTree, leaf_of, term
 
 BUCKET = BucketIncarnation(0, 1)
 EVERY = b"\x01" * SLOTS
@@ -35,7 +35,6 @@ def terms(held: dict[bytes, bytes], within: range) -> int:
     return reduce(xor, found, 0)
 
 
-@settings(max_examples=40)  # a tree is 8 MiB
 @given(histories)
 def test_every_hash_is_that_of_the_keys_below_it(history: list[tuple[bytes, bytes]]) -> None:
     tree, held = grown(history)
@@ -46,21 +45,21 @@ def test_every_hash_is_that_of_the_keys_below_it(history: list[tuple[bytes, byte
         leaf = leaf_of(slot, key)
         group = slot // GROUP_SLOTS
         size = GROUP_SLOTS * LEAVES
-        assert tree.leaves[leaf] == terms(held, range(leaf, leaf + 1))
+        assert tree.leaves_of(slot)[leaf % LEAVES] == terms(held, range(leaf, leaf + 1))
         assert tree.roots[slot] == terms(held, range(slot * LEAVES, (slot + 1) * LEAVES))
         assert groups[group] == terms(held, range(group * size, (group + 1) * size))
         assert tree.slots(group, EVERY)[slot % GROUP_SLOTS] == tree.roots[slot]
 
 
-@settings(max_examples=40)  # a tree is 8 MiB
 @given(histories)
 def test_the_order_of_writes_leaves_no_trace(history: list[tuple[bytes, bytes]]) -> None:
     tree, held = grown(history)
     other, _ = grown(sorted(held.items()))
-    assert tree.roots == other.roots and tree.leaves == other.leaves
+    assert tree.roots == other.roots and all(
+        tree.leaves_of(slot_of(key)) == other.leaves_of(slot_of(key)) for key, _ in history
+    )
 
 
-@settings(max_examples=40)  # a tree is 8 MiB
 @given(histories, histories)
 def test_equal_hashes_mean_equal_keys(one: list[tuple[bytes, bytes]], two: list[tuple[bytes, bytes]]) -> None:
     (tree, held), (other, others) = grown(one), grown(two)
@@ -68,10 +67,10 @@ def test_equal_hashes_mean_equal_keys(one: list[tuple[bytes, bytes]], two: list[
     differing = {leaf_of(slot_of(key), key) for key in {*held, *others} if held.get(key) != others.get(key)}
     slots = {slot_of(key) for key in {*held, *others}}
     leaves = [number for slot in slots for number in range(slot * LEAVES, (slot + 1) * LEAVES)]
-    assert {number for number in leaves if tree.leaves[number] != other.leaves[number]} == differing
+    mine, theirs = ([leaf for slot in slots for leaf in each.leaves_of(slot)] for each in (tree, other))
+    assert {number for number, one, two in zip(leaves, mine, theirs, strict=True) if one != two} == differing
 
 
-@settings(max_examples=40)  # a tree is 8 MiB
 @given(histories, st.sets(keys))
 def test_only_shared_slots_count(history: list[tuple[bytes, bytes]], owned: set[bytes]) -> None:
     tree, held = grown(history)
@@ -85,7 +84,6 @@ def test_only_shared_slots_count(history: list[tuple[bytes, bytes]], owned: set[
         assert (tree.slots(slot // GROUP_SLOTS, bytes(shared))[slot % GROUP_SLOTS] is None) == (not shared[slot])
 
 
-@settings(max_examples=40)  # a tree is 8 MiB
 @given(keys)
 def test_a_leaf_is_a_range_of_positions(key: bytes) -> None:
     slot = slot_of(key)
@@ -100,18 +98,14 @@ def test_a_slot_that_is_not_ready_is_told_apart() -> None:
     shared = bytearray(EVERY)
     shared[slot] = 0
     assert tree.all_ready(bytes(shared))
-    assert tree.leaves_of(slot) == [0] * LEAVES and tree.roots[slot] == 0
 
 
-def test_a_wrong_leaf_is_set_right_with_its_root() -> None:
-    tree, held = grown([(b"k1", b"1" * 8)])
-    leaf = leaf_of(slot_of(b"k1"), b"k1")
-    right = tree.leaves[leaf]
-    assert not tree.set_leaf(leaf, right)
-    tree.add(leaf, 7)
-    assert tree.set_leaf(leaf, right)
-    assert tree.root(EVERY) == terms(held, range(SLOTS * LEAVES))
-
-
-def test_groups_cover_all_slots() -> None:
-    assert GROUPS * GROUP_SLOTS == ALL_SLOTS
+def test_a_bucket_leaves_the_tree_and_comes_back() -> None:
+    (tree, _), (alone, _), slot = grown([(b"k1", b"1" * 8)]), grown([(b"k1", b"1" * 8)]), slot_of(b"k1")
+    other = BucketIncarnation(1, 1)
+    tree.apply(slot, other.row_key(b"k1"), b"", b"2" * 8)
+    part, both = tree.buckets[other.prefix], (tree.roots[:], tree.leaves_of(slot))
+    tree.include(other.prefix, None)
+    assert (tree.roots, tree.leaves_of(slot)) == (alone.roots, alone.leaves_of(slot)) != both
+    tree.include(other.prefix, part)
+    assert (tree.roots, tree.leaves_of(slot)) == both

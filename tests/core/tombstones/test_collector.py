@@ -27,6 +27,7 @@ from ringwise.core.consistency import ALL, LINEARIZABLE, ONE, QUORUM
 from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import BucketIncarnation, key_of
+from ringwise.core.data.lifetime import NEVER
 from ringwise.core.data.or_map import score_bytes
 from ringwise.core.data.record import size_of
 from ringwise.core.data.versions import Write
@@ -434,24 +435,23 @@ def test_a_flush_ends_the_collection_of_old_records() -> None:
 
 
 @pytest.mark.parametrize(
-    ("dead", "is_busy", "pause_ms"), [(0, False, 100), (8, False, 20), (8, True, 93), (96, True, 25), (128, True, 0)]
+    ("is_behind", "is_away", "pause_ms"), [(False, False, 100), (True, False, 0), (True, True, 250)]
 )
-def test_dead_records_pay_for_the_search(dead, is_busy, pause_ms, monkeypatch):
-    monkeypatch.setattr(tombstones, "KEYS_PER_S", 1_000_000)
+def test_the_index_is_read_at_once_only_while_records_are_due_and_can_be_collected(is_behind, is_away, pause_ms):
     cluster = cluster_of()
     node, asked = cluster.nodes[0], []
+    if is_away:
+        cluster.cut(node, cluster.nodes[1])
 
-    def search(start, _end, _limit, _wanted, _accepts, then):
+    def due(question, then):
         asked.append(cluster.now_ms)
-        then([(LIVE.row_key(b"%d:%d" % (start, number)), bytes(8)) for number in range(dead)], start + 1)
-        return True
+        then([], 1, question.until_ms - 7_000 if is_behind else NEVER)
 
-    monkeypatch.setattr(node.store, "search", search)
-    monkeypatch.setattr(node.tombstones, "_begin", lambda: None)
+    node.store.due = due
     while len(asked) < 4:
-        node._shared.requests += is_busy
         cluster.pass_time(2.0)
     assert all(pause_ms <= later - earlier <= pause_ms + 2 for earlier, later in pairwise(asked))
+    assert node.tombstones.behind_ms == 7_000 * is_behind
 
 
 def test_a_node_with_long_turns_collects_as_fast_as_it_writes():
@@ -487,15 +487,17 @@ def expired(cluster, count):
     for store, record in zip(cluster.stores, held(cluster, tag), strict=True):
         store.records = dict.fromkeys(rkeys, record)
 
-    def search(start, end, limit, _wanted, accepts, then):
-        rows = [(rkey, node.store.records[rkey]) for rkey in rkeys[start : start + limit]]
-        page = [(rkey, record[:8]) for rkey, record in rows if accepts(record)]
-        then(page, start + limit if start + limit < count else end)
-        return True
+    left = rkeys.copy()
 
-    node.store.search = search
+    def due(question, then):
+        rows = [(rkey, node.store.records[rkey]) for rkey in left[: question.limit]]
+        page = [(rkey, record[:8]) for rkey, record in rows if question.accepts(record)]
+        del left[: len(page)]
+        then(page, len(page), question.until_ms if page else NEVER)
+
+    node.store.due = due
     for store in cluster.stores[1:]:
-        store.search = lambda *_: False
+        store.due = lambda *_: None
     return node.tombstones
 
 
@@ -517,7 +519,7 @@ def test_records_that_were_found_under_another_epoch_are_not_collected():
     cluster = cluster_of()
     collector = expired(cluster, 1)
     until(cluster, lambda: collector._next.records)
-    cluster.stores[0].search = lambda *_: False
+    cluster.stores[0].due = lambda *_: None
     told = []
     cluster.nodes[0].select("1").flush(told.append)
     idle(cluster)

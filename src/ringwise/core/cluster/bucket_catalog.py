@@ -13,7 +13,7 @@ a flush or a change of its rules. A dropped bucket never comes back, because num
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import count as count_from
 
@@ -188,6 +188,9 @@ class BucketCatalog:
     def memory_rules(self) -> dict[bytes, BucketRules]:
         """The rules of the buckets with the engine `memory`, by prefix."""
         return {bucket.prefix: bucket.rules for bucket in self._buckets.values() if bucket.rules.evicts}
+
+    def __iter__(self) -> Iterator[Bucket]:
+        return iter(self._buckets.values())
 
     def get(self, number: int) -> Bucket | None:
         return self._buckets.get(number)

@@ -3,6 +3,9 @@
     scan(cursor, count) ─▶ R owners of every slot name their keys after the cursor ─▶ the page ends with the shortest answer
         ─▶ ordinary reads (read.py) leave out the keys that were deleted ─▶ done(Page)
 
+If the client wants only names, each owner adds a *verdict* on each key: the checksum of its record, and whether the key exists.
+A key on which the owners agree needs no read.
+
 A cursor is a position (core/data/keys.py): the slot of a key, and the first bits of its hash. Slots count from the first one of
 the bucket. No node keeps state for a cursor. A scan begins and ends with 0.
 
@@ -21,14 +24,17 @@ from functools import partial
 from itertools import islice
 from typing import NamedTuple, TypeAlias
 
+from msgspec import structs
+
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.first_live_owner import is_first
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.read import ReadCoordinator
 from ringwise.core.data import versions
-from ringwise.core.data.keys import POSITION_BITS, position_of
+from ringwise.core.data.indexed_collection import INDEX_FROM_BYTES_DEFAULT
+from ringwise.core.data.keys import KEY_AT, POSITION_BITS, position_of
 from ringwise.core.data.outline import outline
-from ringwise.core.data.record import size_of
+from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, PLAIN, REGISTER, ROWS, size_of
 from ringwise.core.data.register import decode
 from ringwise.core.errors import Failure, Overloaded, ReadNotAnswered
 from ringwise.core.peers import messages
@@ -46,12 +52,14 @@ FIRST_READS = 32
 PAGE_BYTES = 1024 * 1024
 # Someone may create many keys with one position, which all belong on one page. Only so many of them are read in a turn.
 SAME_POSITION_READS = 256
+_UNJUDGED, _ALIVE, _DEAD = b"?", b"+", b"-"  # a verdict begins with one of them
 
 Names: TypeAlias = list[tuple[int, bytes]]  # positions and keys
 
 
 class Page(NamedTuple):
-    """`cursor` is that of the next page, 0 after the last one. `found` has the keys that exist, with records or outlines."""
+    """`cursor` is that of the next page, 0 after the last one. `found` has the keys that exist, with records or outlines,
+    or perhaps with b"" if only names were asked for."""
 
     cursor: int
     found: list[tuple[bytes, bytes]]
@@ -69,6 +77,8 @@ class _PageInProgress:
     first_only: bool
     deadline_ms: float
     bucket: Bucket
+    is_judged: bool
+    alive: set[bytes] = field(default_factory=set)  # keys that need no read
     unread: Names = field(default_factory=list)
     end: int = 0  # the position at which `unread` ends
     position: int = -1  # of the last key that was read
@@ -90,6 +100,7 @@ class _NameRequest(Request):
     prefix: bytes  # the incarnation of the bucket
     frame: bytes
     names: set[tuple[int, bytes]] = field(default_factory=set)
+    verdicts: dict[NodeId, dict[bytes, bytes]] = field(default_factory=dict)  # by owner and key
     asked: set[NodeId] = field(default_factory=set)
     pending: set[NodeId] = field(default_factory=set)
     answered: set[NodeId] = field(default_factory=set)
@@ -125,6 +136,7 @@ class ScanCoordinator(NodeProtocol):
         done: Done,
         first_only: bool = False,
         bucket: Bucket | None = None,
+        names_only: bool = False,
     ) -> None:
         """Makes the page at a cursor, from about `count` keys, deleted ones included. Calls `done` once, now or in a later turn.
 
@@ -137,7 +149,8 @@ class ScanCoordinator(NodeProtocol):
         start = cursor + (bucket.slots.start << POSITION_BITS)
         deadline_ms = self._now.now_ms + self._timeout_ms
         count = max(1, min(count, self.count_max))
-        self._begin(_PageInProgress(start, count, level, done, first_only, deadline_ms, bucket))
+        is_judged = names_only and not (level.repair or level.linearizable)  # R3: these reads wait for the disks
+        self._begin(_PageInProgress(start, count, level, done, first_only, deadline_ms, bucket, is_judged))
 
     # -- names
 
@@ -161,7 +174,7 @@ class ScanCoordinator(NodeProtocol):
             page.done(error)
             return
         number, epoch, prefix, end = self._peers.next_id(), topology.epoch, page.bucket.prefix, last << POSITION_BITS
-        frame = encode(messages.Scan(number, epoch, prefix, page.start, end, page.count))
+        frame = encode(messages.Scan(number, epoch, prefix, page.start, end, page.count, page.is_judged))
         self._ask(_NameRequest(self, page, needs, end, number, epoch, self._now.now_ms, prefix, frame))
 
     def _ask(self, request: _NameRequest) -> None:
@@ -170,9 +183,8 @@ class ScanCoordinator(NodeProtocol):
         if any(self._me in owners for owners, _ in request.needs):
             request.asked.add(self._me)
             request.pending.add(self._me)
-            if not self._store.names(
-                request.prefix, page.start, request.end, page.count, partial(self._add_own, request)
-            ):
+            then = partial(self._add_own, request)
+            if not self._list(request.prefix, page.start, request.end, page.count, page.is_judged, then):
                 self._fail(request, Overloaded("scan", self._config.cold_queue_max))
         self.ask_more(request)
 
@@ -209,10 +221,16 @@ class ScanCoordinator(NodeProtocol):
                 count += 1
         return count
 
-    def _add_own(self, request: _NameRequest, names: Names | None, end: int) -> None:
+    def _add_own(self, request: _NameRequest, listed: ScanReply) -> None:
         request.pending.discard(self._me)
-        if names is not None:
-            self._add(request, self._me, names, end)
+        self._add_listed(request, self._me, listed)
+
+    def _add_listed(self, request: _NameRequest, owner: NodeId, listed: ScanReply) -> None:
+        if not listed.refused:
+            slot_of, earlier = request.page.bucket.slot_of, next(iter(request.verdicts.values()), {})
+            names = [(position_of(slot_of(key), key), key) for key in listed.keys if key not in earlier]
+            request.verdicts[owner] = dict(zip(listed.keys, listed.verdicts, strict=False))
+            self._add(request, owner, names, listed.end)
         self.ask_more(request)
 
     def _add(self, request: _NameRequest, owner: NodeId, names: Names, end: int) -> None:
@@ -231,11 +249,7 @@ class ScanCoordinator(NodeProtocol):
         if message.refused == messages.STALE:  # it sends its topology, and then the page begins again
             return
         request.pending.discard(peer)
-        if not message.refused:
-            slot_of = request.page.bucket.slot_of
-            names = [(position_of(slot_of(key), key), key) for key in message.keys]
-            self._add(request, peer, names, message.end)
-        self.ask_more(request)
+        self._add_listed(request, peer, message)
 
     def apply_topology(self, change: TopologyChange) -> None:
         """T5: asks again for names that other owners have now."""
@@ -259,7 +273,26 @@ class ScanCoordinator(NodeProtocol):
         page.unread = sorted(name for name in request.names if name[0] < request.end)
         if page.first_only:
             page.unread = [name for name in page.unread if self._is_first(name[0] >> POSITION_BITS)]
+        if page.is_judged:
+            self._leave_out_judged(request)
         self._read(page, FIRST_READS)
+
+    def _leave_out_judged(self, request: _NameRequest) -> None:
+        """Each owner that has answered for the slot of a key must have the same verdict. They are enough for the level."""
+        page, owner_set, sets = request.page, self._topology.owner_set, self._topology.sets
+        judges: dict[int, list[dict[bytes, bytes]]] = {}  # by set of owners
+        unread: Names = []
+        for name in page.unread:
+            number, key = owner_set[name[0] >> POSITION_BITS], name[1]
+            if number not in judges:
+                judges[number] = [each for owner, each in request.verdicts.items() if owner in sets[number].serving]
+            verdicts = {each.get(key, _UNJUDGED) for each in judges[number]}
+            verdict = verdicts.pop()[:1] if len(verdicts) == 1 else _UNJUDGED
+            if verdict == _ALIVE:
+                page.alive.add(key)
+            if verdict != _DEAD:
+                unread.append(name)
+        page.unread = unread
 
     def _is_first(self, slot: int) -> bool:
         return is_first(self._topology.local[slot], self._me, self._peers.is_up)
@@ -272,14 +305,20 @@ class ScanCoordinator(NodeProtocol):
             is_last = end >= slots.stop << POSITION_BITS
             page.done(Page(0 if is_last else end - (slots.start << POSITION_BITS), page.found))
             return
-        batch, page.unread = names[:count], names[count:]
+        unjudged = list(islice((at for at, (_, key) in enumerate(names) if key not in page.alive), count))
+        taken = unjudged[-1] + 1 if len(unjudged) == count else len(names)
+        batch, page.unread, keys = names[:taken], names[taken:], [names[at][1] for at in unjudged]
         page.position = batch[-1][0]
 
         def read_copies(index: int) -> None:
-            self._reads.get(batch[index][1], page.level, reads, index, page.bucket, ordered=False, raw=True)
+            self._reads.get(keys[index], page.level, reads, index, page.bucket, ordered=False, raw=True)
 
-        reads = _Reads(len(batch), partial(self._add_records, page, batch), read_copies, self._now.wall_ms)
-        for index, (_, key) in enumerate(batch):
+        if not keys:
+            page.found += [(key, b"") for _, key in batch]
+            self._read(page, count)
+            return
+        reads = _Reads(len(keys), partial(self._add_records, page, batch), read_copies, self._now.wall_ms)
+        for index, key in enumerate(keys):
             self._reads.get(key, page.level, reads, index, page.bucket)
 
     def _add_records(self, page: _PageInProgress, batch: Names, reads: _Reads) -> None:
@@ -288,13 +327,16 @@ class ScanCoordinator(NodeProtocol):
             return
         wall_ms = self._now.wall_ms
         page.size += reads.size
-        for (_, key), record in zip(batch, reads.records, strict=True):
-            if versions.visible_version(record, wall_ms) is not None:
+        records = iter(reads.records)
+        for _, key in batch:
+            if key in page.alive:
+                page.found.append((key, b""))
+            elif versions.visible_version(record := next(records), wall_ms) is not None:
                 page.found.append((key, record))
         if page.unread and page.unread[0][0] == page.position:
             self._resting.append(page)
             return
-        mean = reads.size // len(batch) + 1
+        mean = reads.size // len(reads.records) + 1
         self._read(page, min(self.count_max, max(1, (PAGE_BYTES - page.size) // mean)))
 
     # -- for other coordinators
@@ -313,17 +355,30 @@ class ScanCoordinator(NodeProtocol):
             and message.epoch < max(islice(topology.changed, first, last + 1), default=0)
         ):
             refused = messages.STALE
-        elif not self._store.names(message.bucket, message.start, message.end, count, reply):
+        elif not self._list(message.bucket, message.start, message.end, count, message.judge, reply):
             refused = messages.OVERLOADED
         if refused:
             self._peers.post(link, encode(ScanReply(message.id, 0, [], refused)))
 
-    def _reply(self, link: Link, request_id: int, names: Names | None, end: int) -> None:
-        if names is None:
-            reply = ScanReply(request_id, 0, [], messages.DAMAGED)
-        else:
-            reply = ScanReply(request_id, end, [key for _, key in names], 0)
-        self._peers.post(link, encode(reply))
+    def _reply(self, link: Link, request_id: int, listed: ScanReply) -> None:
+        self._peers.post(link, encode(structs.replace(listed, id=request_id)))
+
+    def _list(
+        self, prefix: bytes, start: int, end: int, count: int, judge: bool, then: Callable[[ScanReply], None]
+    ) -> bool:
+        """Lists this node's keys, in a reply without an id. False if too many walks wait."""
+        damaged = ScanReply(0, 0, [], messages.DAMAGED)
+
+        def named(names: Names | None, upto: int) -> None:
+            then(damaged if names is None else ScanReply(0, upto, [key for _, key in names], 0))
+
+        def with_verdicts(rows: list[tuple[bytes, bytes]] | None, upto: int) -> None:
+            keys, verdicts = [rkey[KEY_AT:] for rkey, _ in rows or ()], [verdict for _, verdict in rows or ()]
+            then(damaged if rows is None else ScanReply(0, upto, keys, 0, verdicts))
+
+        if judge:
+            return self._store.judge(prefix, start, end, count, partial(_verdict, self._now.wall_ms), with_verdicts)
+        return self._store.names(prefix, start, end, count, named)
 
     # -- deadlines
 
@@ -347,6 +402,18 @@ class ScanCoordinator(NodeProtocol):
             elif now_ms - request.started_ms >= self._config.hedge_ms * (1 + request.hedges):
                 request.hedges += 1
                 self.ask_more(request, extra=1)
+
+
+def _verdict(wall_ms: int, record: bytes | None) -> bytes:
+    """A linearizable key has to be read (V10), and so has a large collection that is not decoded."""
+    if not record:
+        return _UNJUDGED if record is None else b""
+    form = record[FORM_AT]
+    if form == PLAIN:
+        return _ALIVE + record[:CHECKSUM_BYTES]
+    if form == REGISTER or (form == ROWS and len(record) >= INDEX_FROM_BYTES_DEFAULT) or versions.is_partial(record):
+        return _UNJUDGED
+    return (_DEAD if versions.visible_version(record, wall_ms) is None else _ALIVE) + record[:CHECKSUM_BYTES]
 
 
 class _Reads(Collector):

@@ -13,6 +13,8 @@ JSON keep no larger integer.
 `row` is reserved for members of collections (V4), next to their key. It is empty.
 """
 
+from struct import Struct
+
 import msgspec
 from xxhash import xxh3_64_digest
 
@@ -34,6 +36,7 @@ KEY_AT = BUCKET_BYTES + 2  # where the key begins in a row key
 _SIZES = [size.to_bytes(2, "big") for size in range(257)]  # of most keys
 _HASH_AT = 2 + BUCKET_BYTES
 _REST_AT = _HASH_AT + HASH_BYTES
+_pack_head = Struct(f">H{BUCKET_BYTES}s{HASH_BYTES}s").pack  # it cuts longer bytes
 
 
 class BucketIncarnation(msgspec.Struct, frozen=True):
@@ -113,7 +116,9 @@ def first_storage_key(bucket: bytes, position: int) -> bytes:
 
 
 def storage_key(slot: int, rkey: bytes) -> bytes:
-    return slot.to_bytes(2, "big") + rkey[:BUCKET_BYTES] + hash48(key_of(rkey)) + rkey[BUCKET_BYTES:]
+    """HOT: `key_of` and `hash48` are written out."""
+    hashed = xxh3_64_digest(rkey[KEY_AT : KEY_AT + (rkey[BUCKET_BYTES] << 8 | rkey[BUCKET_BYTES + 1])])
+    return _pack_head(slot, rkey, hashed) + rkey[BUCKET_BYTES:]
 
 
 def split_storage_key(stored: bytes) -> tuple[int, bytes]:

@@ -181,14 +181,16 @@ class Scan(_Request, frozen=True, tag=8):
     start: int
     end: int
     limit: int
+    judge: bool = False  # with a verdict on each
 
 
 class ScanReply(Answer, frozen=True, tag=9):
-    """All names that the owner has below `end`, in order, with those of deleted keys and of slots that it has lost."""
+    """All names that the owner has below `end`, with those of deleted keys and of slots that it has lost."""
 
     end: int
     keys: list[bytes]
     refused: int  # 0, or why there is no answer
+    verdicts: list[bytes] = []  # one for each key (core/coordinator/scan.py), or none
 
 
 class GetHashes(_Request, frozen=True, tag=10):
@@ -475,9 +477,15 @@ class Wake(msgspec.Struct, array_like=True, frozen=True, tag=61):
 
 
 class KeyCounts(msgspec.Struct, array_like=True, frozen=True, tag=75):
-    """The sender's estimate of keys (core/coordinator/key_estimate.py), by bucket number. Without one, it asks for that."""
+    """Asks an owner to count its share of the keys, or answers (core/coordinator/key_counts.py). Release 0.3.0 knows only the
+    first field, in which it tells its estimates."""
 
-    buckets: dict[int, tuple[int, int, int]] | None = None
+    buckets: dict[int, tuple[int, int, int]] | None = None  # None in a question
+    id: int = 0
+    epoch: int = 0
+    down: list[bytes] = []  # owners that the asker cannot reach
+    numbers: list[int] = []  # of the buckets to count
+    counts: dict[int, tuple[int, int, int, int, int, int]] = {}  # by number, as `Counts` has them
 
 
 Message: TypeAlias = (

@@ -43,7 +43,7 @@ from ringwise.core.repair.report import Reason, RoundReport, reason_of
 from ringwise.core.repair.tally import RepairTally
 from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.eviction import Eviction
-from ringwise.core.replica.merkle_tree import GROUP_SLOTS, LEAF_BITS, LEAF_SHIFT
+from ringwise.core.replica.merkle_tree import GROUP_SLOTS, LEAF_BITS, LEAF_SHIFT, LEAVES
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
@@ -191,9 +191,10 @@ class PeerRepair(NodeProtocol):
     def _is_near(self, last: int, leaf: int) -> bool:
         """Whether two leaves of a slot have few keys between them on this node. Other leaves there are equal, so the peer has no
         more."""
-        leaves_between = self._store.tree.leaves[last + 1 : leaf]
-        same_slot = last >> LEAF_BITS == leaf >> LEAF_BITS
-        return last + 1 == leaf or (same_slot and sum(map(bool, leaves_between)) <= GAP_KEYS)
+        if last + 1 == leaf or last >> LEAF_BITS != leaf >> LEAF_BITS:
+            return last + 1 == leaf
+        leaves_between = self._store.tree.leaves_of(leaf >> LEAF_BITS)[last % LEAVES + 1 : leaf % LEAVES]
+        return sum(map(bool, leaves_between)) <= GAP_KEYS
 
     def keys_compared(self, differing: list[DifferingKey], _listed: int, rest: tuple[int, int] | None) -> None:
         for key in differing:

@@ -94,7 +94,6 @@ class BulkCopy(Comparison):
         for stamp in map(versions.max_stamp, records):
             self._clock.follow(stamp, self._now.wall_ms)
         others = self._journal.store_chunk(chunk, encode_chunk(chunk.slots, chunk.rkeys, chunk.bases, records))
-        self._store.fold(len(records))  # ticks fold fewer keys than can come here, and would give the trees up (R5)
         self.brought += len(records) - len(others)
         self._on_stored(len(records) - len(others), sum(map(len, records)))
         return others

@@ -23,12 +23,13 @@ Two different replicas have the same hash once in 2^64 comparisons. XOR does not
 can write such records can change any record.
 
 Leaves are numbered over all slots, so the number of a leaf is the front of the positions in it (core/data/keys.py). With a
-million keys on a node, a leaf has one; with a hundred million, it has a hundred, which take some kilobytes to list. The leaves
-take up to 10 MiB.
+million keys on a node, a leaf has one; with a hundred million, it has a hundred, which take some kilobytes to list. Each bucket
+has leaves of its own, which take up to 10 MiB, and a leaf of the tree is the XOR of them. So a flushed bucket leaves the tree
+at once.
 
 Invariants
 * In a slot that is `ready`, leaves and root are those of its records, without the writes that the store has still to fold in
-  (storage/merkle_trees.py). Other slots are not compared.
+  (storage/summaries/). Other slots are not compared.
 * The root of a slot is the XOR of its leaves.
 """
 
@@ -37,13 +38,13 @@ from __future__ import annotations
 from array import array
 from functools import reduce
 from itertools import compress
-from mmap import MAP_PRIVATE, mmap
 from operator import xor
+from struct import Struct
 
 from xxhash import xxh3_64_intdigest
 
 from ringwise.core.cluster.ring import ALL_SLOTS
-from ringwise.core.data.keys import POSITION_BITS, key_of
+from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, key_of
 
 LEAF_BITS = 6
 LEAVES = 1 << LEAF_BITS  # of a slot
@@ -64,49 +65,64 @@ def leaf_of(slot: int, key: bytes) -> int:
     return slot << LEAF_BITS | xxh3_64_intdigest(key) >> HASH_SHIFT
 
 
-def _empty_leaves() -> memoryview:
-    """The system provides each page at its first use. Writing all the zeros would take ten milliseconds."""
-    return memoryview(mmap(-1, 8 * ALL_SLOTS * LEAVES, flags=MAP_PRIVATE)).cast("Q")
+_unpack_leaves = Struct(f"<{LEAVES}Q").unpack
+
+
+def _no_roots() -> array[int]:
+    return array("Q", bytes(8 * ALL_SLOTS))
+
+
+class BucketTree:
+    """The part of the trees that comes from one bucket."""
+
+    def __init__(self) -> None:
+        self.leaves: dict[int, int] = {}  # by slot: its leaves as one number, the first one in the lowest 64 bits
+        self.roots = _no_roots()
+
+    def leaves_of(self, slot: int) -> tuple[int, ...]:
+        return _unpack_leaves(self.leaves.get(slot, 0).to_bytes(8 * LEAVES, "little"))
+
+    def clear(self) -> None:
+        self.leaves, self.roots = {}, _no_roots()
 
 
 class MerkleTree:
     """The trees of all slots of one node."""
 
     def __init__(self) -> None:
-        self.leaves = _empty_leaves()
-        self.roots = array("Q", bytes(8 * ALL_SLOTS))
+        self.buckets: dict[bytes, BucketTree] = {}  # by prefix
+        self.roots = _no_roots()  # of all of them; changed in place
         self.ready = bytearray(ALL_SLOTS)  # by slot
 
     def apply(self, slot: int, rkey: bytes, old: bytes, new: bytes) -> None:
         """A record with digest `new` has replaced one with digest `old`. The digest of no record is b""."""
-        self.add(leaf_of(slot, key_of(rkey)), term(rkey, old) ^ term(rkey, new))
+        self.add(rkey[:BUCKET_BYTES], leaf_of(slot, key_of(rkey)), term(rkey, old) ^ term(rkey, new))
 
-    def add(self, leaf: int, terms: int) -> None:
-        """Adds terms to a leaf, or removes them."""
-        self.leaves[leaf] ^= terms
-        self.roots[leaf >> LEAF_BITS] ^= terms
+    def add(self, prefix: bytes, leaf: int, terms: int) -> None:
+        """Adds terms to a leaf of a bucket, or removes them."""
+        bucket, slot = self.buckets.get(prefix) or self.buckets.setdefault(prefix, BucketTree()), leaf >> LEAF_BITS
+        bucket.leaves[slot] = bucket.leaves.get(slot, 0) ^ terms << 64 * (leaf % LEAVES)
+        bucket.roots[slot] ^= terms
+        self.roots[slot] ^= terms
 
-    def set_leaf(self, leaf: int, hashed: int) -> bool:
-        """Sets a leaf to the hash of its data. Returns whether it was wrong."""
-        difference = self.leaves[leaf] ^ hashed
-        self.add(leaf, difference)
-        return bool(difference)
+    def include(self, prefix: bytes, bucket: BucketTree | None) -> None:
+        """From now on, the tree has this part for the prefix, or none."""
+        before = self.buckets.pop(prefix, None)
+        if bucket is not None:
+            self.buckets[prefix] = bucket
+        for each in (before, bucket) if before is not bucket else ():
+            if each is not None and each.leaves:
+                changed = int.from_bytes(self.roots) ^ int.from_bytes(each.roots)
+                self.roots[:] = array("Q", changed.to_bytes(8 * len(self.roots)))
 
     def forget(self, slot: int) -> None:
-        """Drops a slot's tree, which will be built again."""
+        """The tree of a slot may be wrong, and is not compared."""
         self.ready[slot] = 0
-        self.roots[slot] = 0
-        self.leaves[slot << LEAF_BITS : (slot + 1) << LEAF_BITS] = array("Q", bytes(8 * LEAVES))
-
-    def forget_all(self) -> None:
-        """Drops the trees of all slots."""
-        self.leaves = _empty_leaves()
-        self.roots = array("Q", bytes(8 * ALL_SLOTS))
-        self.ready[:] = bytes(ALL_SLOTS)
 
     def clear(self) -> None:
         """There are no records, so all trees are empty and complete."""
-        self.forget_all()
+        self.buckets.clear()
+        self.roots[:] = _no_roots()
         self.ready[:] = b"\x01" * ALL_SLOTS
 
     # -- hashes over the slots for which `shared` has a 1
@@ -129,4 +145,5 @@ class MerkleTree:
         return [self.roots[slot] if shared[slot] and self.ready[slot] else None for slot in slots]
 
     def leaves_of(self, slot: int) -> list[int]:
-        return list(self.leaves[slot << LEAF_BITS : (slot + 1) << LEAF_BITS])
+        leaves = reduce(xor, [bucket.leaves.get(slot, 0) for bucket in self.buckets.values()], 0)
+        return list(_unpack_leaves(leaves.to_bytes(8 * LEAVES, "little")))

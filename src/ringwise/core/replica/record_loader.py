@@ -99,15 +99,25 @@ class RecordLoader:
         elif lost is not None or not self._store.load(slot, rkey, loaded):
             fail(Overloaded("cold key", self._config.cold_queue_max))
 
+    def repair_scrubbed(self, wall_ms: int) -> None:
+        """Has the records repaired that the scrub has found damaged. If that fails, its next pass finds them again."""
+        for slot, rkey in self._store.scrub(wall_ms):
+            self._report_damage()
+            if rkey:
+                self.load(slot, rkey, lambda: None, lambda _error: None)
+
+    def _report_damage(self) -> None:
+        self._conditions.set(
+            "records_damaged",
+            "records on this node's disk are damaged; each is fetched from the other owners when it is found",
+            "check the disk (dmesg, SMART); if it is bad, run 'ringwise replace' for this node, and start it on another one",
+        )
+
     def _fetch(self, slot: int, rkey: bytes, operation: Operation) -> None:
         """The record is damaged: has it fetched from other owners."""
         if rkey not in self._lost:
             self.damaged += 1
-            self._conditions.set(
-                "records_damaged",
-                "records on this node's disk are damaged; each is fetched from the other owners when it is asked for",
-                "check the disk (dmesg, SMART); if it is bad, run 'ringwise replace' for this node, and start it on another one",
-            )
+            self._report_damage()
             self._dots.renew(self._rng.randbytes(4))  # V2: before the node writes anything else
             self._lost[rkey] = LostRecord(self, slot, rkey)
             self.to_fetch.append(self._lost[rkey])

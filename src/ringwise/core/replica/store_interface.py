@@ -6,15 +6,37 @@ Reads from memory return at once. Whatever needs the disk calls back in a later 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Protocol, TypeAlias, TypeVar
+from typing import NamedTuple, Protocol, TypeAlias, TypeVar
 
 from ringwise.core.cluster.document import BucketRules
+from ringwise.core.replica.counts import Counts
 from ringwise.core.replica.merkle_tree import MerkleTree
 
 T = TypeVar("T")
 
 NamesCallback: TypeAlias = Callable[[list[tuple[int, bytes]] | None, int], None]
 DigestsCallback: TypeAlias = Callable[[list[tuple[bytes, bytes]] | None, int], None]
+# (row key, checksum) of the accepted records, the number of entries that were looked at, and the time of the next one.
+DueCallback: TypeAlias = Callable[[list[tuple[bytes, bytes]], int, int], None]
+
+
+class DueQuestion(NamedTuple):
+    """Asks for the records that may have something to collect (V8). Times are wall milliseconds."""
+
+    until_ms: int  # they are due by then
+    limit: int  # about so many are looked at
+    wanted: bytes  # a byte for each slot: 1 if its records may be accepted
+    accepts: Callable[[bytes], bool]  # a worker may call it
+    pause_ms: int  # a record that stays is due again after so long, at the earliest
+
+
+class Backlog(NamedTuple):
+    """How far the background work of a store is."""
+
+    scrubbed_ms: int = 0  # by the wall clock, when the last pass of the scrub ended; 0 if none has
+    scrub_share: float = 0.0  # of the pass that is under way
+    unknown_slots: int = 0  # whose summaries the scrub has to make anew
+    compaction_bytes: int = 0
 
 
 class LogFailed(Exception):
@@ -136,6 +158,39 @@ class Store(Protocol):
 
         A worker may call `accepts`.
         """
+
+    def judge(
+        self,
+        bucket: bytes,
+        start: int,
+        end: int,
+        limit: int,
+        verdict: Callable[[bytes | None], bytes],
+        then: DigestsCallback,
+    ) -> bool:
+        """As `names`, with pairs (row key, verdict) in any order, and without those whose verdict is b"".
+
+        A worker may call `verdict`. It gets None for a record that is damaged, or too large to read along.
+        """
+
+    def settle(self, limit: int) -> bool:
+        """Adds up to `limit` written keys to the counts, for two milliseconds at most. Returns whether these have them all."""
+
+    def counts(self, bucket: bytes, wanted: bytes) -> Counts | None:
+        """Of a bucket in the `wanted` slots, as far as it is settled (S9). None while some of these slots are not ready.
+
+        That takes up to two milliseconds. If `wanted` is empty, it returns the counts of all slots at once, ready or not.
+        """
+
+    def due(self, question: DueQuestion, then: DueCallback) -> None:
+        """Finds records in the index of deaths (S9). They may have been replaced meanwhile. Ask one question at a time."""
+
+    def scrub(self, wall_ms: int) -> list[tuple[int, bytes]]:
+        """Tells the scrub the time. Returns (slot, row key) of the records that it has found damaged since the last call, with
+        an empty row key for a place that could not be listed."""
+
+    @property
+    def backlog(self) -> Backlog: ...
 
     def set_live_buckets(
         self, live: Collection[bytes], fresh: Collection[bytes], void: Sequence[tuple[bytes, bytes]]

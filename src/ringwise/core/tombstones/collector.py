@@ -1,6 +1,6 @@
 """Tombstone collection: deleted and expired records are removed by proof, and not after some time (V8).
 
-The first owner of a slot searches it for dead records, and removes thousands at a time:
+The first owner of a slot finds its dead records in the store's index of deaths (S9), and removes thousands at a time:
 
     CHECK     all N owners have exactly this record on their disks, or none    no owner can bring back an old value
     QUIESCE   this node notes a stamp, and every member answers when all       nor can a node that has read the old value,
@@ -19,8 +19,8 @@ Writes pay for the collection: each one allows one more record, and makes the ne
 collects KEYS_PER_S. So the collection keeps up with keys that expire as fast as they are written, and a million that expire at
 one moment do not crowd out the clients.
 
-Dead records pay for the search: each one that is found allows a look at ROWS_PER_DEAD more. So the search costs little for each
-key, and however fast keys expire, at most half of those that it meets are dead.
+Every owner goes through its index, because it may be the first owner later. It meets a dead record twice: when that is due, and
+when it is gone. So the work follows the dead keys, and not the living ones.
 
 Each record is checked by itself, because the Merkle trees of a slot that is written all the time are never equal. The stamp needs
 no disk: a frame from before it can only come on a connection from before a restart.
@@ -34,8 +34,6 @@ from enum import Enum
 from functools import partial
 from operator import and_
 
-from ringwise.core.cluster.ring import POSITIONS_END
-from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import (
     Answer,
@@ -55,15 +53,12 @@ from ringwise.core.tombstones.quiescence import QuiescenceBarrier
 PAGE_NAMES = 256  # of a page, and of a frame to an owner: a millisecond or two of the event loop
 PAGE_NAMES_MAX = 2_048
 NAMES_PER_WRITE = 3  # more in both, for each write since the last tick: a round has four steps, and waits between them
-CALM_PAGE_MS = 100.0  # for a page without dead records: 2,500 names a second, one or two percent of a core
-# Or so many times as long as the page took. A worker that reads it from the disk has the interpreter lock, for which every system
-# call of the event loop has to wait.
-CALM_PAUSES = 20
-CALM_PAGE_MS_MAX = 1_000.0
-ROWS_PER_DEAD = 2
-MANY = 8  # dead records in a page: then a node without requests hastens
-HASTE_PAGE_MS = 20.0
-MANY_IN_ALL = 1_000  # in the last pass: then the next one begins at once
+LOOKS_PER_KEY = (
+    8  # entries of the index for each record that may be collected: two for each of three owners, and stale ones
+)
+WAITING_PAGE_MS = 250.0  # between two pages while nothing can be collected: a percent of a core
+CALM_MS = 100.0  # until it asks again, if nothing is due
+FORGET_INTERVALS = 40  # without a dead record: then none waits (storage/summaries/due_records.py)
 PAGES_AT_ONCE = 2  # in a tick
 KEYS_PER_S = 2_500  # some percent of a core on each owner
 SAVED_S = 4  # an idle node saves up for so long
@@ -110,21 +105,19 @@ class TombstoneCollector(NodeProtocol):
         self.failed = 0  # rounds that ended early
         self.suspended = False  # no round begins
         self.waits_for: list[NodeId] = []  # members without which nothing can be collected
+        self.behind_ms = 0  # for so long the next entry of the index has been due
         self._local = local
         self._barrier = barrier
         self._rng = rng
-        # The search.
-        self._dead = 0  # records, in this pass over all keys
-        self._dead_before = 0  # in the last pass
-        self._position = 0
-        self._searching = False
+        # Finding dead records.
+        self._is_finding = False
         self._next_page_ms = 0.0
-        self._is_behind = False  # the last page has paid for the next one
+        self._found_ms = 0.0  # the last dead record
+        self._given_up = 0  # the records of the last round, if it has failed or could not begin
         self._pages_left = 0  # in this tick
         self._allowed = 0.0  # records that it may still find
-        self._allowed_at = 0.0, 0, 0  # the time, the writes of the store, and the requests
+        self._allowed_at = 0.0, 0  # the time, and the writes of the store
         self._portion = PAGE_NAMES  # names in a page or a frame, in this tick
-        self._is_idle = True  # no request has come since the last tick
         self._next = Candidates(0)  # for the next round
         self._first_ms = 0.0  # when the first of them was found
         self._not_before_ms = 0.0  # for the next round
@@ -149,8 +142,10 @@ class TombstoneCollector(NodeProtocol):
 
     @property
     def waiting(self) -> int:
-        """The number of dead records that wait, as far as this node has searched."""
-        return max(self._dead, self._dead_before)
+        """About how many dead records wait for this node: those that it has found, or its share of all its tombstones."""
+        counted = [each for prefix in self._live if (each := self._store.counts(prefix, b""))]
+        tombstones = sum(each.records - each.keys for each in counted) // max(1, len(self._topology.owners[0]))
+        return max(tombstones, self._given_up, len(self._next.records) + len(self._candidates.records))
 
     @property
     def running(self) -> bool:
@@ -162,10 +157,10 @@ class TombstoneCollector(NodeProtocol):
         if not topology.formed or self._peers.me in topology.former or not self._config.collect_after_ms:
             return
         now_ms = self._now.now_ms
-        if self._next.epoch != topology.epoch:  # they may have other owners now; the search finds them again
+        if self._next.epoch != topology.epoch:  # they may have other owners now; they are due again later
             self._next = Candidates(topology.epoch)
         self._allow()
-        self._search()
+        self._find()
         if self._step is Step.IDLE:
             found = len(self._next.records)
             enough = found >= ROUND_KEYS or now_ms >= self._first_ms + ROUND_WAIT_MS
@@ -177,32 +172,32 @@ class TombstoneCollector(NodeProtocol):
             for owner in list(self._to_send):
                 self._send(owner)
 
-    # -- the search
+    # -- finding dead records
 
     def _allow(self) -> None:
-        then_ms, written, requests = self._allowed_at
-        self._allowed_at = self._now.now_ms, self._store.written, self._shared.requests
+        then_ms, written = self._allowed_at
+        self._allowed_at = self._now.now_ms, self._store.written
         writes = max(0, self._store.written - written)
         more = (self._now.now_ms - then_ms) * KEYS_PER_S / 1000 + writes
         self._allowed = min(SAVED_S * KEYS_PER_S, self._allowed + more)
         self._portion = min(PAGE_NAMES_MAX, PAGE_NAMES + NAMES_PER_WRITE * writes)
-        self._is_idle = requests == self._shared.requests
         self._pages_left = PAGES_AT_ONCE
 
-    def _search(self) -> None:
+    def _find(self) -> None:
         """Asks for the next page, if it is time."""
-        now_ms = self._now.now_ms
         is_full = len(self._next.records) >= ROUND_KEYS or self._allowed <= 0
-        if self.suspended or self._searching or is_full or now_ms < self._next_page_ms or not self._pages_left:
+        if (
+            self.suspended
+            or self._is_finding
+            or is_full
+            or self._now.now_ms < self._next_page_ms
+            or not self._pages_left
+        ):
             return
-        self._searching = True
+        self._is_finding = True
         self._pages_left -= 1
-        # Only a search that is behind needs large pages.
-        limit = self._portion if self._is_behind else PAGE_NAMES
-        then = partial(self._add_page, self._topology.epoch, limit, now_ms)
-        if not self._local.search(self._position, limit, self._own_slots(), then):
-            self._searching = False
-            self._next_page_ms = now_ms + CALM_PAGE_MS
+        limit = PAGE_NAMES if self.waits_for else self._portion
+        self._local.find_due(limit, self._own_slots(), partial(self._add_page, self._topology.epoch))
 
     def _own_slots(self) -> bytes:
         """A byte for each slot: 1 if this node collects its dead records, because it is the first owner. Of a slot that moves,
@@ -214,57 +209,36 @@ class TombstoneCollector(NodeProtocol):
             self._slots = topology.epoch, bytes(map(and_, first, still))
         return self._slots[1]
 
-    def _add_page(
-        self, epoch: int, limit: int, asked_ms: float, page: list[tuple[bytes, bytes]] | None, end: int
-    ) -> None:
-        self._searching = False
-        now_ms = self._now.now_ms
-        if epoch != self._topology.epoch:
-            return
-        if page is None:  # a damaged place, which the next read repairs: the search goes on behind it
-            end = (self._position >> POSITION_BITS) + 1 << POSITION_BITS
-        found, before = self._next, len(self._next.records)
+    def _add_page(self, epoch: int, page: list[tuple[bytes, bytes]], looked: int, next_ms: int) -> None:
+        self._is_finding = False
+        now_ms, found, before = self._now.now_ms, self._next, len(self._next.records)
         owners, in_round = self._topology.owners, self._candidates.records
-        for slot, record in self._local.dead_in(page or ()):
-            self._dead += 1
-            if record not in in_round and record not in found.records and len(found.records) < ROUND_KEYS:
+        for slot, record in self._local.dead_in(page if epoch == found.epoch == self._topology.epoch else ()):
+            self._found_ms = now_ms
+            if record not in in_round and record not in found.records:
                 found.add(record, owners[slot])
         if not before:
             self._first_ms = now_ms
-        added = len(found.records) - before
-        self._allowed -= added
-        paid = 0 if self.waits_for else added
-        unpaid = max(0, limit - ROWS_PER_DEAD * paid) / limit
-        pause_ms = unpaid * min(
-            CALM_PAGE_MS_MAX, max(CALM_PAGE_MS * limit / PAGE_NAMES, CALM_PAUSES * (now_ms - asked_ms))
-        )
-        self._is_behind = not unpaid
-        self._next_page_ms = now_ms + (min(pause_ms, HASTE_PAGE_MS) if self._is_idle and paid >= MANY else pause_ms)
-        self._position = end
-        if end >= POSITIONS_END:
-            self._end_pass()
-        else:
-            self._search()
+        if now_ms > self._found_ms + FORGET_INTERVALS * self._config.collect_interval_ms + WAITING_PAGE_MS + 1000:
+            self.waits_for, self._given_up = [], 0
+        self._allowed -= max(len(found.records) - before, looked / LOOKS_PER_KEY)
+        late_ms = self._now.wall_ms - self._config.collect_after_ms - next_ms
+        self.behind_ms = max(0, late_ms)
+        self._next_page_ms = now_ms + (WAITING_PAGE_MS if self._away() else CALM_MS if late_ms < 0 else 0.0)
+        self._find()
 
-    def _end_pass(self) -> None:
-        self._position = 0
-        self._dead_before, self._dead = self._dead, 0
-        if not self._dead_before:
-            self.waits_for = []
-        # After many, the next pass begins at once: some records did not fit into the rounds.
-        if self._dead_before < MANY_IN_ALL or self.waits_for:
-            pause_ms = self._config.collect_interval_ms * self._rng.uniform(0.5, 1.5)
-            self._next_page_ms = self._now.now_ms + pause_ms
+    def _away(self) -> list[NodeId]:
+        """The members without which no round begins."""
+        away = [node for node in self._topology.members if node != self._peers.me and not self._peers.is_up(node)]
+        return sorted(away or self._topology.bootstrapping)
 
     # -- a round
 
     def _begin(self) -> None:
-        topology, me = self._topology, self._peers.me
-        away = [node for node in topology.members if node != me and not self._peers.is_up(node)]
-        waits_for = sorted(away or topology.bootstrapping)
+        topology, waits_for = self._topology, self._away()
         if waits_for or self._store.failed or self._store.overloaded or self._shared.keeps_records:
-            self.waits_for = waits_for
-            self._next = Candidates(topology.epoch)  # the search finds them again
+            self.waits_for, self._given_up = waits_for, len(self._next.records)
+            self._next = Candidates(topology.epoch)  # they are due again later
             self._not_before_ms = self._now.now_ms + PAUSE_MS
             return
         self._number += 1
@@ -365,7 +339,6 @@ class TombstoneCollector(NodeProtocol):
             self._to_send = {self._peers.me: 0}
         else:
             self.collected += len(self._candidates.records)
-            self._dead = max(0, self._dead - len(self._candidates.records))
             self._end(succeeded=True)
 
     def _wait_for_quiescence(self) -> None:
@@ -405,6 +378,7 @@ class TombstoneCollector(NodeProtocol):
     def _end(self, *, succeeded: bool) -> None:
         self.rounds += succeeded
         self.failed += not succeeded
+        self._given_up = 0 if succeeded else len(self._candidates.records)
         if succeeded:
             self.waits_for = []
         else:

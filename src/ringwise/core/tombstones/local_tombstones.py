@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeAlias, TypeVar
 
-from ringwise.core.cluster.ring import HASHTAG, OWN_NUMBERS, POSITIONS_END, SLOTS, slot_of_row
+from ringwise.core.cluster.ring import HASHTAG, OWN_NUMBERS, SLOTS, slot_of_row
 from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.data import versions
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, KEY_AT, key_of
@@ -39,7 +39,7 @@ from ringwise.core.peers.messages import (
     encode,
 )
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
-from ringwise.core.replica.store_interface import DigestsCallback
+from ringwise.core.replica.store_interface import DueCallback, DueQuestion
 from ringwise.core.sink import NULL_SINK
 from ringwise.core.tombstones.quiescence import QuiescenceBarrier
 
@@ -91,7 +91,7 @@ class LocalTombstones(NodeProtocol):
         since_ms, lag_ms = self._dead_since_ms, self._now.lag_ms(0)
 
         def is_dead(record: bytes) -> bool:
-            """HOT: called for every record of the node"""
+            """HOT"""
             if not record or record[FORM_AT] < ROWS:
                 return versions.is_dead(record, since_ms)
             if versions.is_dead(
@@ -102,12 +102,13 @@ class LocalTombstones(NodeProtocol):
 
         return is_dead
 
-    def search(self, start: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
-        """Lists the records of a page that have something to collect, as `Store.search`."""
-        return self._store.search(start, POSITIONS_END, limit, wanted, self._judge(or_members=True), then)
+    def find_due(self, limit: int, wanted: bytes, then: DueCallback) -> None:
+        """Lists the records that have something to collect, of about `limit` that are due (`Store.due`)."""
+        accepts, pause_ms = self._judge(or_members=True), self._config.collect_interval_ms
+        self._store.due(DueQuestion(self._dead_since_ms, limit, wanted, accepts, pause_ms), then)
 
     def dead_in(self, page: Sequence[tuple[bytes, bytes]]) -> Iterator[tuple[int, DeadRecord]]:
-        """What can be collected of the records that a search has found, with its slot: a record, or the rests of its members."""
+        """What can be collected of the records that were due, with its slot: a record, or the rests of its members."""
         for (rkey, digest), slot, record in self._find(page):
             is_alive = record and record[FORM_AT] >= ROWS and not self._judge()(record)
             if record and is_alive and (names := versions.removed_members(record, self._dead_since_ms)):
@@ -229,7 +230,7 @@ class LocalTombstones(NodeProtocol):
             then()
 
     def _drop_from_register(self, slot: int, rkey: bytes, record: bytes, names: list[bytes]) -> None:
-        """V10: the owners have to agree on this change. If they do not, the next search finds the members again."""
+        """V10: the owners have to agree on this change. If they do not, the members are due again later."""
         bucket = self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big"))
         if bucket is not None and self._topology.owners[slot][0] == self._peers.me:
             arguments = [part for name in names for part in (name, versions.digest_of_member(record, name))]

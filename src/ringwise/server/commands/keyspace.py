@@ -23,6 +23,7 @@ from ringwise.core.coordinator.scan import Page
 from ringwise.core.data import versions
 from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.errors import Failure
+from ringwise.core.replica.counts import Counts
 from ringwise.server.arguments import integer_of
 from ringwise.server.call import Call, Handler
 from ringwise.server.commands.string_parts import type_of
@@ -37,6 +38,7 @@ SCAN_MS = 250.0
 SCAN_NAMES = 10_000
 # A reply is built in memory; clients that want more keys read them in pages.
 KEYS_MAX = 100_000
+READ_KEYS_MAX = 5_000  # that DBSIZE reads: a fraction of a second
 
 
 @dataclass
@@ -47,6 +49,7 @@ class _Walk:
     end: float = inf
     whole: bool = False  # also on the cluster port
     names: int = 0  # of the next page, if not `PAGE_NAMES`
+    with_records: bool = False
     is_over: bool = False
 
 
@@ -60,7 +63,8 @@ def _run(call: Call, command: Pages, then: Callable[[Value], None]) -> None:
 
     def read(walk: _Walk) -> None:
         done = client.guarded(partial(go_on, walk))
-        call.node.scan(walk.cursor, walk.names or PAGE_NAMES, call.level, done, client.first_only and not walk.whole)
+        count, first_only = walk.names or PAGE_NAMES, client.first_only and not walk.whole
+        call.node.scan(walk.cursor, count, call.level, done, first_only, names_only=not walk.with_records)
 
     def go_on(walk: _Walk, page: Page | Failure) -> None:
         try:
@@ -91,6 +95,7 @@ def scan(call: Call) -> Pages:
     now, walk = call.node.now, _Walk(cursor_of(call.arguments[1]))
     count, matches, kind = scan_options(call.arguments[2:], typed=True)
     count = walk.names = min(count, PAGE_NAMES_MAX)
+    walk.with_records = bool(kind)
     found: list[Value] = []
     alive = names = 0  # `alive` includes keys that do not match: as in Redis, the client asks again for more
     end_ms = now.now_ms + SCAN_MS
@@ -119,12 +124,33 @@ def keys(call: Call) -> Pages:
     return Encoded(b"*%d\r\n%b" % (len(matching), b"".join(map(bulk, matching))))
 
 
-@_paged
-def dbsize(_call: Call) -> Pages:
-    """How many keys are alive. It reads every name, since owners also have deleted keys, and each key has several owners."""
-    count, walk = 0, _Walk()
-    while page := (yield walk):
-        count += len(page.found)
+def dbsize(call: Call) -> None:
+    """The owners' counts include keys that have expired and are not collected yet. So a small bucket is read, as is one that the
+    owners cannot count. The first page may have all keys, and fails if the level cannot be reached."""
+    node, walk = call.node, _Walk()
+
+    def read_rest(first: int) -> None:
+        call.client.in_next_turn(partial(_run, call, _count(walk, first), call.answer))
+
+    def counted(first: int, counts: Counts | None) -> None:
+        if counts is None or counts.lingering or counts.keys <= READ_KEYS_MAX:
+            read_rest(first)
+        else:
+            call.answer(counts.keys)
+
+    def after_first_page(first: Value) -> None:
+        assert isinstance(first, int)
+        if walk.is_over:
+            call.answer(first)
+        else:
+            node.key_counts.count(node.bucket, call.client.first_only, call.client.guarded(partial(counted, first)))
+
+    _run(call, _count(walk, 0, pages=1), after_first_page)
+
+
+def _count(walk: _Walk, count: int, pages: float = inf) -> Pages:
+    while pages and (page := (yield walk)):
+        count, pages = count + len(page.found), pages - 1
     return count
 
 

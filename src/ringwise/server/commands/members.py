@@ -40,7 +40,7 @@ def rw_members(call: Call) -> None:
         case [b"DATACENTERS"], []:
             call.answer([*_addresses(node)])
         case [b"STATUS"], []:
-            node.key_estimate.update(lambda: call.answer(_status(node)))
+            node.key_counts.update(lambda: call.answer(_status(node)))
         case [b"PLAN"], options:
             _plan(call, options)
         case [b"LEAVE"], [name]:
@@ -127,7 +127,7 @@ def _status(node: Node) -> Value:
         "moves": moves_made(document) + document.moves_left(),
         "moves_left": document.moves_left(),
         **_under_way(node, document),
-        "slot_bytes": _keys_in_slot(node) * node.key_estimate.record_bytes,
+        "slot_bytes": _keys_in_slot(node) * node.key_counts.record_bytes,
         "members": members,
         "copying": copying(node),
     }
@@ -178,16 +178,16 @@ def _plan(call: Call, options: list[bytes]) -> None:
         node.compute(lambda: preview(document, added, leaving, weights), call.client.guarded(answer))
 
     call.hold_back_others()
-    node.key_estimate.update(compute)
+    node.key_counts.update(compute)
 
 
 def _keys_in_slot(node: Node) -> float:
-    """On average, by the last estimate."""
-    return sum(bucket.keys for bucket in node.key_estimate.buckets.values()) / SLOTS
+    """On average, by the last count."""
+    return sum(bucket.keys for bucket in node.key_counts.buckets.values()) / SLOTS
 
 
 def _described(node: Node, document: Document, result: Preview) -> Value:
-    estimate, keys_in_slot = node.key_estimate, _keys_in_slot(node)
+    estimate, keys_in_slot = node.key_counts, _keys_in_slot(node)
     slots_now, _ = count_slots(document)
     present = {member.name: slots_now[member.id] for member in document.members}
 

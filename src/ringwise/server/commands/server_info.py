@@ -15,6 +15,7 @@ from ringwise.core.cluster.document import NUMBERED_BUCKETS
 from ringwise.core.data.record import alarms
 from ringwise.core.errors import Failure
 from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
+from ringwise.core.replica.store_interface import Backlog
 from ringwise.server.arguments import integer_of
 from ringwise.server.call import Call, Command
 from ringwise.server.commands import statistics
@@ -284,8 +285,8 @@ def info(call: Call) -> None:
             answered = True
             call.client.guarded(partial(_answer_info, call))(names)
 
-    call.node.key_estimate.update_all(answer)
-    if not answered:  # with a slow disk or a silent owner, INFO answers with the previous estimate
+    call.node.key_counts.update(answer)
+    if not answered:  # with a silent owner, INFO answers with the previous count
         call.node.after(KEYSPACE_MS, answer)
 
 
@@ -316,12 +317,20 @@ def _bytes(name: str, size: int) -> dict[str, object]:
 def _keyspace(call: Call) -> dict[str, object]:
     """Of the whole cluster, as DBSIZE; on the cluster port a share, since its clients add up the replies."""
     nodes = max(1, len(call.node.topology.members)) if call.client.on_cluster_port else 1
-    document, counted = call.node.topology.document, call.node.key_estimate
-    estimates = counted.elsewhere | counted.buckets
+    document, buckets = call.node.topology.document, call.node.key_counts.buckets
     return {
-        f"db{rules.label}": f"keys={estimate.keys // nodes},expires={estimate.expires // nodes},avg_ttl={estimate.ttl_ms}"
+        f"db{rules.label}": f"keys={counted.keys // nodes},expires={counted.expires // nodes},avg_ttl={counted.ttl_ms}"
         for rules in (document.all_buckets() if document is not None else ())
-        if rules.is_numbered and (estimate := estimates.get(rules.number))
+        if rules.is_numbered and (counted := buckets.get(rules.number))
+    }
+
+
+def _backlog(backlog: Backlog, wall_ms: int) -> dict[str, object]:
+    return {
+        "compaction_bytes": backlog.compaction_bytes,
+        "scrubbed_s_ago": max(0, wall_ms - backlog.scrubbed_ms) // 1000 if backlog.scrubbed_ms else "",
+        "scrub_percent": int(100 * backlog.scrub_share),
+        "slots_without_summary": backlog.unknown_slots,
     }
 
 
@@ -412,7 +421,7 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
                 f"durations_{kind}": ",".join(f"{bound}={count:.0f}" for bound, count in buckets)
                 for kind, buckets in usage.durations.items()
             },
-            "stored_keys": node.key_estimate.stored,
+            "stored_keys": node.key_counts.stored,
             "hints_waiting": node.hints.waiting,
             "late_writes_waiting": len(node.late_writes.keys),
             "hints_kept": node.hints.kept,
@@ -447,6 +456,8 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             "fill_unreadable": node.bootstrap.unreadable,
             "reap_waiting": node.tombstones.waiting,
             "reap_waits_for": ",".join(topology.name_of(each) for each in node.tombstones.waits_for),
+            "reap_behind_s": node.tombstones.behind_ms // 1000,
+            **_backlog(node.store.backlog, node.now.wall_ms),
             "reap_rounds": node.tombstones.rounds,
             "reap_failed": node.tombstones.failed,
             "reaped": node.tombstones.collected,

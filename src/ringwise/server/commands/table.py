@@ -255,7 +255,7 @@ TABLE = CommandTable((
     _family("config", "", CONFIG, "Commands about settings"),
     _row("copy", -3, "write denyoom", (1, 2, 1), copy.copy,
          "Copies the value of a key to another key: source destination [DB n] [REPLACE]"),
-    _row("dbsize", 1, "readonly", NO_KEYS, listing.dbsize, "Returns the number of keys. It reads all of them", all_keys=True),
+    _row("dbsize", 1, "readonly", NO_KEYS, listing.dbsize, "Returns the number of keys", all_keys=True),
     _family("debug", "admin", DEBUG, "Commands for tests of clients"),
     _row("decr", 2, "write denyoom fast", ONE_KEY, counters.decr, "Subtracts 1 from a number"),
     _row("decrby", 3, "write denyoom fast", ONE_KEY, counters.decrby, "Subtracts from a number"),

@@ -1,21 +1,23 @@
 """Anti-entropy when all faults are over (R5): replicas become equal, although no client reads them.
 
-    tree       the Merkle tree of a node fits its records, and no repair found a wrong leaf
+    tree       the Merkle tree and the counts of a node fit its records, and neither repair nor scrub found them wrong
     repaired   rounds end with one that finds no difference. Then the owners of each key have the same record
     needless   if no frame was lost, no key is exchanged: a write that is under way is no difference
 
 The trees are checked before the rounds, too, because repairs correct wrong leaves.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
-from ringwise.core.cluster.ring import SLOTS, slot_of_row
-from ringwise.core.data.keys import BUCKET_BYTES, split_storage_key
-from ringwise.core.data.record import CHECKSUM_BYTES
+from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, split_storage_key
+from ringwise.core.data.lifetime import lifetime
+from ringwise.core.data.record import CHECKSUM_BYTES, is_intact
 from ringwise.core.replica.merkle_tree import MerkleTree
 from ringwise.sim.cluster import Cluster
 from ringwise.sim.history import Violation
 from ringwise.sim.machine import Machine
+from ringwise.storage.store import Store
 
 LOSSLESS_FAULTS = {"skew"}  # under which every frame arrives
 TREES_TIMEOUT_MS = 5_000.0
@@ -25,12 +27,12 @@ ROUNDS_MAX = 6
 
 def check_repairs(cluster: Cluster, keys: Sequence[bytes], rounds: bool, faults: set[str]) -> Iterator[Violation]:
     """`rounds`: whether the scenario has anti-entropy. If not, only the trees are checked."""
-    yield from _check_trees(cluster)
+    yield from check_trees(cluster)
     if not rounds:
         return
     if all(run_round(cluster) for _ in range(ROUNDS_MAX)):
         yield Violation("repaired", b"", f"{ROUNDS_MAX} rounds, and the last one still found differences")
-    yield from _check_trees(cluster)
+    yield from check_trees(cluster)
     for key, checksums in cluster.differences(keys):
         yield Violation("repaired", key, f"its owners differ after repair: {checksums}")
     exchanged = sum(node.repair.tally.exchanged for node in cluster.nodes)
@@ -50,7 +52,7 @@ def run_round(cluster: Cluster) -> bool:
     return not ended or sum(tally.differing + tally.unanswered for tally in tallies) > before
 
 
-def _check_trees(cluster: Cluster) -> Iterator[Violation]:
+def check_trees(cluster: Cluster) -> Iterator[Violation]:
     stores = [node.store for node in cluster.nodes]
     cluster.scheduler.run_until(lambda: all(all(store.tree.ready) for store in stores), TREES_TIMEOUT_MS)
     for machine in cluster.machines:
@@ -58,27 +60,53 @@ def _check_trees(cluster: Cluster) -> Iterator[Violation]:
             continue
         store = machine.node.store
         if not all(store.tree.ready):
-            slots = SLOTS - sum(store.tree.ready)
+            slots = store.tree.ready.count(0)
             yield Violation("tree", b"", f"{machine.name} has not built the trees of {slots} slots")
-        store.fold(1_000_000)
-        expected = _build_tree(machine)
-        for slot in range(SLOTS) if store.tree.leaves != expected.leaves else ():
-            if store.tree.ready[slot] and store.tree.leaves_of(slot) != expected.leaves_of(slot):
+        store.settle(1_000_000)  # simulated time stands still meanwhile
+        records = _live_records(machine)
+        expected = _build_tree(records)
+        for slot in sorted(
+            {slot for tree in (store.tree, expected) for each in tree.buckets.values() for slot in each.leaves}
+        ):
+            found, right = ((tree.roots[slot], tree.leaves_of(slot)) for tree in (store.tree, expected))
+            if store.tree.ready[slot] and found != right:
                 yield Violation("tree", b"", f"{machine.name}: the tree of slot {slot} does not fit its records")
+        for prefix, counted, actual in _wrong_counts(store, machine.node.buckets.live, records):
+            yield Violation("tree", b"", f"{machine.name} counts {counted} in bucket {prefix.hex()}, and has {actual}")
         if store.mended:
-            yield Violation("tree", b"", f"{machine.name} has corrected {store.mended} wrong leaves")
+            yield Violation("tree", b"", f"{machine.name} has corrected {store.mended} wrong summaries")
 
 
-def _build_tree(machine: Machine) -> MerkleTree:
-    """The tree of the records that a node has in memory and on disk."""
+def _live_records(machine: Machine) -> dict[bytes, bytes]:
+    """The records that a node has in memory and on disk, by row key."""
     node = machine.node
     assert node is not None
     records = {split_storage_key(key)[1]: record for key, record in machine.medium.records.items()}
     for layer in reversed(node.store.layers()):
         for table in filter(None, layer):
             records.update(table)
+    return {rkey: record for rkey, record in records.items() if record and rkey[:BUCKET_BYTES] in node.buckets.live}
+
+
+def _build_tree(records: dict[bytes, bytes]) -> MerkleTree:
     tree = MerkleTree()
     for rkey, record in records.items():
-        if rkey[:BUCKET_BYTES] in node.buckets.live:
+        if not is_memory_row(rkey):
             tree.apply(slot_of_row(rkey), rkey, b"", record[:CHECKSUM_BYTES])
     return tree
+
+
+def _wrong_counts(
+    store: Store, live: Collection[bytes], records: dict[bytes, bytes]
+) -> Iterator[tuple[bytes, tuple[int, int], tuple[int, int]]]:
+    """(bucket, its counts of records and keys, the true ones). Nobody knows what a damaged record was."""
+    wanted = bytearray(store.tree.ready)
+    for rkey in (rkey for rkey, record in records.items() if not is_intact(record)):
+        wanted[slot_of_row(rkey)] = 0
+    for prefix in sorted(live):
+        own = [record for rkey, record in records.items() if rkey.startswith(prefix) and wanted[slot_of_row(rkey)]]
+        counts = store.counts(prefix, bytes(wanted))
+        assert counts is not None
+        actual = len(own), sum(lifetime(record).ends_ms > 0 for record in own)
+        if counts[:2] != actual:
+            yield prefix, counts[:2], actual

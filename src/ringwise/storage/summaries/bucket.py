@@ -1,0 +1,64 @@
+"""The summary of one bucket: for each slot, the leaves and the root of its Merkle tree, and its counts."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ringwise.core.data.keys import is_memory_row, key_of
+from ringwise.core.replica.merkle_tree import BucketTree, leaf_of
+
+
+class SlotSummary(NamedTuple):
+    """Of some rows of one bucket in one slot, or the difference between two such summaries."""
+
+    leaves: int = 0  # as in `BucketTree`
+    root: int = 0
+    counts: int = 0  # packed (core/replica/counts.py)
+
+    @classmethod
+    def of(cls, rkey: bytes, terms: int, counts: int) -> SlotSummary:
+        """Of one row, or of its change."""
+        terms = 0 if is_memory_row(rkey) else terms
+        return cls(terms << 64 * leaf_of(0, key_of(rkey)), terms, counts)
+
+    def plus(self, other: SlotSummary) -> SlotSummary:
+        return SlotSummary(self.leaves ^ other.leaves, self.root ^ other.root, self.counts + other.counts)
+
+    def minus(self, other: SlotSummary) -> SlotSummary:
+        return SlotSummary(self.leaves ^ other.leaves, self.root ^ other.root, self.counts - other.counts)
+
+
+class BucketSummary(BucketTree):
+    """Its values are numbers, which never change. So a flush takes its copy of them in a fraction of a millisecond."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.counts: dict[int, int] = {}  # by slot
+        self.total = 0  # their sum
+        self.changed: set[int] = set()  # slots, since the last flush began
+
+    def of(self, slot: int) -> SlotSummary:
+        return SlotSummary(self.leaves.get(slot, 0), self.roots[slot], self.counts.get(slot, 0))
+
+    def add(self, slot: int, change: SlotSummary) -> None:
+        self.leaves[slot] = self.leaves.get(slot, 0) ^ change.leaves
+        self.roots[slot] ^= change.root
+        self.count(slot, change.counts)
+        self.changed.add(slot)
+
+    def count(self, slot: int, change: int) -> None:
+        self.counts[slot] = self.counts.get(slot, 0) + change
+        self.total += change
+
+    def clear(self) -> None:
+        """The next flush removes its rows."""
+        self.changed.update(self.counts, self.leaves)
+        self.counts, self.total = {}, 0
+        super().clear()
+
+    def freeze(self) -> BucketSummary:
+        """A copy for a flush, which takes over the changed slots."""
+        frozen = BucketSummary()
+        frozen.leaves, frozen.roots, frozen.counts = self.leaves.copy(), self.roots[:], self.counts.copy()
+        frozen.changed, self.changed = self.changed, set()
+        return frozen

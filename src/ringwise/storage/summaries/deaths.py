@@ -1,0 +1,177 @@
+"""The index of deaths: row keys by the second in which tombstone collection has to look at them (V8, S9).
+
+    add ─▶ memory ─▶ a flush ─▶ rows of the engine, ordered by time        take ─▶ the entries that are due, from both
+
+Invariant: a record with a due time (core/data/lifetime.py) has an entry at that time *or earlier*. So a write adds an entry only
+if it brings the time forward, and removes none. Whoever takes an entry looks at the record, and adds it again if it still has a
+due time. A stale entry costs one lookup.
+
+An entry is at most a day ahead, so those of keys that were deleted long before their expiry do not pile up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from heapq import heappop, heappush, merge
+from itertools import islice
+
+import msgspec
+from xxhash import xxh3_64_digest
+
+from ringwise.core.data.keys import is_memory_row
+from ringwise.core.data.record import UNDECODABLE
+from ringwise.storage.engine import SUMMARY_KEYS, Engine, Pairs, Worker
+from ringwise.storage.errors import ReadFailed
+
+AHEAD_MS = 86_400_000
+AHEAD_IN_CACHES_MS = 600_000  # most keys of a `memory` bucket are evicted before they expire
+ROW_KEYS = 128  # in a row of the engine
+ROWS_AT_ONCE = 32
+AGAIN_MS = 60_000  # for rows that could not be read
+
+_KEYS = SUMMARY_KEYS + b"d\0\0\0"
+_SECOND_BYTES = 5
+_SECOND_MAX = (1 << 8 * _SECOND_BYTES) - 1
+_decode = msgspec.msgpack.Decoder(list[bytes]).decode
+
+
+class FrozenDeaths:
+    """What a flush writes of the index."""
+
+    def __init__(self, entries: dict[int, dict[bytes, None]], taken: set[bytes]) -> None:
+        self.first_second = min(entries, default=_SECOND_MAX)
+        self._entries = entries
+        self._taken = taken  # keys of rows
+
+    def runs(self) -> Iterator[Pairs]:
+        """The rows in ascending order, in short runs. A new row takes the place of an equal one that was taken."""
+        run: dict[bytes, bytes] = {}
+        for key, value in merge(((key, b"") for key in sorted(self._taken)), self._new_rows()):
+            if len(run) >= ROWS_AT_ONCE and key not in run:
+                yield list(run.items())
+                run = {}
+            run[key] = value
+        yield list(run.items())
+
+    def _new_rows(self) -> Iterator[tuple[bytes, bytes]]:
+        for second in sorted(self._entries):
+            rkeys, values = iter(self._entries[second]), []
+            while some := list(islice(rkeys, ROW_KEYS)):
+                values.append(msgspec.msgpack.encode(some))
+            yield from sorted((_key_of(second) + xxh3_64_digest(value), value) for value in values)
+
+
+class DeathIndex:
+    """The index of one store."""
+
+    def __init__(self, engine: Engine, worker: Worker) -> None:
+        self.now_ms = 0  # by the wall clock, about
+        self.unflushed = 0  # entries that were added, and rows that were taken
+        self._engine = engine
+        self._worker = worker
+        self._entries: dict[int, dict[bytes, None]] = {}  # since the last flush, by second
+        self._seconds: list[int] = []  # a heap of these
+        self._next_key: bytes | None = _KEYS  # no row of the engine is before it; None: it has none
+        self._taken: set[bytes] = set()  # keys of rows, which the next flush removes
+        self._in_hand: tuple[list[bytes], list[bytes]] = [], []  # the entries from memory, and the keys of the rows
+        self._frozen: FrozenDeaths | None = None
+        self._first_flushed = _SECOND_MAX  # the least second that a flush has written since a read of the engine began
+        self._again_ms = 0  # when the engine is read from its first row
+
+    def add(self, rkey: bytes, due_ms: int) -> None:
+        latest_ms = self.now_ms + (AHEAD_IN_CACHES_MS if is_memory_row(rkey) else AHEAD_MS)
+        second = min(_SECOND_MAX, -(-min(due_ms, latest_ms) // 1000))
+        entries = self._entries.get(second)
+        if entries is None:
+            entries = self._entries[second] = {}
+            heappush(self._seconds, second)
+        self.unflushed += rkey not in entries
+        entries[rkey] = None
+
+    @property
+    def first_ms(self) -> int:
+        """The time of the earliest entry. That of the engine's is known only after a `take`."""
+        on_disk = _SECOND_MAX if self._next_key in (None, _KEYS) else _second_in(self._next_key or b"")
+        return 1000 * min([on_disk, *self._seconds[:1]])
+
+    def take(self, until_ms: int, limit: int, then: Callable[[list[bytes]], None]) -> None:
+        """`then` gets about `limit` row keys that are due, the earliest first. They stay in the index until `drop_taken`."""
+        self.now_ms, last = until_ms, until_ms // 1000
+        if 0 < self._again_ms <= until_ms:
+            self._again_ms, self._next_key = 0, _KEYS
+        start = self._next_key
+        if start is not None and _second_in(start) <= min([last, *self._seconds[:1]]):
+            self._first_flushed = _SECOND_MAX
+            self._worker.submit(partial(self._read, start, last, limit), partial(self._add_read, then))
+            return
+        rkeys: list[bytes] = []
+        while self._seconds and self._seconds[0] <= last and len(rkeys) < limit:
+            entries = self._entries[self._seconds[0]]
+            rkeys += [entries.popitem()[0] for _ in range(min(len(entries), limit - len(rkeys)))]
+            if not entries:
+                del self._entries[heappop(self._seconds)]
+        self.unflushed -= len(rkeys)
+        self._in_hand = rkeys, []
+        then(rkeys)
+
+    def drop_taken(self, again: Iterable[tuple[bytes, int]]) -> None:
+        """Puts (row key, due time) in the place of the entries that were taken."""
+        self._taken.update(self._in_hand[1])
+        self.unflushed += len(self._in_hand[1])
+        self._in_hand = [], []
+        for rkey, due_ms in again:
+            self.add(rkey, due_ms)
+
+    def freeze(self) -> FrozenDeaths:
+        for rkey in self._in_hand[0]:
+            self.add(rkey, self.now_ms)
+        self._frozen = FrozenDeaths(self._entries, self._taken)
+        self._entries, self._seconds, self._taken, self.unflushed = {}, [], set(), 0
+        return self._frozen
+
+    def flushed(self) -> None:
+        """The engine has the frozen entries."""
+        if self._frozen is not None:
+            self._first_flushed = min(self._first_flushed, self._frozen.first_second)
+            self._frozen = None
+            self._go_back()
+
+    def _go_back(self) -> None:
+        if self._first_flushed < _SECOND_MAX:
+            first = _key_of(self._first_flushed)
+            self._next_key = min(self._next_key or first, first)
+
+    def _read(self, start: bytes, last: int, limit: int) -> tuple[list[bytes], list[bytes], bytes | None]:
+        """In a worker: the due row keys, the keys of their rows, and the key of the next row."""
+        rkeys: list[bytes] = []
+        keys: list[bytes] = []
+        while page := self._engine.summaries(start, _key_of(_SECOND_MAX) + b"\xff" * 9, ROWS_AT_ONCE):
+            for key, value in page:
+                if _second_in(key) > last or len(rkeys) >= limit:
+                    return rkeys, keys, key
+                rkeys += _decode(value)
+                keys.append(key)
+            start = page[-1][0] + b"\0"
+        return rkeys, keys, None
+
+    def _add_read(
+        self, then: Callable[[list[bytes]], None], read: tuple[list[bytes], list[bytes], bytes | None] | BaseException
+    ) -> None:
+        if isinstance(read, (ReadFailed, *UNDECODABLE)):  # if it lasts, the scrub adds the entries that are overdue
+            self._again_ms = self._again_ms or self.now_ms + AGAIN_MS
+            read = [], [], _key_of(self.now_ms // 1000 + 1)
+        if isinstance(read, BaseException):
+            raise read  # a bug
+        rkeys, keys, self._next_key = read
+        self._go_back()
+        self._in_hand = [], keys
+        then(rkeys)
+
+
+def _key_of(second: int) -> bytes:
+    return _KEYS + second.to_bytes(_SECOND_BYTES)
+
+
+def _second_in(key: bytes) -> int:
+    return int.from_bytes(key[len(_KEYS) :][:_SECOND_BYTES])

@@ -1,0 +1,214 @@
+"""Lists the rows of a range of positions with their digests, for repair (R5) and for the scrub (S9).
+
+    row keys, by a walk ─▶ their records, from memory or a worker ─▶ entries
+
+A listing is exact, though it takes many turns: at its end, its rows are those of the summaries. Rows that were written meanwhile
+are looked up again. If a flush has ended meanwhile, the worker may have read an older record, and the listing begins again.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import NamedTuple, TypeAlias
+
+from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS, is_memory_row, key_of, position_of, storage_key
+from ringwise.core.data.lifetime import NEVER, lifetime
+from ringwise.core.data.record import CHECKSUM_BYTES, UNDECODABLE, is_intact
+from ringwise.core.replica import counts
+from ringwise.core.replica.merkle_tree import LEAF_BITS, LEAF_SHIFT, LEAVES, leaf_of, term
+from ringwise.core.replica.store_interface import DigestsCallback, NamesCallback
+from ringwise.storage.engine import Engine, Worker, read_each
+from ringwise.storage.summaries.bucket import SlotSummary
+from ringwise.storage.summaries.summaries import Summaries, Tables
+
+LISTINGS_MAX = 100  # that wait; each takes some milliseconds
+UNREADABLE = bytes(CHECKSUM_BYTES)  # the digest of a record that cannot be read: no other replica has it
+TRIES_MAX = 8  # flushes are seconds apart
+
+ListRows: TypeAlias = Callable[[Collection[bytes], int, int, int, bytes, NamesCallback], bool]
+
+
+class Entry(NamedTuple):
+    """A row. Only a listing that is `counted` has the last three."""
+
+    slot: int
+    rkey: bytes
+    digest: bytes
+    counts: int = 0
+    due_ms: int = NEVER
+    is_damaged: bool = False
+
+
+@dataclass(slots=True)
+class Listing:
+    """`then` gets the entries and the position up to which they are complete, or None if they cannot be listed."""
+
+    start: int
+    end: int
+    limit: int
+    wanted: bytes  # a byte for each slot; empty: all
+    then: Callable[[list[Entry] | None, int], None]
+    counted: bool = False
+    is_unreadable: bool = False  # the reason for None; else the store was too busy
+    tries: int = 0
+    live: frozenset[bytes] = frozenset()  # when it began
+    flushes: int = 0  # that had ended then
+    upto: int = 0
+    rows: list[tuple[int, bytes]] = field(default_factory=list)  # (slot, row key)
+    older: dict[bytes, Entry] = field(default_factory=dict)  # of records that were not in the memtable
+
+
+class Listings:
+    """The listings of one store, one at a time."""
+
+    def __init__(
+        self,
+        summaries: Summaries,
+        engine: Engine,
+        worker: Worker,
+        layers: Callable[[], list[Tables]],
+        list_rows: ListRows,
+        flushes: Callable[[], int],
+    ) -> None:
+        self._summaries = summaries
+        self._engine = engine
+        self._worker = worker
+        self._layers = layers  # the tables of memory, newest first
+        self._list_rows = list_rows
+        self._flushes = flushes
+        self._waiting: deque[Listing] = deque()
+        self.is_busy = False
+
+    def digests(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
+        """Lists (row key, digest), and corrects the leaves in the range if all its slots are wanted. False if too many listings
+        wait."""
+        if len(self._waiting) >= LISTINGS_MAX:
+            return False
+        self.add(Listing(start, end, limit, wanted, partial(self._answer, start, not wanted, then)))
+        return True
+
+    def add(self, listing: Listing) -> None:
+        self._waiting.append(listing)
+        self._next()
+
+    def _next(self) -> None:
+        while not self.is_busy and self._waiting:
+            self.is_busy = True
+            self._begin(self._waiting.popleft())
+
+    def _begin(self, listing: Listing) -> None:
+        self._summaries.folded = set()
+        listing.tries += 1
+        listing.live, listing.flushes = self._summaries.live, self._flushes()
+        listed = partial(self._read_records, listing)
+        if listing.tries > TRIES_MAX or not self._list_rows(
+            listing.live, listing.start, listing.end, listing.limit, listing.wanted, listed
+        ):
+            self._end(listing, None)
+
+    def _read_records(self, listing: Listing, names: list[tuple[int, bytes]] | None, upto: int) -> None:
+        if names is None:
+            listing.is_unreadable = True
+            self._end(listing, None)
+            return
+        listing.upto = upto
+        listing.rows = [(position >> POSITION_BITS, rkey) for position, rkey in names]
+        listing.older = {}
+        memtable, *frozen = self._layers()
+        cold: list[tuple[int, bytes]] = []
+        for slot, rkey in listing.rows:
+            if rkey in memtable[slot]:
+                continue
+            record = next((layer[slot][rkey] for layer in frozen if rkey in layer[slot]), None)
+            if record is None:
+                cold.append((slot, rkey))
+            else:  # it may leave memory before the listing ends, after a flush that is counted already
+                listing.older[rkey] = _entry(slot, rkey, record, listing.counted)
+        if cold:
+            self._worker.submit(partial(_read, self._engine, cold, listing.counted), partial(self._complete, listing))
+        else:
+            self._complete(listing, [])
+
+    def _complete(self, listing: Listing, read: list[Entry] | BaseException) -> None:
+        if isinstance(read, BaseException):
+            raise read  # a bug: `_read` raises nothing
+        summaries = self._summaries
+        if (listing.live, listing.flushes) != (summaries.live, self._flushes()):
+            self._begin(listing)
+            return
+        listing.older.update((entry.rkey, entry) for entry in read)
+        rows, wanted = listing.rows, listing.wanted
+        summaries.fold(len(summaries.written_rkeys))
+        for rkey in sorted((summaries.folded or set()).difference(rkey for _, rkey in rows)):
+            slot = slot_of_row(rkey)
+            is_wanted = rkey[:BUCKET_BYTES] in listing.live and (not wanted or wanted[slot])
+            if is_wanted and listing.start <= position_of(slot, key_of(rkey)) < listing.upto:
+                rows.append((slot, rkey))
+        if listing.counted:
+            summaries.settle_rows([rkey for _, rkey in rows])
+        layers = self._layers()
+        entries: list[Entry] = []
+        for slot, rkey in rows:
+            record = next((layer[slot][rkey] for layer in layers if rkey in layer[slot]), None)
+            entries.append(listing.older[rkey] if record is None else _entry(slot, rkey, record, listing.counted))
+        self._end(listing, [entry for entry in entries if entry.digest])
+
+    def _end(self, listing: Listing, entries: list[Entry] | None) -> None:
+        self.is_busy, self._summaries.folded = False, None
+        listing.then(entries, listing.start if entries is None else listing.upto)
+        self._next()
+
+    def _answer(self, start: int, has_all: bool, then: DigestsCallback, entries: list[Entry] | None, upto: int) -> None:
+        if entries is None:
+            then(None, start)
+            return
+        first, end = -(-start >> LEAF_SHIFT), upto >> LEAF_SHIFT
+        # Otherwise nearly all leaves are empty, and the listing has another purpose.
+        if has_all and end - first <= 4 * max(1, len(entries)) + 64:
+            self._correct_leaves(range(first, end), entries)
+        then([(entry.rkey, entry.digest) for entry in entries], upto)
+
+    def _correct_leaves(self, numbers: range, entries: list[Entry]) -> None:
+        """`entries` has all rows of these leaves."""
+        summaries, tree = self._summaries, self._summaries.tree
+        wrong: dict[tuple[bytes, int], int] = {}  # by bucket and leaf: the difference between the rows and the tree
+        for slot, rkey, digest, *_ in entries:
+            name = rkey[:BUCKET_BYTES], leaf_of(slot, key_of(rkey))
+            wrong[name] = wrong.get(name, 0) ^ term(rkey, digest)
+        for slot in range(numbers.start >> LEAF_BITS, -(-numbers.stop >> LEAF_BITS)):
+            for prefix, bucket in tree.buckets.items():
+                for leaf, hashed in enumerate(
+                    bucket.leaves_of(slot) if slot in bucket.leaves else (), slot << LEAF_BITS
+                ):
+                    if hashed:
+                        wrong[prefix, leaf] = wrong.get((prefix, leaf), 0) ^ hashed
+        for (prefix, leaf), terms in wrong.items():
+            if terms and leaf in numbers and tree.ready[leaf >> LEAF_BITS] and not is_memory_row(prefix):
+                summaries.add(leaf >> LEAF_BITS, prefix, SlotSummary(terms << 64 * (leaf % LEAVES), terms))
+                summaries.mended += 1
+
+
+def _entry(slot: int, rkey: bytes, record: bytes, counted: bool) -> Entry:
+    if not counted:
+        return Entry(slot, rkey, record[:CHECKSUM_BYTES])
+    life = lifetime(record)
+    return Entry(slot, rkey, record[:CHECKSUM_BYTES], counts.pack(record, life), life.due_ms)
+
+
+def _read(engine: Engine, rows: Sequence[tuple[int, bytes]], counted: bool) -> list[Entry]:
+    """The entries of records on the disk. A damaged one counts as a key, as most are."""
+    entries = []
+    for (slot, rkey), record in zip(rows, read_each(engine, [storage_key(*row) for row in rows]), strict=True):
+        entry = Entry(
+            slot, rkey, UNREADABLE if record is None else record[:CHECKSUM_BYTES], counts.PLAIN_KEY, NEVER, True
+        )
+        if record is not None and (not counted or is_intact(record)):
+            with suppress(*UNDECODABLE):
+                entry = _entry(slot, rkey, record, counted)
+        entries.append(entry)
+    return entries

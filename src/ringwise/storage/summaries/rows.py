@@ -1,0 +1,100 @@
+"""The summaries on the disk. A flush writes them behind its records, in the same atomic step (S9).
+
+    fe 'd' 000000 | second u40 | xxh3(value)     msgpack: the row keys that are due in this second (deaths.py)
+    fe 's' 000000 | bucket 6 | slot u16          root u64 | packed counts, signed | the leaves, the first one last
+    fe 't' 000000                                msgpack `Head`
+
+A flush writes the rows that have changed. These keys sort behind all storage keys, so release 0.3.0 does not see them. If it has
+flushed since, the position in the head is not that of the engine, and all summaries are made anew.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import msgspec
+
+from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.data.keys import BUCKET_BYTES, HINTS
+from ringwise.core.data.record import UNDECODABLE
+from ringwise.core.replica.counts import PACKED_BYTES
+from ringwise.core.replica.merkle_tree import LEAVES
+from ringwise.storage.engine import SUMMARY_KEYS, Engine, Pairs
+from ringwise.storage.errors import ReadFailed
+from ringwise.storage.summaries.bucket import BucketSummary
+from ringwise.storage.summaries.summaries import Summaries
+
+RUN_ROWS = 128  # a third of a millisecond
+LOADED_ROWS = 4_096
+_SLOT_KEYS, _HEAD_KEY = SUMMARY_KEYS + b"s\0\0\0", SUMMARY_KEYS + b"t\0\0\0"
+_COUNTS_AT, _LEAVES_AT = 8, 8 + PACKED_BYTES
+_CHECK_MASK = (1 << 64) - 1
+
+
+class Head(msgspec.Struct, array_like=True):
+    position: int = 0  # in the log, of the flush that wrote it
+    check: int = 0  # the lower bits of the sum of all counts: a row that is missing or left over changes it
+    unknown: bytes = b""  # a byte for each slot, without the zeros at the end
+    scrub_slot: int = 0  # where the scrub goes on
+    scrubbed_ms: int = 0  # by the wall clock, when it last ended
+
+
+class FrozenSummaries:
+    """The summaries as they were when a flush began. Make it when all rows are settled."""
+
+    def __init__(self, summaries: Summaries, head: Head) -> None:
+        """It completes the head."""
+        self._deaths = summaries.deaths.freeze()
+        self._changed = {prefix: each.freeze() for prefix, each in summaries.buckets.items() if each.changed}
+        self._head = msgspec.structs.replace(
+            head, check=_check(summaries), unknown=bytes(summaries.unknown.rstrip(b"\0"))
+        )
+        for prefix in [prefix for prefix, each in summaries.buckets.items() if not each.counts]:
+            summaries.tree.include(prefix, None)
+            del summaries.buckets[prefix]
+
+    def runs(self) -> Iterator[Pairs]:
+        """The rows in ascending order, in short runs. Empty runs only divide the work into steps."""
+        yield from self._deaths.runs()
+        for prefix, bucket in sorted(self._changed.items()):
+            slots = sorted(bucket.changed)
+            for at in range(0, len(slots), RUN_ROWS):
+                yield [_row(prefix, bucket, slot) for slot in slots[at : at + RUN_ROWS]]
+        yield [(_HEAD_KEY, msgspec.msgpack.encode(self._head))]
+
+
+def _check(summaries: Summaries) -> int:
+    return sum(bucket.total for bucket in summaries.buckets.values()) & _CHECK_MASK
+
+
+def _row(prefix: bytes, bucket: BucketSummary, slot: int) -> tuple[bytes, bytes]:
+    key, leaves, counts = _SLOT_KEYS + prefix + slot.to_bytes(2), bucket.leaves.get(slot, 0), bucket.counts.get(slot, 0)
+    if not (leaves or counts):
+        return key, b""
+    head = bucket.roots[slot].to_bytes(_COUNTS_AT) + counts.to_bytes(PACKED_BYTES, signed=True)
+    return key, head + leaves.to_bytes((leaves.bit_length() + 7) // 8)
+
+
+def load(engine: Engine, summaries: Summaries) -> Head:
+    """Fills the summaries at a start. If they are not those of the engine's records, all slots are unknown."""
+    try:
+        _load_slots(engine, summaries)
+        heads = engine.summaries(_HEAD_KEY, _HEAD_KEY + b"\0", 1)
+        head = msgspec.msgpack.decode(heads[0][1], type=Head) if heads else Head()
+        is_right = (head.position, head.check) == (engine.position, _check(summaries)) and (heads or engine.empty())
+    except (ReadFailed, *UNDECODABLE):  # the scrub reads the records, and reports the damage that matters
+        head, is_right = Head(), False
+    summaries.unknown[:] = head.unknown.ljust(ALL_SLOTS, b"\0")[:ALL_SLOTS] if is_right else b"\1" * ALL_SLOTS
+    return head
+
+
+def _load_slots(engine: Engine, summaries: Summaries) -> None:
+    start = _SLOT_KEYS
+    while page := engine.summaries(start, _SLOT_KEYS + HINTS.prefix, LOADED_ROWS):
+        start = page[-1][0] + b"\0"
+        for key, value in page:
+            prefix, slot = key[len(_SLOT_KEYS) :][:BUCKET_BYTES], int.from_bytes(key[-2:])
+            bucket = summaries.buckets.get(prefix) or summaries.buckets.setdefault(prefix, BucketSummary())
+            bucket.roots[slot] = int.from_bytes(value[:_COUNTS_AT])
+            bucket.leaves[slot] = int.from_bytes(value[_LEAVES_AT:][: 8 * LEAVES])
+            bucket.count(slot, int.from_bytes(value[_COUNTS_AT:_LEAVES_AT], signed=True))

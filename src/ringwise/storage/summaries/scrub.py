@@ -1,0 +1,170 @@
+"""The scrub: reads every record slowly, to find damage and to check the summaries against the records (S4, S9).
+
+It is the only work of a node that follows how much the node stores. A *pass* goes through all slots in order, and the next one
+begins a day after it has ended. Slots whose summaries are unknown come first, and faster: those of a directory of release 0.3.0,
+and those in which a damaged record was replaced.
+
+A slot may take many pages. Meanwhile `Summaries.scrubbed` has the summaries of its rows so far, and follows their changes. At
+the end of the slot they take the place of the present ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS
+from ringwise.core.data.lifetime import NEVER
+from ringwise.core.replica import counts
+from ringwise.core.replica.merkle_tree import term
+from ringwise.core.replica.store_interface import Backlog
+from ringwise.storage.summaries.bucket import SlotSummary
+from ringwise.storage.summaries.listings import Entry, Listing, Listings
+from ringwise.storage.summaries.rows import Head
+from ringwise.storage.summaries.summaries import Summaries
+
+PAGE_KEYS = 256  # a millisecond of the event loop
+PAGE_BYTES = 512 * 1024  # about, by the page before. Other listings wait behind it
+PAGE_SLOTS = 512
+PAUSES = 10  # times as long as a page of a pass took, at least: collections take long to decode
+KEYS_PER_S = 2_000  # a few percent of a core; 100 million keys take 14 hours
+BYTES_PER_S = 8 * 1024 * 1024  # a terabyte takes 36 hours
+HASTE = 12  # so many times faster for unknown slots
+UNREADABLE_AGAIN_MS = 60_000.0  # for an unknown slot that could not be read
+SET_BACK_MS = 60_000  # of the wall clock: the index of deaths may have entries in the future, so a pass begins
+WORTH_A_FLUSH = 10_000  # records of unknown slots: their summaries should not be made again after a restart
+
+
+class Scrub:
+    """The scrub of one store."""
+
+    def __init__(
+        self, summaries: Summaries, listings: Listings, head: Head, interval_ms: int, clock_ms: Callable[[], float]
+    ) -> None:
+        self._wall_ms = 0  # the passes wait until it is known
+        self.damaged: list[tuple[int, bytes]] = []  # (slot, row key); the row key is empty if it could not be read
+        self._summaries = summaries
+        self._listings = listings
+        self._interval_ms = interval_ms
+        self._clock_ms = clock_ms
+        self._slot = head.scrub_slot % ALL_SLOTS  # the next one of the pass; 0: none is under way
+        self._ended_ms = head.scrubbed_ms
+        self._is_wanted = False  # a pass, before its time
+        self._due_ms = 0.0  # the next page
+        self._page_keys = 1
+        self._unreadable_upto = 0  # unknown slots before this one wait
+        self._again_ms = 0.0  # until then
+        self._damaged_slots: set[int] = set()  # that it has not read to their end
+        self._unflushed = 0  # records of unknown slots
+
+    @property
+    def backlog(self) -> Backlog:
+        return Backlog(self._ended_ms, self._slot / ALL_SLOTS, self._summaries.unknown.count(1))
+
+    @property
+    def needs_flush(self) -> bool:
+        return self._unflushed >= WORTH_A_FLUSH and 1 not in self._summaries.unknown
+
+    def set_time(self, wall_ms: int) -> None:
+        self._is_wanted |= wall_ms < self._wall_ms - SET_BACK_MS
+        self._wall_ms = wall_ms
+
+    def freeze(self, position: int) -> Head:
+        """The head for a flush up to this position of the log."""
+        self._unflushed = 0
+        return Head(position, scrub_slot=self._slot, scrubbed_ms=self._ended_ms)
+
+    def step(self) -> None:
+        """Asks for the next page, if it is time."""
+        summaries, now_ms = self._summaries, self._clock_ms()
+        if now_ms < self._due_ms or self._listings.is_busy or not summaries.live:
+            return
+        if now_ms >= self._again_ms:
+            self._unreadable_upto = 0
+        unknown, (slot, done) = summaries.unknown, divmod(summaries.scrubbed_upto, 1 << POSITION_BITS)
+        if not done:
+            slot = unknown.find(1, self._unreadable_upto)
+            if slot < 0 and not self._is_pass_due():
+                return
+            slot = self._slot if slot < 0 else slot
+            summaries.scrubbed, summaries.scrubbed_upto = {}, slot << POSITION_BITS
+        end = min(ALL_SLOTS, slot + PAGE_SLOTS)
+        if (other := unknown.find(1 - unknown[slot], slot, end)) >= 0:
+            end = other
+        begun = summaries.scrubbed
+
+        def listed(entries: list[Entry] | None, upto: int) -> None:
+            if begun is not summaries.scrubbed:  # the slot was doubted meanwhile
+                return
+            if entries is not None:
+                self._add_page(now_ms, entries, upto)
+            elif listing.is_unreadable:
+                self._skip(slot)
+
+        listing = Listing(summaries.scrubbed_upto, end << POSITION_BITS, self._page_keys, b"", listed, counted=True)
+        self._listings.add(listing)
+
+    def _is_pass_due(self) -> bool:
+        """Also if the last one has ended in the future, by a clock that was wrong."""
+        return bool(
+            self._wall_ms
+            and (self._slot or self._is_wanted or abs(self._wall_ms - self._ended_ms) >= self._interval_ms)
+        )
+
+    def _add_page(self, asked_ms: float, entries: list[Entry], upto: int) -> None:
+        summaries = self._summaries
+        first, last = summaries.scrubbed_upto >> POSITION_BITS, upto >> POSITION_BITS
+        is_unknown, found = summaries.unknown[first], {first: summaries.scrubbed}
+        for entry in entries:
+            prefix, of_slot = entry.rkey[:BUCKET_BYTES], found.setdefault(entry.slot, {})
+            row = SlotSummary.of(entry.rkey, term(entry.rkey, entry.digest), entry.counts)
+            of_slot[prefix] = of_slot[prefix].plus(row) if prefix in of_slot else row
+            if entry.due_ms < (NEVER if summaries.unknown[entry.slot] else self._wall_ms):  # it may have lost its entry
+                summaries.deaths.add(entry.rkey, entry.due_ms)
+        self.damaged += [(entry.slot, entry.rkey) for entry in entries if entry.is_damaged]
+        self._damaged_slots.update(entry.slot for entry in entries if entry.is_damaged)
+        self._replace(range(first, last), found)
+        summaries.scrubbed, summaries.scrubbed_upto = found.get(last, {}), upto
+        self._pass_on(first, last)
+        self._unflushed += len(entries) * is_unknown
+        size_bytes = counts.unpack(sum(entry.counts for entry in entries)).size_bytes
+        pause_ms = 1000 * max(len(entries) / KEYS_PER_S, size_bytes / BYTES_PER_S)
+        took_ms = self._clock_ms() - asked_ms
+        self._due_ms = asked_ms + (pause_ms / HASTE if is_unknown else max(pause_ms, PAUSES * took_ms))
+        fitting = PAGE_BYTES * len(entries) // size_bytes if size_bytes else PAGE_KEYS
+        self._page_keys = max(1, min(PAGE_KEYS, fitting, 4 * self._page_keys))
+
+    def _replace(self, slots: range, found: dict[int, dict[bytes, SlotSummary]]) -> None:
+        """A summary that is known says more than a damaged record, and stays."""
+        summaries, unknown = self._summaries, self._summaries.unknown
+        names = {(slot, prefix) for slot in found if slot in slots for prefix in found[slot]}
+        for prefix, bucket in summaries.buckets.items():
+            names.update((slot, prefix) for slot in (bucket.counts.keys() & slots) | (bucket.leaves.keys() & slots))
+        for slot, prefix in sorted(names):
+            if prefix not in summaries.live or (slot in self._damaged_slots and not unknown[slot]):
+                continue
+            present = summaries.buckets[prefix].of(slot) if prefix in summaries.buckets else SlotSummary()
+            change = found.get(slot, {}).get(prefix, SlotSummary()).minus(present)
+            if any(change):
+                summaries.add(slot, prefix, change)
+                summaries.mended += not unknown[slot] and bool(change.leaves or not counts.are_equal(change.counts, 0))
+        self._damaged_slots.difference_update(slots)
+        unknown[slots.start : slots.stop] = bytes(len(slots))
+        summaries.tree.ready[slots.start : slots.stop] = b"\1" * len(slots)
+
+    def _skip(self, slot: int) -> None:
+        """The slot cannot be listed."""
+        summaries = self._summaries
+        self.damaged.append((slot, b""))
+        self._due_ms = self._clock_ms() + 1000 * PAGE_KEYS / KEYS_PER_S / HASTE
+        summaries.scrubbed, summaries.scrubbed_upto = {}, 0
+        if summaries.unknown[slot]:
+            self._unreadable_upto, self._again_ms = slot + 1, self._clock_ms() + UNREADABLE_AGAIN_MS
+        self._pass_on(slot, slot + 1)
+
+    def _pass_on(self, first: int, end: int) -> None:
+        """These slots were read. That counts for the pass if they are its next ones."""
+        if first <= self._slot < end and self._is_pass_due():
+            self._is_wanted &= bool(self._slot)
+            self._slot = end % ALL_SLOTS
+            self._ended_ms = self._ended_ms if self._slot else self._wall_ms

@@ -1,0 +1,233 @@
+"""Keeps the summaries of a store true to its records: the Merkle tree (R5), the counts, and the index of deaths (S9).
+
+    put ─▶ journal: slot, row key, record before, record      four appends for a write, four extends for a frame of writes
+    fold ─▶ the tree; the counts of plain values              in every tick, and before anything reads the summaries
+         └▶ other rows are *unsettled* ─▶ settle ─▶ their counts and deaths
+
+To tell when a counter or a hash ends takes as long as to write it. So such a row waits, and is settled once, however often it
+is written meanwhile.
+
+Invariants
+* The journal has every change of a record, so the changes of one row follow upon one another.
+* The summary of a slot that is `ready` is that of its records, without the journal, and with each unsettled row as it was before.
+  Changes are applied to all slots, because they commute: what a slot lacks can be added later (catch_up.py, scrub.py).
+* An unsettled row is in the memtable. So a flush begins only when all rows are settled, and it stores the summaries of
+  exactly its records (rows.py).
+* Each bucket has a summary of its own, so FLUSHDB reads no record.
+* Rows of `memory` buckets are counted, but are in no tree (S7). Hints are in no summary.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Collection
+from itertools import chain, compress
+from typing import TypeAlias
+
+from xxhash import xxh3_64_intdigest
+
+from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.data.keys import BUCKET_BYTES, HINTS, KEY_AT, POSITION_BITS, is_memory_row, key_of, position_of
+from ringwise.core.data.lifetime import lifetime
+from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, PLAIN
+from ringwise.core.replica import counts
+from ringwise.core.replica.counts import PLAIN_KEY, SIZE_AT, Counts
+from ringwise.core.replica.merkle_tree import HASH_SHIFT, MerkleTree
+from ringwise.storage.summaries.bucket import BucketSummary, SlotSummary
+from ringwise.storage.summaries.deaths import DeathIndex
+
+UNSETTLED_MAX = 16_384  # two MiB, and a tenth of a second of work, in slices, before a flush
+SETTLED_PER_S = 3_000  # a few percent of a core, for usual records
+SETTLE_RUN = 128  # rows: about a millisecond
+SETTLE_MS = 2.0  # for a call, because rows with many versions take much longer
+SLOT_BYTES = 750  # of memory, for the summary of a bucket in a slot
+SPARSE_SLOTS = 4_096  # to list more takes longer than a walk needs to find that the others are empty
+
+Tables: TypeAlias = list[dict[bytes, bytes]]
+
+
+class Summaries:
+    """The summaries of all buckets of one store."""
+
+    def __init__(self, deaths: DeathIndex, layers: Callable[[], list[Tables]], clock_ms: Callable[[], float]) -> None:
+        self.tree = MerkleTree()
+        self.buckets: dict[bytes, BucketSummary] = {}  # by prefix
+        self.deaths = deaths
+        self.live: frozenset[bytes] = frozenset()
+        self.unknown = bytearray(ALL_SLOTS)  # by slot: its summary has to be made anew from its records
+        self.mended = 0  # summaries that were found wrong; more than 0 means that changes of records were missed
+        # The journal, to which the store appends. Records stay until the next tick and not longer, because the next writes are
+        # faster in memory that was just freed.
+        self.written_slots: list[int] = []
+        self.written_rkeys: list[bytes] = []
+        self.written_before: list[bytes] = []
+        self.written_records: list[bytes] = []
+        self.folded: set[bytes] | None = None  # row keys, while a listing is under way (listings.py)
+        # The scrub makes one slot anew at a time. By bucket, these are the summaries of its rows before a position.
+        self.scrubbed: dict[bytes, SlotSummary] = {}
+        self.scrubbed_upto = 0
+        self._unsettled: OrderedDict[bytes, tuple[int, int, int]] = (
+            OrderedDict()
+        )  # slot, counts, due time; as they were
+        self._is_void: Callable[[bytes], bool] = lambda _: False
+        self._layers = layers  # the tables of memory, newest first
+        self._clock_ms = clock_ms
+        self._settled_ms = clock_ms()
+
+    # -- buckets and slots
+
+    def set_live_buckets(self, live: frozenset[bytes], is_void: Callable[[bytes], bool] | None) -> None:
+        """Only the `live` incarnations are in the tree. The summaries of void ones end; others may be live after a newer
+        topology document."""
+        self.fold(len(self.written_rkeys))
+        self.live, self._is_void = live, is_void or self._is_void
+        self._begin_scrubbed_slot()
+        for prefix, bucket in self.buckets.items():
+            self.tree.include(prefix, bucket if prefix in live and not is_memory_row(prefix) else None)
+            if prefix not in live and self._is_void(prefix):
+                bucket.clear()
+
+    def bucket_of(self, prefix: bytes) -> BucketSummary | None:
+        """None if such rows are in no summary."""
+        if prefix not in self.live and (prefix == HINTS.prefix or self._is_void(prefix)):
+            return None
+        bucket = self.buckets.get(prefix)
+        if bucket is None:
+            bucket = self.buckets[prefix] = BucketSummary()
+            if prefix in self.live and not is_memory_row(prefix):
+                self.tree.include(prefix, bucket)
+        return bucket
+
+    def doubt(self, slot: int) -> None:
+        """An unknown record of the slot was replaced, so its summary has to be made anew."""
+        self.unknown[slot] = 1
+        self.tree.forget(slot)
+        if self.scrubbed_upto >> POSITION_BITS == slot:
+            self._begin_scrubbed_slot()
+
+    def _begin_scrubbed_slot(self) -> None:
+        self.scrubbed, self.scrubbed_upto = {}, self.scrubbed_upto >> POSITION_BITS << POSITION_BITS
+
+    def add(self, slot: int, prefix: bytes, change: SlotSummary) -> None:
+        """Applies a change to the summary of a bucket in a slot."""
+        if (bucket := self.bucket_of(prefix)) is not None:
+            bucket.add(slot, change)
+            if prefix in self.tree.buckets:
+                self.tree.roots[slot] ^= change.root
+
+    def counts(self, prefix: bytes, wanted: bytes) -> Counts | None:
+        """Of a bucket in the `wanted` slots, without the rows that are not settled. None if some slots are not ready."""
+        if not wanted:
+            return counts.unpack(self.buckets[prefix].total if prefix in self.buckets else 0)
+        if 0 in self.tree.ready and not self.tree.all_ready(wanted):
+            return None
+        by_slot = self.buckets[prefix].counts if prefix in self.buckets else {}
+        return counts.unpack(sum(compress(by_slot.values(), map(wanted.__getitem__, by_slot))))
+
+    @property
+    def memory_bytes(self) -> int:
+        return sum(8 * ALL_SLOTS + SLOT_BYTES * len(bucket.leaves) for bucket in self.buckets.values())
+
+    def occupied(self, prefix: bytes) -> bytes:
+        """A byte for each slot: 0 if the bucket surely has no row there. Empty if it may have rows in many."""
+        bucket = self.buckets.get(prefix)
+        used = (bucket.counts, bucket.changed, self.written_slots) if bucket else (self.written_slots,)
+        if prefix not in self.live or max(map(len, used)) > SPARSE_SLOTS:
+            return b""
+        slots = self.tree.ready.translate(b"\1" + bytes(255))
+        for slot in chain(*used):
+            slots[slot] = 1
+        return bytes(slots)
+
+    # -- changes of records
+
+    @property
+    def unsettled(self) -> int:
+        """The number of these rows."""
+        return len(self._unsettled)
+
+    def keep_up(self) -> bool:
+        """Folds the changes since the last tick, and settles rows at the limited rate. False if next to no time has passed."""
+        now_ms = self._clock_ms()
+        allowed = int((now_ms - self._settled_ms) * SETTLED_PER_S / 1000)
+        if allowed:
+            self._settled_ms, is_idle = now_ms, not self.written_rkeys
+            self.settle(SETTLE_RUN if is_idle else min(allowed, SETTLE_RUN))
+        return allowed > 0
+
+    def fold(self, limit: int) -> bool:
+        """Folds up to `limit` changes into the tree, and returns whether it has all of them.
+
+        HOT: `key_of`, `SlotSummary.of` and `add` are written out.
+        """
+        columns = self.written_slots, self.written_rkeys, self.written_before, self.written_records
+        unsettled, hashed, all_roots = self._unsettled, xxh3_64_intdigest, self.tree.roots
+        scrubbed_slot, prefix, bucket = self.scrubbed_upto >> POSITION_BITS, HINTS.prefix, None
+        for _, slot, rkey, before, record in zip(range(limit), *columns, strict=False):
+            if rkey[:BUCKET_BYTES] != prefix:
+                prefix = rkey[:BUCKET_BYTES]
+                bucket, is_hashed, is_live = self.bucket_of(prefix), not is_memory_row(prefix), prefix in self.live
+            if bucket is None:
+                continue
+            bucket.changed.add(slot)
+            leaves = terms = change = 0
+            if is_hashed:
+                terms = hashed(rkey + record[:CHECKSUM_BYTES]) if record else 0
+                if before:
+                    terms ^= hashed(rkey + before[:CHECKSUM_BYTES])
+                key = rkey[KEY_AT : KEY_AT + (rkey[BUCKET_BYTES] << 8 | rkey[BUCKET_BYTES + 1])]
+                leaves = terms << 64 * (hashed(key) >> HASH_SHIFT)
+                bucket.leaves[slot] = bucket.leaves.get(slot, 0) ^ leaves
+                bucket.roots[slot] ^= terms
+                if is_live:
+                    all_roots[slot] ^= terms
+            if rkey in unsettled:
+                pass
+            elif not record or record[FORM_AT] != PLAIN or (before and before[FORM_AT] != PLAIN):
+                life = lifetime(before)
+                unsettled[rkey] = slot, counts.pack(before, life), life.due_ms
+            elif len(record) != len(before):
+                change = (len(record) - len(before) << SIZE_AT) + (0 if before else PLAIN_KEY)
+                bucket.count(slot, change)
+            if slot == scrubbed_slot:
+                self._add_scrubbed(slot, rkey, SlotSummary(leaves, terms, change))
+        if self.folded is not None:
+            self.folded.update(self.written_rkeys[:limit])
+        for column in columns:
+            del column[:limit]
+        return not self.written_rkeys
+
+    def settle(self, limit: int) -> bool:
+        """Folds the journal, and settles up to `limit` rows. Returns whether the counts and the index now have all changes."""
+        self.fold(len(self.written_rkeys))
+        deadline_ms = self._clock_ms() + SETTLE_MS if self._unsettled else 0.0
+        for count in range(1, 1 + min(limit, len(self._unsettled))):
+            self._settle(*self._unsettled.popitem(last=False))
+            if not count % 8 and self._clock_ms() >= deadline_ms:
+                break
+        return not self._unsettled
+
+    def settle_rows(self, rkeys: Collection[bytes]) -> None:
+        """The same for these rows."""
+        self.fold(len(self.written_rkeys))
+        for rkey in rkeys if self._unsettled else ():
+            if (before := self._unsettled.pop(rkey, None)) is not None:
+                self._settle(rkey, before)
+
+    def _settle(self, rkey: bytes, before: tuple[int, int, int]) -> None:
+        slot, counted, due_ms = before
+        if (bucket := self.bucket_of(rkey[:BUCKET_BYTES])) is None:
+            return
+        record = self._layers()[0][slot][rkey]
+        life = lifetime(record)
+        change = counts.pack(record, life) - counted
+        bucket.count(slot, change)
+        if life.due_ms < due_ms:
+            self.deaths.add(rkey, life.due_ms)
+        if slot == self.scrubbed_upto >> POSITION_BITS:
+            self._add_scrubbed(slot, rkey, SlotSummary(0, 0, change))
+
+    def _add_scrubbed(self, slot: int, rkey: bytes, change: SlotSummary) -> None:
+        if position_of(slot, key_of(rkey)) < self.scrubbed_upto:
+            prefix = rkey[:BUCKET_BYTES]
+            self.scrubbed[prefix] = self.scrubbed.get(prefix, SlotSummary()).plus(change)
