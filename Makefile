@@ -15,7 +15,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help docs setup up check test test-slow long lint test-programs slow-programs ci-setup test-bytecode bench cost chaos grow hostile deploy-checks sim spread mutants clean
+.PHONY: help docs setup up check test test-slow long lint test-programs slow-programs ci-setup test-bytecode bench big cost chaos grow hostile deploy-checks sim spread mutants clean
 
 help:
 	@echo "make up       set-up, then a three-node cluster on this machine"
@@ -25,6 +25,7 @@ help:
 	@echo "make test-slow  the tests of real processes that make test leaves out, and the seeds that once found a bug"
 	@echo "make long     all tests, with the slow ones and more examples: after a change of a protocol (an hour or two)"
 	@echo "make bench    writes docs/reference/performance.md (eight minutes)      make sim SEEDS=200   the simulator"
+	@echo "make big      three nodes with 1 and 10 million keys, far more than their memory; needs root (hours)"
 	@echo "make cost     instructions of each operation, beside those of before (eight minutes)"
 	@echo "make chaos    what clients see while a node fails, eight ways (about ten minutes)"
 	@echo "make grow     what clients notice while members join, leave and lose a disk (about four minutes)"
@@ -100,6 +101,9 @@ bench: $(VENV)/.test
 cost: $(VENV)/.test
 	@scripts/debian-packages valgrind
 	$(BIN)/python -m bench.cost
+
+big: $(VENV)/.test
+	$(BIN)/python -m bench.big
 
 chaos: $(VENV)/.test
 	$(BIN)/python -m checks.chaos

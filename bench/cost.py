@@ -5,7 +5,8 @@
 valgrind's callgrind counts the instructions of a whole process. Calls of `getppid`, which nothing else makes, separate the
 operations: callgrind writes a count at each. Hash seed, clocks and random numbers are fixed, so two runs differ by less than 1%.
 
-The cluster has three nodes, unless the row says 12. There, n1 owns the keys, except in the last two rows.
+The cluster has three nodes, unless the row says 12. There, n1 owns the keys, except in the last two rows. Keys
+"on disk" are in an SSTable that the page cache has, and in no cache of records.
 
 `bench/cost.toml` has the figures to compare with, and the Python that they hold for. A commit that makes an operation more than
 3% dearer writes them anew (`--write`) and says what was bought with it.
@@ -48,8 +49,10 @@ from ringwise.server.commands.table import TABLE, forwarded_commands
 from ringwise.server.lua import interpreter, ticker
 from ringwise.server.session import Session
 from ringwise.sim.engine import Medium, ModelEngine
+from ringwise.storage import lsm, page_cache
 from ringwise.storage.disk import OsDisk
-from ringwise.storage.store import Store
+from ringwise.storage.engines import Engines
+from ringwise.storage.store import Store, StoreConfig
 from ringwise.wire.frame import FrameReader
 
 T = TypeVar("T")
@@ -123,11 +126,12 @@ class Link:
 class Machine:
     """A node and its store, with what the runtime has around them but sockets and timers."""
 
-    def __init__(self, member: Member, document: Document, directory: Path) -> None:
+    def __init__(self, member: Member, document: Document, directory: Path, on_disk: bool = False) -> None:
         config, rng = NodeConfig(), random.Random(member.name)
         topology = Topology()
         topology.install(document)
-        self.store = Store(OsDisk(directory), ModelEngine(Medium()), Inline(), clock_ms=lambda: 0.0)
+        disk, engine = OsDisk(directory), Engines(directory) if on_disk else ModelEngine(Medium())
+        self.store = Store(disk, engine, Inline(), StoreConfig(cache_bytes=1) if on_disk else None, lambda: 0.0)
         self.node = Node(
             member,
             topology,
@@ -160,6 +164,11 @@ class Machine:
         self.turn.enter()
         self.store.background(1.0)
 
+    def flush(self) -> None:
+        self.store.checkpoint(lambda: None, lambda error: error and _fail(error))
+        while any(map(any, self.store.layers())):
+            self.slice()
+
 
 def _fail(error: BaseException) -> None:
     raise error
@@ -168,7 +177,7 @@ def _fail(error: BaseException) -> None:
 class Cluster:
     """Some machines, and clients that are connected to the first."""
 
-    def __init__(self, directory: Path, size: int = 3) -> None:
+    def __init__(self, directory: Path, size: int = 3, on_disk: bool = False) -> None:
         document: Document | None = None
         members = [Member(f"n{i}", bytes([i]) * 6, f"127.0.0.{i}", 9000, 7000, 8000) for i in range(1, size + 1)]
         for member in members:
@@ -176,7 +185,7 @@ class Cluster:
         assert document is not None
         formed = form(document)
         assert formed is not None
-        self.machines = [Machine(member, formed, directory / member.name) for member in members]
+        self.machines = [Machine(member, formed, directory / member.name, on_disk) for member in members]
         for machine in self.machines:
             machine.turn.enter()
             for peer in self.machines:
@@ -243,6 +252,7 @@ class Case(NamedTuple):
     operations: int = 1  # in a request
     nodes: int = 3
     owned: bool = True
+    on_disk: bool = False  # what `before` has written
 
 
 def cases(only: Collection[str] = ()) -> dict[str, Case]:
@@ -285,6 +295,9 @@ def cases(only: Collection[str] = ()) -> dict[str, Case]:
         "RPUSH": Case("list", lambda key, _: encoded("RPUSH", key[:-1], value)),
         "LPOP": Case("queue", command("LPOP"), before=command("RPUSH", *[value] * 6)),
         "script": Case("limit", limit("EVALSHA", digest_of(LIMITER)), before=limit("EVAL", LIMITER)),
+        "GET, on disk": Case("read", get, before=put, on_disk=True),
+        "SET, on disk": Case("written", put, before=put, on_disk=True),
+        "absent, on disk": Case("some", lambda key, _: encoded("GET", key + "?"), before=put, on_disk=True),
         "SET, 12 nodes": Case("key", put, nodes=LARGE),
         "GET, 12 nodes": Case("key", get, nodes=LARGE),
         "INCR, 12 nodes": Case("counter", command("INCR"), nodes=LARGE),
@@ -298,6 +311,8 @@ def stop_clocks() -> None:
     """Time passes only by being read. Otherwise a node would take the slowness of valgrind for a pause of its own."""
     turn._clock = count(1000.0, 1e-5).__next__
     time.time_ns = count(1_800_000_000 * 10**9, 10_000).__next__
+    lsm.perf_counter = page_cache.perf_counter = float  # type: ignore[attr-defined]
+    page_cache._faults, page_cache.WARM_READS = int, 1
     interpreter.thread_time, ticker.TICK_S = count(0.0, 1e-5).__next__, 3600.0  # type: ignore[attr-defined]
 
 
@@ -305,12 +320,13 @@ def run_inside(only: Collection[str], mark: Callable[[], object] = os.getppid) -
     """Under callgrind: every case, with a call of `getppid` before and after what is to be counted."""
     stop_clocks()
     with tempfile.TemporaryDirectory() as directory:
-        clusters: dict[int, Cluster] = {}
+        clusters: dict[tuple[int, bool], Cluster] = {}
         for case in cases(only).values():
-            if case.nodes not in clusters:
-                clusters[case.nodes] = Cluster(Path(directory) / str(case.nodes), case.nodes)
+            kind = case.nodes, case.on_disk
+            if kind not in clusters:
+                clusters[kind] = Cluster(Path(directory) / str(len(clusters)), *kind)
                 tune_garbage_collector()
-            _run_case(clusters[case.nodes], case, mark)
+            _run_case(clusters[kind], case, mark)
 
 
 def _run_case(cluster: Cluster, case: Case, mark: Callable[[], object]) -> None:
@@ -319,6 +335,8 @@ def _run_case(cluster: Cluster, case: Case, mark: Callable[[], object]) -> None:
         drawn = iter(keys).__next__
         for number in range(WARM_UP + ROUNDS):
             cluster.serve([case.before(key, chance) for key in keys[number * CLIENTS :][:CLIENTS]], number)
+        for machine in cluster.machines if case.on_disk else ():
+            machine.flush()
     else:
         drawn = partial(chance.choice, keys)
     rounds = [[case.request(drawn(), chance) for _ in range(CLIENTS)] for _ in range(WARM_UP + ROUNDS)]

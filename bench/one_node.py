@@ -104,13 +104,13 @@ def send_all(port: int, bucket: str, requests: Iterable[bytes]) -> object:
 
 
 @contextmanager
-def memory_limit(limit_bytes: int) -> Iterator[list[str]]:
+def memory_limit(limit_bytes: int, name: str = "node") -> Iterator[list[str]]:
     """A command behind which a process and its page cache have this limit. It needs root."""
     groups = dict(line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().splitlines())
     if "memory" not in groups:  # version 2 of control groups belongs to systemd
         yield ["systemd-run", "--scope", "--quiet", "-p", f"MemoryMax={limit_bytes}", "-p", "MemorySwapMax=0"]
         return
-    group = Path(f"/sys/fs/cgroup/memory{groups['memory']}") / f"ringwise-bench-{os.getpid()}"
+    group = Path(f"/sys/fs/cgroup/memory{groups['memory']}") / f"ringwise-bench-{os.getpid()}-{name}"
     try:
         group.mkdir()
     except OSError as error:
