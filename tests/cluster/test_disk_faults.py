@@ -261,8 +261,10 @@ def test_a_flush_that_finds_no_room(alone: Node, disk: FileSystem, engine: str) 
 @long
 def test_flushall_makes_room_on_a_disk_that_the_node_has_filled(alone: Node, disk: FileSystem) -> None:
     for number in range(200):
-        alone.write(f"key:{number}", LARGE, "0")
-    disk.fill(leave_bytes=4 * MEBIBYTE)
+        if alone.refusal_of("SET", f"key:{number}", LARGE) and alone.has("log_failed"):  # a compaction may fill it, too
+            break
+    else:
+        disk.fill(leave_bytes=4 * MEBIBYTE)
     until(lambda: bool(alone.refusal_of("SET", f"key:{random.random()}", LARGE)), "a refusal")
     until(lambda: not alone.refusal_of("FLUSHALL"), "FLUSHALL")
     for number in range(40):
