@@ -5,7 +5,7 @@
 valgrind's callgrind counts the instructions of a whole process. Calls of `getppid`, which nothing else makes, separate the
 operations: callgrind writes a count at each. Hash seed, clocks and random numbers are fixed, so two runs differ by less than 1%.
 
-The cluster has three nodes, unless the row says 12. There, n1 owns the keys, except in the last two rows. Keys
+The cluster has three nodes, unless the row says 12. There, n1 owns the keys, unless the row says otherwise. Keys
 "on disk" are in an SSTable that the page cache has, and in no cache of records.
 
 `bench/cost.toml` has the figures to compare with, and the Python that they hold for. A commit that makes an operation more than
@@ -295,25 +295,37 @@ def cases(only: Collection[str] = ()) -> dict[str, Case]:
         "RPUSH": Case("list", lambda key, _: encoded("RPUSH", key[:-1], value)),
         "LPOP": Case("queue", command("LPOP"), before=command("RPUSH", *[value] * 6)),
         "script": Case("limit", limit("EVALSHA", digest_of(LIMITER)), before=limit("EVAL", LIMITER)),
-        "GET, on disk": Case("read", get, before=put, on_disk=True),
-        "SET, on disk": Case("written", put, before=put, on_disk=True),
-        "absent, on disk": Case("some", lambda key, _: encoded("GET", key + "?"), before=put, on_disk=True),
         "SET, 12 nodes": Case("key", put, nodes=LARGE),
         "GET, 12 nodes": Case("key", get, nodes=LARGE),
         "INCR, 12 nodes": Case("counter", command("INCR"), nodes=LARGE),
         "SET, forwarded": Case("key", put, nodes=LARGE, owned=False),
         "GET, no copy": Case("key", get, nodes=LARGE, owned=False),
+        # Last, because the threads of RocksDB would count in later rows.
+        "GET, on disk": Case("read", get, before=put, on_disk=True),
+        "SET, on disk": Case("written", put, before=put, on_disk=True),
+        "absent, on disk": Case("some", lambda key, _: encoded("GET", key + "?"), before=put, on_disk=True),
     }
     return {name: case for name, case in every.items() if not only or name in only}
 
 
 def stop_clocks() -> None:
     """Time passes only by being read. Otherwise a node would take the slowness of valgrind for a pause of its own."""
-    turn._clock = count(1000.0, 1e-5).__next__
-    time.time_ns = count(1_800_000_000 * 10**9, 10_000).__next__
+    # Of both clocks. If they drifted apart, the nodes would compare their times in the middle of some row.
+    reads = count()
+    turn._clock = map((5e-6).__mul__, map((200_000_000).__add__, reads)).__next__
+    time.time_ns = map((1_800_000_000 * 10**9).__add__, map((5_000).__mul__, reads)).__next__
     lsm.perf_counter = page_cache.perf_counter = float  # type: ignore[attr-defined]
     page_cache._faults, page_cache.WARM_READS = int, 1
+    lsm._options = partial(_without_timers, lsm._options)
     interpreter.thread_time, ticker.TICK_S = count(0.0, 1e-5).__next__, 3600.0  # type: ignore[attr-defined]
+
+
+def _without_timers(make_options: Callable[..., Any], *arguments: Any) -> Any:
+    """RocksDB would write its statistics by the real clock."""
+    options = make_options(*arguments)
+    options.set_stats_dump_period_sec(0)
+    options.set_stats_persist_period_sec(0)
+    return options
 
 
 def run_inside(only: Collection[str], mark: Callable[[], object] = os.getppid) -> None:
