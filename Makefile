@@ -23,7 +23,7 @@ help:
 	@echo "make check    lint, strict types and the quick tests: before each commit"
 	@echo "make test     lint, strict types and the tests of every feature (under ten minutes on two cores)"
 	@echo "make test-slow  the tests of real processes that make test leaves out, and the seeds that once found a bug"
-	@echo "make long     all tests, with the slow ones and more examples: after a change of a protocol (an hour or two)"
+	@echo "make long     all tests, with the slow ones and more examples: after a change of a protocol (forty minutes)"
 	@echo "make bench    writes docs/reference/performance.md (eight minutes)      make sim SEEDS=200   the simulator"
 	@echo "make big      three nodes with 1 and 10 million keys, far more than their memory; needs root (hours)"
 	@echo "make cost     instructions of each operation, beside those of before (eight minutes)"
