@@ -270,3 +270,18 @@ def test_a_renewed_lock_lasts_when_a_fast_clock_is_set_right():
     cluster.do(a.update, KEY, "expire_if", (b"first", 10_000, 0), LINEARIZABLE)
     cluster.set_clocks(0, [c])
     assert cluster.lock(a, b"second") == b"first"
+
+
+@pytest.mark.parametrize("phase_ms", range(0, 2_000, 500))
+def test_the_requests_of_a_node_that_returns_to_its_own_clock_are_not_taken_for_late(phase_ms):
+    cluster = Clocks()
+    cluster.go_ahead()
+    cluster.wait(phase_ms)
+    cluster.ahead_ms.clear()
+    for _ in range(5):
+        cluster.pass_time(10)
+    sender = cluster.nodes[2]
+    assert sender.wall_ms == cluster.wall_ms
+    for number in range(10):  # other nodes propose for most of these keys
+        arguments = NX, b"", NEW, 0, 0, 0
+        assert versions.value_of(cluster.do(sender.update, b"%d" % number, "set_if", arguments, LINEARIZABLE), 0) == NEW

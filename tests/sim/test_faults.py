@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from msgspec import structs
 from tests.sim.planted import Fault, Patch, expect_caught, planting_test, replace_operation, run_short
 from tests.sim.scenarios import ADDING, ADDING_MEMBERS, FIELDS, KILLS, NETWORK, SCORED, WRITES
 
@@ -180,6 +181,7 @@ def refusal_after_a_lost_coordinator(patch: Patch) -> None:
 
     def forget_first(self: Forwarding, batch: ForwardBatch, link: Any, message: Any) -> None:
         batch.is_second = False
+        batch.operations = [structs.replace(each, again=False) for each in batch.operations]
         receive(self, batch, link, message)
 
     patch.setattr(Forwarding, "receive", forget_first)

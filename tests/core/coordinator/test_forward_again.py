@@ -11,7 +11,7 @@ from ringwise.core.cluster.document_changes import make_table
 from ringwise.core.cluster.paxos_messages import Learn
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import LINEARIZABLE, QUORUM, STRONG
-from ringwise.core.errors import Flushed
+from ringwise.core.errors import Flushed, WritesStopped
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
 
@@ -179,6 +179,16 @@ def test_another_owner_gets_the_write_if_one_takes_none() -> None:
     x.put(b"k", b"v", QUORUM, heard, 0)
     cluster.run()
     assert heard.outcomes[0][0] == "stored"
+
+
+def test_a_write_that_two_owners_refuse_is_refused_for_their_reason() -> None:
+    cluster, heard = Cluster(5), Heard()
+    owners, (x, _) = parts(cluster)
+    for owner in owners:
+        cluster.stores[cluster.nodes.index(owner)].failed = True
+    x.put(b"k", b"v", QUORUM, heard, 0)
+    cluster.run()
+    assert error(heard, 0).code == WritesStopped.code
 
 
 @pytest.mark.parametrize("skew_ms", [-20_000, 0, 20_000])

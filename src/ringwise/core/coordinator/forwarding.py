@@ -86,9 +86,9 @@ def is_repeatable(operation: Operation) -> bool:
     return operation.operation == (READ_LATEST if operation.level == LINEARIZABLE.name.encode() else "delete")
 
 
-def _refusal(is_second: bool) -> Failure:
-    """No owner takes the operation. If this was the second attempt, the first owner may have applied it."""
-    if is_second:
+def _refusal(operation: Operation) -> Failure:
+    """No owner takes the operation."""
+    if operation.again:  # the first one may have applied it
         return UnknownOutcome(needed=1, acknowledged=0, detail="its coordinator died, and no other could take it up")
     return QuorumNotReached(needed=1, acknowledged=0)
 
@@ -253,7 +253,7 @@ class Forwarding(NodeProtocol):
                 return owner
         error = Overloaded("send", self._config.queue_bytes_max)
         if not owners:
-            sink.failed(index, _refusal(first_owner is not None))
+            sink.failed(index, _refusal(operation))
         else:
             sink.failed(index, as_unknown(error) if operation.again else error)
         return None
@@ -306,7 +306,7 @@ class Forwarding(NodeProtocol):
             operation, sink, index = batch.operations[position], batch.sinks[position], batch.indexes[position]
             slot = slot_in(operation.bucket, operation.key)
             if batch.is_second or not self._owners_up(operation, slot, batch.owner):
-                sink.failed(index, _refusal(batch.is_second))
+                sink.failed(index, _refusal(operation))
             else:
                 self._add(operation, slot, sink, index, batch.owner)
 
@@ -337,8 +337,8 @@ class Forwarding(NodeProtocol):
                 sink.updated(index, outcome.before, outcome.after)
             elif outcome.code in OWNER_TROUBLE and not (outcome.after or batch.is_second):
                 self._add(operation, slot_in(operation.bucket, operation.key), sink, index, link.peer)
-            elif batch.is_second and not outcome.after:  # an error with `after` is an unknown outcome
-                sink.failed(index, _refusal(is_second=True))
+            elif operation.again and not outcome.after:  # an error with `after` is an unknown outcome
+                sink.failed(index, _refusal(operation))
             else:
                 sink.failed(index, Relayed(outcome.code, outcome.text, unknown=bool(outcome.after)))
         if not batch.unanswered:

@@ -61,13 +61,16 @@ class ClockSkew:
             tuple[float, int]
         ] = []  # the same of all times, until when by the wall clock; newest first
         self._ask_ms = 0.0
+        self._told_ms = 0.0  # the clock that this node went by when it last asked, as in `_clocks`
         self._reported_ms = 0.0  # the skew in the condition: small differences between measurements do not change it
 
     def tick(self) -> None:
-        """Asks all members for the time at intervals."""
+        """Asks all members for the time at intervals, and when this node goes by another clock: they judge by it whether its
+        requests come too late (R1)."""
         now = self._now
-        if now.now_ms >= self._ask_ms:
-            self._ask_ms = now.now_ms + INTERVAL_MS
+        clock_ms = now.wall_ms - now.now_ms
+        if now.now_ms >= self._ask_ms or abs(clock_ms - self._told_ms) > STEP_MS:
+            self._ask_ms, self._told_ms = now.now_ms + INTERVAL_MS, clock_ms
             for link in self._peers.links.values():
                 self.ask(link)
             self._compare()
