@@ -38,11 +38,12 @@ from redis.lock import Lock
 from checks import releases
 from checks.chaos import read_all, read_all_counters
 from checks.chaos_load import Load, Story
-from checks.releases import RELEASES, THIRD, VERSIONS, changes, creations, differences, reads, run, since
+from checks.releases import RELEASES, VERSIONS, changes, creations, differences, reads, run
 from ringwise import __version__
 from ringwise.cli.jobs import document_in
 from ringwise.core.cluster.document import FORMAT
 
+RELEASE = RELEASES[-1]  # the only one that runs beside this version
 NODES = 5
 SHARED_KEYS = 40  # of each kind, so that each node is the first owner of some
 RATE = 300.0  # operations a second, of all clients together
@@ -54,10 +55,9 @@ READABLE_S = 30.0
 class Upgrade:
     """The nodes and their clients."""
 
-    def __init__(self, release: str, nodes: list[Node], witness: Node, rate: float) -> None:
-        self._release = release
+    def __init__(self, nodes: list[Node], witness: Node, rate: float) -> None:
         # Contexts name the nodes that wrote, so they differ between two clusters.
-        self.reads = [each for each in reads(release, "changed:") if " RW." not in each]
+        self.reads = [each for each in reads(RELEASE, "changed:") if " RW." not in each]
         self._nodes = nodes
         self._witness = witness
         self._changes = 0
@@ -68,7 +68,7 @@ class Upgrade:
         self.failures: list[str] = []
 
     def run(self) -> None:
-        expected = run(self._nodes[0].port, reads(self._release, "kept:"))
+        expected = run(self._nodes[0].port, reads(RELEASE, "kept:"))
         for node in self._nodes:
             self._start_load(node)
         self._wait_for_clients()
@@ -84,7 +84,7 @@ class Upgrade:
             self._wait_for_clients()
             self._check_versions(number)
             self._change_keys()
-            self._update_at_once(f"shared{number}:", reserves=number == NODES or since(THIRD, self._release))
+            self._update_at_once(f"shared{number}:")
             backup = self._command("backup", str(node.data.with_name("backups")))
             if backup.returncode:
                 self.failures.append(f"backup after {node.name}: {backup.stderr}")
@@ -121,7 +121,7 @@ class Upgrade:
         elif any(_format(node) != _format(self._witness) for node in self._nodes):
             self.failures.append(f"{older} run the earlier version, and the topology has another format")
         status = self._command("status").stdout
-        earlier = VERSIONS[self._release]
+        earlier = VERSIONS[RELEASE]
         lines = [f"version {__version__}"]
         if older and earlier != __version__:  # the number is raised only after a release
             lines.append(f"version {earlier}: {older}")
@@ -132,11 +132,10 @@ class Upgrade:
         for writer, reader in permutations((self._nodes[0], self._nodes[-1])):
             self._changes += 1
             for node in (writer, self._witness):
-                run(node.port, changes(self._release, "changed:", self._changes))
+                run(node.port, changes(RELEASE, "changed:", self._changes))
             self.failures += differences(reader.port, run(self._witness.port, self.reads))
 
-    def _update_at_once(self, prefix: str, reserves: bool) -> None:
-        """Beside a version before 0.3.0 no key is reserved (R11), so two INCR or SPOP may get the same reply."""
+    def _update_at_once(self, prefix: str) -> None:
         keys, names = [f"{prefix}{n}" for n in range(SHARED_KEYS)], [node.name for node in self._nodes]
         run(self._nodes[0].port, [f"0 SADD {key}:pool {' '.join(names)}" for key in keys])
         together = Barrier(NODES, timeout=READABLE_S)
@@ -159,8 +158,8 @@ class Upgrade:
             for key in keys:
                 counts, locks, popped, *others = zip(*pool.map(update, self._nodes, [key] * NODES), strict=True)
                 holders = [name for name, reply in zip(names, locks, strict=True) if reply]
-                in_turn = sorted(counts) == list(range(1, NODES + 1)) and set(popped) == set(names)
-                if (reserves and not in_turn) or len(holders) != 1 or set(others) != {(1,) * NODES}:
+                in_order = sorted(counts) == list(range(1, NODES + 1)) and set(popped) == set(names)
+                if not in_order or len(holders) != 1 or set(others) != {(1,) * NODES}:
                     self.failures.append(f"{key}: INCR {counts}, SET NX {locks}, SPOP {popped}, the others {others}")
                 if sum(released := list(pool.map(release, self._nodes, [key] * NODES))) != 1:
                     self.failures.append(f"{key}: the script that releases a lock has answered {released}")
@@ -198,26 +197,25 @@ def _start_witness(stack: ExitStack, data: Path, earlier: Sequence[str]) -> Node
 
 
 def work(given: argparse.Namespace, failures: list[str]) -> None:
-    release = given.release
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-upgrade-")))
-        earlier = releases.check_out(release, directory / "earlier")
+        earlier = releases.check_out(RELEASE, directory / "earlier")
         data = directory / "data"
         if given.logs:
             stack.callback(_keep_logs, data, given.logs)
-        report.say(f"start {NODES} nodes of {release}")
+        report.say(f"start {NODES} nodes of {RELEASE}")
         nodes = servers.serve(stack, data, "--memtable-mb", "1", behind=earlier, count=NODES)
         witness = _start_witness(stack, data / "witness", earlier)
         for node in (nodes[0], witness):
-            releases.set_up(node.port, release)
-            run(node.port, creations(release, "kept:") + creations(release, "changed:") + changes(release, "kept:", 1))
-        upgrade = Upgrade(release, nodes, witness, given.rate)
+            releases.set_up(node.port, RELEASE)
+            run(node.port, creations(RELEASE, "kept:") + creations(RELEASE, "changed:") + changes(RELEASE, "kept:", 1))
+        upgrade = Upgrade(nodes, witness, given.rate)
         stack.callback(upgrade.abandon)
         upgrade.run()
     story = upgrade.story
     failures += upgrade.failures
     print(
-        f"{NODES} nodes upgraded from {release} under {len(story.operations):,} operations, "
+        f"{NODES} nodes upgraded from {RELEASE} under {len(story.operations):,} operations, "
         f"{len(story.keys) + len(story.counters) + len(upgrade.reads):,} keys read back: {len(failures)} failures"
     )
     for failure in failures[:10]:
@@ -232,9 +230,7 @@ def _keep_logs(data: Path, kept: Path) -> None:
 
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m checks.upgrade", description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument(
-        "--from", dest="release", choices=RELEASES[1:], default=RELEASES[-1], help="default %(default)s"
-    )
+    parser.add_argument("--from", choices=[RELEASE], help="only the last release runs beside this version")
     parser.add_argument("--rate", type=float, default=RATE, help="operations a second (default %(default)s)")
     parser.add_argument("--logs", type=Path, help="keep the nodes' logs in this directory")
     return parser.parse_args()

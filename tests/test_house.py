@@ -39,7 +39,7 @@ CORE = [
     "tombstones",
     "pubsub",
 ]
-ABOVE_THE_PACKAGES = {"node", "topology_requests", "turn_end"}
+ABOVE_THE_PACKAGES = {"node", "previous_release", "topology_requests", "turn_end"}
 
 
 def statements(node: ast.AST) -> Iterator[ast.AST]:

@@ -24,7 +24,7 @@ def test_any_encoding_gives_the_same(saved, encoding):
     assert (context.params["port"], str(context.params["data_dir"])) == (1, "é")
 
 
-def test_members_that_took_the_byte_order_mark_for_a_part_of_the_password_still_fit(saved):
+def test_clients_that_take_the_byte_order_mark_for_a_part_of_the_password_still_fit(saved):
     assert password_lines(saved("\ufeffsecret\n".encode())) == ["secret", "\ufeffsecret"]
     assert password_lines(saved("\ufeff$argon2id$x \n".encode())) == ["$argon2id$x"]
 

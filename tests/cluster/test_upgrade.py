@@ -1,4 +1,4 @@
-"""What the earlier releases have stored opens whole, and all but the first run beside this version (T6).
+"""What the earlier releases have stored opens whole, and the last one runs beside this version (T6).
 
 `python -m checks.release_fixtures` has made the archives, and says what is in them.
 """
@@ -14,7 +14,22 @@ from contextlib import ExitStack, closing
 import pytest
 from checks import release_fixtures as fixtures
 from checks.release_fixtures import FLUSHED, info
-from checks.releases import FIRST, RELEASES, ROOT, SECOND, THIRD, changes, differences, run, since
+from checks.releases import (
+    FIRST,
+    RELEASES,
+    ROOT,
+    SECOND,
+    THIRD,
+    changes,
+    check_out,
+    creations,
+    differences,
+    reads,
+    run,
+    set_up,
+    since,
+)
+from harness import servers
 from tests.cluster.backup_commands import ringwise, running
 
 from ringwise.core.data import record
@@ -119,14 +134,47 @@ def test_an_export_of_the_version_before_is_imported(release, tmp_path):
     )
 
 
+@pytest.mark.long
+def test_a_node_refuses_peers_of_10cd5ed_and_the_way_through_the_last_release_loses_nothing(tmp_path):
+    old, last = (check_out(release, tmp_path / release) for release in (SECOND, THIRD))
+
+    def restart(node, version=()):
+        node.stop()
+        node.start(version)
+
+    with ExitStack() as stack:
+        n1, n2, n3 = nodes = servers.serve(stack, tmp_path / "data", behind=old, count=3)
+        set_up(n1.port, SECOND)
+        run(n1.port, creations(SECOND, "k:"))
+
+        restart(n2)  # it has seeds, so it ends
+        until(lambda: n2.ended() is not None, "n2 to end")
+        assert "older version" in n2.log.read_text() and "upgrade.md" in n2.log.read_text()
+        restart(n2, old)
+        until(n2.takes_writes, "n2 to serve again")
+
+        restart(n1)
+        until(lambda: n1.answers() and "upgrade.md" in str(info(n1)), "n1 to say why it has no link")
+        with pytest.raises(servers.BenchmarkError, match=r"upgrade and start n\d"):
+            run(n1.port, ["0 DEL k:S"], "one")
+        run(n3.port, changes(SECOND, "k:", 1))
+        expected = run(n3.port, reads(SECOND, "k:"))
+
+        for version in (last, ()):
+            for node in nodes:
+                restart(node, version)
+                until(node.takes_writes, f"{node.name} to serve")
+                until(lambda: all(int(info(each)["members_up"]) == 3 for each in nodes), "all to have their links")
+        assert differences(n1.port, expected, "all") == []
+
+
 @pytest.mark.timeout(350)
-@pytest.mark.parametrize("release", RELEASES[1:])
-def test_clients_notice_nothing_while_a_cluster_is_upgraded_node_by_node(release):
-    command = [sys.executable, "-m", "checks.upgrade", f"--from={release}"]
+def test_clients_notice_nothing_while_a_cluster_is_upgraded_node_by_node():
+    command = [sys.executable, "-m", "checks.upgrade"]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as check:
         try:
             output, _ = check.communicate()
         finally:
             check.terminate()  # it then stops its nodes, which SIGKILL would leave running
     assert check.returncode == 0, output
-    assert f"5 nodes upgraded from {release}" in output and ": 0 failures" in output
+    assert f"5 nodes upgraded from {RELEASES[-1]}" in output and ": 0 failures" in output

@@ -7,7 +7,6 @@ import hiredis
 import pytest
 from msgspec import structs
 
-from ringwise.core.cluster.document import FORMAT_BEFORE
 from ringwise.core.cluster.ring import slot_of
 from ringwise.server.clients import Clients
 from ringwise.server.cluster_session import CONNECTION_PAUSE_MS, SLOT_PAUSE_MS, ClusterSession
@@ -99,7 +98,7 @@ def test_a_client_that_may_have_forgotten_the_oldest_gets_all_keys():
 def test_beside_members_of_the_earlier_version_a_node_lists_its_share():
     node = node_of(1)
     node.topology = copy(node.topology)
-    node.topology.document = structs.replace(node.topology.document, format=FORMAT_BEFORE)
+    node.topology.document = structs.replace(node.topology.document, format=10)
     share = [key for key in KEYS if slot_of(key) % 3 == 0]  # of the fake
     assert sorted(Client(node).scan()) == sorted(Client(node)("KEYS *")) == share
 

@@ -57,7 +57,6 @@ class Credentials(NamedTuple):
     tls: ssl.SSLContext | None = None
     # For a caller on the inner side of a port mapping: pairs of an address that clients are told, and the one to dial.
     inner: tuple[tuple[tuple[str, int], tuple[str, int]], ...] = ()
-    marked: str | None = None  # the password behind its file's byte-order mark, as nodes of release 10cd5ed read it
 
 
 @dataclass(frozen=True)
@@ -72,7 +71,7 @@ class NodeClient:
         `timeout_s` is the longest silence, not the time for all: a large value on a slow line takes long.
         """
         address = f"{self.host}:{self.port}"
-        password, tls, inner, marked = self.credentials
+        password, tls, inner = self.credentials
         target = dict(inner).get((self.host, self.port), (self.host, self.port))
         sent = False
         try:
@@ -86,11 +85,6 @@ class NodeClient:
                     connection.ask(("SELECT", bucket))
                 sent = True
                 hello, reply = connection.ask(("HELLO", "3"), arguments)
-        except NodeError as error:
-            if marked is None or not error.reason.startswith("WRONGPASS"):
-                raise
-            older = NodeClient(self.host, self.port, Credentials(marked, tls, inner))
-            return older.call(*arguments, bucket=bucket, timeout_s=timeout_s)
         except hiredis.ProtocolError as error:
             raise UnreachableError(f"{address} does not speak the Redis protocol") from error
         except OSError as error:

@@ -53,9 +53,8 @@ def backup(directory: Path, download: bool, partial: bool, node: NodeClient, as_
     name = datetime.now(UTC).strftime("%Y%m%d-%H%M%S.%f")[:-3]
     failures: dict[Member, str] = {}
     infos = ask_all(clients, failures, "INFO", "server")
-    is_older = any("ringwise_version:0.1.0" in info for info in infos.values())  # T6
-    if is_older and (download or stream is not None):
-        raise click.ClickException("some members are too old to send their files: upgrade them, or save on the nodes")
+    if older := [member.name for member, info in infos.items() if "ringwise_version:0.1.0" in info]:
+        raise click.ClickException(f"{', '.join(older)}: older than 0.3.0; use the command of that release")
     # No snapshot begins before all members keep their records.
     ask_all(clients, failures, "RW.BACKUP", "HOLD", name, str(document.epoch))
     if failures and not (partial and len(failures) < len(clients)):
@@ -64,7 +63,7 @@ def backup(directory: Path, download: bool, partial: bool, node: NodeClient, as_
     if download or stream is not None:
         results = _download(clients, failures, name, directory if stream is None else stream, partial)
     else:
-        results = _save_on_nodes(clients, failures, name, directory, partial, is_older)
+        results = _save_on_nodes(clients, failures, name, directory, partial)
     if failures and not (partial and results):
         raise click.ClickException(f"backup {name} is not complete. {failure_text(failures)}")
     if failures:
@@ -94,17 +93,10 @@ def _make_directory(directory: Path, is_needed: bool) -> None:
 
 
 def _save_on_nodes(
-    clients: dict[Member, NodeClient],
-    failures: dict[Member, str],
-    name: str,
-    directory: Path,
-    partial: bool,
-    is_older: bool,
+    clients: dict[Member, NodeClient], failures: dict[Member, str], name: str, directory: Path, partial: bool
 ) -> Results:
-    """The snapshots of older members count at once."""
-    step = "SNAPSHOT" if is_older else "PREPARE"
-    results = run_jobs(clients, failures, "saving", "RW.BACKUP", step, name, str(directory))
-    if not is_older and (partial or not failures):
+    results = run_jobs(clients, failures, "saving", "RW.BACKUP", "PREPARE", name, str(directory))
+    if partial or not failures:
         finished = run_jobs(clients, failures, "finishing", "RW.BACKUP", "FINISH", name)
         results = {member: results[member] for member in finished}
     if failures and not (partial and results):

@@ -12,23 +12,20 @@ import click
 from ringwise.admin.node_client import Credentials, NodeClient
 from ringwise.cli.options import FILE, PortOption
 from ringwise.runtime.settings import CLIENT_PORT, HASH_PREFIX, StartError, password_lines
-from ringwise.runtime.text_files import BYTE_ORDER_MARK
 
 
 def credentials(password_file: Path | None, tls_ca: Path | None, password: str | None = None) -> Credentials:
     """Those of the options and variables of a command; raises StartError."""
-    marked = None
     if password is None and password_file is not None:
         lines = [line for line in password_lines(password_file) if not line.startswith(HASH_PREFIX)]
         if not lines:
             raise StartError(f"{password_file} has hashes only; put the password into RINGWISE_PASSWORD")
         password = lines[0]
-        marked = lines[-1] if lines[-1] == BYTE_ORDER_MARK + password else None
     try:
         tls = ssl.create_default_context(cafile=str(tls_ca)) if tls_ca is not None else None
     except OSError as error:
         raise StartError(f"--tls-ca {tls_ca}: {error.strerror or 'no certificate in PEM'}") from error
-    return Credentials(password, tls, marked=marked)
+    return Credentials(password, tls)
 
 
 def at_node(command: Callable[..., object]) -> Callable[..., object]:

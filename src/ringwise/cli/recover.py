@@ -64,7 +64,7 @@ def _recover_cluster(node: NodeClient, yes: bool) -> tuple[str, dict[str, object
     clients = clients_of(document, node)
     down = _status(node).get("down")
     if down is None:
-        raise click.ClickException("this node runs an earlier version: start the survivors with this one first")
+        raise click.ClickException("this node is older than 0.3.0: start the survivors with this version first")
     lost = [member for member in clients if member.name in down]
     if not lost:
         return "all members are up, so there is nothing to recover", {"lost": [], "epoch": document.epoch}

@@ -11,6 +11,7 @@ Only peers, disks and clients cause these errors. Mistakes in the program are as
 
 from collections.abc import Iterable
 
+UPGRADE = "upgrade the older one as docs/operate/upgrade.md says; its data are well, so do not replace it"
 RECOVER = "start the members that are down; if they are lost for good: ringwise recover"
 
 

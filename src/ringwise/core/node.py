@@ -44,7 +44,7 @@ from ringwise.core.coordinator.write_relay import Relay
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.record import alarms
 from ringwise.core.data.versions import Write
-from ringwise.core.errors import Failure, StampTooFar
+from ringwise.core.errors import UPGRADE, Failure, StampTooFar
 from ringwise.core.gossip.liveness import Liveness
 from ringwise.core.gossip.presets import PRESETS
 from ringwise.core.gossip.readiness import Readiness
@@ -59,6 +59,7 @@ from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Hello, Message, NodeId
 from ringwise.core.peers.requests import Peers
 from ringwise.core.peers.scripts import Scripts
+from ringwise.core.previous_release import PreviousRelease
 from ringwise.core.pubsub.broker import Broker
 from ringwise.core.pubsub.publishing_turns import PublishingTurns
 from ringwise.core.pubsub.sentinel import Sentinel
@@ -203,7 +204,7 @@ class Node:
         self.publish, self.receivers = self.pubsub.publish, self.pubsub.receivers
         self.publishing_turns = PublishingTurns(self.exclusions.enter, self.pubsub)
         self.readiness = Readiness(self.id, topology, self.conditions, config, peers.is_up)
-        self.ready_probes = ReadyProbes(peers, topology, self.readiness)
+        self.ready_probes = ReadyProbes(peers, self.readiness)
         self.sentinel = Sentinel(peers, topology, self.now, self.pubsub, self.readiness)
 
         self._requests = requests = TopologyRequests(shared, paxos)
@@ -238,6 +239,7 @@ class Node:
         self.compute = store.compute
         self.explain = self._explanations.explain
 
+        previous = PreviousRelease(peers, topology, self.key_counts, self.ready_probes, self._receive_probe)
         self._receivers: dict[type, Callable[[Link, Any], None]] = {
             messages.Write: self.replica.write,
             messages.RelayWrite: self._relay.receive,
@@ -246,7 +248,7 @@ class Node:
             messages.Granted: self.reserving.receive,
             messages.Awaiting: self.waiters.receive,
             messages.Wake: self.waiters.woken,
-            messages.KeyCounts: self.key_counts.receive,
+            messages.KeyCounts: previous.receive_counts,
             messages.Fetch: self.catch_up.serve,
             messages.AskRegisters: self.acceptor.answer,
             messages.AcceptStates: self.acceptor.accept_from,
@@ -261,7 +263,7 @@ class Node:
             messages.Time: self._skew.receive,
             messages.ShareScripts: self.scripts.receive,
             messages.FeedFrame: self.pubsub.receive,
-            messages.ReadyProbe: self._receive_probe,
+            messages.ReadyProbe: previous.receive_probe,
             messages.Gossip: self._receive_gossip,
             Hello: self._receive_hello,
             **dict.fromkeys(get_args(PaxosMessage), self._receive_vote),
@@ -433,14 +435,16 @@ class Node:
     def check_hello(self, hello: Hello) -> str | None:
         """Why the link has to be closed, or None."""
         if hello.version != messages.PROTOCOL_VERSION:
-            versions = f"it speaks protocol version {hello.version}, this node {messages.PROTOCOL_VERSION}"
-            return f"{versions}: upgrade the older one; its data are well, so do not replace it"
+            return f"it speaks protocol version {hello.version}, this node {messages.PROTOCOL_VERSION}: {UPGRADE}"
         document = self.topology.document
         if document is not None and hello.cluster and hello.cluster != document.cluster:
             return f"it belongs to another cluster ({hello.cluster.hex()}, this one is {document.cluster.hex()})"
-        if document is not None and hello.epoch and hello.format < max(document.format, FORMAT_BEFORE):
-            return "it runs an older version of ringwise, which cannot read the topology any more: upgrade it"
-        self.topology.formats[hello.node] = hello.format
+        # An empty node gets a link to a member, so that it hears why it cannot join.
+        is_newcomer = document is not None and not hello.epoch
+        if is_newcomer or hello.format >= self.topology.format:
+            self.topology.formats[hello.node] = hello.format  # while an older member runs, the format stays as it is
+        if hello.format < max(self.topology.format, FORMAT_BEFORE) and not is_newcomer:
+            return f"it runs an older version of ringwise, which does not run beside this one: {UPGRADE}"
         self.paxos.observe_epoch(hello.node, hello.epoch, self.now.now_ms)
         if hello.node in self.topology.members:
             self._forming.observe_epoch(hello.epoch)

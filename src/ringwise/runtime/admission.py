@@ -37,7 +37,6 @@ class Admission:
         self._turn = turn
         self._settings = settings
         self._stop = stop
-        self._format = 0  # of the document in which the address was last checked; 0: not yet a member
 
     async def run(self) -> None:
         """Returns when the node is a member, and its disk says so; raises StartError."""
@@ -64,12 +63,6 @@ class Admission:
         while not (node.topology.saved_epoch or self._stop.is_set()):
             await asyncio.sleep(SAVE_POLL_S)
         await self._turn.ended()
-
-    def apply_topology(self, document: Document) -> None:
-        """A newer format may have room for more of the address (T6)."""
-        if 0 < self._format < document.format and self._node.member.inner_port:
-            self._format = document.format
-            self._node.after(0, self._propose_address)
 
     async def _join(self) -> None:
         node, paxos, peers, settings = self._node, self._node.paxos, self._peers, self._settings
@@ -133,7 +126,6 @@ class Admission:
 
     def _update_address(self, document: Document) -> None:
         """Proposes a topology with the address of this node, if the document has another. Raises ChangeRefused."""
-        self._format = document.format
         if join(document, self._node.member) is not None:
             self._propose_address()
 

@@ -413,7 +413,6 @@ class Process:
         if node.replaced is not None:  # T4
             self._stop.set()
             return
-        self._admission.apply_topology(document)
         is_bootstrapping = node.id in node.topology.bootstrapping
         if is_bootstrapping != self._is_bootstrapping:
             self._is_bootstrapping = is_bootstrapping

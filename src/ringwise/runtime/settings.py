@@ -110,7 +110,7 @@ def password_lines(file: Path, option: str = "--password-file") -> list[str]:
     if any(len(line.encode()) > PASSWORD_BYTES_MAX for line in lines):
         raise StartError(f"{option} {file}: a password has at most {PASSWORD_BYTES_MAX} bytes")
     if data.startswith(BOM_UTF8) and len(lines) < PASSWORDS_MAX and not lines[0].startswith(HASH_PREFIX):
-        lines.append(BYTE_ORDER_MARK + lines[0])  # as members of release 10cd5ed read it, and `head -n 1`
+        lines.append(BYTE_ORDER_MARK + lines[0])  # as clients that use `head -n 1` read it
     return lines
 
 

@@ -275,7 +275,7 @@ class Run(View):
             1,
             2**62,
         ):  # the clock there may have been on the other side of an expiry
-            draft = Draft(before, wall_ms, wall_ms, DotSource(bytes(6), bytes(4)), HybridClock(0), self.bucket, 0)
+            draft = Draft(before, wall_ms, wall_ms, DotSource(bytes(6), bytes(4)), HybridClock(0), self.bucket)
             try:
                 result = OPERATIONS[step.name](draft, *step.arguments())
             except Failure as failure:

@@ -67,7 +67,7 @@ class ScriptByCondition(Sink):
         if self._tries > TRIES_MAX:
             raise Busy("other clients have changed the key again and again, nothing was done; try again")
         wall_ms = node.now.wall_ms
-        draft = Draft(record, wall_ms, wall_ms, DotSource(bytes(6), bytes(4)), HybridClock(0), node.bucket, 0)
+        draft = Draft(record, wall_ms, wall_ms, DotSource(bytes(6), bytes(4)), HybridClock(0), node.bucket)
         old = draft.visible()
         self._reply = result_of(self._group_call.step.run(draft)).replies[0]
         new = draft.visible()

@@ -144,9 +144,8 @@ def test_members_may_swap_their_addresses() -> None:
         assert [each.host for each in document.members] == [member(number).host for number in (2, 1, 3)]
 
 
-def test_a_host_for_clients_waits_until_all_members_can_store_it() -> None:
+def test_a_member_may_have_another_host_for_clients() -> None:
     mapped = msgspec.structs.replace(member(2), client_host="db.example")
-    assert join(msgspec.structs.replace(formed(3), format=10), mapped) is None
     assert [each.public_host for each in joined(formed(3), mapped).members[:2]] == [member(1).host, "db.example"]
 
 

@@ -1,4 +1,4 @@
-"""Members that run the version before this one (T6): no document is proposed that they cannot read."""
+"""Members and stored documents of older versions (T6): nothing is proposed or written that a running member cannot read."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ import msgspec
 import pytest
 from tests.core.nodes import Cluster, Heard
 
-from ringwise.core.cluster.document import FORMAT, BucketRules, Document
-from ringwise.core.cluster.document_changes import flush, with_rules
+from ringwise.core.cluster.document import FORMAT, FORMAT_BEFORE, Document
+from ringwise.core.cluster.document_changes import flush
 from ringwise.core.cluster.paxos_messages import JoinRefused, Learn
-from ringwise.core.consistency import LINEARIZABLE
+from ringwise.core.consistency import LINEARIZABLE, ONE, Level
 from ringwise.core.data.versions import Write
 from ringwise.core.node import Node
 from ringwise.core.peers.messages import NodeId, decode, encode
 from ringwise.wire.frame import FrameReader
 
-OLDER = 10  # the format of the version before
+OLDER = 10  # the format of release 10cd5ed, which does not run beside this version
 FIRST = 3  # that of the first release
 
 
@@ -29,7 +29,7 @@ def document(node: Node) -> Document:
 
 
 def older_cluster(count: int = 3, its_format: int = OLDER) -> Cluster:
-    """Nodes of this version with the topology of the version before. None has heard of the others' versions yet."""
+    """Nodes of this version with the topology of an old release. None has heard of the others' versions yet."""
     cluster = Cluster(count)
     older = document(cluster.nodes[0]).successor(format=its_format)
     for node in cluster.nodes:
@@ -39,11 +39,10 @@ def older_cluster(count: int = 3, its_format: int = OLDER) -> Cluster:
     return cluster
 
 
-def greet(cluster: Cluster, node: Node, its_format: int) -> None:
-    """The others hear which version the node runs."""
-    for other in cluster.nodes:
-        if other is not node:
-            assert other.check_hello(msgspec.structs.replace(node.hello(), format=its_format)) is None
+def greet(cluster: Cluster, node: Node, its_format: int) -> set[str | None]:
+    """The others hear which version the node runs. Returns their reasons to refuse it."""
+    hello = msgspec.structs.replace(node.hello(), format=its_format)
+    return {other.check_hello(hello) for other in cluster.nodes if other is not node}
 
 
 def answer_to(cluster: Cluster, request: Callable[[Callable[[Any], None]], None]) -> Any:
@@ -55,54 +54,76 @@ def answer_to(cluster: Cluster, request: Callable[[Callable[[Any], None]], None]
     return answers[0]
 
 
-def order_conditions(cluster: Cluster) -> Any:
-    """A rule that the version before does not know."""
-    change = partial(with_rules, changed=[BucketRules(1, conditions="ordered")])
-    return answer_to(cluster, lambda done: cluster.nodes[0].paxos.propose(change, done, cluster.now_ms))
+def write(cluster: Cluster, node: Node, level: Level = ONE) -> tuple[Any, ...]:
+    heard = Heard()
+    node.write(b"k", Write(value=b"1"), level, heard, 0)
+    for _ in range(200):
+        if not heard.outcomes:
+            cluster.pass_time(50)
+    return heard.outcomes[0]
 
 
 def formats(cluster: Cluster) -> set[int]:
     return {document(node).format for node in cluster.nodes}
 
 
-def test_t6_a_change_waits_until_all_members_can_read_it() -> None:
+@pytest.mark.parametrize("stored", [FIRST, 9, OLDER])
+@pytest.mark.parametrize("level", [ONE, LINEARIZABLE])
+def test_t6_an_old_document_serves_after_a_full_stop_even_if_a_member_stays_down(stored: int, level: Level) -> None:
+    cluster = older_cluster(its_format=stored)
+    cluster.die(0)
+    assert write(cluster, cluster.nodes[-1], level)[0] == "stored"
+    assert formats(cluster) == {FORMAT}
+
+
+def test_t6_the_format_rises_without_a_write() -> None:
     cluster = older_cluster()
-    _, second, third = cluster.nodes
-    greet(cluster, third, OLDER)
-    refusal = order_conditions(cluster)
-    assert "upgrade and start n2, n3 first" in refusal.reason  # n2 was not heard yet
-
-    greet(cluster, cluster.nodes[0], FORMAT)
-    greet(cluster, second, FORMAT)
-    refusal = order_conditions(cluster)
-    assert "upgrade and start n3 first" in refusal.reason
-    assert answer_to(cluster, cluster.nodes[0].flush) is None  # the version before knows this change
-    assert formats(cluster) == {OLDER}
-
-    greet(cluster, third, FORMAT)
     for _ in range(10):
         cluster.pass_time(50)
     assert formats(cluster) == {FORMAT}
-    assert isinstance(order_conditions(cluster), Document)
 
 
-@pytest.mark.parametrize("stored", [FIRST, 9])
-def test_t6_an_old_document_serves_after_a_full_stop_but_its_version_gets_no_link(stored: int) -> None:
-    cluster, heard = older_cluster(its_format=stored), Heard()
-    first, second, _ = cluster.nodes
-    assert "older version" in str(first.check_hello(msgspec.structs.replace(second.hello(), format=stored)))
-    first.write(b"lock", Write(value=b"1"), LINEARIZABLE, heard, 0)
-    cluster.run()
-    assert heard.outcomes[0][0] == "stored"
-    assert answer_to(cluster, partial(first.set_weight, "n1", 2.0)).format == OLDER
+def test_t6_beside_an_old_member_nothing_is_written_and_the_document_stays_readable_for_it() -> None:
+    cluster = older_cluster()
+    first, _, third = cluster.nodes
+    (reason,) = greet(cluster, third, OLDER)
+    assert "older version" in str(reason) and "upgrade.md" in str(reason)
+    for other in cluster.nodes[:2]:
+        cluster.cut(other, third)
+    assert "upgrade and start n3 first" in str(write(cluster, first)[-1])
+    assert "upgrade and start n3 first" in str(answer_to(cluster, partial(first.set_weight, "n1", 2.0)))
+    assert formats(cluster) == {OLDER} and not any(store.records for store in cluster.stores)
+
+    assert greet(cluster, third, FORMAT) == {None}
+    assert write(cluster, first)[0] == "stored"
+
+
+def test_t6_an_old_member_that_comes_back_late_blocks_no_change() -> None:
+    cluster = Cluster()
+    assert None not in greet(cluster, cluster.nodes[2], OLDER)
+    assert isinstance(answer_to(cluster, partial(cluster.nodes[0].set_weight, "n1", 2.0)), Document)
 
 
 def test_t6_a_member_that_is_removed_needs_no_upgrade() -> None:
     cluster = older_cluster(4)
+    greet(cluster, cluster.nodes[3], OLDER)
     lost = cluster.die(3)
-    for node in cluster.nodes[1:]:
-        greet(cluster, node, FORMAT)
     assert isinstance(answer_to(cluster, partial(cluster.nodes[0].remove, lost.name)), Document)
+
+
+def test_t6_a_newer_format_waits_for_a_member_that_was_not_heard() -> None:
+    cluster = Cluster()
+    first, second, _ = cluster.nodes
+    greet(cluster, second, FORMAT + 1)
+    assert first.topology.older_members(document(first), FORMAT + 1) == ["n1", "n3"]
+
+
+@pytest.mark.parametrize("epoch", [0, 5])
+def test_t6_an_empty_node_neither_joins_nor_founds_a_cluster_with_an_old_one(epoch: int) -> None:
+    cluster = Cluster()
+    first = cluster.nodes[0]
+    empty = cluster.start_empty(3, msgspec.structs.replace(first.member, name="n4", peer_port=1))
+    assert "older version" in str(empty.check_hello(msgspec.structs.replace(first.hello(), format=OLDER, epoch=epoch)))
 
 
 def test_t6_a_node_that_cannot_read_the_topology_gets_no_link_and_cannot_join() -> None:
@@ -120,7 +141,7 @@ def test_t6_a_node_that_cannot_read_the_topology_gets_no_link_and_cannot_join() 
 
 
 class HelloBefore(msgspec.Struct, array_like=True, frozen=True, tag=1):
-    """The message as the version before has it."""
+    """The message as the first release has it."""
 
     version: int
     cluster: bytes
@@ -134,7 +155,7 @@ class HelloBefore(msgspec.Struct, array_like=True, frozen=True, tag=1):
     datagram_key: bytes = b""
 
 
-def test_t6_the_version_before_reads_new_fields_over_and_is_read_without_them() -> None:
+def test_t6_an_older_version_reads_new_fields_over_and_is_read_without_them() -> None:
     hello = Cluster().nodes[0].hello()
     assert hello.format == FORMAT
     read: FrameReader[HelloBefore] = FrameReader(msgspec.msgpack.Decoder(HelloBefore).decode)
@@ -145,9 +166,9 @@ def test_t6_the_version_before_reads_new_fields_over_and_is_read_without_them() 
 
 @pytest.mark.parametrize("fields", [8, 12])
 def test_t6_documents_of_earlier_formats_are_read(fields: int) -> None:
-    """They have fewer fields. A change raises the format only to that of the version before."""
+    """They have fewer fields. A change raises the format to that of the version before."""
     present = msgspec.structs.replace(document(Cluster().nodes[0]), format=1)
     earlier = Document.decode(msgspec.msgpack.encode(msgspec.msgpack.decode(present.encode())[:fields]))
     assert earlier == present
     flushed = flush(earlier, 1)
-    assert (flushed.format, flushed.bucket(1).incarnation) == (OLDER, 2)
+    assert (flushed.format, flushed.bucket(1).incarnation) == (FORMAT_BEFORE, 2)

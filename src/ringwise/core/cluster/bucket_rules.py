@@ -206,7 +206,7 @@ def _with_other_copies(document: Document, rules: BucketRules, changed: BucketRu
         with_settings(changed, Settings(n=min(rules.n, changed.n, key=least_copies)))
         before = {copies_decided_by(each.number): each.n for each in document.buckets}
         changes = {"buckets": following.buckets, "settled_copies": list(before.items())}
-        return change_members(document, document.members, format=following.format, **changes)
+        return change_members(document, document.members, **changes)
     return with_planned_table(structs.replace(following, epoch=document.epoch), document.members)
 
 

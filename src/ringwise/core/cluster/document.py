@@ -31,10 +31,9 @@ from ringwise.wire.frame import MALFORMED
 
 NodeId = bytes  # six random bytes: the identity of a data directory (T3)
 PreferenceList = tuple[NodeId, ...]  # the owners of a slot
-FORMAT_BEFORE = 10  # of the oldest version that runs beside this one. Stored documents may be older (T6)
+FORMAT_BEFORE = 11  # of the oldest version that runs beside this one. Stored documents may be older (T6)
 FORMAT_LATE_WRITES = 11  # registers merge ordinary states (V10), and a DEL that finds nothing leaves a tombstone (V5)
 FORMAT_STEPS = 11  # owners reserve keys, and run the commands of clients as steps (R11)
-FORMAT_CLIENT_HOST = 11  # a member may have another host for clients than for peers
 FORMAT = 11  # the newest that this version can read
 NODE_ID_BYTES = 6
 PLANNED, COPYING, SWITCHED = range(3)  # the phases of a move (slot_moves.py)
@@ -249,9 +248,14 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
         return document
 
     def successor(self, **changes: Any) -> Document:
-        """The document of the next epoch, with these fields changed."""
+        """The document of the next epoch, with these fields changed. It has at least the format of the version before."""
         changes.setdefault("format", max(self.format, FORMAT_BEFORE))
         return msgspec.structs.replace(self, epoch=self.epoch + 1, **changes)
+
+    @property
+    def takes_writes(self) -> bool:
+        """Under an older format, a member may still run a version that would misread the records of this one (T6)."""
+        return self.formed and self.format >= FORMAT_BEFORE
 
     @property
     def replicas(self) -> Copies:

@@ -18,9 +18,6 @@ import msgspec
 from ringwise.core.cluster.copies import label_of
 from ringwise.core.cluster.document import (
     FORMAT,
-    FORMAT_BEFORE,
-    FORMAT_CLIENT_HOST,
-    FORMAT_STEPS,
     NODE_ID_BYTES,
     BucketRules,
     Document,
@@ -77,8 +74,6 @@ def join(document: Document, member: Member) -> Document | None:
     """
     member = _with_name(document, member)
     _check(member)
-    if document.format < FORMAT_CLIENT_HOST:
-        member = msgspec.structs.replace(member, client_host="", inner_port=0)
     for former in document.former:
         if former.id == member.id:
             raise ChangeRefused(f"{former.story}; start it on an empty directory")
@@ -132,8 +127,8 @@ def raise_format(document: Document) -> Document | None:
 
 
 def form(document: Document) -> Document | None:
-    """The same table as `formed`: from now on owners apply writes (T3)."""
-    return None if document.formed else document.successor(formed=True)
+    """The same table as `formed`, in a format that this version writes under: from now on owners apply writes (T3, T6)."""
+    return None if document.takes_writes else document.successor(formed=True)
 
 
 def flush(document: Document, number: int) -> Document:
@@ -153,8 +148,7 @@ def next_incarnation(rules: BucketRules) -> BucketRules:
 def with_rules(document: Document, changed: Sequence[BucketRules]) -> Document:
     """The next document, with these rules of buckets."""
     rules = {each.number: each for each in (*document.buckets, *changed)}
-    least = FORMAT_STEPS if any(each.conditions != "agreed" or each.remade for each in changed) else FORMAT_BEFORE
-    return document.successor(format=max(document.format, least), buckets=[rules[number] for number in sorted(rules)])
+    return document.successor(buckets=[rules[number] for number in sorted(rules)])
 
 
 def bootstrapped(document: Document, node: NodeId) -> Document | None:

@@ -2,6 +2,7 @@
 
 Operations also wait while a node that starts tries its links. Until then, it would take healthy owners for down (R2).
 And they wait while it knows that members have gone on without a vote: it may be no member any more (T8).
+Writes also wait until the stored document of an old release has got a newer format (T6).
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class Forming:
             return
         self.waiting.append((operation, sink, index))
         self.holds_reads = True
-        if len(self.waiting) == 1 and not self._topology.formed:
+        if len(self.waiting) == 1 and not self._takes_writes:
             now_ms = self._now.now_ms
             self._paxos.propose(self._form, self._decided, now_ms, now_ms + self._config.request_timeout_ms)
 
@@ -59,13 +60,17 @@ class Forming:
         """Runs the waiting operations if they may, before newer ones can overtake them."""
         topology = self._topology
         is_unsure = self._is_dialing or topology.epoch + IMPOSED_EPOCHS // 2 <= self._imposed_epoch
-        self.holds_writes = is_unsure if topology.formed else bool(topology.epoch)
-        self.holds_reads = is_unsure if topology.formed else bool(self.waiting)
+        self.holds_writes = is_unsure if self._takes_writes else bool(topology.epoch)
+        self.holds_reads = is_unsure if self._takes_writes else bool(self.waiting) or (is_unsure and topology.formed)
         if self.holds_writes:
             return
         waiting, self.waiting = self.waiting, []
         for operation, _, _ in waiting:
             operation()
+
+    @property
+    def _takes_writes(self) -> bool:
+        return self._topology.document is not None and self._topology.document.takes_writes
 
     def _form(self, document: Document) -> Document | None:
         members, expected = len(document.members), self._config.members_expected
@@ -77,6 +82,7 @@ class Forming:
         if isinstance(result, ProposalFailed):
             waiting, self.waiting = self.waiting, []
             self.resume()
-            error = NotReady(f"the topology could not be decided as formed: {result.reason}")
+            aim = "upgraded from the format of an old release" if self._topology.formed else "decided as formed"
+            error = NotReady(f"the topology could not be {aim}: {result.reason}")
             for _, sink, index in waiting:
                 sink.failed(index, error)

@@ -175,7 +175,7 @@ class Topology:
     def older_members(self, document: Document, needed: int) -> list[str]:
         """The names of the document's members that may be unable to read this format (T6).
 
-        All members can read the present document. No more is known of a member that was down since this node started.
+        A member that was down since this node started is assumed to read the present document and `FORMAT_BEFORE`, and no more.
         """
         known = max(self.format, FORMAT_BEFORE)
         members = [member for member in document.members if member.id not in document.former_ids]

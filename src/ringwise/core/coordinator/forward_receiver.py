@@ -20,7 +20,7 @@ from ringwise.core.coordinator.write import WriteCoordinator
 from ringwise.core.data import collection_sync
 from ringwise.core.data.record import size_of
 from ringwise.core.errors import Failure, NoSuchBucket, OwnersChanged, TooLate, UnknownOutcome
-from ringwise.core.operations.strings import tombstone_for
+from ringwise.core.operations.strings import DELETE_KEY
 from ringwise.core.operations.table import COMMANDS, POPS, Arguments, Step, names_in
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
@@ -148,9 +148,7 @@ class ForwardReceiver(NodeProtocol):
             elif is_given_up or (is_late and is_repeatable(operation) and not operation.again):
                 outcomes.failed(position, TooLate())
             elif operation.again and not level.linearizable:
-                write = (
-                    operation.write if isinstance(operation, ForwardedWrite) else tombstone_for(self._topology.format)
-                )
+                write = operation.write if isinstance(operation, ForwardedWrite) else DELETE_KEY
                 repeated = RepeatedWrite(
                     self._shared, self._writes, key, write, operation.stamp, level, outcomes, bucket
                 )

@@ -66,9 +66,7 @@ class HeldKeys(NodeProtocol):
         if is_merged:
             self._clock.follow(versions.max_stamp(record), wall_ms)
         evicted_stamp = 0 if held.all_answered is None else self._eviction.may_lack_upto(held.slot)
-        return Draft(
-            record, wall_ms, wall_ms, self._dots, self._clock, held.bucket, self._topology.format, evicted_stamp, True
-        )
+        return Draft(record, wall_ms, wall_ms, self._dots, self._clock, held.bucket, evicted_stamp, True)
 
     def with_tombstone(self, held: HeldKey, record: bytes) -> bytes:
         """S7: a tombstone replaces the copy that another owner may have of an evicted key, but no newer key."""

@@ -3,7 +3,7 @@
 One owner counts each slot: the asking node, or else the first owner that it can reach. The question names the members that it
 cannot, so all owners agree on their shares. The sum is exact while the owners of each slot have the same records.
 
-If that fails, as beside a member of release 0.3.0 or just after a start, INFO shows an estimate from this node's own slots.
+If that fails, as just after a start, INFO shows an estimate from this node's own slots.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ from operator import and_
 from typing import NamedTuple, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.cluster.first_live_owner import is_first
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.peers.link import Link
@@ -138,7 +137,7 @@ class KeyCounter(NodeProtocol):
         }
         buckets = [bucket for bucket in buckets if None not in counters[bucket.slots]]
         asked = {each for bucket in buckets for each in counters[bucket.slots] if each is not None}
-        if not asked or (asked != {me} and topology.format < FORMAT_STEPS):  # T6
+        if not asked:
             done({})
             return
         number = self._peers.next_id()
@@ -170,15 +169,12 @@ class KeyCounter(NodeProtocol):
                 del self._questions[number]
                 self._ask(question.buckets, question.down | silent, question.done)
 
+    def expect_no_share(self, member: NodeId) -> None:
+        for number in list(self._questions):
+            self._add(number, member, {})
+
     def receive(self, link: Link, message: KeyCounts) -> None:
-        if not message.id:  # from release 0.3.0, which asks for an estimate, and answers with one
-            if message.buckets is None:
-                self.update(lambda: self._peers.post_over_any_link(link.peer, KeyCounts({**self.buckets})))
-                return
-            self.buckets |= {number: BucketKeys(*each) for number, each in message.buckets.items()}
-            for number in list(self._questions):
-                self._add(number, link.peer, {})
-        elif message.buckets is not None:
+        if message.buckets is not None:
             self._add(message.id, link.peer, {number: Counts(*each) for number, each in message.counts.items()})
         else:
             self._answer(link.peer, message)

@@ -12,7 +12,6 @@ from __future__ import annotations
 from functools import partial
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.document import FORMAT_LATE_WRITES
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.data import record as records
@@ -79,7 +78,7 @@ class LateHandover(NodeProtocol):
         rkey, end = written_row(key), partial(self._end, key, state)
         if has_seen_all(agreed, state):
             end(is_done=True)
-        elif (bucket := self._bucket_of(rkey)) is None or self._topology.format < FORMAT_LATE_WRITES:
+        elif (bucket := self._bucket_of(rkey)) is None:
             end(is_done=False)
         else:
             step = Step(MERGE_LATE, (bucket.prefix, records.encoded(state)))

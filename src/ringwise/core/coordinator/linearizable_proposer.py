@@ -291,7 +291,7 @@ class RegisterProposer(NodeProtocol):
 
     def _run_one(self, key: PendingKey, operation: Operation, state: bytes) -> Result:
         wall_ms = self.certain_ms(state)
-        draft = Draft(state, wall_ms, self._now.wall_ms, self._dots, self._clock, key.bucket, self._topology.format)
+        draft = Draft(state, wall_ms, self._now.wall_ms, self._dots, self._clock, key.bucket)
         outcome = outcome_of(operation.step, draft, self._conditions)
         after = self._without_expired(draft.record, wall_ms) if operation.step.name == MERGE_LATE else draft.record
         return Result(operation, state, after, outcome)

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.document import FORMAT_LATE_WRITES
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.write import WriteCoordinator
 from ringwise.core.data import versions
@@ -46,7 +45,7 @@ class RepeatedWrite(Sink):
         write, wall_ms, newest = self._write, self._shared.now.wall_ms, versions.newest(record)
         if write.tombstone:
             is_applied = versions.visible_version(record, wall_ms) is None
-            if is_applied and self._shared.topology.format >= FORMAT_LATE_WRITES:
+            if is_applied:
                 write, is_applied = tombstone_of_absent(record, wall_ms), versions.max_stamp(record) >= self._stamp
         else:
             is_applied = newest is not None and (newest.stamp, newest.value) == (self._stamp, write.value)

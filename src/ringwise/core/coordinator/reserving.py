@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.consistency import MAJORITY, Level
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
@@ -123,7 +122,7 @@ class Reserving(NodeProtocol):
         """The owners to reserve at, and whether their checksums are a read at this level."""
         replicas = self._topology.in_scope(number, level.read_scope)
         need = replicas.needed(level.r)
-        if need < replicas.needed(MAJORITY) or self._topology.format < FORMAT_STEPS:
+        if need < replicas.needed(MAJORITY):
             return (), False
         others = self._nearest(sorted(filter(replicas.has_vote, self._peers.up(replicas.writers))))
         chosen = [self._me]

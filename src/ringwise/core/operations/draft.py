@@ -12,7 +12,6 @@ from typing import Concatenate, ParamSpec, Protocol, TypeVar
 from msgspec import Struct
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.document import FORMAT, FORMAT_LATE_WRITES
 from ringwise.core.data import record as records
 from ringwise.core.data import versions
 from ringwise.core.data.counter import EXPIRY, Number, has_expired
@@ -46,7 +45,6 @@ class Draft(Struct, eq=False):
     dots: DotSource
     clock: HybridClock
     bucket: Bucket
-    format: int = FORMAT  # that all members know (T6)
     evicted_stamp: int = 0  # an absent key may have had writes up to this one (S7)
     in_turn: bool = False  # its steps take a turn on an ordinary key (updates.py). False: it is in a register
     is_unbounded: bool = False  # a script or transaction has run on it, so the size of the change has to be checked
@@ -114,7 +112,7 @@ class Draft(Struct, eq=False):
 
     def origin(self, actor: bytes, base: Sibling | None, counted: Sequence[Sibling]) -> int:
         """Of an actor's next contribution to a counter (V9): that of its last one, or the latest of the others."""
-        if (base is not None and not base.tombstone) or self.format < FORMAT_LATE_WRITES:
+        if base is not None and not base.tombstone:
             return 0
         for each in counted:
             if each.actor == actor:

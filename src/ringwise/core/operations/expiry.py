@@ -6,7 +6,7 @@ from math import inf
 
 from ringwise.core.data.counter import has_expired
 from ringwise.core.operations.draft import GT, LT, NX, XX, Draft
-from ringwise.core.operations.strings import tombstone_for
+from ringwise.core.operations.strings import DELETE_KEY
 
 PLAIN = 16  # a condition of GETEX: the value must be plain
 
@@ -26,7 +26,7 @@ def expire(draft: Draft, expiry_ms: int, conditions: int = 0) -> tuple[bool, byt
     ):
         return False, value.value
     if has_expired(expiry_ms, draft.now_ms):
-        draft.write(tombstone_for(draft.format))
+        draft.write(DELETE_KEY)
     else:
         draft.expire(expiry_ms)
     return True, value.value

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from ringwise.core.cluster.document import FORMAT_LATE_WRITES
 from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.counter import DELETES_EARLIER, VisibleValue, cut_tag
@@ -17,11 +16,6 @@ DELETE = Write(value=b"", tombstone=True)  # of the versions in a context
 DELETE_KEY = Write(value=DELETES_EARLIER, tombstone=True)
 
 
-def tombstone_for(format_: int) -> Write:
-    """Of a DEL. Older members would misread the mark in which a collection keeps its stamp (core/data/or_set.py)."""
-    return DELETE_KEY if format_ >= FORMAT_LATE_WRITES else DELETE
-
-
 def tombstone_of_absent(record: bytes, wall_ms: int) -> Write:
     """The tombstone of a DEL that finds nothing (core/data/counter.py)."""
     living = versions.living_versions(record)
@@ -31,10 +25,7 @@ def tombstone_of_absent(record: bytes, wall_ms: int) -> Write:
 def delete(draft: Draft) -> bool:
     """DEL: whether the key existed. If not, an earlier write may wait on a fallback node, or in another data centre (V5)."""
     exists = draft.visible() is not None
-    if draft.format >= FORMAT_LATE_WRITES:
-        draft.write(DELETE_KEY if exists else tombstone_of_absent(draft.record, draft.wall_ms))
-    elif exists or versions.siblings(draft.record, draft.wall_ms):
-        draft.write(DELETE)
+    draft.write(DELETE_KEY if exists else tombstone_of_absent(draft.record, draft.wall_ms))
     return exists
 
 
@@ -43,7 +34,7 @@ def take(draft: Draft) -> bytes | None:
     old = draft.string()
     if old is None:
         return None
-    draft.write(tombstone_for(draft.format))
+    draft.write(DELETE_KEY)
     return old.value
 
 

@@ -67,7 +67,7 @@ class Hello(msgspec.Struct, array_like=True, frozen=True, tag=1):
     peer_port: int
     stamp: int = 0  # the sender's greatest: a node that comes back may have missed a quiescence (V8)
     datagram_key: bytes = b""  # with which the sender encrypts its datagrams; empty: it does not
-    format: int = 3  # the newest of topology documents that the sender can read (T6); older versions do not tell it
+    format: int = 3  # the newest of topology documents that the sender can read (T6); release 0f4377a does not tell it
 
 
 class Write(_Request, frozen=True, tag=2):
@@ -235,7 +235,7 @@ class DigestsReply(Answer, frozen=True, tag=13):
     digests: bytes
     refused: int
     records: list[bytes] = []  # if they were asked for: one for each row; b"" for one that has to be read by itself
-    requests: int = -1  # grows while the sender serves clients; older versions do not tell it
+    requests: int = -1  # grows while the sender serves clients
 
     @property
     def whole(self) -> bool:
@@ -317,7 +317,7 @@ class ReadyProbe(msgspec.Struct, array_like=True, frozen=True, tag=51):
     """Asks whether clients should use the receiver. The answer has `ready` (R15, R16)."""
 
     ready: bool | None = None
-    standing: Standing | None = None  # T6: version 0.3.0 sends none, and ignores it
+    standing: Standing | None = None  # in an answer (but see core/previous_release.py)
 
 
 class CheckTombstones(_Request, frozen=True, tag=15):
@@ -477,10 +477,11 @@ class Wake(msgspec.Struct, array_like=True, frozen=True, tag=61):
 
 
 class KeyCounts(msgspec.Struct, array_like=True, frozen=True, tag=75):
-    """Asks an owner to count its share of the keys, or answers (core/coordinator/key_counts.py). Release 0.3.0 knows only the
-    first field, in which it tells its estimates."""
+    """Asks an owner to count its share of the keys, or answers (core/coordinator/key_counts.py)."""
 
-    buckets: dict[int, tuple[int, int, int]] | None = None  # None in a question
+    buckets: dict[int, tuple[int, int, int]] | None = (
+        None  # None in a question; it has content only for core/previous_release.py
+    )
     id: int = 0
     epoch: int = 0
     down: list[bytes] = []  # owners that the asker cannot reach

@@ -11,7 +11,6 @@ from hashlib import sha1
 
 from xxhash import xxh3_64_intdigest
 
-from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, NodeId, ScriptsReply, ShareScripts, encode
@@ -96,8 +95,7 @@ class Scripts:
         peers, topology = self._peers, self._topology
         question = _Question(self, peers, self._now.now_ms, done)
         frame = encode(ShareScripts(question.id, topology.epoch, flush, loaded, wanted))
-        others = peers.up(topology.members) if topology.format >= FORMAT_STEPS else ()
-        question.waiting = {peer for peer in others if peers.ask(peer, question, frame)}
+        question.waiting = {peer for peer in peers.up(topology.members) if peers.ask(peer, question, frame)}
         if not question.waiting:
             done()
 

@@ -251,7 +251,7 @@ class Broker:
 
     def _update_feeds(self) -> None:
         topology = self._topology
-        if self._epoch == topology.epoch or topology.format < FORMAT_PUBSUB:
+        if self._epoch == topology.epoch:
             return
         self._epoch = topology.epoch
         for peer in topology.members:

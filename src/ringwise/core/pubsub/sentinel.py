@@ -19,7 +19,7 @@ from ringwise.core.gossip.ready_probes import PROBE_INTERVAL_MS
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, ReadyProbe
 from ringwise.core.peers.requests import Peers
-from ringwise.core.pubsub.broker import FORMAT_PUBSUB, Broker
+from ringwise.core.pubsub.broker import Broker
 from ringwise.core.pubsub.subscriptions import CHANNEL
 from ringwise.core.turn_clock import TurnClock
 
@@ -84,7 +84,7 @@ class Sentinel:
             self._choose()
 
     def _probe(self) -> None:
-        others = self.others() if self._topology.format >= FORMAT_PUBSUB else []
+        others = self.others()
         me = self._topology.members.get(self._peers.me)
         # With `--processes`, members share an address, and hang together.
         others.sort(key=lambda each: me is not None and _address(each) == _address(me))

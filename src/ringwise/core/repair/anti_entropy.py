@@ -29,7 +29,6 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from itertools import compress
 
-from ringwise.core.cluster.document import FORMAT_LATE_WRITES
 from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END
 from ringwise.core.data.keys import POSITION_BITS, slots_of_range
 from ringwise.core.data.register import is_register
@@ -81,8 +80,7 @@ class PeerRepair(NodeProtocol):
         self._lacks_trees = False
         self.reached = 0  # the slots are compared in ascending order, and this is the present one
         self._compared = repair.eviction.compared  # after another doubt, this set counts no more
-        has_caches = repair.eviction.has_buckets and self._topology.format >= FORMAT_LATE_WRITES
-        is_due = has_caches and self._slot is None and link.peer not in self._compared
+        is_due = repair.eviction.has_buckets and self._slot is None and link.peer not in self._compared
         self._caches = (0, POSITIONS_END) if is_due else None  # the positions that are left
         self._is_at_caches = False
 
