@@ -71,7 +71,7 @@ def test_a_deletion_that_finds_nothing_does_what_del_does(line):
     ("lines", "broken"),
     [
         (["GET k"], "reply_batch.value_of"),
-        (["TYPE k"], "commands.string_parts.type_of"),
+        (["TYPE k"], "commands.key_info.type_of"),
         (["KEYS *"], "commands.keyspace.bulk"),
         (["MULTI", "GET k", "EXEC"], "run.encode"),
         (["MULTI", "SET k 2", "KEYS *", "EXEC"], "commands.keyspace.matcher_of"),

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from ringwise.core.cluster.ring import tag_of
 from ringwise.core.errors import Failure
 from ringwise.server.commands import clock, pubsub
-from ringwise.server.commands.string_parts import type_of
+from ringwise.server.commands.key_info import type_of
 from ringwise.server.errors import CommandError, wrong_arity
 from ringwise.server.function import Function, function_of
 from ringwise.server.group_step import GroupView

@@ -11,7 +11,7 @@ from ringwise.core.data.record import Sibling
 from ringwise.core.data.register import decode
 from ringwise.server.arguments import check_key
 from ringwise.server.call import Call
-from ringwise.server.commands.string_parts import type_of
+from ringwise.server.commands.key_info import type_of
 from ringwise.server.function import Key
 from ringwise.server.gather import Gather
 from ringwise.server.run import command

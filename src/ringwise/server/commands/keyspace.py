@@ -26,7 +26,7 @@ from ringwise.core.errors import Failure
 from ringwise.core.replica.counts import Counts
 from ringwise.server.arguments import integer_of
 from ringwise.server.call import Call, Handler
-from ringwise.server.commands.string_parts import type_of
+from ringwise.server.commands.key_info import type_of
 from ringwise.server.errors import CommandError
 from ringwise.server.pages import cursor_of, matcher_of, scan_options
 from ringwise.wire.replies import Encoded, Value, bulk

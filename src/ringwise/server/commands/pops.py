@@ -14,9 +14,9 @@ from ringwise.core.data.or_map import LIST, SORTED, Kind
 from ringwise.core.operations import lists, maps
 from ringwise.server.arguments import check_key, distinct, integer_of
 from ringwise.server.blocking import Wait, blocking, timeout_in
-from ringwise.server.commands.copy import in_step_or_turn
 from ringwise.server.commands.lists import check_upgraded, may_have_large_count, pop_many
 from ringwise.server.errors import SYNTAX, CommandError
+from ringwise.server.exclusive import in_step_or_turn
 from ringwise.server.function import Function, Key
 from ringwise.server.parts import Change, in_parts
 from ringwise.server.run import Run

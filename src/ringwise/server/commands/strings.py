@@ -23,7 +23,7 @@ from ringwise.server.arguments import (
 )
 from ringwise.server.errors import SYNTAX, CommandError, wrong_arity
 from ringwise.server.function import Data, Key
-from ringwise.server.run import command, deletion
+from ringwise.server.run import command, deletion, update
 from ringwise.server.view import DONE, View
 from ringwise.wire.replies import Value
 
@@ -108,6 +108,23 @@ def _set_options(words: Sequence[bytes]) -> _SetOptions:
         else:
             raise CommandError(SYNTAX)
     return options
+
+
+@update
+def getset(view: View, key: Key, value: Data) -> Value:
+    return view.apply(key, strings.set_, value, returns_old=True)
+
+
+@update
+def getdel(view: View, key: Key) -> Value:
+    return view.apply(key, strings.take)
+
+
+@command
+def setex(view: View, key: Key, lifetime: bytes, value: Data) -> Value:
+    """SETEX and PSETEX."""
+    view.put(key, value, expiry_of(view, b"PX" if view.name == "psetex" else b"EX", lifetime))
+    return DONE
 
 
 @command

@@ -1,0 +1,58 @@
+"""Commands that describe a key of any type: TYPE, OBJECT, MEMORY."""
+
+from __future__ import annotations
+
+from ringwise.core.data import versions
+from ringwise.core.data.or_map import KINDS
+from ringwise.core.data.record import Sibling, size_of
+from ringwise.server.arguments import integer_of
+from ringwise.server.call import Call
+from ringwise.server.errors import SYNTAX, CommandError
+from ringwise.server.function import Key
+from ringwise.server.run import command
+from ringwise.server.view import View
+from ringwise.wire.replies import Simple, Value
+
+
+@command
+def type_(view: View, key: Key) -> Value:
+    return Simple(type_of(view.visible(key)))
+
+
+def type_of(live: Sibling | None) -> str:
+    if live is None:
+        return "none"
+    kind = KINDS.get(live.content_type)
+    return kind.name if kind is not None else "string" if versions.is_plain(live) else "set"
+
+
+@command
+def object_encoding(view: View, _name: bytes, key: Key) -> Value:
+    return None if view.visible(key) is None else "raw"
+
+
+@command
+def object_refcount(view: View, _name: bytes, key: Key) -> Value:
+    return None if view.visible(key) is None else 1
+
+
+def object_freq(_call: Call) -> None:
+    raise CommandError("ERR no node counts how often a key is used: the cache is ordered by last use")
+
+
+def object_idletime(_call: Call) -> None:
+    raise CommandError("ERR no node notes when a key was last used: a read asks several, and changes none")
+
+
+# What Python's dictionary and its two bytes objects take beside their bytes.
+_OVERHEAD_BYTES = 33 + 33 + 100
+
+
+@command
+def memory_usage(view: View, _name: bytes, key: Key, *options: bytes) -> Value:
+    """MEMORY USAGE key [SAMPLES n]: the size of the key's record in the memory of one owner."""
+    if options and (len(options) != 2 or options[0].upper() != b"SAMPLES" or integer_of(options[1]) < 0):
+        raise CommandError(SYNTAX)
+    record = view.read(key)
+    is_absent = versions.visible_version(record, view.wall_ms) is None
+    return None if is_absent else len(key) + size_of(record) + _OVERHEAD_BYTES
