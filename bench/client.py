@@ -1,4 +1,4 @@
-"""Our asyncio client beside redis-py's, on the same node, in one run: 100 callers, systems in turns, the median of the ratios.
+"""Our asyncio client beside redis-py's, on the same node, in one run: 100 callers, alternating, the median of the ratios.
 
 Ours reads all siblings with their context (RW.GET, RW.PUT); redis-py reads and writes a plain value (GET, SET).
 

@@ -1,6 +1,6 @@
 """Ringwise beside Redis: one command, one table, the same machine and the same run.
 
-Systems are loaded one at a time, in turn, pair after pair; every other pair runs them in the opposite order, so
+Systems are loaded one at a time, pair after pair; every other pair runs them in the opposite order, so
 that a machine that slows down or speeds up does so for all. A ratio is taken inside a pair, and the median of
 the pairs is shown: two medians of different minutes are never divided. All keys are written before anything is
 measured, so every GET finds its value.
@@ -164,9 +164,9 @@ def others_cpu_seconds(system: System) -> float:
 def run_group(group: Sequence[Workload], systems: Sequence[System], pairs: int, say: report.Say) -> list[Run]:
     runs = []
     for pair in range(pairs):
-        in_turn = systems if pair % 2 == 0 else systems[::-1]
+        ordered = systems if pair % 2 == 0 else systems[::-1]
         for workload in group:
-            for system in in_turn:
+            for system in ordered:
                 if system.key in workload.systems:
                     run = measure(workload, system, pair)
                     say(f"pair {pair + 1}/{pairs}  {workload.title}  {system.title}: {run.rps:,.0f}/s")

@@ -1,9 +1,9 @@
 """Ringwise beside Redis, Cassandra and etcd: three servers each on this machine, three copies, 100 bytes, 50 clients.
 
-    python -m bench.databases [--turns 5] [--linearizable]
+    python -m bench.databases [--repetitions 5] [--linearizable]
 
-All systems run at the same time and are loaded in turn (harness/turns.py). At the end, one node of each is killed, while
-clients write to the other two.
+All systems run at the same time and are loaded one after another (harness/repetitions.py).
+At the end, one node of each is killed, while clients write to the other two.
 
 With `--linearizable`, only Ringwise and etcd run, and Ringwise agrees on each change as etcd does: the state is on the disks of a
 majority. One more row has writes of a single key by all clients.
@@ -33,8 +33,8 @@ from functools import cache, partial
 from pathlib import Path
 
 from harness import generator, report, servers
+from harness.repetitions import REQUESTS_MIN, Compared, Repetitions, Result, others_share, table
 from harness.servers import BenchmarkError, Process, System
-from harness.turns import REQUESTS_MIN, Compared, Result, Turns, others_share, table
 
 CASSANDRA_VERSION, ETCD_VERSION = "5.0.9", "3.7.3"
 ROOT = Path(__file__).parent.parent
@@ -210,9 +210,9 @@ def redis(system: System, keys: int) -> Database:
     return Database(system, run)
 
 
-def measure(databases: Sequence[Database], operation: str, clients: int, turns: Turns) -> Compared:
+def measure(databases: Sequence[Database], operation: str, clients: int, repetitions: Repetitions) -> Compared:
     loads = [(each.system, partial(each.run, operation, ALL_NODES, clients)) for each in databases]
-    return turns.compare(operation, clients, loads)
+    return repetitions.compare(operation, clients, loads)
 
 
 def kill_a_node(database: Database, rate: float) -> None:
@@ -239,7 +239,7 @@ def show_fairness(database: Database, requests: int) -> None:
     print(f"One key: of {CLIENTS} clients of all nodes, one got {found.most:,} writes done and one {found.fewest:,}")
 
 
-def compare_all(turns: int, seconds: float, keys: int, linearizable: bool) -> None:
+def compare_all(repetitions: int, seconds: float, keys: int, linearizable: bool) -> None:
     install(["etcd"] if linearizable else ["cassandra", "etcd"])
     with ExitStack() as stack:
         data = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-bench-")))
@@ -250,7 +250,7 @@ def compare_all(turns: int, seconds: float, keys: int, linearizable: bool) -> No
             killed.append(cassandra(stack, data / "cassandra", keys))
             databases = [*killed, redis(servers.redis_replicated(stack, data / "redis"), keys)]
         operations = ("SET", "GET", *([CONTENDED] if linearizable else []))
-        found = [measure(databases, operation, CLIENTS, Turns(turns, seconds)) for operation in operations]
+        found = [measure(databases, operation, CLIENTS, Repetitions(repetitions, seconds)) for operation in operations]
         print(table(found, "÷ Ringwise"))
         print(report.machine_text(report.machine()))
         print(f"Other processes, idle systems included, took {others_share(found):.0%} of the machine.")
@@ -262,7 +262,9 @@ def compare_all(turns: int, seconds: float, keys: int, linearizable: bool) -> No
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.databases", description=__doc__.partition("\n")[0])
-    parser.add_argument("--turns", type=int, default=5, help="how often each system is measured (default 5)")
+    parser.add_argument(
+        "--repetitions", "--turns", type=int, default=5, help="how often each system is measured (default 5)"
+    )
     parser.add_argument("--linearizable", action="store_true", help="only etcd and linearizable keys")
     parser.add_argument("--seconds", type=float, default=5.0, help="of one run (default 5)")
     parser.add_argument("--keys", type=int, default=100_000)

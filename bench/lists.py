@@ -1,6 +1,6 @@
 """Lists and a script, beside Redis with two replicas in one run.
 
-    python -m bench.lists [--turns 5] [--seconds 2] [--handovers 2000]
+    python -m bench.lists [--repetitions 5] [--seconds 2] [--handovers 2000]
 
 `redis-benchmark` sends each load to one node, on 50 connections. The hand-over is the time from an LPUSH at one node until a
 client that is blocked in BRPOP at another node has the element. On Redis, both use the primary.
@@ -21,8 +21,8 @@ from statistics import median
 import redis
 from harness import redis_benchmark, report, servers
 from harness.latency import Histogram
+from harness.repetitions import Compared, Repetitions, Result
 from harness.servers import BenchmarkError, System
-from harness.turns import Compared, Result, Turns
 
 from bench.cost import LIMITER
 
@@ -117,7 +117,7 @@ def _rows(each: Compared) -> list[list[str]]:
     ]
 
 
-def run(turns: Turns, handovers: int, only: str) -> None:
+def run(repetitions: Repetitions, handovers: int, only: str) -> None:
     rows = []
     with tempfile.TemporaryDirectory(prefix="ringwise-lists-") as name, ExitStack() as stack:
         systems = [
@@ -133,18 +133,20 @@ def run(turns: Turns, handovers: int, only: str) -> None:
         for title, load in LOADS.items():
             if only in title:
                 loads = [(system, partial(load, client)) for system, client in zip(systems, clients, strict=True)]
-                rows += _rows(turns.compare(title, CONNECTIONS, loads))
+                rows += _rows(repetitions.compare(title, CONNECTIONS, loads))
     print(report.markdown_table(("load", "system", "a second", "of Redis", "p50 ms", "p99 ms"), rows))
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.lists", description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--turns", type=int, default=5)
+    parser.add_argument("--repetitions", "--turns", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=2.0, help="of one run")
     parser.add_argument("--handovers", type=int, default=2_000)
     parser.add_argument("--only", default="", help="the loads whose title has this text")
     given = parser.parse_args()
-    return servers.run_to_the_end(lambda: run(Turns(given.turns, given.seconds), given.handovers, given.only))
+    return servers.run_to_the_end(
+        lambda: run(Repetitions(given.repetitions, given.seconds), given.handovers, given.only)
+    )
 
 
 if __name__ == "__main__":

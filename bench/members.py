@@ -7,7 +7,7 @@ Each command goes to one key, unpipelined, from 50 connections of the unmodified
 `quorum`. Fifty writers of ten members are often at the same member, which a node then writes once for all of them; with
 `--connections 1` each write is made by itself, and what remains of the difference is that of the size. Writes are measured once
 more, beside Redis with `WAIT 1` behind each, which then knows as much of a second copy; there both are driven by
-harness/generator.py. Systems and sizes take turns, and a ratio is taken inside a pair. *CPU* is the processor time of a command,
+harness/generator.py. Systems and sizes alternate, and a ratio is taken inside a pair. *CPU* is the processor time of a command,
 of all servers of a system together, until they are quiet again. *Growth* is that time beside the smallest collection's (1:
 nothing more). Bytes are what one SADD adds to the commit log of each node. `--alone` leaves Redis out.
 
@@ -116,8 +116,8 @@ def run(directory: Path, given: argparse.Namespace, say: report.Say) -> tuple[li
             if given.only and title not in given.only:
                 continue
             for pair in range(given.pairs):
-                turns = [(size, system) for size in sizes for system in systems]
-                for size, system in reversed(turns) if pair % 2 else turns:
+                runs = [(size, system) for size in sizes for system in systems]
+                for size, system in reversed(runs) if pair % 2 else runs:
                     runs.append(once(system, title, words, size, given, pair))
                     say(f"{title:10} {size:>7,} {system.title}: {runs[-1].rps:,.0f}/s, {runs[-1].cpu_us:.0f} us")
                     if title in WAITING and not given.alone:

@@ -6,8 +6,8 @@ from pathlib import Path
 from statistics import median
 from string import Template
 
-from harness import plot, report, turns
-from harness.turns import Compared, Turns
+from harness import plot, repetitions, report
+from harness.repetitions import Compared, Repetitions
 
 from bench import scale_cost
 from bench.uses import uses
@@ -26,7 +26,7 @@ LARGE_RATE = 10_000_000  # requests a second, in docs/reference/scale.md
 @dataclass
 class Findings:
     machine: dict[str, str]
-    turns: Turns
+    repetitions: Repetitions
     keys: int
     parts: dict[str, list[Compared]] = field(default_factory=dict)
     costs: scale_cost.Costs = field(default_factory=dict)
@@ -49,15 +49,15 @@ def write(found: Findings, root: Path) -> None:
             name = f"performance-{part}-{figure.partition('_')[0]}.svg"
             (root / PAGE).with_name(name).write_text(plot.bars(title, groups, digits))
             text += f"![{title}]({name})\n\n"
-        share = turns.others_share(found.parts[part])
+        share = repetitions.others_share(found.parts[part])
         table, failures = _table(found.parts[part], ratio), _failures(found.parts[part])
         return f"{text}{table}\n{failures} Other processes took {share:.0%} of the machine.\n"
 
     rate, p99 = ("rate", "Requests a second, 50 connections", 0), ("p99_ms", "p99 in ms, 50 connections", 1)
     page = Template(TEMPLATE.read_text()).substitute(
         found.machine,
-        turns=found.turns.count,
-        seconds=f"{found.turns.seconds:g}",
+        repetitions=found.repetitions.count,
+        seconds=f"{found.repetitions.seconds:g}",
         keys=f"{found.keys:,}",
         use_texts="\n".join(f"- **{use.title.capitalize()}:** {use.text}." for use in uses(found.keys)),
         uses=section("uses", "÷ Redis", rate, p99),
@@ -110,7 +110,17 @@ def _commands(found: list[Compared]) -> str:
         spread = f"{min(ratios):.2f} to {max(ratios):.2f}"
         verdict = f"{target:.2f}, {'reached' if median(ratios) >= target else 'missed'}"
         rows.append([each.title, *rates, *latency, str(each.failures(THREE)), f"{median(ratios):.2f}", spread, verdict])
-    headings = "command", "Redis", "Ringwise", "p50 ms", "p99 ms", "failed", "÷ Redis", "in single turns", "target"
+    headings = (
+        "command",
+        "Redis",
+        "Ringwise",
+        "p50 ms",
+        "p99 ms",
+        "failed",
+        "÷ Redis",
+        "in single repetitions",
+        "target",
+    )
     return report.markdown_table(headings, rows) if rows else NOT_MEASURED
 
 

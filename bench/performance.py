@@ -1,6 +1,6 @@
 """Measures what docs/reference/performance.md shows, and writes that page, its plots, and figures elsewhere: `make bench`.
 
-    python -m bench.performance [--turns 3] [--seconds 0.8] [--keys 20000] [--without databases] [--into DIRECTORY]
+    python -m bench.performance [--repetitions 3] [--seconds 0.8] [--keys 20000] [--without databases] [--into DIRECTORY]
 
 It takes about eight minutes. If a part fails, the others go on, the page says so, and the exit status is 1.
 """
@@ -19,8 +19,8 @@ from pathlib import Path
 
 from harness import generator, report, servers
 from harness.generator import command
+from harness.repetitions import Compared, Repetitions, Result
 from harness.servers import BenchmarkError, System
-from harness.turns import Compared, Result, Turns
 
 from bench import databases, page, scale_cost
 from bench.uses import SESSION, Client, uses
@@ -34,8 +34,8 @@ PARTS = "commands", "uses", "linearizable", "databases", "cost"
 class Run:
     """Redis and three nodes of Ringwise run all the time; other systems only during their part."""
 
-    def __init__(self, stack: ExitStack, turns: Turns, keys: int) -> None:
-        self._turns, self._keys = turns, keys
+    def __init__(self, stack: ExitStack, repetitions: Repetitions, keys: int) -> None:
+        self._repetitions, self._keys = repetitions, keys
         self._directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-bench-")))
         self._redis = servers.redis_replicated(stack, self._directory / "redis")
         self._three = self._ringwise(stack, 3)
@@ -63,9 +63,14 @@ class Run:
             "`INCR`": lambda: command(b"INCR", key(b"number")),
             "`HSET`": field,
         }
-        turns, systems = replace(self._turns, count=2 * self._turns.count - 1), (self._redis, self._three)
+        repetitions, systems = (
+            replace(self._repetitions, count=2 * self._repetitions.count - 1),
+            (self._redis, self._three),
+        )
         return [
-            turns.compare(title, CONNECTIONS[-1], [(each, partial(load, each, title, request)) for each in systems])
+            repetitions.compare(
+                title, CONNECTIONS[-1], [(each, partial(load, each, title, request)) for each in systems]
+            )
             for title, request in requests.items()
         ]
 
@@ -77,7 +82,7 @@ class Run:
                 clients = [(system, Client(system, use)) for system in systems]
                 for count in CONNECTIONS:
                     loads = [(system, client.load(count)) for system, client in clients]
-                    found.append(self._turns.compare(use.title, count, loads))
+                    found.append(self._repetitions.compare(use.title, count, loads))
         return found
 
     def linearizable(self) -> list[Compared]:
@@ -86,31 +91,31 @@ class Run:
             keys = self._keys // 10
             both = databases.redis(ringwise, keys), databases.etcd(stack, self._directory / "beside", keys)
             operations = "SET", "GET", databases.CONTENDED
-            return [databases.measure(both, each, CONNECTIONS[-1], self._turns) for each in operations]
+            return [databases.measure(both, each, CONNECTIONS[-1], self._repetitions) for each in operations]
 
     def databases(self) -> list[Compared]:
         with ExitStack() as stack:
             cassandra = databases.cassandra(stack, self._directory / "cassandra", self._keys)
-            until = time.monotonic() + CASSANDRA_WARM_UP_RUNS * self._turns.seconds
+            until = time.monotonic() + CASSANDRA_WARM_UP_RUNS * self._repetitions.seconds
             while time.monotonic() < until:
                 for operation in ("SET", "GET"):
                     cassandra.run(operation, databases.ALL_NODES, CONNECTIONS[-1], self._keys // 20)
             every = [databases.redis(system, self._keys) for system in (self._three, self._redis)]
             every += [cassandra, databases.etcd(stack, self._directory / "etcd", self._keys)]
             return [
-                databases.measure(every, operation, count, self._turns)
+                databases.measure(every, operation, count, self._repetitions)
                 for operation in ("SET", "GET")
                 for count in CONNECTIONS
             ]
 
 
-def measure(turns: int, seconds: float, keys: int, without: Sequence[str], into: Path) -> None:
+def measure(repetitions: int, seconds: float, keys: int, without: Sequence[str], into: Path) -> None:
     parts = [part for part in PARTS if part not in without]
     if "databases" in parts or "linearizable" in parts:
         databases.install(["cassandra", "etcd"] if "databases" in parts else ["etcd"])
-    found = page.Findings(report.machine(), Turns(turns, seconds), keys)
+    found = page.Findings(report.machine(), Repetitions(repetitions, seconds), keys)
     with ExitStack() as stack:
-        run = Run(stack, found.turns, keys)
+        run = Run(stack, found.repetitions, keys)
         for part in [part for part in parts if part != "cost"]:
             try:
                 found.parts[part] = getattr(run, part)()
@@ -119,7 +124,7 @@ def measure(turns: int, seconds: float, keys: int, without: Sequence[str], into:
                 report.say(f"{part}: {found.errors[part]}")
     try:
         if "cost" in parts:
-            found.costs = scale_cost.measure(rounds=2 * turns - 1)
+            found.costs = scale_cost.measure(rounds=2 * repetitions - 1)
     finally:
         if into != databases.ROOT:
             for name in page.MARKED:
@@ -133,7 +138,7 @@ def measure(turns: int, seconds: float, keys: int, without: Sequence[str], into:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.performance", description=__doc__.partition("\n")[0])
-    parser.add_argument("--turns", type=int, default=3, help="how often each system is measured")
+    parser.add_argument("--repetitions", "--turns", type=int, default=3, help="how often each system is measured")
     parser.add_argument("--seconds", type=float, default=0.8, help="of one run")
     parser.add_argument("--keys", type=int, default=20_000)
     parser.add_argument("--without", type=lambda text: text.split(","), default=[], help=f"of {', '.join(PARTS)}")

@@ -1,6 +1,6 @@
 """PUBLISH to many subscribers, beside Redis with two replicas, in one run.
 
-    python -m bench.pubsub [--subscribers 100] [--turns 5] [--seconds 2]
+    python -m bench.pubsub [--subscribers 100] [--repetitions 5] [--seconds 2]
 
 The subscribers of one channel are spread over the three servers of each system, and the publisher uses the first one. A message
 counts when the last subscriber has it, and its latency lasts until then. The publisher has a fixed number of messages on their
@@ -22,7 +22,7 @@ from functools import partial
 from itertools import cycle
 from pathlib import Path
 
-from harness import report, servers, turns
+from harness import repetitions, report, servers
 from harness.generator import command
 from harness.latency import Histogram
 from harness.servers import BenchmarkError
@@ -48,7 +48,9 @@ def subscribe(stack: ExitStack, ports: Sequence[int], count: int) -> list[socket
     return subscribers
 
 
-def load(publisher: socket.socket, subscribers: Sequence[socket.socket], under_way: int, count: int) -> turns.Result:
+def load(
+    publisher: socket.socket, subscribers: Sequence[socket.socket], under_way: int, count: int
+) -> repetitions.Result:
     """Publishes `count` messages."""
     received = dict.fromkeys(subscribers, 0)  # bytes
     expected = MESSAGE * (under_way + 1)
@@ -75,7 +77,7 @@ def load(publisher: socket.socket, subscribers: Sequence[socket.socket], under_w
             for _ in range(min(received.values()) // len(MESSAGE) - (sent - len(sent_at))):
                 latencies.add(time.perf_counter() - sent_at.popleft())
     rate = count / (time.perf_counter() - began)
-    return turns.Result(count, rate, latencies.percentile_ms(50), latencies.percentile_ms(99), 0)
+    return repetitions.Result(count, rate, latencies.percentile_ms(50), latencies.percentile_ms(99), 0)
 
 
 def run(given: argparse.Namespace) -> None:
@@ -89,21 +91,23 @@ def run(given: argparse.Namespace) -> None:
             for each in systems
         ]
         found = [
-            turns.Turns(given.turns, given.seconds).compare(
+            repetitions.Repetitions(given.repetitions, given.seconds).compare(
                 f"`PUBLISH` to {given.subscribers} subscribers, {under_way} under way",
                 1,
                 [(system, partial(each, under_way)) for system, each in loads],
             )
             for under_way in UNDER_WAY
         ]
-    print(turns.table(found, "of Redis"))
-    print(f"\n{report.machine_text(report.machine())}. Other processes took {turns.others_share(found):.0%} of it.")
+    print(repetitions.table(found, "of Redis"))
+    print(
+        f"\n{report.machine_text(report.machine())}. Other processes took {repetitions.others_share(found):.0%} of it."
+    )
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.pubsub", description="PUBLISH beside Redis")
     parser.add_argument("--subscribers", type=int, default=100)
-    parser.add_argument("--turns", type=int, default=5, help="runs of each system")
+    parser.add_argument("--repetitions", "--turns", type=int, default=5, help="runs of each system")
     parser.add_argument("--seconds", type=float, default=2.0, help="of one run")
     return servers.run_to_the_end(partial(run, parser.parse_args()))
 

@@ -3,7 +3,7 @@
     python -m bench.scale_cost [NODES …]
 
 The nodes run in one process without sockets (bench/cost.py), and each gets 64 requests in a turn. Either each request goes to the
-first owner of its key, as with a cluster client, or to any node. The clusters take turns, and the figures are medians.
+first owner of its key, as with a cluster client, or to any node. The clusters alternate, and the figures are medians.
 """
 
 from __future__ import annotations
@@ -108,8 +108,10 @@ def measure(sizes: Sequence[int] = SIZES, rounds: int = ROUNDS) -> Costs:
         for name, request in COMMANDS.items():
             for receiver in (TO_OWNER, TO_ANY):
                 count = rounds + min(WARM_UP, rounds)
-                turns = [[cluster.microseconds(request, receiver) for cluster in clusters] for _ in range(count)]
-                costs[name, receiver] = dict(zip(sizes, map(median, zip(*turns[-rounds:], strict=True)), strict=True))
+                repetitions = [[cluster.microseconds(request, receiver) for cluster in clusters] for _ in range(count)]
+                costs[name, receiver] = dict(
+                    zip(sizes, map(median, zip(*repetitions[-rounds:], strict=True)), strict=True)
+                )
     return costs
 
 

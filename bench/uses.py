@@ -9,8 +9,8 @@ from typing import Any, cast
 
 from harness import generator, servers
 from harness.generator import command
+from harness.repetitions import Load, Result
 from harness.servers import BenchmarkError, System
-from harness.turns import Load, Result
 
 from ringwise.core.cluster.ring import slot_of
 

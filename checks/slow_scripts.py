@@ -34,7 +34,7 @@ QUICK = "EVAL", "return redis.call('incr', KEYS[1])", 1, "quick"
 
 
 def send_slow(port: int, script: str, key: str, until_s: float) -> int:
-    """Returns how many were stopped at a limit. The others were refused, because they had waited too long for their turn."""
+    """Returns how many were stopped at a limit. The others were refused, because they had waited too long to begin."""
     stopped = 0
     with redis.Redis(port=port, socket_timeout=120) as client:
         while time.monotonic() < until_s:

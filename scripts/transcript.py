@@ -40,7 +40,7 @@ class Differs(Exception):
 
 
 @dataclass
-class Step:
+class Command:
     """A command and what it prints."""
 
     command: str
@@ -51,13 +51,13 @@ class Step:
         return "# soon" in self.command
 
 
-def steps_of(page: str) -> list[Step]:
+def steps_of(page: str) -> list[Command]:
     """The commands of a page, in order."""
-    steps: list[Step] = []
+    steps: list[Command] = []
     for block in re.findall(r"^```console\n(.*?)^```", page, re.MULTILINE | re.DOTALL):
         for line in block.splitlines():
             if line.startswith("$ "):
-                steps.append(Step(line[2:], []))
+                steps.append(Command(line[2:], []))
             elif (line.startswith("> ") or line == ">") and not steps[-1].expected:
                 steps[-1].command += "\n" + line[2:]
             else:
@@ -106,7 +106,7 @@ class Reader:
                 os.killpg(self._cluster.pid, signal.SIGINT)
             self._cluster.wait(COMMAND_TIMEOUT_S)
 
-    def do(self, step: Step) -> str:
+    def do(self, step: Command) -> str:
         """Runs it and returns what it printed, in the page's own ports; raises Differs."""
         if UP.fullmatch(step.command):
             return self._up(step)
@@ -133,7 +133,7 @@ class Reader:
         )
         return self._moved_back(done.stdout.decode("utf-8", "replace"))
 
-    def _up(self, step: Step) -> str:
+    def _up(self, step: Command) -> str:
         self._down()
         self._output.seek(0)
         self._output.truncate()

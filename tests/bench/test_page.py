@@ -4,7 +4,7 @@ import shutil
 from pathlib import Path
 
 from bench import page
-from harness.turns import Compared, Result, Turns
+from harness.repetitions import Compared, Repetitions, Result
 
 ROOT = Path(__file__).parents[2]
 
@@ -17,7 +17,9 @@ def test_a_row_has_both_numbers_of_connections_and_failures_are_named(tmp_path):
     single = Compared("sessions", 1, {"Redis": [Result(9, 900, 0.1, 0.2, 0)], page.THREE: [Result(9, 90, 1, 2, 3)]})
     many = Compared("sessions", 50, {"Redis": [Result(9, 4000, 3, 4, 0)], page.THREE: [Result(9, 1000, 5, 6, 0, 70)]})
 
-    page.write(page.Findings(machine, Turns(1, 1), 100, {"uses": [single, many], "linearizable": [many]}), tmp_path)
+    page.write(
+        page.Findings(machine, Repetitions(1, 1), 100, {"uses": [single, many], "linearizable": [many]}), tmp_path
+    )
 
     written = (tmp_path / page.PAGE).read_text()
     assert "| Ringwise, 3 nodes | 1,000 | 0.25 | 70 | 5.00/6.00 | 1.00/2.00 |\n" in written

@@ -378,7 +378,7 @@ def test_b1_order_holds_at_a_node_that_owns_no_copy() -> None:
     key = b"k"
     owners = cluster.nodes[0].topology.owners[slot_of(key)]
     outsider = next(node for node in cluster.nodes if node.id not in owners)
-    for round_ in range(3):  # reads take turns among the owners
+    for round_ in range(3):  # reads rotate among the owners
         index = 10 * round_
         outsider.put(key, b"%d" % index, QUORUM, heard, index)
         outsider.get(key, QUORUM, heard, index + 1)

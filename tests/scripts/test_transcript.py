@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from scripts.transcript import Differs, Reader, Step, matches, steps_of
+from scripts.transcript import Command, Differs, Reader, matches, steps_of
 
 PAGE = """\
 # A page
@@ -53,12 +53,12 @@ def test_what_is_printed_is_compared_line_by_line(expected: list[str], printed: 
 
 def test_a_difference_is_told_with_both_sides() -> None:
     with Reader(None, None) as reader:
-        assert reader.do(Step("echo one", ["one"])) == "one\n"
+        assert reader.do(Command("echo one", ["one"])) == "one\n"
         with pytest.raises(Differs, match=r"(?s)echo two.*the page shows\s+one.*it printed\s+two"):
-            reader.do(Step("echo two", ["one"]))
+            reader.do(Command("echo two", ["one"]))
 
 
 def test_on_other_ports_commands_are_moved_and_what_they_print_is_moved_back(tmp_path: Path) -> None:
     with Reader(20_000, tmp_path) as reader:
-        assert reader.do(Step("echo 7379 8380 9381 6379; echo 7379", ["7379 8380 9381 6379", "7379"]))
+        assert reader.do(Command("echo 7379 8380 9381 6379; echo 7379", ["7379 8380 9381 6379", "7379"]))
         assert reader._moved("redis-cli -p 7380") == "redis-cli -p 20001"

@@ -120,7 +120,7 @@ TIMES = [b"TTL", b"PTTL", b"EXPIRETIME", b"PEXPIRETIME"]
 
 
 @dataclass(frozen=True)
-class Step:
+class Case:
     command: Arguments
     difference: Difference | None = None
 
@@ -128,39 +128,39 @@ class Step:
         return self.command if self.difference is None or self.difference.sent else [b"PING"]
 
 
-def random_steps(rng: random.Random) -> list[Step]:
+def random_steps(rng: random.Random) -> list[Case]:
     """A pipeline: commands of every kind, or a batch."""
     if rng.random() < 0.15:
-        return [Step(command) for command in [*random_batch(rng), [b"DISCARD"]]]
+        return [Case(command) for command in [*random_batch(rng), [b"DISCARD"]]]
     return [_random_step(rng) for _ in range(rng.choice((1, 1, 5, 20, 50)))]
 
 
 KINDS = {
     "all": random_steps,
-    "steps": lambda rng: list(map(Step, random_pipeline(rng, grouped=False))),
-    "grouped": lambda rng: list(map(Step, random_pipeline(rng, grouped=True))),
+    "steps": lambda rng: list(map(Case, random_pipeline(rng, grouped=False))),
+    "grouped": lambda rng: list(map(Case, random_pipeline(rng, grouped=True))),
 }
 
 
-def _random_step(rng: random.Random) -> Step:
+def _random_step(rng: random.Random) -> Case:
     chance = rng.random()
     if chance < 0.07:
         difference = rng.choice(DIFFERENCES)
         if len(b"".join(difference.command)) > 10_000 and rng.random() < 0.98:
-            return Step([b"PING"])  # a megabyte now and then is enough
-        return Step(list(difference.command), difference)
+            return Case([b"PING"])  # a megabyte now and then is enough
+        return Case(list(difference.command), difference)
     if chance < 0.17:
-        return Step(rng.choice(ALIKE))
+        return Case(rng.choice(ALIKE))
     if chance < 0.19:  # anything at all
         name = rng.choice([b"GET", b"SET", b"MSET", b"APPEND", b"CLIENT", b"OBJECT", b"GETRANGE", b"TYPE", b"x"])
-        return Step([name, *rng.choices([*KEYS, *(number for number in NUMBERS if number)], k=rng.randint(0, 4))])
+        return Case([name, *rng.choices([*KEYS, *(number for number in NUMBERS if number)], k=rng.randint(0, 4))])
     if chance < 0.24:
-        return Step(random_unordered_set_command(rng))
+        return Case(random_unordered_set_command(rng))
     if chance < 0.27:
-        return Step([rng.choice(TIMES), rng.choice([*KEYS, b"n", b"h", b"z"])])
+        return Case([rng.choice(TIMES), rng.choice([*KEYS, b"n", b"h", b"z"])])
     if chance < 0.32:
-        return Step(rng.choice([random_unordered_hash_command, random_unordered_sorted_command])(rng))
-    return Step(random_command(rng))
+        return Case(rng.choice([random_unordered_hash_command, random_unordered_sorted_command])(rng))
+    return Case(random_command(rng))
 
 
 def random_unordered_set_command(rng: random.Random) -> Arguments:
@@ -236,7 +236,7 @@ def _end_of_reply(data: bytes, at: int) -> int:
     return end
 
 
-def explained(step: Step, ours: bytes, theirs: bytes) -> bool:
+def explained(step: Case, ours: bytes, theirs: bytes) -> bool:
     """Whether replies that are not equal differ as they are meant to."""
     difference = step.difference
     if difference is not None:
@@ -299,10 +299,10 @@ def _elements(array: bytes) -> list[bytes]:
 
 def compare(
     nodes: list[Peer], redis: list[Peer], rng: random.Random, commands: int, counted: Counter[str], kind: str = "all"
-) -> list[tuple[Step, bytes, bytes]]:
+) -> list[tuple[Case, bytes, bytes]]:
     """Sends at least so many commands; what nobody has explained."""
     sent = 0
-    wrong: list[tuple[Step, bytes, bytes]] = []
+    wrong: list[tuple[Case, bytes, bytes]] = []
     while sent < commands and not wrong:
         steps = KINDS[kind](rng)
         which = rng.randrange(len(nodes))
@@ -334,7 +334,7 @@ def redis_server(directory: Path) -> Iterator[str]:
 
 def run(
     count: int, protocol: int, commands: int, seed: int, kind: str = "all"
-) -> tuple[int, Counter[str], list[tuple[Step, bytes, bytes]]]:
+) -> tuple[int, Counter[str], list[tuple[Case, bytes, bytes]]]:
     """One comparison, on a new cluster of so many nodes; how many commands it took."""
     counted: Counter[str] = Counter()
     with ExitStack() as stack:
@@ -361,7 +361,7 @@ def run(
             peer.send([[b"PUBLISH", b"last", b""]])
         for ours, theirs in zip(listeners, their_listeners, strict=True):
             pairs = zip_longest(ours.heard(count), theirs.heard(count), fillvalue=b"")
-            wrong += [(Step([b"SUBSCRIBE"]), mine, other) for mine, other in pairs if mine != other]
+            wrong += [(Case([b"SUBSCRIBE"]), mine, other) for mine, other in pairs if mine != other]
     return counted.total(), counted, wrong
 
 

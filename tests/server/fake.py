@@ -36,7 +36,7 @@ from ringwise.core.operations.table import Step, step_of
 from ringwise.core.peers.requests import Peers
 from ringwise.core.peers.scripts import Scripts
 from ringwise.core.pubsub.broker import Broker
-from ringwise.core.pubsub.publishing_turns import PublishingTurns
+from ringwise.core.pubsub.publishing_order import PublishingOrder
 from ringwise.core.pubsub.sentinel import Sentinel
 from ringwise.core.repair.bootstrap import Donor
 from ringwise.core.repair.tally import RepairTally
@@ -215,7 +215,7 @@ class FakeNode:
         self.scripts = Scripts(peers, self.topology, self.now)
         self.pubsub = Broker(peers, self.topology, self.now, self.config, 1)
         self.publish, self.receivers = self.pubsub.publish, self.pubsub.receivers
-        self.publishing_turns = PublishingTurns(self.exclusions.enter, self.pubsub)
+        self.publishing_order = PublishingOrder(self.exclusions.enter, self.pubsub)
         self.member = MEMBERS[me]
         self.sentinel = Sentinel(peers, self.topology, self.now, self.pubsub, self.readiness)
         self.waiters: Any = SimpleNamespace(is_late=lambda _: False, add=lambda _: None, remove=lambda _: None)

@@ -119,7 +119,7 @@ def test_a_client_that_disconnects_takes_nothing(line, change, check, left, unde
 
 
 def cut_off_while_it_pops(line):
-    """The other owners stop once the node of the client has its turn."""
+    """The other owners stop once the node of the client has its exclusion."""
     cluster = Racing()
     cluster.client()("RPUSH {k} x y")
     cluster.run()

@@ -8,7 +8,7 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
-from tests.server.compare_replies import DIFFERENCES, Difference, Peer, Step, compare, explained, split_replies
+from tests.server.compare_replies import DIFFERENCES, Case, Difference, Peer, compare, explained, split_replies
 from tests.server.differential import redis as redis_fixture
 from tests.server.fake import Connection, FakeNode, request
 
@@ -44,17 +44,17 @@ def test_each_difference_is_as_it_is_listed(redis: Path, difference: Difference)
         (other,) = theirs.send([command])
         assert other.startswith(difference.theirs)
         assert mine != other
-        assert explained(Step(command, difference), mine, other)
+        assert explained(Case(command, difference), mine, other)
 
 
 def test_a_difference_that_is_not_listed_is_noticed() -> None:
-    assert not explained(Step([b"GET", b"a"]), b"$1\r\n1\r\n", b"$1\r\n2\r\n")
-    assert not explained(Step([b"DBSIZE"]), b":2\r\n", b":1\r\n")
-    assert not explained(Step([b"KEYS", b"*"]), b"*1\r\n$1\r\na\r\n", b"*1\r\n$1\r\nb\r\n")
+    assert not explained(Case([b"GET", b"a"]), b"$1\r\n1\r\n", b"$1\r\n2\r\n")
+    assert not explained(Case([b"DBSIZE"]), b":2\r\n", b":1\r\n")
+    assert not explained(Case([b"KEYS", b"*"]), b"*1\r\n$1\r\na\r\n", b"*1\r\n$1\r\nb\r\n")
     page = b"*2\r\n$1\r\n0\r\n*1\r\n"
-    assert not explained(Step([b"SCAN", b"0"]), page + b"$1\r\na\r\n", page + b"$1\r\nb\r\n")
-    assert not explained(Step([b"RANDOMKEY"]), b"$1\r\na\r\n", b"$-1\r\n")
-    assert not explained(Step([b"INFO"], Difference("", (b"INFO",), b"")), b":1\r\n", b"$0\r\n\r\n")
+    assert not explained(Case([b"SCAN", b"0"]), page + b"$1\r\na\r\n", page + b"$1\r\nb\r\n")
+    assert not explained(Case([b"RANDOMKEY"]), b"$1\r\na\r\n", b"$-1\r\n")
+    assert not explained(Case([b"INFO"], Difference("", (b"INFO",), b"")), b":1\r\n", b"$0\r\n\r\n")
 
 
 @pytest.mark.parametrize("protocol", [2, 3])

@@ -59,7 +59,7 @@ def test_an_owner_that_has_missed_a_step_reads_the_others(monkeypatch, trusts_it
     assert (cluster.ask("MULTI; INCR {k}a; GET {k}b; EXEC", behind) == [3, "2"]) != trusts_its_copies
 
 
-def test_steps_on_one_key_take_turns_with_those_on_several(cluster):
+def test_steps_on_one_key_are_ordered_with_those_on_several(cluster):
     alone, both = cluster.racing(["INCR {k}a", "MULTI; INCR {k}a; INCR {k}b; EXEC"] * 5, 4)
     assert sorted(alone + [first for first, _ in both]) == [*range(1, 41)]
 
@@ -145,7 +145,7 @@ def test_watch_guards_several_keys(cluster):
     assert cluster.ask(f"MGET {PAIR}") == ["0", "16"] and None in [each.reply for each in history]
 
 
-def test_a_plain_set_takes_its_turn_in_a_grouped_bucket():
+def test_a_plain_set_reserves_its_group_in_a_grouped_bucket():
     cluster = Grouped("grouped")
     cluster.ask("SET a 0")
     _, pairs = cluster.racing(["SET a 0", "MULTI; INCR a; GET a; EXEC"] * 4, 4)

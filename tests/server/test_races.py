@@ -50,7 +50,7 @@ def test_the_large_collections_are_indexed(name):
     [("all up", 0), ("one down", 0), *(long(each, seed) for each in ("all up", "one down") for seed in (1, 2))],
 )
 @pytest.mark.parametrize("nodes", [3, 5])
-def test_updates_take_turns(nodes, owners, seed):
+def test_updates_run_one_after_another(nodes, owners, seed):
     cluster = Racing(nodes, seed)
     if owners == "one down":
         cluster.die(cluster.nodes.index(cluster.owners[seed % 3]))
@@ -58,7 +58,7 @@ def test_updates_take_turns(nodes, owners, seed):
 
 
 @pytest.mark.parametrize(("nodes", "seed"), [(3, 0), long(3, 1), long(5, 0), long(5, 1)])
-def test_updates_take_turns_during_a_join(nodes, seed):
+def test_updates_run_one_after_another_during_a_join(nodes, seed):
     """Each case races while its keys move."""
     cluster = Racing(nodes, seed)
     new, cases = cluster.join(), all_cases()
@@ -94,7 +94,7 @@ def test_a_counter_repeats_no_number_at_any_moment_of_a_move(seed):
 
 @pytest.mark.parametrize("nodes", [3, 5])
 @pytest.mark.parametrize(("rounds", "tag"), [(3, ""), (3, "{k}"), long(100, ""), long(100, "{k}")])
-def test_updates_take_turns_while_a_condition_makes_their_key_linearizable(nodes, rounds, tag):
+def test_updates_run_one_after_another_while_a_condition_makes_their_key_linearizable(nodes, rounds, tag):
     cases = [
         ("PING", "SETNX $k 50", *["INCR $k"] * 11),
         ("SET $k 5", "SET $k 50 XX GET", "GETDEL $k"),

@@ -37,7 +37,7 @@ def give_time(cluster, limit_ms):
         node.config = replace(node.config, script_ms_max=limit_ms)
 
 
-def test_scripts_take_turns(cluster):
+def test_scripts_run_one_after_another(cluster):
     counts = [each.reply for each in cluster.race(says(*[line(LIMIT, "1 k")] * 4) for _ in range(5))]
     assert sorted(counts) == [*range(1, 21)]
     assert not is_register(cluster.record("k"))

@@ -212,7 +212,7 @@ def test_a_subscriber_on_a_hung_node_holds_up_only_steps_that_publish_and_not_fo
     assert subscriber == list("1345")
 
 
-def test_a_step_that_fails_ends_its_turn_to_publish():
+def test_a_step_that_fails_ends_its_exclusion():
     cluster = Grouped("tagged", 3)
     ask = cluster.client()
     outside = script("return redis.call('get', 'other')", "k")

@@ -691,7 +691,7 @@ def bootstrap_from_one_donor(patch: Patch) -> None:
 
 
 def racing(mix: Mix) -> Scenario:
-    """Updates take turns only at a majority. At `one`, they are concurrent."""
+    """Updates are ordered only at a majority. At `one`, they are concurrent."""
     return replace(ADDING, nodes=3, mix=replace(mix, levels=(("one", 1),)))
 
 
@@ -798,7 +798,7 @@ def test_a_scan_shows_all_keys_of_one_position(monkeypatch: Patch) -> None:
 @pytest.mark.long
 def test_hashes_and_sorted_sets_lose_nothing(mix: Mix) -> None:
     """The scenarios of these faults have no violation without them."""
-    report = run(1, replace(ADDING, mix=replace(mix, operations=1_400)))  # clients wait long for their turns
+    report = run(1, replace(ADDING, mix=replace(mix, operations=1_400)))  # clients wait long for their reservations
     assert report.violations == [] and report.operations > 700
 
 

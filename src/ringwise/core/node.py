@@ -61,7 +61,7 @@ from ringwise.core.peers.requests import Peers
 from ringwise.core.peers.scripts import Scripts
 from ringwise.core.previous_release import PreviousRelease
 from ringwise.core.pubsub.broker import Broker
-from ringwise.core.pubsub.publishing_turns import PublishingTurns
+from ringwise.core.pubsub.publishing_order import PublishingOrder
 from ringwise.core.pubsub.sentinel import Sentinel
 from ringwise.core.rebalancing.given_up_slots import GivenUpSlots
 from ringwise.core.rebalancing.scheduler import Rebalancing
@@ -202,7 +202,7 @@ class Node:
         self.scripts = Scripts(peers, topology, self.now)
         self.pubsub = Broker(peers, topology, self.now, config, started_ms)
         self.publish, self.receivers = self.pubsub.publish, self.pubsub.receivers
-        self.publishing_turns = PublishingTurns(self.exclusions.enter, self.pubsub)
+        self.publishing_order = PublishingOrder(self.exclusions.enter, self.pubsub)
         self.readiness = Readiness(self.id, topology, self.conditions, config, peers.is_up)
         self.ready_probes = ReadyProbes(peers, self.readiness)
         self.sentinel = Sentinel(peers, topology, self.now, self.pubsub, self.readiness)
@@ -295,7 +295,7 @@ class Node:
         return view
 
     def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket | None = None) -> None:
-        """Runs a step when it is its turn (R11)."""
+        """Runs a step when its key is reserved (R11)."""
         bucket = bucket or self.bucket
         if bucket.rules.cache_ms:
             self.view(bucket).recent.forget(key)

@@ -18,7 +18,7 @@ from ringwise.runtime import log
 from ringwise.runtime.datagram_encryption import OVERHEAD_BYTES, DatagramCipher
 from ringwise.runtime.turn import Turn
 
-READS_MAX = 64  # in one event; the other datagrams wait in the socket's buffer, while requests get their turn
+READS_MAX = 64  # in one event; the other datagrams wait in the socket's buffer, while requests are served
 LOOKUP_VALID_S = 5.0  # a member may come back under its name at another address, as a pod does
 HOSTS_MAX = 2_048  # twice the greatest number of members
 

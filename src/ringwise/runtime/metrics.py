@@ -91,7 +91,7 @@ TEXTS = {
     "ringwise_hints_handed_over_total": "Hints that their owner has acknowledged.",
     "ringwise_hints_sent_bytes_total": "Bytes of keys and states sent by hinted handoff.",
     "ringwise_hints_dropped_total": "Hints dropped beyond the limit. Repair brings these writes instead.",
-    "ringwise_unreserved_turns_total": "Turns of updates that ran without a majority of the owners reserved.",
+    "ringwise_unreserved_turns_total": "Batches of updates that ran without a majority of the owners reserved.",
     "ringwise_reservations_ended_early_total": "Reservations of keys that ended before their holder released them.",
     "ringwise_fallback_writes_total": "Writes for which a fallback node counted.",
     "ringwise_fallback_reads_total": "Reads for which a fallback node counted.",

@@ -9,9 +9,9 @@ sockets of clients have a selector of their own, and the loop watches only that:
 With TLS, a connection begins as a `_Handshake` in the same selector. After that, its `TlsSocket` behaves like a plain socket.
 
 A turn reads only so much from clients, takes up only so many commands that wait behind their pipelines, and reads all that peers
-have sent. So under overload, a node finishes requests before it takes new ones, and clients take turns. Those that send much are
-read after the others. While the node gets more of it than its peers and its disk can take (`congested`), they are not read at
-all.
+have sent. So under overload, a node finishes requests before it takes new ones, and reads clients in rotation. Those that
+send much are read after the others. While the node gets more of it than its peers and its disk can take (`congested`), they are
+not read at all.
 
 A client that does not read its replies is not read either, until most of them are sent. So its memory in the node is limited.
 """

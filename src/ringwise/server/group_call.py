@@ -13,7 +13,7 @@ from ringwise.core.consistency import LOCAL, LOCAL_QUORUM, QUORUM, STRONG, Level
 from ringwise.core.errors import Busy, Failure, QuorumNotReached
 from ringwise.core.operations.group import Drafts, Later, NoStep, OutsideGroup, refusal_of
 from ringwise.core.pubsub.broker import Channel
-from ringwise.core.pubsub.publishing_turns import Leave
+from ringwise.core.pubsub.publishing_order import Leave
 from ringwise.core.sink import Sink
 from ringwise.server.arguments import can_be, distinct
 from ringwise.server.call import Call
@@ -76,7 +76,7 @@ def turn_for(call: Call, level: Level, needed: int = LOCAL_TURN) -> int:
 def enter_turn(call: Call, key: bytes, turn: int, start: Callable[[Leave], None]) -> None:
     """Waits for a turn to publish (R13), after the earlier commands of the connection, whose messages and writes come first."""
     node, level = call.node, LOCAL_QUORUM if turn == LOCAL_TURN else QUORUM
-    enter = partial(node.publishing_turns.enter, key, level, node.bucket, call.client.guarded(start))
+    enter = partial(node.publishing_order.enter, key, level, node.bucket, call.client.guarded(start))
     call.client.after_earlier(call.batch, call.index, enter)
 
 

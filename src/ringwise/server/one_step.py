@@ -11,7 +11,7 @@ from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure
 from ringwise.core.operations.group import Later, no_step
-from ringwise.core.pubsub.publishing_turns import Leave
+from ringwise.core.pubsub.publishing_order import Leave
 from ringwise.server.arguments import can_be
 from ringwise.server.call import Call, Command
 from ringwise.server.command_queue import Watch

@@ -141,7 +141,7 @@ def plan_race(cluster: Cluster, rng: random.Random, bucket: str, number: int, co
 
 
 def plan_sequence(cluster: Cluster, rng: random.Random, key: bytes, remote: Machine) -> None:
-    """Plain SETs through any node, each followed by an update through a remote one. A SET takes no turn, so it may overlap no
+    """Plain SETs through any node, each followed by an update through a remote one. A SET reserves nothing, so it may overlap no
     other write, and each command waits for the one before. But it overlaps a step of the remote node that changes nothing."""
     scheduler = cluster.scheduler
 

@@ -21,7 +21,7 @@ CHANGES_EVERY = 7
 @dataclass(frozen=True)
 class Scenario:
     nodes: int = 3  # when the cluster forms
-    datacenters: int = 1  # the machines take turns
+    datacenters: int = 1  # the machines are dealt out to them
     spares: int = 0  # machines that may join it later. With any, members also leave (sim/member_changes.py)
     power: bool = False  # crashes may lose power, so the log is synced before each acknowledgement
     work_ms: float = 1.0  # how long a piece of slow work takes

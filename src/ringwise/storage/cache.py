@@ -1,7 +1,7 @@
 """The LRU cache of records that were flushed or loaded. Its size in bytes is limited.
 
 The cache is cut into shards, because Python rebuilds a growing dictionary in one go: with a million records that would block
-the event loop for 0.3 s, with 4,000 for 0.5 ms. Each shard evicts its least recently used record. The shards take turns, which
+the event loop for 0.3 s, with 4,000 for 0.5 ms. Each shard evicts its least recently used record. The shards rotate, which
 comes close to one LRU over all.
 """
 

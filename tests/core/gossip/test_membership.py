@@ -179,7 +179,7 @@ def test_local_health_spares_the_others_most_accusations(monkeypatch: pytest.Mon
     assert 2 * accusations[0] < accusations[1]
 
 
-def test_nodes_that_sleep_in_turns_are_never_dead() -> None:
+def test_nodes_that_sleep_one_after_another_are_never_dead() -> None:
     for seed in range(3):
         net = GossipNetwork(10, seed, LOCAL)
         for at_ms in range(1_000, 60_000, 500):

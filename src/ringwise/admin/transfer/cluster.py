@@ -125,7 +125,7 @@ class BucketClient(Client):
             yield keys
 
     def read(self, keys: list[bytes]) -> Iterator[Entry]:
-        """An entry for each key, in order. A large collection is read only when its turn comes."""
+        """An entry for each key, in order. A large collection is read only when the caller gets there."""
         for key, reply in zip(keys, self._dump(keys), strict=True):
             while (entry := self._entry(key, *self._checked(reply))) is None:
                 (reply,) = self._dump([key])

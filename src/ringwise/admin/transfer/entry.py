@@ -119,7 +119,7 @@ class Source(Protocol):
         """All keys that exist throughout the iteration. A key may come again in a later page."""
 
     def read(self, bucket: str, keys: list[bytes]) -> Iterator[Entry]:
-        """An entry for each key. Large values are read only when their turn comes."""
+        """An entry for each key. Large values are read only when the caller gets there."""
 
     def missing(self, bucket: str, keys: list[bytes]) -> list[bytes]:
         """Those of the keys that do not exist."""

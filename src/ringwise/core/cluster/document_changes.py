@@ -199,7 +199,7 @@ def _replace(document: Document, old: Member, member: Member) -> Document:
 def choose_voters(members: Sequence[Member], voters: Sequence[NodeId]) -> list[NodeId]:
     """An odd number, at most seven: a fourth voter would need one more vote, and tolerate no more failures than three.
 
-    Data centres take turns, so that the loss of one costs few votes. Within one, voters stay voters while they are members. New
+    Data centres alternate, so that the loss of one costs few votes. Within one, voters stay voters while they are members. New
     ones come from racks without a voter, then in the order of joining.
     """
     count = min(VOTERS_MAX, len(members))

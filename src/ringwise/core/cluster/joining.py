@@ -65,8 +65,8 @@ class Joining:
         if not others:
             return []
         self._ask_ms = now_ms + ASK_MS
-        turn = int((now_ms - self._began_ms) / PATIENCE_MS)
-        receivers = {others[turn % len(others)], *view[:1]} - {self._me}
+        attempt = int((now_ms - self._began_ms) / PATIENCE_MS)
+        receivers = {others[attempt % len(others)], *view[:1]} - {self._me}
         return [(receiver, Join(member, view, nodes)) for receiver in sorted(receivers)]
 
     def count(self, request: Join, now_ms: float) -> None:

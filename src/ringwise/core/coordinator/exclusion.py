@@ -16,13 +16,12 @@ from ringwise.core.cluster.document import NodeId
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.reserving import Claim, Reserving
 
-Start: TypeAlias = Callable[
-    [Callable[[], None]], None
-]  # gets the call that ends its turn, and may make it more than once
+# Gets the call that ends its exclusion, and may make it more than once.
+Start: TypeAlias = Callable[[Callable[[], None]], None]
 
 
 class Exclusions:
-    """The commands of this node that wait for their turn, or have it."""
+    """The commands of this node that wait for an exclusion, or hold one."""
 
     def __init__(self, me: NodeId, reserving: Reserving) -> None:
         self.me, self.reserving = me, reserving

@@ -48,7 +48,7 @@ class ReadQuorum(NodeProtocol):
         self.sent: dict[int, ReadBatch] = {}  # unanswered, by id: the oldest first
         # This node's own records count for these when the log is synced (R3). The end of the turn takes them.
         self.unsynced: list[ReadBatch] = []
-        self._turn = 0  # so that the owners take turns
+        self._rotation = 0  # spreads the requests over the owners
 
     # -- asking
 
@@ -78,8 +78,8 @@ class ReadQuorum(NodeProtocol):
 
     def _ask_fewest(self, batch: ReadBatch) -> bool:
         """Any owner will do, so each read joins the requests that there are already. False if one could not be sent. HOT"""
-        self._turn += 1
-        me, missing, shift = self._peers.me, batch.need - batch.owned, self._turn
+        self._rotation += 1
+        me, missing, shift = self._peers.me, batch.need - batch.owned, self._rotation
         chosen: dict[NodeId, list[int]] = {}
         sets = (batch.sets if batch.is_mixed else batch.sets[:1]) if missing else ()
         if (
@@ -113,7 +113,7 @@ class ReadQuorum(NodeProtocol):
 
     def ask_more(self, batch: ReadBatch, extra: int = 0) -> None:
         """Asks as many further nodes as each read needs, and `extra` ones. Fails the reads that too few nodes can answer."""
-        self._turn += 1
+        self._rotation += 1
         chosen: dict[tuple[NodeId, bool], list[int]] = {}
         hopeless: list[int] = []
         for replicas, asked, answers, positions in _alike(batch):
@@ -140,7 +140,7 @@ class ReadQuorum(NodeProtocol):
         """The nodes that may still be asked, the best first."""
         up = self._peers.up(replicas.serving)
         candidates = [owner for owner in up if owner not in asked]
-        shift = self._turn % len(candidates) if candidates else 0
+        shift = self._rotation % len(candidates) if candidates else 0
         candidates = candidates[shift:] + candidates[:shift]
         if self._topology.spans_datacenters and replicas.datacenter is None:
             candidates = self._nearest(candidates)

@@ -124,7 +124,7 @@ class ScanCoordinator(NodeProtocol):
         self._reads = reads
         self._requests: dict[int, _NameRequest] = {}  # unanswered, by id
         self._resting: list[_PageInProgress] = []  # until the next tick, in the middle of keys with one position
-        self._turn = 0  # so that the owners take turns
+        self._rotation = 0  # spreads the requests over the owners
         # As many names as fit into a frame.
         self.count_max = max(1, self._config.frame_bytes_max // (self._config.key_bytes_max + 8))
 
@@ -192,7 +192,7 @@ class ScanCoordinator(NodeProtocol):
         """Asks as many further owners of each set as it needs, and `extra` ones; fails the page if too few can answer."""
         if request.id not in self._requests:
             return
-        self._turn += 1
+        self._rotation += 1
         is_complete = True
         for owners, need in request.needs:
             answered = sum(owner in request.answered for owner in owners)
@@ -210,7 +210,7 @@ class ScanCoordinator(NodeProtocol):
 
     def _ask_owners(self, request: _NameRequest, owners: tuple[NodeId, ...], missing: int) -> int:
         candidates = [owner for owner in self._peers.up(owners) if owner not in request.asked]
-        shift = self._turn % len(candidates) if candidates else 0
+        shift = self._rotation % len(candidates) if candidates else 0
         count = 0
         for owner in self._nearest(candidates[shift:] + candidates[:shift]):
             if count == missing:

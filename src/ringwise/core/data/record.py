@@ -45,8 +45,8 @@ ENTRY_BYTES = 20
 COUNTER_MAX = 0xFFFF_FFFF
 PLAIN_ACTORS_MAX = 255
 WITH_MISSING = b"\x96"  # the first byte of an array of six in msgpack: a rows record that lists missing changes
-# Workers encode and decode large states in pieces of so many versions, each in a fraction of a millisecond: Python's threads take
-# turns only between two calls, so one long call would stop the event loop.
+# Workers encode and decode large states in pieces of so many versions, each in a fraction of a millisecond: Python's threads
+# switch only between two calls, so one long call would stop the event loop.
 PIECE = 500
 REMEMBERED_BYTES_MAX = 16 * 1024  # of the rows record whose state is kept
 ROW_TYPES = "\0s", "\0h", "\0z", "\0l"  # the content types of members and fields begin with these

@@ -23,7 +23,7 @@ RUN = 1_000  # members that are sorted in one call
 
 
 def sorted_in_runs(items: Iterable[T]) -> Iterator[T]:
-    """For a worker: Python's threads take turns only between two calls."""
+    """For a worker: Python's threads switch only between two calls."""
     left, runs = iter(items), []
     while run := sorted(islice(left, RUN)):
         runs.append(run)

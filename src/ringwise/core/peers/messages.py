@@ -471,7 +471,7 @@ class Awaiting(msgspec.Struct, array_like=True, frozen=True, tag=60):
 
 
 class Wake(msgspec.Struct, array_like=True, frozen=True, tag=61):
-    """It is the turn of the first commands in these lines."""
+    """The first commands in these lines may try again."""
 
     lines: list[Line]
 

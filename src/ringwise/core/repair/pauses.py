@@ -10,7 +10,7 @@ PAUSE_MS_MAX = 50.0  # many times the work of an answer: one that takes far long
 class Pauses:
     """How long a node waits after each answer to questions of one kind.
 
-    An answer that takes longer than others did has waited for requests, at the donor or here. So it is the requests' turn.
+    An answer that takes longer than others did has waited for requests, at the donor or here. So the requests go first.
     """
 
     def __init__(self) -> None:

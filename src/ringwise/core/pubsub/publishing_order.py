@@ -1,7 +1,7 @@
 """Brings the messages of steps to all subscribers in the order of the steps (R13).
 
     exclude other nodes ─▶ the steps that wait here run ─▶ their messages leave, and their replies
-        ─▶ the nodes of the subscribers acknowledge them ─▶ the next node's turn
+        ─▶ the nodes of the subscribers acknowledge them ─▶ the next node may publish
 
 A message leaves from the node of its client, so that it keeps its place among the others of that connection. The exclusion is not
 the reservation of the key: steps that publish nothing wait for no subscriber.
@@ -28,8 +28,8 @@ class Exclude(Protocol):
     ) -> None: ...
 
 
-class PublishingTurns:
-    """The steps of this node's clients that publish, and wait for their turn."""
+class PublishingOrder:
+    """The steps of this node's clients that publish, and wait for their exclusion."""
 
     def __init__(self, exclude: Exclude, broker: Broker) -> None:
         self._exclude, self._broker = exclude, broker

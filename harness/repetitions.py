@@ -1,7 +1,7 @@
-"""Compares systems on a machine whose speed changes: they are loaded in turn, in the reverse order in every second turn.
+"""Compares systems on a machine whose speed changes: they alternate, in the reverse order in every second repetition.
 
-A ratio is taken inside a turn, and tables show medians. The first two runs of a system warm it up, and tell how many requests
-fill a run.
+A ratio is taken inside a repetition, and tables show medians. The first two runs of a system warm it up, and tell how many
+requests fill a run.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class Compared:
 
 
 @dataclass(frozen=True)
-class Turns:
+class Repetitions:
     count: int
     seconds: float  # of one run
 
@@ -71,8 +71,8 @@ class Turns:
             system.prepare()
             first = load(max(REQUESTS_MIN, 10 * connections))
             requests[system.title] = self._requests(load(max(first.requests, self._requests(first) // 3)))
-        for turn in range(self.count):
-            for system, load in loads if turn % 2 == 0 else loads[::-1]:
+        for repetition in range(self.count):
+            for system, load in loads if repetition % 2 == 0 else loads[::-1]:
                 results[system.title].append(_run(system, load, requests[system.title]))
         compared = Compared(title, connections, results)
         rates = ", ".join(f"{system} {compared.median(system, 'rate'):,.0f}/s" for system in results)
