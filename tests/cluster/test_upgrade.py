@@ -135,36 +135,34 @@ def test_an_export_of_the_version_before_is_imported(release, tmp_path):
 
 
 @pytest.mark.long
-def test_a_node_refuses_peers_of_10cd5ed_and_the_way_through_the_last_release_loses_nothing(tmp_path):
+def test_beside_10cd5ed_a_node_ends_and_the_way_through_the_last_release_loses_nothing(tmp_path):
     old, last = (check_out(release, tmp_path / release) for release in (SECOND, THIRD))
 
     def restart(node, version=()):
         node.stop()
         node.start(version)
 
+    def wait_for(node):
+        until(node.takes_writes, f"{node.name} to serve")
+        until(lambda: all(int(info(each)["members_up"]) == 3 for each in nodes), "all to have their links")
+
     with ExitStack() as stack:
         n1, n2, n3 = nodes = servers.serve(stack, tmp_path / "data", behind=old, count=3)
         set_up(n1.port, SECOND)
         run(n1.port, creations(SECOND, "k:"))
 
-        restart(n2)  # it has seeds, so it ends
-        until(lambda: n2.ended() is not None, "n2 to end")
-        assert "older version" in n2.log.read_text() and "upgrade.md" in n2.log.read_text()
-        restart(n2, old)
-        until(n2.takes_writes, "n2 to serve again")
-
-        restart(n1)
-        until(lambda: n1.answers() and "upgrade.md" in str(info(n1)), "n1 to say why it has no link")
-        with pytest.raises(servers.BenchmarkError, match=r"upgrade and start n\d"):
-            run(n1.port, ["0 DEL k:S"], "one")
+        for node in (n2, n1):  # with seeds, and without
+            restart(node)
+            until(lambda node=node: node.ended() is not None, f"{node.name} to end")
+            assert "older version" in node.log.read_text() and "upgrade.md" in node.log.read_text()
+            restart(node, last)
+            wait_for(node)
         run(n3.port, changes(SECOND, "k:", 1))
         expected = run(n3.port, reads(SECOND, "k:"))
 
-        for version in (last, ()):
-            for node in nodes:
-                restart(node, version)
-                until(node.takes_writes, f"{node.name} to serve")
-                until(lambda: all(int(info(each)["members_up"]) == 3 for each in nodes), "all to have their links")
+        for node, version in [(n3, last), *((node, ()) for node in nodes)]:
+            restart(node, version)
+            wait_for(node)
         assert differences(n1.port, expected, "all") == []
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 
-from ringwise.core.cluster.document import Document
+from ringwise.core.cluster.document import FORMAT_BEFORE, Document
 from ringwise.core.cluster.document_changes import ChangeRefused, join
 from ringwise.core.cluster.paxos import ProposalFailed
 from ringwise.core.node import Node
@@ -63,6 +63,18 @@ class Admission:
         while not (node.topology.saved_epoch or self._stop.is_set()):
             await asyncio.sleep(SAVE_POLL_S)
         await self._turn.ended()
+
+    async def check_versions(self) -> None:
+        """Returns when the document of an old release has got a newer format. Raises StartError if a member still runs such a
+        release: it would take each refused link for a good one at first, and its clients would get errors (T6)."""
+        topology = self._node.topology
+        while not self._stop.is_set() and topology.document is not None and topology.format < FORMAT_BEFORE:
+            if older := topology.older_members(topology.document, FORMAT_BEFORE):
+                raise StartError(
+                    f"an older version than 0.3.0 runs on {', '.join(older)}: start this node with 0.3.0, "
+                    "or stop all nodes first (docs/operate/upgrade.md)"
+                )
+            await asyncio.sleep(POLL_S)
 
     async def _join(self) -> None:
         node, paxos, peers, settings = self._node, self._node.paxos, self._peers, self._settings

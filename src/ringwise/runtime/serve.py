@@ -130,6 +130,7 @@ async def _main(settings: Settings, file_limits: FileLimits, gather: Gather | No
     try:
         await process.start()
         tune_garbage_collector()
+        await process.check_versions()
         await stop.wait()
     finally:
         code = await process.stop(signalled if settings.idle_at_end and not settings.stop_with_stdin else None)
@@ -231,6 +232,7 @@ class Process:
         self._peers = peers = Peers(loop, node, turn, rng, authenticator, cipher, self._port_offset)
         self._gossip = GossipSocket(loop, node.liveness, turn, lambda: peers.partition, cipher, self._port_offset)
         self._admission = Admission(node, peers, turn, settings, stop)
+        self.check_versions = self._admission.check_versions
         job_worker = ThreadWorker(loop, enter_turn, _fail, threads=1)
         self._jobs = NodeJobs(node, store, engine, settings.data_dir, job_worker, enter_turn)
         clients = Clients(
