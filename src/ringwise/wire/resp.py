@@ -108,7 +108,7 @@ class RequestParser:
         return requests
 
     def _parse_fast(self, data: bytes) -> list[Request]:
-        """The requests in `data`, which begins with a new one. Measured by bench/session.py."""
+        """The requests in `data`, which begins with a new one."""
         if (
             data.find(b"\r", 1, 8) < 0  # an inline command, or more than six digits in the first header
             or (data.find(b"*", 1) >= 0 and _HUGE_ARRAY(data, 1))
