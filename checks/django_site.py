@@ -19,8 +19,7 @@ from django.contrib.sessions.exceptions import SessionInterrupted
 from django.contrib.sessions.middleware import SessionMiddleware
 from django.core.cache.backends.redis import RedisCache
 from django.http import HttpRequest, HttpResponse
-
-from checks.chaos_load import Key
+from harness.ledger import Key
 
 TIMEOUT_S = 10.0
 ACKNOWLEDGED, REFUSED, UNKNOWN, STALE = "acknowledged", "refused", "unknown", "stale"

@@ -41,9 +41,10 @@ from typing import Any, Literal
 
 import redis
 from harness import generator, report, servers
+from harness.ledger import Increments, Key, Operation
 
 from checks.chaos import client_of, read_all, read_all_counters
-from checks.chaos_load import Increments, Key, Load, Operation
+from checks.chaos_load import Load
 from checks.grow_clients import Story, steady_clients
 from ringwise.admin.supervision.supervisor import ask as ask_supervisor
 

@@ -14,31 +14,29 @@ bystander waits too long.
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import gc
 import json
 import os
 import random
 import subprocess
-import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import count
 from pathlib import Path
 from threading import Event, Thread
 
 import uvloop
 from bench import members
-from bench.compare import others_cpu_seconds
 from harness import report, servers
+from harness.clients import client_of
+from harness.ledger import Key, Ledger, Operation
+from harness.trials import Parser, Trial
 
-from checks.chaos import client_of
-from checks.chaos_load import Key, Load, Operation, Story
-from checks.hostile_load import Crowd, Ledger, Write, without_numbers
+from checks.chaos_load import Load
+from checks.hostile_load import Crowd, Write, without_numbers
 
 BYSTANDER_RATE = 150.0  # operations a second, over all nodes
 IDLE_S = 5.0
@@ -46,6 +44,7 @@ STATUS_S = 5.0
 CALM_S = 60.0  # until `status` has nothing to say any more
 AGAIN_S = 3.0  # when all is over, some of the crowd write to another node, without any error
 AGAIN_CLIENTS = 20
+READABLE_S = 30.0  # how long a node may refuse reads at the end
 EXPIRY_S = 540  # shorter than a clock is wrong, longer than a scene
 MEBIBYTE = 1 << 20
 
@@ -101,8 +100,8 @@ def hot_collections(site: Site) -> list[Iterator[Write]]:
     )
     names = [(members.NAME % number).decode() for number in range(size)]
     for reader, key, value in initial:
-        site.ledger.of(reader, key).update({name: Key(acknowledged=value(i)) for i, name in enumerate(names)})
-    fields, present, scores = (site.ledger.of(reader, key) for reader, key, _ in initial)
+        site.ledger.members[reader, key] = {name: Key(acknowledged=value(i)) for i, name in enumerate(names)}
+    fields, present, scores = site.ledger.members.values()
 
     def work(client: int) -> Iterator[Write]:
         chance, own = random.Random(client), names[client :: site.clients]
@@ -126,14 +125,13 @@ def hot_collections(site: Site) -> list[Iterator[Write]]:
 
 def values(site: Site) -> list[Iterator[Write]]:
     """Each client writes keys of its own, again and again; every other one lives for a while."""
-    notes = site.ledger.of("MGET")
 
     def work(client: int) -> Iterator[Write]:
         for number in count():
             key, value = f"{client}:{number % site.size}", f"{client}.{number}."
             padded = value.ljust(site.ledger.value_bytes, "x").encode()
             expiry = (b"EX", b"%d" % EXPIRY_S) if number % 2 else ()
-            yield Write((b"SET", key.encode(), padded, *expiry), notes.setdefault(key, Key()), value)
+            yield Write((b"SET", key.encode(), padded, *expiry), site.ledger.key(key), value)
 
     return [work(client) for client in range(site.clients)]
 
@@ -219,19 +217,12 @@ def turned_clock(seconds: int) -> Fault:
     return fault
 
 
+SMALL_VALUES = Scene("", 30, values, size=50, size_quick=5, value_bytes=1_000, pause_s=0.02)
+
+
 def clock_scene(title: str, fault: Fault, passing_fault: Fault | None = None) -> Scene:
-    return Scene(
-        title,
-        30,
-        values,
-        size=50,
-        size_quick=5,
-        value_bytes=1_000,
-        pause_s=0.02,
-        fault=fault,
-        passing_fault=passing_fault,
-        refusals=("CLOCKSKEW ",),
-        attention="clock",
+    return replace(
+        SMALL_VALUES, title=title, fault=fault, passing_fault=passing_fault, refusals=("CLOCKSKEW ",), attention="clock"
     )
 
 
@@ -247,27 +238,19 @@ SCENES = {
         one_node=True,
         refusals=("OOM ", "TRYAGAIN "),
     ),
-    "connections": Scene(
-        "400 clients, 256 files",
-        400,
-        values,
-        size=50,
-        size_quick=5,
-        value_bytes=1_000,
+    "connections": replace(
+        SMALL_VALUES,
+        title="400 clients, 256 files",
+        clients=400,
         pause_s=0.2,
         one_node=True,
         behind=("prlimit", "--nofile=256:256"),
         options=("--memtable-mb", "4"),
         refusals=("ERR max number of clients reached",),
     ),
-    "disk": Scene(
-        "a disk fills, is freed",
-        30,
-        values,
-        size=50,
-        size_quick=5,
-        value_bytes=1_000,
-        pause_s=0.02,
+    "disk": replace(
+        SMALL_VALUES,
+        title="a disk fills, is freed",
         disk_mb=512,
         passing_fault=full_disk,
         options=("--memtable-mb", "4"),
@@ -297,9 +280,7 @@ class Result:
     seconds: float = 0.0
     acknowledged: int = 0
     slowest_s: float = 0.0  # answer to the crowd
-    others_share: float | None = (
-        None  # of the processors, taken by strangers; None where a node ended and took its figure along
-    )
+    others_share: float | None = None  # of the processors, taken by strangers; None if a node has ended
     refusals: dict[str, int] = field(default_factory=dict)
     errors: dict[str, int] = field(default_factory=dict)
     bystander: int = 0  # operations
@@ -318,45 +299,32 @@ class Result:
 
 
 def status(port: int, since_s: float) -> Status:
-    binary = str(Path(sys.executable).with_name("ringwise"))
-    done = subprocess.run(
-        [binary, "status", "--port", str(port), "--json"], capture_output=True, text=True, check=False
-    )
+    command = [servers.RINGWISE, "status", "--port", str(port), "--json"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
     told = json.loads(done.stdout)["attention"] if done.returncode in (0, 3) else [done.stderr.strip()[-300:]]
     return Status(round(time.monotonic() - since_s, 1), done.returncode, told)
 
 
-class Trial:
+class Play:
     """One scene, from a new cluster to its figures."""
 
-    def __init__(self, name: str, given: argparse.Namespace) -> None:
+    def __init__(self, trial: Trial, name: str, seconds: float, slowest_max_ms: float) -> None:
         self.scene = SCENES[name]
-        self.result = Result(name, self.scene.title)
-        self._size = self.scene.size_quick if given.quick else self.scene.size
-        self._seconds: float = given.seconds
-        self._slowest_max_ms: float = given.slowest_max_ms
-        self._logs: Path | None = given.logs
+        self.result = Result(name, self.scene.title, failures=trial.failures)
+        self._trial, self._seconds, self._slowest_max_ms = trial, seconds, slowest_max_ms
 
-    def run(self) -> Result:
-        scene = self.scene
-        with ExitStack() as stack:
-            directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-hostile-")))
-            try:
-                data = {2: small_disk(stack, directory / "disk", scene.disk_mb) / "n3"} if scene.disk_mb else {}
-                nodes = servers.serve(stack, directory, *scene.options, behind=scene.behind, data=data)
-                stack.callback(self._keep_logs, nodes)
-                self._go(Site(nodes, Ledger(scene.value_bytes), scene.clients, self._size), stack)
-            except SkippedError as error:
-                self.result.skipped = str(error)
+    def run(self, quick: bool) -> Result:
+        trial, scene = self._trial, self.scene
+        try:
+            data = {2: small_disk(trial, trial.directory / "disk", scene.disk_mb) / "n3"} if scene.disk_mb else {}
+            nodes = servers.serve(trial, trial.directory, *scene.options, behind=scene.behind, data=data)
+            size = scene.size_quick if quick else scene.size
+            self._go(Site(nodes, Ledger(value_bytes=scene.value_bytes), scene.clients, size))
+        except SkippedError as error:
+            self.result.skipped = str(error)
         return self.result
 
-    def _keep_logs(self, nodes: list[servers.Node]) -> None:
-        if self._logs is not None:
-            self._logs.mkdir(parents=True, exist_ok=True)
-            for node in nodes:
-                (self._logs / f"{self.result.scene}-{node.log.name}").write_bytes(node.log.read_bytes())
-
-    def _go(self, site: Site, stack: ExitStack) -> None:
+    def _go(self, site: Site) -> None:
         scene = self.scene
         report.say("  preparing")
         works = scene.works(site)
@@ -364,9 +332,9 @@ class Trial:
         with scene.fault(site) if scene.fault else nullcontext():
             system = servers.running("ringwise", "Ringwise", site.ports)
             system.settle()
-            others_s, start_s = others_cpu_seconds(system), time.monotonic()
+            others_s, start_s = system.others_cpu_seconds(), time.monotonic()
             bystander = Load("bystander", site.ports, BYSTANDER_RATE)
-            stack.callback(bystander.abandon)
+            self._trial.callback(bystander.abandon)
             servers.until(lambda: bystander.answered() > 0, "the bystander gets answers")
             idle_s = time.monotonic()
             time.sleep(min(IDLE_S, self._seconds))
@@ -374,11 +342,11 @@ class Trial:
             began_s = time.monotonic()
             uvloop.run(self._crowded(crowd, site, began_s))
             ended_s = time.monotonic()
-            story = bystander.stop()
+            seen = bystander.stop()
             with suppress(OSError):
-                spent_s = others_cpu_seconds(system) - others_s
+                spent_s = system.others_cpu_seconds() - others_s
                 self.result.others_share = max(0.0, spent_s / (time.monotonic() - start_s) / (os.cpu_count() or 1))
-        self._tell(site, crowd, story, (idle_s, began_s, ended_s))
+        self._tell(site, crowd, seen, (idle_s, began_s, ended_s))
         self._afterwards(site, works)
         self._judge()
 
@@ -408,7 +376,7 @@ class Trial:
             self.result.during.append(await asyncio.to_thread(status, site.ports[1], began_s))
             await asyncio.to_thread(fault.__exit__, None, None, None)
 
-    def _tell(self, site: Site, crowd: Crowd, story: Story, at_s: tuple[float, float, float]) -> None:
+    def _tell(self, site: Site, crowd: Crowd, seen: Ledger, at_s: tuple[float, float, float]) -> None:
         result, refusals = self.result, self.scene.refusals
         idle_s, began_s, ended_s = at_s
         result.seconds = ended_s - began_s
@@ -416,9 +384,7 @@ class Trial:
         for text, times in crowd.errors.items():
             (result.refusals if any(map(text.startswith, refusals)) else result.errors)[text] = times
         names = {node.port: node.name for node in site.nodes}
-        during = [
-            each for each in story.operations if began_s <= each.began_s + each.seconds and each.began_s < ended_s
-        ]
+        during = [each for each in seen.operations if each.overlaps(began_s, ended_s)]
         result.bystander = len(during)
         for each in during:
             stated = any(refusal.startswith(f"{each.error} ") for refusal in refusals if not refusal.startswith("ERR "))
@@ -426,13 +392,13 @@ class Trial:
                 where = result.refusals if stated else result.bystander_errors
                 told = f"{each.error} to the bystander at {names[each.port]}"
                 where[told] = where.get(told, 0) + 1
-        result.bystander_texts = list(dict.fromkeys(without_numbers(text) for text in story.errors))
-        result.idle_ms = slowest_ms([each for each in story.operations if idle_s <= each.began_s < began_s - 1])
+        result.bystander_texts = list(dict.fromkeys(without_numbers(text) for text in seen.errors))
+        result.idle_ms = slowest_ms([each for each in seen.operations if idle_s <= each.began_s < began_s - 1])
         result.slowest_ms = slowest_ms(during)
         result.slowest_by_node_ms = {
             name: round(slowest_ms([each for each in during if each.port == port])) for port, name in names.items()
         }
-        result.lost += story.wrong
+        result.lost += seen.wrong
 
     def _afterwards(self, site: Site, works: list[Iterator[Write]]) -> None:
         result = self.result
@@ -453,13 +419,12 @@ class Trial:
         result.errors_afterwards = dict(again.errors)
         result.kept = site.ledger.acknowledged()
         for port in site.ports[1:]:  # whichever node took a write, one of these is another
-            with client_of(port, timeout_s=30.0) as client:
-                result.lost += [f"{text} (read at {port})" for text in site.ledger.lost(client)]
+            with client_of(port) as client:
+                result.lost += site.ledger.lost(client, patience_s=READABLE_S).values()
 
     def _judge(self) -> None:
         result, failures = self.result, self.result.failures
-        if result.lost:
-            failures.append(f"{len(result.lost)} reads do not show what was acknowledged: {result.lost[0]}")
+        self._trial.expect_none(result.lost, "reads do not show what was acknowledged")
         failures += [f"{times:,} times: {text}" for text, times in result.errors.items()]
         failures += [f"{times:,} times when all was over: {text}" for text, times in result.errors_afterwards.items()]
         if result.bystander_errors:
@@ -514,57 +479,26 @@ def rows(results: list[Result]) -> list[list[str]]:
     ]
 
 
-def notes(results: list[Result]) -> list[str]:
-    """What does not fit into the table: why a scene failed, and what `status` said."""
-    told = []
-    for result in results:
-        told += [f"SKIPPED {result.title}: {result.skipped}"] if result.skipped else []
-        if result.others_share is not None:
-            told.append(f"{result.title}: others took {result.others_share:.0%} of the processors meanwhile")
-        told += [f"FAILED {result.title}: {failure}" for failure in result.failures]
-        lines = dict.fromkeys(line for look in result.during for line in look.attention)
-        told += [f"`status` during {result.title}: {line}" for line in lines]
-    return told
-
-
-def parse() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m checks.hostile", description="What clients see in a hostile hour")
-    parser.add_argument("--scenes", default=",".join(SCENES), help="with commas between (default: %(default)s)")
-    parser.add_argument("--seconds", type=float, default=30.0, help="how long the crowd stays (default 30)")
-    parser.add_argument("--quick", action="store_true", help="few members and values, to see that everything runs")
-    parser.add_argument("--slowest-max-ms", type=float, default=250.0, help="for the bystander (default 250); 0: any")
-    parser.add_argument("--json", type=Path, help="write every figure")
-    parser.add_argument("--markdown", type=Path, help="write the table as Markdown")
-    parser.add_argument("--logs", type=Path, help="keep the nodes' logs in this directory")
-    given = parser.parse_args()
-    given.names = given.scenes.split(",")
-    unknown = [name for name in given.names if name not in SCENES]
-    if unknown:
-        parser.error(f"no such scene: {', '.join(unknown)}; there are {', '.join(SCENES)}")
-    return given
-
-
-def work(given: argparse.Namespace, results: list[Result]) -> None:
-    for name in given.names:
+def check(trial: Trial, scenes: list[str], seconds: float, quick: bool, slowest_max_ms: float) -> None:
+    results = trial.figures["results"] = []
+    for name in scenes:
         report.say(f"{SCENES[name].title}: a new cluster")
-        results.append(Trial(name, given).run())
-    machine = report.machine()
-    report.show_table("A hostile hour", HEADINGS, rows(results))
-    report.show_notes([report.machine_text(machine), *notes(results)])
-    if given.json:
-        told = {"machine": machine, "results": [asdict(result) for result in results]}
-        given.json.write_text(json.dumps(told, indent=1) + "\n")
-    if given.markdown:
-        text = report.markdown_table(HEADINGS, rows(results)) + "\n" + report.machine_text(machine) + "\n"
-        given.markdown.write_text(text)
-
-
-def main() -> int:
-    given = parse()
-    results: list[Result] = []
-    code = servers.run_to_the_end(lambda: work(given, results))
-    return code or int(any(result.failures for result in results))
+        with trial.part(name) as part:
+            results.append(Play(part, name, seconds, slowest_max_ms).run(quick))
+    trial.table("A hostile hour", HEADINGS, rows(results))
+    for result in results:
+        if result.skipped:
+            trial.note(f"SKIPPED {result.title}: {result.skipped}")
+        if result.others_share is not None:
+            trial.note(f"{result.title}: others took {result.others_share:.0%} of the processors meanwhile")
+        for line in dict.fromkeys(line for look in result.during for line in look.attention):
+            trial.note(f"`status` during {result.title}: {line}")
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    parser = Parser(__doc__)
+    parser.add_some_of("--scenes", SCENES)
+    parser.add_argument("--seconds", type=float, default=30.0, help="how long the crowd stays (default 30)")
+    parser.add_argument("--quick", action="store_true", help="few members and values, to see that everything runs")
+    parser.add_argument("--slowest-max-ms", type=float, default=250.0, help="for the bystander (default 250); 0: any")
+    parser.run(check)

@@ -1,8 +1,4 @@
-"""Many clients in one event loop, each with one write under way, and a ledger of what was acknowledged.
-
-A member or key has one writer, so the ledger knows what a read may show at the end: the last value acknowledged, or one whose
-outcome is unknown since. A refused write was not applied, and must not be seen either.
-"""
+"""Many clients in one event loop, each with one write under way. They note the outcomes in a ledger (harness/ledger.py)."""
 
 from __future__ import annotations
 
@@ -11,20 +7,16 @@ import re
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, NamedTuple, cast
+from typing import NamedTuple, cast
 
 import hiredis
-import redis
 from harness.generator import command
-
-from checks.chaos_load import Key
+from harness.ledger import Key
 
 ANSWER_S = 10.0  # a client that waits longer gives the write up
 AFTER_ERROR_S = 0.1
 RECONNECT_S = 1.0
 SWEEP_S = 0.25
-MEMBERS_AT_ONCE = 500
-PATIENCE_S = 30.0  # for a node that cannot be read from at the end
 
 
 class Write(NamedTuple):
@@ -35,59 +27,9 @@ class Write(NamedTuple):
     value: str | None
 
 
-class Ledger:
-    """What should be there, by the command that reads it: `MGET` of keys, `HMGET`, `SMISMEMBER` or `ZMSCORE` of a collection."""
-
-    def __init__(self, value_bytes: int = 0) -> None:
-        self.value_bytes = value_bytes  # of strings, which are filled up with x
-        self.notes: dict[tuple[str, ...], dict[str, Key]] = {}
-
-    def of(self, *words: str) -> dict[str, Key]:
-        return self.notes.setdefault(words, {})
-
-    def lost(self, client: redis.Redis) -> list[str]:
-        """Everything that one node shows otherwise than it was acknowledged."""
-        found = []
-        at_once = max(1, min(MEMBERS_AT_ONCE, (4 << 20) // max(1, self.value_bytes)))
-        for words, notes in self.notes.items():
-            names = list(notes)
-            for start in range(0, len(names), at_once):
-                part = names[start : start + at_once]
-                answers = _patiently(client, *words, *part)
-                for name, answer in zip(part, answers, strict=True):
-                    shown = self._shown(words[0], answer)
-                    if not notes[name].allows(shown):
-                        found.append(f"{' '.join(words)} {name}: {shown!r}, written {notes[name].acknowledged!r}")
-        return found
-
-    def acknowledged(self) -> int:
-        return sum(note.written_s > 0 and not note.unknown for notes in self.notes.values() for note in notes.values())
-
-    def _shown(self, reader: str, answer: Any) -> str | None:
-        if reader == "SMISMEMBER":
-            return "1" if answer else None
-        if answer is None or reader == "HMGET":
-            return cast("str | None", answer)
-        if reader == "ZMSCORE":
-            return str(int(answer))
-        value = answer.rstrip("x")
-        return value if len(answer) == self.value_bytes else f"{len(answer)} bytes of {value[:40]}"
-
-
 def without_numbers(text: str) -> str:
     """So that errors of one kind are counted together."""
     return re.sub(r"\d+", "#", text)[:200]
-
-
-def _patiently(client: redis.Redis, *words: str) -> Any:
-    deadline = time.monotonic() + PATIENCE_S
-    while True:
-        try:
-            return client.execute_command(*words)  # type: ignore[no-untyped-call]
-        except redis.RedisError:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(AFTER_ERROR_S)
 
 
 class Crowd:

@@ -11,26 +11,17 @@ Ends with 1 if it accepts a write of an earlier holder after that of a later one
 
 from __future__ import annotations
 
-import argparse
-import json
-import os
 import random
-import signal
-import sys
-import tempfile
 import threading
 import time
 from collections import Counter
-from contextlib import ExitStack
 from dataclasses import asdict, dataclass, field
 from itertools import pairwise
-from pathlib import Path
 
-from harness import report, servers
+from harness.dev_cluster import DevCluster
+from harness.trials import Parser, Trial
 
-from checks.chaos import client_of
 from ringwise import Client
-from ringwise.admin.supervision.supervisor import ask as ask_supervisor
 from ringwise.client import RingwiseError
 
 TTL_S = 2.0
@@ -61,10 +52,6 @@ class Result:
     errors: dict[str, int] = field(default_factory=dict)
     out_of_order: list[str] = field(default_factory=list)
     together: list[str] = field(default_factory=list)
-
-    @property
-    def failed(self) -> bool:
-        return bool(self.out_of_order or self.together or not self.holders)
 
 
 class Resource:
@@ -143,62 +130,40 @@ def judge(result: Result, holders: list[Holder], accepted: list[int]) -> None:
             result.together.append(f"{before} and {after}")
 
 
-def disturb(contest: Contest, directory: Path, ports: list[int], seconds: float) -> None:
-    """Kills and pauses one node after another."""
+def disturb(contest: Contest, cluster: DevCluster, seconds: float) -> None:
+    """Kills and pauses one node after another: at least once each, however long a start takes."""
     ended_s, number = time.monotonic() + seconds, 0
-    while time.monotonic() < ended_s:
+    while time.monotonic() < ended_s or number < 2:
         time.sleep(min(FAULT_EVERY_S - FAULT_S, max(0.0, ended_s - time.monotonic())))
-        node, kills = number % len(ports) + 1, number % 2 == 0
-        with client_of(ports[node - 1]) as client:
-            pid = int(client.info("server")["process_id"])
-        os.kill(pid, signal.SIGKILL if kills else signal.SIGSTOP)
+        node, kills = number % len(cluster.ports) + 1, number % 2 == 0
+        (cluster.kill if kills else cluster.pause)(node)
         contest.result.faults.append(f"{'kill' if kills else 'pause'} n{node}")
         time.sleep(FAULT_S)
         if kills:
-            ask_supervisor(directory / "data", "start", node)
-            servers.until(lambda port=ports[node - 1]: servers.answers(port), f"n{node} is back")  # type: ignore[misc]
+            cluster.start(node)
         else:
-            os.kill(pid, signal.SIGCONT)
+            cluster.resume()
         number += 1
 
 
-def work(given: argparse.Namespace, results: list[Result]) -> None:
-    with ExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-locks-"))) / "cluster"
-        system = servers.ringwise(stack, directory, "quorum")
-        contest = Contest(system.ports, given.clients)
-        try:
-            disturb(contest, directory, system.ports, given.seconds)
-        finally:
-            results.append(contest.stop())
-    (result,) = results
-    headings = (
-        "clients",
-        "times held",
-        "too late to write",
-        "refused by the resource",
-        "accepted out of order",
-        "held together",
-    )
-    row = [given.clients, result.holders, result.late_writes, result.refused_writes]
-    row += [len(result.out_of_order), len(result.together)]
-    report.show_table("One lock", headings, [[f"{each:,}" for each in row]], 0)
-    shown = [*result.out_of_order[:3], *result.together[:3]]
-    report.show_notes([f"faults: {', '.join(result.faults)}; errors: {result.errors}", *shown])
-    if given.json:
-        given.json.write_text(json.dumps(asdict(result), indent=1) + "\n")
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m checks.locks", description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--clients", type=int, default=50)
-    parser.add_argument("--seconds", type=float, default=30.0)
-    parser.add_argument("--json", type=Path, help="write every figure")
-    given = parser.parse_args()
-    results: list[Result] = []
-    code = servers.run_to_the_end(lambda: work(given, results))
-    return code or int(any(result.failed for result in results))
+def check(trial: Trial, clients: int, seconds: float) -> None:
+    cluster = DevCluster(trial)
+    contest = Contest(cluster.system.ports, clients)
+    try:
+        disturb(contest, cluster, seconds)
+    finally:
+        result = contest.stop()
+    headings = "clients", "times held", "too late to write", "refused by the resource"
+    trial.table("One lock", headings, [[clients, result.holders, result.late_writes, result.refused_writes]], 0)
+    trial.note(f"faults: {', '.join(result.faults)}; errors: {result.errors}")
+    trial.expect(result.holders, "nobody got the lock")
+    trial.expect_none(result.out_of_order, "writes were accepted out of order")
+    trial.expect_none(result.together, "times two clients held the lock together")
+    trial.figures = asdict(result)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    parser = Parser(__doc__)
+    parser.add_argument("--clients", type=int, default=50)
+    parser.add_argument("--seconds", type=float, default=30.0)
+    parser.run(check)

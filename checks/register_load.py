@@ -11,8 +11,8 @@ import time
 from collections.abc import Sequence
 
 import redis
-from redis.backoff import NoBackoff
-from redis.retry import Retry
+from harness.clients import client_of
+from harness.ledger import UNCONNECTED, code_of
 
 from ringwise.sim.checks.linearizability import Call, Command, Register, Reply, check
 from ringwise.sim.history import Outcome
@@ -22,7 +22,7 @@ CLIENTS_FOR_EACH_NODE = 2
 PAUSE_S = 0.04
 TIMEOUT_S = 5.0
 CONFIGURATIONS_MAX = 2_000_000
-UNCHANGED = ("NOQUORUM", "CLUSTERDOWN", "TRYAGAIN", "READONLYNODE")  # with these errors, a command has no effect
+UNCHANGED = ("NOQUORUM", "CLUSTERDOWN", "TRYAGAIN", "READONLYNODE", UNCONNECTED)  # then a command has no effect
 
 
 class RegisterLoad:
@@ -46,7 +46,7 @@ class RegisterLoad:
 
     def _run(self, number: int, port: int) -> None:
         rng, written, seen = random.Random(number), 0, dict.fromkeys(self._calls, b"nothing")
-        with redis.Redis(port=port, socket_timeout=TIMEOUT_S, retry=Retry(NoBackoff(), 0)) as client:
+        with client_of(port, TIMEOUT_S, decode_responses=False) as client:
             while not self._over.wait(PAUSE_S * rng.uniform(0.5, 1.5)):
                 key, written = rng.choice(list(self._calls)), written + 1
                 value = b"%d.%d" % (number, written)
@@ -73,11 +73,8 @@ class RegisterLoad:
         began_ms = self._now_ms()
         try:
             reply = client.execute_command("RW.AT", "linearizable", name, key, *rest)  # type: ignore[no-untyped-call]
-        except redis.ResponseError as error:
-            code = error.status_code or str(error).partition(" ")[0]
-            outcome = "refused" if code in UNCHANGED else "unknown"
         except redis.RedisError as error:
-            outcome = "refused" if " connecting to " in str(error) else "unknown"
+            outcome = "refused" if code_of(error) in UNCHANGED else "unknown"
         return Call(number, began_ms, self._now_ms(), command, reply, outcome)
 
     def _now_ms(self) -> float:

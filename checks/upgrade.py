@@ -32,12 +32,13 @@ from typing import Any
 
 import redis
 from harness import report, servers
+from harness.ledger import Ledger
 from harness.servers import Node
 from redis.lock import Lock
 
 from checks import releases
 from checks.chaos import read_all, read_all_counters
-from checks.chaos_load import Load, Story
+from checks.chaos_load import Load
 from checks.releases import RELEASES, VERSIONS, changes, creations, differences, reads, run
 from ringwise import __version__
 from ringwise.cli.jobs import document_in
@@ -64,7 +65,7 @@ class Upgrade:
         self._rate = rate / len(nodes)
         self._loads: dict[str, Load] = {}  # by node
         self._started = 0
-        self.story = Story("mixed")
+        self.story = Ledger()
         self.failures: list[str] = []
 
     def run(self) -> None:

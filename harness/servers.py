@@ -31,6 +31,7 @@ QUIET_CPU_SHARE = 0.15  # of one core, all servers of a system together: timers 
 TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 NODES = 3
+RINGWISE = Path(sys.executable).with_name("ringwise")
 AOF_BYTES_MAX = 1 << 30  # past this it is rewritten before the next run, so that the table fits on a disk
 
 
@@ -121,6 +122,10 @@ class System:
 
     def cpu_seconds(self) -> float:
         return cpu_seconds(self.pids)
+
+    def others_cpu_seconds(self) -> float:
+        """What is neither the servers', nor ours, nor a load generator's that we have waited for."""
+        return machine_cpu_seconds() - self.cpu_seconds() - sum(os.times()[:4])
 
     def rss_bytes(self) -> int:
         return rss_bytes(self.pids)
@@ -249,7 +254,7 @@ def ringwise(
     binary: Path | None = None,
 ) -> System:
     """A cluster as a user would start it, with another default level, and `more` options."""
-    binary = binary or Path(sys.executable).with_name("ringwise")
+    binary = binary or RINGWISE
     if not binary.exists():
         raise BenchmarkError(f"{binary} is missing: run make setup")
     first = free_base(nodes)
@@ -313,8 +318,7 @@ class Node:
         self._process: Process | None = None
 
     def start(self, behind: Sequence[str] = ()) -> None:
-        binary = Path(sys.executable).with_name("ringwise")
-        self._process = Process([*behind, str(binary), "serve", *self._options], self.log)
+        self._process = Process([*behind, str(RINGWISE), "serve", *self._options], self.log)
 
     def answers(self) -> bool:
         """Whether it answers clients; raises BenchmarkError where it has ended."""

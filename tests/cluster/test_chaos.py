@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from checks.chaos_load import Key
-
 from .conftest import run_program
 
 
@@ -20,24 +18,3 @@ def test_a_node_that_nobody_hears_costs_the_clients_of_the_others_nothing(tmp_pa
     assert all(set(result["latency"][role]) == {"before", "during", "after"} for role in ("plain", "rmw"))
     assert result["register_calls"]["ok"] > 100
     assert "nothing it sends" in said
-
-
-def test_a_key_allows_what_was_acknowledged_and_what_may_have_come_after() -> None:
-    key = Key()
-    assert key.allows(None) and not key.allows("1")
-    key.doubt("1", 1.0)
-    assert key.allows(None) and key.allows("1")
-    key.acknowledge("2", 2.0)
-    assert key.allows("2") and not key.allows("1") and not key.allows(None)
-    key.acknowledge(None, 3.0)
-    assert key.allows(None) and not key.allows("2")
-
-
-def test_an_appended_key_has_every_acknowledged_token_once_and_perhaps_those_in_doubt() -> None:
-    key = Key(appended=True)
-    key.acknowledge("1,", 1.0)
-    key.doubt("2,", 2.0)
-    key.acknowledge("3,", 3.0)
-    assert key.allows("1,3,") and key.allows("1,2,3,") and key.allows("1,3,2,")
-    for wrong in ("1,", "3,1,", "1,1,3,", "1,2,2,3,", "1,3,4,", None):
-        assert not key.allows(wrong)

@@ -6,7 +6,7 @@ import json
 import threading
 from pathlib import Path
 
-from checks.chaos_load import Increments
+from harness.ledger import Increments
 
 from .conftest import Cluster, run_program, until
 

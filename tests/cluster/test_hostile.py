@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from checks.chaos_load import Key
-from checks.hostile_load import Ledger
+from harness.ledger import Increments, Key, Ledger
 
 from .conftest import Cluster, run_program
 
@@ -22,20 +21,19 @@ def test_more_clients_than_files_are_refused_and_cost_the_others_nothing(tmp_pat
 
 def test_the_ledger_finds_every_sort_of_loss(shared: Cluster) -> None:
     ledger = Ledger(value_bytes=10)
-    for words, name, value in (
-        (("MGET",), "ledger:k", "1."),
-        (("HMGET", "ledger:h"), "f", "1"),
-        (("SMISMEMBER", "ledger:s"), "m", "1"),
-        (("ZMSCORE", "ledger:z"), "m", "5"),
+    ledger.key("ledger:k").acknowledge("1.", 1.0)
+    for reader, key, name, value in (
+        ("HMGET", "ledger:h", "f", "1"),
+        ("SMISMEMBER", "ledger:s", "m", "1"),
+        ("ZMSCORE", "ledger:z", "m", "5"),
     ):
-        ledger.of(*words)[name] = note = Key()
-        note.acknowledge(value, 1.0)
+        ledger.members[reader, key] = {name: Key(acknowledged=value, written_s=1.0)}
     with shared.client(1) as client, shared.client(2) as other:
         client.set("ledger:k", "1.xxxxxxxx")
         client.hset("ledger:h", "f", "1")
         client.sadd("ledger:s", "m")
         client.zadd("ledger:z", {"m": 5})
-        assert ledger.lost(other) == []
+        assert not ledger.lost(other)
         client.set("ledger:k", "1.xx")
         client.hset("ledger:h", "f", "0")
         client.srem("ledger:s", "m")
@@ -43,4 +41,6 @@ def test_the_ledger_finds_every_sort_of_loss(shared: Cluster) -> None:
         assert len(ledger.lost(other)) == 4
         client.delete("ledger:k", "ledger:h", "ledger:s", "ledger:z")
         assert len(ledger.lost(other)) == 4
+        counted = Ledger(counters={"ledger:n": Increments(acknowledged=1)})
+        assert counted.lost(other) and client.incr("ledger:n") and not counted.lost(other)
     assert ledger.acknowledged() == 4
