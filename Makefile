@@ -82,7 +82,7 @@ test:
 
 slow-programs: test-programs
 	@scripts/debian-packages chromium curl e2fsprogs haproxy iproute2 libfaketime prometheus-redis-exporter systemd \
-	  default-jdk-headless maven nodejs npm golang-go
+	  default-jdk-headless maven nodejs npm golang-go gcc libc6-dev
 
 test-slow: test-bytecode slow-programs
 	$(PYTEST) --left-out -m 'cluster or found_a_bug'

@@ -10,6 +10,7 @@ In rocksdict 0.3, `SstFileWriter.finish` and `ingest_external_file` sync correct
 filters and indexes have partitions, which are built while records are written, files have a limited size, and a sync saves most
 data before `finish`, without the lock. `get` with a list releases the lock. With one key it does not, so only the event loop
 calls it, and only while that proves fast (page_cache.py). Otherwise the loop asks RocksDB for what its own cache can tell (B4).
+What iterators and `ingest_external_file` read is brought into the page cache first (lsm_iterator.py).
 
 Once RocksDB has found the disk full, it waits for as much room as the input of a compaction takes, even if all of that is void.
 rocksdict has no `Resume`. So a purge that follows such an error first closes the database, and opens it again.
@@ -23,12 +24,11 @@ import os
 import re
 import shutil
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from struct import Struct
 from tempfile import TemporaryDirectory
 from time import perf_counter
-from typing import Any
 
 from rocksdict import (
     AccessType,
@@ -41,7 +41,6 @@ from rocksdict import (
     IngestExternalFileOptions,
     Options,
     Rdict,
-    ReadOptions,
     SstFileWriter,
     WriteOptions,
 )
@@ -58,9 +57,11 @@ from ringwise.storage.errors import (
     ReadFailed,
     UnknownFormat,
 )
+from ringwise.storage.lsm_iterator import LsmIterator, ReadAhead
 from ringwise.storage.page_cache import PageCacheWatch
 from ringwise.storage.record_sizes import RecordSizes
 from ringwise.storage.shared_lock import SharedLock
+from ringwise.storage.sstable import read_ends
 from ringwise.storage.walk import Rows, end_key, occupied_ranges, walk_engine
 
 FORMAT = 1
@@ -259,6 +260,13 @@ class LsmEngine:
         with self._links, _flushing():
             self._db.close()
 
+    def read_for_ingest(self, file: Path, first_key: bytes) -> None:
+        """Brings into the page cache what `ingest` reads with the interpreter lock: parts of the finished file, and the blocks
+        by which it finds the file's level."""
+        read_ends(str(file))
+        with self._lock.shared():
+            self._ahead.read(first_key, _META_KEY, 0)
+
     def ingest(self, files: Sequence[Path], position: int, stamp: int, btree_position: int) -> None:
         """Take in the files of a flush, all in one step."""
         with self._lock.shared():
@@ -279,6 +287,7 @@ class LsmEngine:
         access = AccessType.read_only() if read_only else AccessType.read_write()
         # Unless the column family is named, rocksdict takes its options from the last run's file, without cache and filters.
         self._db = Rdict(directory, options, {"default": options}, access)
+        self._ahead = ReadAhead(self._db, self._page_cache)
         self._is_open = True
         if not read_only:  # else the blocks of deleted SSTables would fill the cache
             self._db.set_options({"uncache_aggressiveness": "300"})
@@ -316,13 +325,10 @@ class LsmEngine:
             raise kind(f"reading from {self._path} failed: {error}") from error
 
     @contextmanager
-    def _iterate(self, end: bytes) -> Iterator[Any]:
+    def _iterate(self, end: bytes) -> Iterator[LsmIterator]:
         """An iterator over the storage keys below `end`."""
-        bounds = _up_to(end)  # a variable, because the iterator needs it and does not keep it
-        with self._reading():
-            keys: Any = self._db.iter(bounds)
+        with self._reading(), closing(LsmIterator(self._ahead, min(end, _META_KEY))) as keys:
             yield keys
-            keys.status()  # raises if the iterator has ended at damage, which looks like the last key
 
     def _prepare_directory(self) -> None:
         self._path.mkdir(parents=True, exist_ok=True)
@@ -366,6 +372,7 @@ class LsmWriter:
         self._stem = stem
         self._options = options
         self._writers: dict[Path, SstFileWriter] = {}
+        self._first_keys: dict[SstFileWriter, bytes] = {}
         self._next_file()
 
     def add(self, records: Sequence[tuple[bytes, bytes]]) -> None:
@@ -373,6 +380,8 @@ class LsmWriter:
             if self._writer.file_size() >= _FILE_BYTES:
                 self._next_file()
             writer = self._writer
+            if records:
+                self._first_keys.setdefault(writer, records[0][0])
             for key, record in records:
                 if record:
                     writer[key] = record
@@ -388,6 +397,7 @@ class LsmWriter:
             for file, writer in self._writers.items():
                 sync_path(file)
                 writer.finish()
+                self._engine.read_for_ingest(file, self._first_keys.get(writer, _META_KEY))
             self._engine.ingest(list(self._writers), position, stamp, btree_position)
 
     def abort(self) -> None:
@@ -433,14 +443,6 @@ def _check_manifest(file: Path) -> None:
                 if block[at + 6] in _RECYCLED_TYPES:
                     raise EngineDamaged(f"{file} is damaged")
                 at += 7 + int.from_bytes(block[at + 4 : at + 6], "little")
-
-
-def _up_to(end: bytes) -> ReadOptions:
-    """Options for an iterator. Its blocks stay out of the cache, because clients do not ask for all of their records."""
-    bounds = ReadOptions()
-    bounds.set_iterate_upper_bound(min(end, _META_KEY))
-    bounds.fill_cache(False)  # type: ignore[call-arg]  # the stubs lack its argument
-    return bounds
 
 
 def _options(cache: Cache, open_files_max: int = 0, memtable_bytes: int = 0) -> Options:
