@@ -1,7 +1,6 @@
 """Random bit commands, for the comparison with Redis."""
 
 KEYS = [b"bits", b"{bits}1", b"{bits}2", b"bits", b"{bits}1", b"a", b"n", b"s"]
-CHANGES = (b"SETBIT", b"BITFIELD")  # that need the newest format
 BAD = [b"", b"x", b"-1", b"01", b"#", b"#-1", b"4294967296", b"#4294967296", b"9223372036854775808"]
 
 

@@ -74,13 +74,6 @@ def _formed_topology(members: int) -> Topology:
     return topology
 
 
-def older_topology() -> Topology:
-    """As during an upgrade."""
-    topology = formed_topology()
-    topology.format = 10
-    return topology
-
-
 class FakeRepair:
     """Rounds that end when the test says so."""
 

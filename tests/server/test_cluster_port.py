@@ -95,14 +95,6 @@ def test_a_client_that_may_have_forgotten_the_oldest_gets_all_keys():
     assert sorted(client.scan()) == KEYS
 
 
-def test_beside_members_of_the_earlier_version_a_node_lists_its_share():
-    node = node_of(1)
-    node.topology = copy(node.topology)
-    node.topology.document = structs.replace(node.topology.document, format=10)
-    share = [key for key in KEYS if slot_of(key) % 3 == 0]  # of the fake
-    assert sorted(Client(node).scan()) == sorted(Client(node)("KEYS *")) == share
-
-
 def test_a_member_leaves_the_map_before_it_leaves_the_cluster():
     node = node_of(0)
     node.topology = copy(node.topology)

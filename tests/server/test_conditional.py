@@ -16,7 +16,7 @@ from tests.server.differential import (
     RENEW,
     REPLACE,
 )
-from tests.server.fake import FakeNode, formed_topology, older_topology
+from tests.server.fake import FakeNode
 from tests.server.redis_client import Client
 
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
@@ -191,9 +191,8 @@ def test_a_value_beyond_the_limit_is_refused() -> None:
         (REPLACE, "new other", 0, b"mine", 1000),
     ],
 )
-@pytest.mark.parametrize("topology", [formed_topology, older_topology])
-def test_scripts_of_lock_libraries(script, arguments, reply, value, ttl_ms, topology) -> None:
-    client = Client(FakeNode(topology=topology()))
+def test_scripts_of_lock_libraries(script, arguments, reply, value, ttl_ms) -> None:
+    client = Client()
     client("SET lock mine NX PX 1000")
     assert client("EVAL", script, "1", "lock", *arguments.split()) == reply
     assert (client("GET lock"), client("PTTL lock")) == (value, ttl_ms)

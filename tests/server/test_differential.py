@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 from tests.core.forms import both_forms as both_forms
-from tests.server.bit_commands import CHANGES, random_bit_command
+from tests.server.bit_commands import random_bit_command
 from tests.server.differential import (
     KEYS,
     ON_PURPOSE,
@@ -21,9 +21,7 @@ from tests.server.differential import (
     random_command,
 )
 from tests.server.differential import redis as redis
-from tests.server.fake import Connection, FakeNode, older_topology, request
-
-from ringwise.core.operations.table import Step
+from tests.server.fake import Connection, FakeNode, request
 
 COMMANDS = 4000
 
@@ -44,20 +42,10 @@ def test_the_same_batches_as_redis(redis: Path) -> None:
         theirs.close()
 
 
-class BesideOlderOwners(FakeNode):
-    """During an upgrade, it forwards single operations, and gets only records back."""
-
-    def __init__(self):
-        super().__init__(topology=older_topology())
-
-    def run(self, key, step, *rest):
-        super().run(key, Step(step.name, step.arguments()), *rest)
-
-
-@pytest.mark.parametrize(("protocol", "kind"), [(2, FakeNode), (3, FakeNode), (2, BesideOlderOwners)])
-def test_the_same_replies_as_redis(redis: Path, protocol: int, kind) -> None:
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_the_same_replies_as_redis(redis: Path, protocol: int) -> None:
     rng = random.Random(protocol)
-    node = kind()
+    node = FakeNode()
     node.now.wall_ms = time.time_ns() // 1_000_000
     ours, theirs = Connection(node), RealRedis(redis)
     hello = request("HELLO", str(protocol))
@@ -65,8 +53,6 @@ def test_the_same_replies_as_redis(redis: Path, protocol: int, kind) -> None:
     theirs.send(hello + request("FLUSHALL"), 2)
     for _ in range(COMMANDS):
         command = random_command(rng)
-        if kind is BesideOlderOwners and command[0] in CHANGES:
-            continue
         expected = theirs.send(request(*command), 1)
         expected = b"-" + ON_PURPOSE.get(expected[1:-2], expected[1:-2]) + b"\r\n" if expected[:1] == b"-" else expected
         assert ours.run(*command) == expected, command
@@ -93,7 +79,6 @@ def test_bits_within_the_limits_of_ringwise() -> None:
     assert ours.run("SETBIT", "k", str(8 * 2**20), "1").startswith(b"-ERR the value has 1048577 bytes")
     assert ours.run("SETBIT", "k", str(8 * 2**20 - 1), "1") == b":0\r\n"
     assert ours.run("BITPOS", "k", "1") == b":8388607\r\n"
-    assert b"needs this version on all members" in Connection(BesideOlderOwners()).run("SETBIT", "k", "1", "1")
 
 
 def test_the_same_replies_as_redis_in_pipelines(redis: Path) -> None:

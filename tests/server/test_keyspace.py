@@ -12,7 +12,6 @@ from tests.server.differential import redis as redis
 from tests.server.fake import FakeNode, request
 from tests.server.redis_client import Client
 
-from ringwise.core.cluster.ring import slot_of
 from ringwise.core.errors import QuorumNotReached
 from ringwise.core.glob import PATTERN_BYTES_MAX
 from ringwise.server.commands.keyspace import SCAN_MS
@@ -112,13 +111,6 @@ class TestAllPages:
         lonely = Client()
         lonely("SET k v")
         assert [lonely("RANDOMKEY") for _ in range(5)] == [b"k"] * 5, "wherever it begins"
-
-    def test_on_the_cluster_port_they_speak_for_this_nodes_share(self, client: Client) -> None:
-        client.connection.session.first_only = True
-        mine = [key for key in ALIVE if slot_of(key) % 3 == 0]
-        assert sorted(scan_all(client)) == sorted(client("KEYS *")) == mine
-        assert client("DBSIZE") == len(mine)
-        assert client("RANDOMKEY") in mine
 
 
 class TestOrder:

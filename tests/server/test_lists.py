@@ -10,7 +10,7 @@ import pytest
 from tests.core.forms import ALWAYS, NEVER, opening
 from tests.server.differential import RealRedis
 from tests.server.differential import redis as redis
-from tests.server.fake import Connection, FakeNode, older_topology, request
+from tests.server.fake import Connection, FakeNode, request
 from tests.server.list_commands import random_list_command, random_pop_command
 from tests.server.racing import Racing, parsed, says
 from tests.server.redis_client import Client
@@ -47,13 +47,6 @@ def test_the_same_replies_as_redis(redis, protocol, form):
             data = b"".join(request(*command) for command in commands)
             assert ours.send(data) == theirs.send(data, len(commands)), commands
     theirs.close()
-
-
-def test_lists_wait_for_the_upgrade_of_all_members():
-    client = Client(FakeNode(topology=older_topology()))
-    for line in ("RPUSH k a", "LPOP k", "LSET k 0 a", "LINSERT k BEFORE a b", "LREM k 0 a", "LTRIM k 0 1"):
-        assert client(line) == "ERR lists are served when all members have been upgraded"
-    assert client.node.records == {}
 
 
 def test_too_great_a_number_of_keys_does_not_make_keys_of_the_options():

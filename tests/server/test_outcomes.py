@@ -8,7 +8,7 @@ from ringwise.server import transaction
 from ringwise.server.clients import Clients
 from ringwise.server.http.message import refusal_of
 
-from .fake import Connection, FakeNode, older_topology, request
+from .fake import Connection, FakeNode, request
 
 FULL = Overloaded("send", 1)
 
@@ -30,16 +30,6 @@ def test_a_command_that_was_written_in_part_does_not_say_that_nothing_was_done()
     assert send(Connection(node), "MSET a 1 b 2") == (
         b"-UNKNOWN outcome: 1 of 2 keys were written, of the others: TRYAGAIN the send queue is full (1)\r\n"
     )
-
-
-def test_an_update_that_was_applied_is_not_refused_for_its_reply():
-    """By the clock of the owner, the set had expired. By that of this node, it has not."""
-    node = FakeNode()
-    connection = Connection(node)
-    send(connection, "SADD before x", "SET after v")
-    node.topology = older_topology()
-    node.run = lambda *arguments: arguments[-2].updated(0, node.records[b"before"], node.records[b"after"])
-    assert send(connection, "GETSET k v").startswith(b"-UNKNOWN outcome: the write was applied")
 
 
 def test_a_batch_with_too_long_replies_keeps_the_outcomes_of_writes(monkeypatch):

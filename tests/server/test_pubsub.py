@@ -7,7 +7,7 @@ from urllib.parse import quote
 import pytest
 from tests.server.compare_replies import split_replies
 from tests.server.differential import redis as redis_fixture
-from tests.server.fake import Connection, FakeNode, older_topology, request
+from tests.server.fake import Connection, FakeNode, request
 from tests.server.racing import Racing
 
 from ringwise.server.clients import Clients
@@ -188,12 +188,6 @@ def test_limits(monkeypatch):
     assert b"at most 2 subscriptions" in client.run("SUBSCRIBE", "a", "b", "c")
     assert not client.session.topics
     assert client.run("PUBLISH", "a", b"x" * (client.node.config.value_bytes_max + 1)).startswith(b"-ERR")
-
-
-def test_a_cluster_with_older_members_refuses():
-    (client,) = connections(1, FakeNode(topology=older_topology()))
-    assert b"upgraded" in client.run("SUBSCRIBE", "a")
-    assert b"upgraded" in client.run("PUBLISH", "a", "x")
 
 
 SAYS = quote("return redis.call('publish', 'news', ARGV[1])")

@@ -6,8 +6,8 @@ from hashlib import sha1
 from urllib.parse import quote
 
 import pytest
-from tests.server.differential import ADD, ADD_TO_PRESENT, EXTEND_LOCK, RELEASE_LOCK, REPLACE
-from tests.server.fake import FakeNode, older_topology
+from tests.server.differential import ADD, ADD_TO_PRESENT, RELEASE_LOCK, REPLACE
+from tests.server.fake import FakeNode
 from tests.server.racing import Grouped, Racing, says
 from tests.server.redis_client import Client
 
@@ -359,23 +359,6 @@ def test_a_script_without_keys_does_not_make_its_bucket_a_register():
     ask = Grouped("grouped", 3).client()
     assert ask("RW.CONSISTENCY linearizable; " + line("return 1")) == 1
     assert ask("RW.CONSISTENCY strong; " + line("return redis.call('incr', 'n')")) == 1
-
-
-def test_locks_and_counters_go_on_during_an_upgrade():
-    client = Client(FakeNode(topology=older_topology()))
-    client("SET lock mine NX PX 1000")
-    assert client("EVAL", EXTEND_LOCK, "1", "lock", "mine", "5000", "0") == 1
-    assert client.node.log[-1] == ("set_if", b"lock", "linearizable") and client("PTTL lock") == 6000
-    assert [client("EVAL", RELEASE_LOCK, "1", "lock", token) for token in ("other", "mine", "mine")] == [0, 1, 0]
-    assert "upgraded" in client("EVAL", "redis.call('sadd', KEYS[1], 1)", "1", "set")
-
-
-def test_no_increment_is_lost_during_an_upgrade(cluster):
-    cluster.client()("SET k 0")
-    for node in cluster.nodes:
-        node.topology.format = 10
-    counts = [each.reply for each in cluster.race(says(*[line(ADD_TO_PRESENT, "1 k 1")] * 2) for _ in range(8))]
-    assert sorted(counts) == [*range(1, 17)]
 
 
 LIBRARY = """#!lua name=counters

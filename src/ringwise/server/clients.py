@@ -128,8 +128,6 @@ class Client:
         self.clients = clients
         self.address = address
         self.local_address = local_address  # the address of this node that the client has connected to
-        # SCAN and the like cover only the slots whose first live owner this node is (commands/listing.py).
-        self.first_only = False
         self.id = clients.add(self)
         self.connected_ms = self.last_active_ms = node.now.wall_ms
         self.last_command = b""

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from itertools import groupby, islice
 
-from ringwise.core.cluster.document import FORMAT_LATE_WRITES, Member, NodeId, PreferenceList
+from ringwise.core.cluster.document import Member, NodeId, PreferenceList
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.server.node_interface import Node, document_of, is_up, members_up
 
@@ -36,14 +36,13 @@ class ClusterMap:
     """Valid while `view_of(node)` equals `view`. Raises NotReady if the node is in no cluster."""
 
     def __init__(self, node: Node) -> None:
-        topology, document = node.topology, document_of(node)
+        document_of(node)  # raises NotReady
+        topology = node.topology
         self.view = view_of(node)
         self.members = members = topology.members  # the oldest first
-        # T6: a member of an earlier version lists the slots whose first live owner it is, so all have to.
-        self.lists_by_slot = document.format < FORMAT_LATE_WRITES
         self._local = topology.local
         up = members_up(node)
-        rank = {each.id: (each.id not in up, not (each.weight or self.lists_by_slot)) for each in members.values()}
+        rank = {each.id: (each.id not in up, not each.weight) for each in members.values()}
         anyone = (min(members, key=rank.__getitem__),)  # clients refuse a map in which a slot has no node
         self._ordered = {
             owners: tuple(sorted(filter(rank.__contains__, owners), key=rank.__getitem__)) or anyone

@@ -7,7 +7,6 @@ from functools import partial
 from itertools import chain
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.cluster.ring import HASHTAG
 from ringwise.core.consistency import LOCAL, LOCAL_QUORUM, QUORUM, STRONG, Level
 from ringwise.core.errors import Busy, Failure, QuorumNotReached
@@ -34,7 +33,6 @@ from ringwise.server.reply_batch import ReplyBatch
 from ringwise.server.steps import ARGUMENTS_MAX, BYTES_MAX
 from ringwise.wire.resp import Request
 
-NOT_YET = "ERR this is served when all members have been upgraded"
 NOT_READ = "the owner that was asked has not answered, nothing was changed; try again"
 _NO_REPLY = PACKED, NEEDS_TURN[0]  # first bytes of other outcomes
 
@@ -49,7 +47,7 @@ def keys_of_step(call: Call) -> list[bytes]:
     bucket = node.bucket
     if len(line) > ARGUMENTS_MAX or not (bucket.grouped or HASHTAG in b"".join(call.command.keys_of(line))):
         return []
-    if node.topology.format < FORMAT_STEPS or call.level.linearizable or bucket.merge or call.command.name[:3] == "rw.":
+    if call.level.linearizable or bucket.merge or call.command.name[:3] == "rw.":
         return []
     keys = _keys_of(call)
     is_step = (bucket.grouped or len(keys) > 1) and is_one_group(bucket, keys) and sum(map(len, line)) <= BYTES_MAX
@@ -236,8 +234,6 @@ class _OnSeveralKeys(GroupCall):
 
 def _begin_script(kind: type[GroupCall], call: Call, keys: list[bytes], line: Request) -> None:
     node = call.node
-    if node.topology.epoch and node.topology.format < FORMAT_STEPS:
-        raise CommandError(NOT_YET)
     if not call.updating and (not keys or HASHTAG in keys[0]):
         call.hold_back_others()
     if node.scripts.has_published(line[1]):

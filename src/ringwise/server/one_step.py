@@ -7,7 +7,6 @@ from functools import partial
 from itertools import islice
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure
 from ringwise.core.operations.group import Later, no_step
@@ -89,11 +88,10 @@ class OneStep:
         return CommandError(f"EXECABORT {no_step(watched, NOT_ONE_STEP) if is_across_groups else NOT_ONE_STEP}")
 
     def _add_without_keys(self, command: Command, position: int, line: Request) -> bool:
-        has_steps = self._call.node.topology.format >= FORMAT_STEPS
-        if command.name == "time" and has_steps:
+        if command.name == "time":
             self._lines[position], self._has_script = _TIME, True
             self._names.append(command.name)
-        elif command.name in ("publish", "spublish") and has_steps:
+        elif command.name in ("publish", "spublish"):
             self._messages[position] = line
         elif self._call.table.is_barrier(line):
             self._barrier_at = min(self._barrier_at, position)
@@ -159,7 +157,7 @@ class OneStep:
         was_absent = any(each[:1] == ABSENT for each in watched.values())
         if len(self._keys) == 1 and not (self._writes or self._has_script or messages or watch or grouped):
             node.get(keys[0], level, Gather(call, 1, found), 0, about=lambda: probe.names)
-        elif node.topology.format < FORMAT_STEPS or is_apart:
+        elif is_apart:
             return False
         elif watch and was_absent and node.now.now_ms - watch.since_ms > node.config.collect_after_ms:
             call.reply(NULL_ARRAY[call.client.protocol])  # it may have come and gone without a trace (V8)

@@ -7,8 +7,7 @@ A command on several keys of one group, and any in a grouped bucket, is one step
 
 An `update` is known to begin with a change, so it is called only in its step.
 
-A change after a read of other keys is a step of that one operation, and then the command is called again, too. So is each change
-while a member of the cluster knows no steps of commands (T6).
+A change after a read of other keys is a step of that one operation, and then the command is called again, too.
 """
 
 from __future__ import annotations
@@ -20,7 +19,6 @@ from typing import Any, TypeAlias, TypeVar, cast
 
 from msgspec import msgpack
 
-from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.consistency import Level
 from ringwise.core.data import versions
 from ringwise.core.data.dots import DotSource
@@ -73,7 +71,7 @@ def deletion(body: Callable[..., Value]) -> Function:
 def _start_update(function: Function, call: Call) -> None:
     """HOT"""
     node, line = call.node, call.arguments
-    if node.topology.format < FORMAT_STEPS or len(line) > MEMBERS_AT_ONCE:
+    if len(line) > MEMBERS_AT_ONCE:
         Run(function, call)
         return
     step = Commands(node, call.table, call.client.protocol, node.now.wall_ms, line)
@@ -232,7 +230,7 @@ class Run(View):
 
     def _becomes_step(self, key: bytes, level: Level, others: dict[bytes, bytes] | None = None) -> bool:
         """Lets the whole command run on the reserved key, if it can. HOT"""
-        if self.node.topology.format < FORMAT_STEPS or len(self.arguments) > ARGUMENTS_MAX:
+        if len(self.arguments) > ARGUMENTS_MAX:
             return False
         step = Commands(self.node, self._call.table, self.protocol, self.now_ms, self.arguments, others)
         step.function, step.values = self._function, self._values

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.consistency import LEVELS, Level
 from ringwise.core.errors import Failure
 from ringwise.core.operations.group import NoStep, no_step
@@ -48,7 +47,6 @@ EXEC_SWITCHED_OFF = (
     "command; with redis-py, call pipeline(transaction=False)"
 )
 NO_WATCH = "watched keys need the same bucket and the same {hashtag}, and cannot be linearizable"
-NO_WATCH_YET = "ERR WATCH is served when all members have been upgraded"
 # These run at once also between MULTI and EXEC.
 IMMEDIATE = frozenset(("exec", "discard", "multi", "watch", "quit", "reset"))
 
@@ -133,8 +131,6 @@ def watch(call: Call) -> None:
         raise no_step(node.bucket, NO_WATCH)
     if not client.clients.multi:
         raise CommandError(SWITCHED_OFF)
-    if node.topology.epoch and node.topology.format < FORMAT_STEPS:
-        raise CommandError(NO_WATCH_YET)
 
     def note(result: Result) -> None:
         client.watch = before._replace(fingerprints=result.fingerprints | before.fingerprints)

@@ -8,14 +8,13 @@ from typing import cast
 
 import hiredis
 
-from ringwise.core.cluster.document import FORMAT_STEPS, Document, Library
+from ringwise.core.cluster.document import Document, Library
 from ringwise.core.cluster.document_changes import ChangeRefused, check_libraries
 from ringwise.core.errors import Refused
 from ringwise.server.call import Call
 from ringwise.server.cluster_map import cluster_port
 from ringwise.server.errors import SYNTAX, CommandError, printable
 from ringwise.server.gather import when_done
-from ringwise.server.group_call import NOT_YET
 from ringwise.server.lua.interpreter import interpreter
 from ringwise.server.node_interface import document_of
 from ringwise.server.pages import matcher_of
@@ -98,8 +97,6 @@ def _change(call: Call, change: Callable[[list[Library]], list[Library]], reply:
         return None if libraries == document.libraries else document.successor(libraries=libraries)
 
     document = document_of(call.node)
-    if document.format < FORMAT_STEPS:
-        raise CommandError(NOT_YET)
     try:
         following(document)
     except ChangeRefused as refusal:

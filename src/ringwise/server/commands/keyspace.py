@@ -47,7 +47,6 @@ class _Walk:
 
     cursor: int = 0
     end: float = inf
-    whole: bool = False  # also on the cluster port
     names: int = 0  # of the next page, if not `PAGE_NAMES`
     with_records: bool = False
     is_over: bool = False
@@ -63,8 +62,7 @@ def _run(call: Call, command: Pages, then: Callable[[Value], None]) -> None:
 
     def read(walk: _Walk) -> None:
         done = client.guarded(partial(go_on, walk))
-        count, first_only = walk.names or PAGE_NAMES, client.first_only and not walk.whole
-        call.node.scan(walk.cursor, count, call.level, done, first_only, names_only=not walk.with_records)
+        call.node.scan(walk.cursor, walk.names or PAGE_NAMES, call.level, done, names_only=not walk.with_records)
 
     def go_on(walk: _Walk, page: Page | Failure) -> None:
         try:
@@ -143,7 +141,7 @@ def dbsize(call: Call) -> None:
         if walk.is_over:
             call.answer(first)
         else:
-            node.key_counts.count(node.bucket, call.client.first_only, call.client.guarded(partial(counted, first)))
+            node.key_counts.count(node.bucket, False, call.client.guarded(partial(counted, first)))
 
     _run(call, _count(walk, 0, pages=1), after_first_page)
 
@@ -156,7 +154,7 @@ def _count(walk: _Walk, count: int, pages: float = inf) -> Pages:
 
 def if_empty(call: Call, then: Callable[[], None], refusal: Failure) -> None:
     """Goes on if the bucket has no key."""
-    _run(call, _any_key(call, _Walk(whole=True)), lambda key: call.fail(refusal) if key else then())
+    _run(call, _any_key(call, _Walk()), lambda key: call.fail(refusal) if key else then())
 
 
 @_paged
@@ -202,4 +200,4 @@ def _slot(call: Call) -> tuple[int, _Walk]:
         raise CommandError("ERR Invalid slot")
     shared = len(call.node.bucket.slots) == SLOTS  # else any page may have such keys
     start, end = (slot << POSITION_BITS, (slot + 1) << POSITION_BITS) if shared else (0, inf)
-    return slot, _Walk(start, end, whole=True)
+    return slot, _Walk(start, end)

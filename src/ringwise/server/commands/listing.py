@@ -17,8 +17,7 @@ def scan(call: Call) -> None:
             call.node.linked_since.get(member, 0) <= client.connected_ms
             for member in cluster.listers_before(call.node.id)
         )
-        client.first_only = cluster.lists_by_slot and relies_on_other
-        if relies_on_other and not cluster.lists_by_slot and not cursor_of(call.arguments[1]):
+        if relies_on_other and not cursor_of(call.arguments[1]):
             scan_options(call.arguments[2:], typed=True)  # raises if they are wrong
             call.answer([b"0", []])
             return
@@ -26,30 +25,19 @@ def scan(call: Call) -> None:
 
 
 def keys(call: Call) -> None:
-    if _choose_share(call):
+    if _lists_keys(call):
         keyspace.keys(call)
     else:
         call.answer([])
 
 
 def dbsize(call: Call) -> None:
-    if _choose_share(call):
+    if _lists_keys(call):
         keyspace.dbsize(call)
     else:
         call.answer(0)
 
 
-def randomkey(call: Call) -> None:
-    """Clients ask one node, so each has to answer."""
-    _choose_share(call)
-    keyspace.randomkey(call)
-
-
-def _choose_share(call: Call) -> bool:
-    """Sets `first_only`, and returns whether this node lists any keys."""
+def _lists_keys(call: Call) -> bool:
     client = call.client
-    if not client.on_cluster_port:
-        return True
-    cluster = client.clients.map_of(call.node)
-    client.first_only = cluster.lists_by_slot
-    return cluster.lists_by_slot or not cluster.listers_before(call.node.id)
+    return not (client.on_cluster_port and client.clients.map_of(call.node).listers_before(call.node.id))

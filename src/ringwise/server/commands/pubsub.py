@@ -8,7 +8,6 @@ from ringwise.core.cluster.document import NodeId
 from ringwise.core.config import NodeConfig
 from ringwise.core.errors import NotReady, ValueTooLong
 from ringwise.core.glob import PATTERN_BYTES_MAX, matcher
-from ringwise.core.pubsub.broker import FORMAT_PUBSUB
 from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from ringwise.server.call import Call
 from ringwise.server.clients import Client
@@ -17,7 +16,6 @@ from ringwise.wire.replies import Value, bulk, integer, push
 from ringwise.wire.resp import Request
 
 SUBSCRIPTIONS_MAX = 100_000  # of a connection; they end in one turn, and every node keeps them
-NOT_YET = "ERR publish and subscribe are served when all members have been upgraded"
 _KINDS = {b"p": PATTERN, b"s": SHARD_CHANNEL, b"": CHANNEL}  # by what stands before SUBSCRIBE or UNSUBSCRIBE
 
 
@@ -85,11 +83,8 @@ def _checked_name(name: bytes) -> bytes:
 
 
 def _check_member(call: Call) -> None:
-    topology = call.node.topology
-    if call.node.id not in topology.members:
+    if call.node.id not in call.node.topology.members:
         raise NotReady
-    if topology.format < FORMAT_PUBSUB:
-        raise CommandError(NOT_YET)
 
 
 def channels(call: Call) -> None:

@@ -7,11 +7,9 @@ from functools import partial
 from math import inf
 from weakref import WeakKeyDictionary
 
-from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.errors import Failure
 from ringwise.core.operations.group import Later
 from ringwise.core.peers.scripts import Scripts, digest_of
-from ringwise.server.arguments import can_be, integer_of
 from ringwise.server.call import Call
 from ringwise.server.clients import Client
 from ringwise.server.errors import CommandError
@@ -23,7 +21,6 @@ from ringwise.server.lua.shebang import flags_of
 from ringwise.server.node_interface import Node, document_of
 from ringwise.server.script_calls import ScriptCalls
 from ringwise.server.script_pacing import Pacing
-from ringwise.server.script_upgrade import ScriptByCondition
 from ringwise.server.view import DONE
 from ringwise.wire.replies import Encoded, Value
 from ringwise.wire.resp import Request
@@ -125,10 +122,7 @@ def _compile(node: Node, text: bytes) -> None:
 def _start(function: Function, call: Call, may_fetch: bool = True) -> None:
     node, line = call.node, call.arguments
     try:
-        if 0 < node.topology.format < FORMAT_STEPS and integer_of(line[2]) == 1 and line[3:] and can_be(call, line[3]):
-            ScriptByCondition(call, line[3], _with_text(call.client, line)).begin()
-        else:
-            as_script(function, call)
+        as_script(function, call)
     except Later:
         in_later_turn(call, partial(_start, function, call))
     except _NoScript:

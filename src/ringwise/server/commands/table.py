@@ -365,7 +365,7 @@ TABLE = CommandTable((
     _family("pubsub", "", PUBSUB, "Commands about subscriptions"),
     _row("punsubscribe", -1, SUBSCRIBES, NO_KEYS, pubsub.unsubscribe, "Ends subscriptions to these patterns, or to all"),
     _row("quit", -1, HANDSHAKE, NO_KEYS, connection.quit_, "Closes the connection"),
-    _row("randomkey", 1, "readonly", NO_KEYS, listing.randomkey, "Returns a random key", all_keys=True),
+    _row("randomkey", 1, "readonly", NO_KEYS, keyspace.randomkey, "Returns a random key", all_keys=True),
     _row("readonly", 1, FREE, NO_KEYS, connection.readonly, "Every owner serves reads without MOVED"),
     _row("readwrite", 1, FREE, NO_KEYS, connection.readonly, "Ends READONLY"),
     _row("rename", 3, "write", (1, 2, 1), copy.rename,
