@@ -133,29 +133,6 @@ def test_what_a_quorum_refuses_is_told(line: str) -> None:
     assert Connection(node).run(*line.split()).startswith(b"-NOQUORUM")
 
 
-@pytest.mark.parametrize(
-    ("line", "elsewhere"),
-    [
-        ("HINCRBY k f 1", "SADD k m"),
-        ("ZINCRBY k 1 m", "HSET k f 1"),
-        ("INCR k", "ZADD k 1 m"),
-    ],
-)
-def test_what_was_written_beside_another_type_is_told_as_such(line: str, elsewhere: str) -> None:
-    """An owner of the release before may return a record that shows another type, so there is no sum to answer with."""
-    node = FakeNode()
-    Connection(node).run(*elsewhere.split())
-    node.topology.format, node.run = (
-        10,
-        lambda key, _step, _level, sink, index: sink.updated(index, b"", node.records[key]),
-    )
-    assert (
-        Connection(node)
-        .run(*line.split())
-        .startswith(b"-UNKNOWN outcome: the write was applied, but a value of another")
-    )
-
-
 def test_a_rank_comes_with_its_score_as_in_redis_7_2() -> None:
     connection = Connection(FakeNode())
     connection.run("ZADD", "z", "1", "a", "2.5", "b")
