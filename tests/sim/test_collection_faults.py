@@ -14,7 +14,7 @@ from tests.sim.scenarios import ADDING, ADDING_MEMBERS, FIELDS, KILLS, NETWORK, 
 from ringwise.core.data import collection_sync, versions
 from ringwise.core.data import indexed_collection as rows
 from ringwise.core.data.causal_context import DotSet
-from ringwise.core.data.deltas import Steps
+from ringwise.core.data.deltas import Revisions
 from ringwise.core.data.indexed_collection import Covered, IndexedCollection
 from ringwise.core.data.record import Dot
 from ringwise.core.operations.sets import set_add
@@ -36,7 +36,7 @@ RESTARTS = replace(KILLS, mix=ADDING_MEMBERS, memtable_bytes=4_000, segment_byte
 
 def many_steps(patch: Patch) -> None:
     """This is no fault: small collections remember their last changes as large ones do, and send those instead of everything."""
-    patch.setattr(rows, "STEPS_SHARE", 0.01)
+    patch.setattr(rows, "REVISIONS_SHARE", 0.01)
 
 
 def gap_taken_for_seen(patch: Patch) -> None:
@@ -74,8 +74,8 @@ def new_changes_not_sent(patch: Patch) -> None:
 def only_the_last_change_sent(patch: Patch) -> None:
     """A reader that lacks several changes gets one."""
     many_steps(patch)
-    missed_by = Steps.missed_by
-    patch.setattr(Steps, "missed_by", lambda self, reader: (missed_by(self, reader) or ())[-1:] or None)
+    missed_by = Revisions.missed_by
+    patch.setattr(Revisions, "missed_by", lambda self, reader: (missed_by(self, reader) or ())[-1:] or None)
 
 
 def replay_without_the_base(patch: Patch) -> None:

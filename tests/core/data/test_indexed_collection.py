@@ -389,12 +389,12 @@ def test_what_is_remembered_is_bounded() -> None:
     for each in range(300):
         change(node, AddMembers((b"x%d" % each,), MEGABYTE))
     assert isinstance(node.state, IndexedCollection)
-    assert 20 < len(node.state.steps) < 200
-    assert sum(len(step.delta) for step in node.state.steps) <= node.state.totals.size // rows.STEPS_SHARE
+    assert 20 < len(node.state.revisions) < 200
+    assert sum(len(step.delta) for step in node.state.revisions) <= node.state.totals.size // rows.REVISIONS_SHARE
     change(node, AddMembers((b"y" * 100_000,), MEGABYTE))
     change(node, AddMembers((b"z",), MEGABYTE))
     assert isinstance(node.state, IndexedCollection)
-    assert len(node.state.steps) == 1, "more than the rest"
+    assert len(node.state.revisions) == 1, "more than the rest"
 
 
 def test_a_write_that_changes_nothing_sends_what_it_found() -> None:
@@ -577,21 +577,21 @@ def test_thousands_of_writes_are_what_they_are_as_bytes() -> None:
 def test_steps_of_states_that_share_a_list_are_their_own(seed: int) -> None:
     """Beside tuples: whichever state is followed, and however much was forgotten."""
     rng = Random(seed)
-    states = [(deltas.Steps(), tuple[deltas.Step, ...]())]
+    states = [(deltas.Revisions(), tuple[deltas.Revision, ...]())]
     for number in range(3_000):
         steps, model = states[-1] if rng.random() < 0.9 else rng.choice(states)
-        step = deltas.Step(b"%08d" % number, Progress({}), (), bytes(rng.choice((1, 10, 200))))
+        step = deltas.Revision(b"%08d" % number, Progress({}), (), bytes(rng.choice((1, 10, 200))))
         size_max = rng.choice((400, 30_000, 2_000_000))
-        size = sum(len(each.delta) + deltas.STEP_BYTES for each in (*model, step))
+        size = sum(len(each.delta) + deltas.REVISION_BYTES for each in (*model, step))
         kept = list(model)
         while kept and (len(kept) >= deltas.STEPS_MAX or size > size_max):
-            size -= len(kept.pop(0).delta) + deltas.STEP_BYTES
+            size -= len(kept.pop(0).delta) + deltas.REVISION_BYTES
         states.append((steps.and_then(step, size_max), (*kept, step)))
         del states[:-5]
         assert len(states[-1][0]._all) <= 2 * deltas.STEPS_MAX + 1
     for steps, model in states:
         assert (len(steps), tuple(steps), steps[:], steps[-1]) == (len(model), model, list(model), model[-1])
-        assert steps.size == sum(len(step.delta) + deltas.STEP_BYTES for step in model)
+        assert steps.size == sum(len(step.delta) + deltas.REVISION_BYTES for step in model)
         at = rng.randrange(len(model))
         assert steps.after(model[at].base) == list(model[at:])
         assert steps.after(b"another") is None

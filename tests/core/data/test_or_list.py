@@ -102,7 +102,7 @@ def random_operation(rng, size):
 
 @pytest.mark.parametrize("late", [0, 0.02, 0.1])
 def test_deltas_in_any_order_give_what_the_merge_of_whole_states_gives(late, monkeypatch):
-    monkeypatch.setattr(indexed_collection, "STEPS_SHARE", 0.01)
+    monkeypatch.setattr(indexed_collection, "REVISIONS_SHARE", 0.01)
     rng, nodes = random.Random(late), replicas()
     unread = {node.name: [] for node in nodes}
     for _ in range(80):

@@ -277,7 +277,7 @@ def test_what_was_missed_long_ago_comes_in_pages(scene: Scene) -> None:
     held = scene.stores[scene.nodes.index(a)].records[ROW]
     behind = scene.stores[scene.nodes.index(b)].records[ROW]
     assert isinstance(held, rows.IndexedCollection) and isinstance(behind, rows.IndexedCollection)
-    assert held.steps.missed_by(behind.progress) is None
+    assert held.revisions.missed_by(behind.progress) is None
     missed = held.encoded_size - behind.encoded_size
     scene.cost()
     rejoin(scene, b)

@@ -36,7 +36,7 @@ from ringwise.core.node import Node
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import encode
 from ringwise.core.tombstones import collector as tombstones
-from ringwise.core.tombstones.collector import Step
+from ringwise.core.tombstones.collector import Phase
 from ringwise.core.topology_requests import LostMember
 
 MEGABYTE = 1 << 20
@@ -369,7 +369,7 @@ def test_a_record_that_one_owner_has_not_dropped_is_collected_again() -> None:
     set_and_delete(cluster)
     first = first_of(cluster)
     other = next(node for node in cluster.nodes if node is not first)
-    until(cluster, lambda: first.tombstones._step is Step.DROP)
+    until(cluster, lambda: first.tombstones._phase is Phase.DROP)
     cluster.links[first.id, other.id].wire.clear()
     until(cluster, partial(gone, cluster), 1500)
 
@@ -423,7 +423,7 @@ def test_a_flush_ends_the_collection_of_old_records() -> None:
     cluster = cluster_of()
     set_and_delete(cluster)
     first = first_of(cluster)
-    until(cluster, lambda: first.tombstones._step is Step.QUIESCE)
+    until(cluster, lambda: first.tombstones._phase is Phase.QUIESCE)
     told: list[object] = []
     cluster.nodes[0].flush(told.append)
     until(cluster, lambda: bool(told))

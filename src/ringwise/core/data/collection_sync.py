@@ -4,9 +4,9 @@
   does not answer with a record. Any other owner sends an *excerpt*: the versions of these members, and all dots that it has
   seen.
 * For a command about all members, the reader sends its *progress* (core/data/causal_context.py). An owner remembers the last
-  steps to its state, and sends the changes that the reader lacks. Under load, two owners rarely have the same state at the same
-  moment, but each has nearly all changes of the other.
-* If the owner does not remember enough steps, it sends a *stub*. The reader then fetches what it lacks in pages
+  revisions to its state, and sends the changes that the reader lacks. Under load, two owners rarely have the same state at the
+  same moment, but each has nearly all changes of the other.
+* If the owner does not remember enough revisions, it sends a *stub*. The reader then fetches what it lacks in pages
   (core/replica/catch_up.py).
 """
 
@@ -20,7 +20,7 @@ from xxhash import xxh3_64_digest
 from ringwise.core.data import deltas
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Progress
-from ringwise.core.data.deltas import Step
+from ringwise.core.data.deltas import Revision
 from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed, excerpt, is_excerpt, name_of
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, STUB, UNKNOWN, Dot, Record, Sibling
 
@@ -96,12 +96,12 @@ def progress_in(question: bytes) -> Progress:
 
 
 def _changes_for(state: IndexedCollection, reader: Progress) -> bytes | None:
-    steps: Sequence[Step] | None = state.steps.missed_by(reader)
-    if steps is None and reader.includes(state.progress):
-        steps = ()
-    if steps is None or (not steps and _contradicts(state, reader)):
+    revisions: Sequence[Revision] | None = state.revisions.missed_by(reader)
+    if revisions is None and reader.includes(state.progress):
+        revisions = ()
+    if revisions is None or (not revisions and _contradicts(state, reader)):
         return encoded_or_stub(state)
-    return deltas.combine_encoded([step.delta for step in steps]) if steps else None
+    return deltas.combine_encoded([revision.delta for revision in revisions]) if revisions else None
 
 
 def _contradicts(state: IndexedCollection, reader: Progress) -> bool:
@@ -132,8 +132,8 @@ _stub_decoder = msgspec.msgpack.Decoder(_Stub)
 
 
 def stub(state: IndexedCollection) -> bytes:
-    steps, (first, *_) = state.steps, next(iter(state.rows.values()))
-    last = steps[-1].changes[-1] if steps and steps[-1].changes else first.dot
+    revisions, (first, *_) = state.revisions, next(iter(state.rows.values()))
+    last = revisions[-1].changes[-1] if revisions and revisions[-1].changes else first.dot
     noun = state.kind.noun if state.kind is not None else "set"
     text = f"a {noun} of {len(state.rows) - len(state.removed):,}".encode()
     content = _Stub(*state.progress.lists(), last, state.totals.stamp, text)
@@ -186,10 +186,10 @@ def select_members(record: bytes, names: Collection[bytes]) -> bytes:
 
 def changed_names(before: bytes, after: bytes) -> Collection[bytes] | None:
     """The members in which two successive states of a large collection differ; None if that is not known."""
-    steps = changes_since(before[:CHECKSUM_BYTES], after)
-    if steps is None:
+    revisions = changes_since(before[:CHECKSUM_BYTES], after)
+    if revisions is None:
         return None
-    changes = list(map(deltas.decode_delta, steps))
+    changes = list(map(deltas.decode_delta, revisions))
     return {name for each in changes for name in (*each.names, *map(name_of, filter(records.is_row, each.siblings)))}
 
 
@@ -197,7 +197,7 @@ def as_sent(base: bytes, record: bytes) -> tuple[bytes, bytes]:
     """(base, record) in a chunk: the complete state, or the changes since the base, which then has one more byte."""
     if not isinstance(record, IndexedCollection):
         return base, record
-    last = record.steps.last
+    last = record.revisions.last
     if last is not None and last.base == base and not record.confirmation:  # as most writes are
         return base + b"\1", last.delta
     changes = changes_since(base, record)
@@ -212,8 +212,8 @@ def changes_since(base: bytes, record: bytes) -> list[bytes] | None:
     """The deltas from the state with the checksum `base` to this one, and the confirmation; None if they are not known."""
     if not isinstance(record, IndexedCollection):
         return None
-    steps: Sequence[Step] | None = () if record[:CHECKSUM_BYTES] == base else record.steps.after(base)
-    if steps is None:
+    revisions: Sequence[Revision] | None = () if record[:CHECKSUM_BYTES] == base else record.revisions.after(base)
+    if revisions is None:
         return None
     confirmation = [record.confirmation] if deltas.is_delta(record.confirmation) else []
-    return [*(step.delta for step in steps), *confirmation]
+    return [*(revision.delta for revision in revisions), *confirmation]

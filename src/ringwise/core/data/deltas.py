@@ -18,7 +18,7 @@ from ringwise.core.data.record import DELTA, FORM_AT, Delta, Dot, Sibling, dots_
 from ringwise.core.errors import RecordDamaged
 
 STEPS_MAX = 4096
-STEP_BYTES = 300  # of memory for a step, beside its delta
+REVISION_BYTES = 300  # of memory for a revision, beside its delta
 
 # Release 0f4377a logged an array of four: names, the vector and the cloud of all dots in the delta, and siblings.
 _FIRST_FORM = bytes((DELTA, 0x94))
@@ -94,10 +94,10 @@ def combine(deltas: Iterable[Delta]) -> bytes:
     )
 
 
-# -- the steps to a state
+# -- the revisions to a state
 
 
-class Step(NamedTuple):
+class Revision(NamedTuple):
     """How a state was made from the one before."""
 
     base: bytes  # the checksum of the state before
@@ -106,83 +106,82 @@ class Step(NamedTuple):
     delta: bytes
 
 
-class Steps(Sequence[Step]):
-    """The last steps that led to a state.
+class Revisions(Sequence[Revision]):
+    """The last revisions that led to a state.
 
-    The steps of the next state are these and one more. Both use the same list, and each knows where its own part begins and ends.
+    The revisions of the next state are these and one more. Both use the same list, and each knows its own part.
     """
 
     __slots__ = ("_all", "_begin", "_end", "_forgotten", "size")
 
-    def __init__(self, steps: Iterable[Step] = ()) -> None:
-        self._all = list(steps)
+    def __init__(self, revisions: Iterable[Revision] = ()) -> None:
+        self._all = list(revisions)
         self._begin, self._end = 0, len(self._all)
-        self.size = sum(len(step.delta) + STEP_BYTES for step in self._all)  # of memory, in bytes
-        self._forgotten = 0  # bytes of the steps before the first one
+        self.size = sum(len(revision.delta) + REVISION_BYTES for revision in self._all)  # of memory, in bytes
+        self._forgotten = 0  # bytes of the revisions before the first one
 
-    def and_then(self, step: Step, size_max: int) -> Steps:
-        """These steps and one more. The first ones are dropped if there are too many steps or bytes."""
-        steps, begin, forgotten = self._all, self._begin, self._forgotten
-        size = self.size + len(step.delta) + STEP_BYTES
+    def and_then(self, revision: Revision, size_max: int) -> Revisions:
+        """These revisions and one more. The first ones are dropped if there are too many revisions or bytes."""
+        revisions, begin, forgotten = self._all, self._begin, self._forgotten
+        size = self.size + len(revision.delta) + REVISION_BYTES
         while begin < self._end and (self._end - begin >= STEPS_MAX or size > size_max):
-            dropped = len(steps[begin].delta) + STEP_BYTES
+            dropped = len(revisions[begin].delta) + REVISION_BYTES
             size -= dropped
             forgotten += dropped
             begin += 1
-        is_continued = self._end < len(steps)  # by another state
+        is_continued = self._end < len(revisions)  # by another state
         if is_continued or begin > STEPS_MAX or forgotten > size_max:
-            steps, begin, forgotten = steps[begin : self._end], 0, 0
-        steps.append(step)
-        following = Steps.__new__(Steps)
-        following._all, following._begin, following._end = steps, begin, len(steps)
+            revisions, begin, forgotten = revisions[begin : self._end], 0, 0
+        revisions.append(revision)
+        following = Revisions.__new__(Revisions)
+        following._all, following._begin, following._end = revisions, begin, len(revisions)
         following.size, following._forgotten = size, forgotten
         return following
 
     @property
-    def last(self) -> Step | None:
+    def last(self) -> Revision | None:
         return self._all[self._end - 1] if self._begin < self._end else None
 
     def __len__(self) -> int:
         return self._end - self._begin
 
     @overload
-    def __getitem__(self, at: int) -> Step: ...
+    def __getitem__(self, at: int) -> Revision: ...
     @overload
-    def __getitem__(self, at: slice) -> list[Step]: ...
-    def __getitem__(self, at: int | slice) -> Step | list[Step]:
+    def __getitem__(self, at: slice) -> list[Revision]: ...
+    def __getitem__(self, at: int | slice) -> Revision | list[Revision]:
         if isinstance(at, slice):
             return self._all[self._begin : self._end][at]
         if not -len(self) <= at < len(self):
             raise IndexError(at)
         return self._all[at + (self._begin if at >= 0 else self._end)]
 
-    def after(self, checksum: bytes) -> list[Step] | None:
-        """The steps since the state with this checksum; None if it is not among them. The search begins at the latest."""
+    def after(self, checksum: bytes) -> list[Revision] | None:
+        """The revisions since the state with this checksum; None if it is not among them. The search begins at the latest."""
         for at in range(self._end - 1, self._begin - 1, -1):
             if self._all[at].base == checksum:
                 return self._all[at : self._end]
         return None
 
-    def missed_by(self, reader: Progress) -> list[Step] | None:
-        """The steps with changes that the reader lacks; None if it lacks changes from before the first step.
+    def missed_by(self, reader: Progress) -> list[Revision] | None:
+        """The revisions with changes that the reader lacks; None if it lacks changes from before the first revision.
 
         The progress of a state includes that of all states before it. So a binary search finds the latest state that the reader
         includes.
         """
-        steps = self._all
-        # The reader includes the state before step `low`, and not the one before step `high`.
+        revisions = self._all
+        # The reader includes the state before revision `low`, and not the one before revision `high`.
         low, high = self._begin, self._end
-        if low == high or not reader.includes(steps[low].progress):
+        if low == high or not reader.includes(revisions[low].progress):
             return None
         while high - low > 1:
             middle = (low + high) // 2
-            if reader.includes(steps[middle].progress):
+            if reader.includes(revisions[middle].progress):
                 low = middle
             else:
                 high = middle
-        # Steps without complete changes are in no progress, so nobody knows whether the reader has them.
-        while low > self._begin and not steps[low - 1].changes:
+        # Revisions without complete changes are in no progress, so nobody knows whether the reader has them.
+        while low > self._begin and not revisions[low - 1].changes:
             low -= 1
-        return [
-            step for step in steps[low : self._end] if not (step.changes and all(map(reader.contains, step.changes)))
-        ]
+        later = revisions[low : self._end]
+        return [each for each in later if not (each.changes and all(map(reader.contains, each.changes)))]

@@ -31,7 +31,7 @@ from ringwise.core.data import or_map as maps
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, DotSet, Progress
 from ringwise.core.data.counter import EXPIRY, cut_in, is_session
-from ringwise.core.data.deltas import Step, Steps
+from ringwise.core.data.deltas import Revision, Revisions
 from ringwise.core.data.list_rows import ListRows
 from ringwise.core.data.or_map import Field, Kind
 from ringwise.core.data.or_set import MARK, MEMBER
@@ -67,7 +67,9 @@ OTHERS_MAX = 64  # versions that belong to no member: marks, registers, values t
 ROLE_CHARS = (
     2  # of the content type of a member or an entry; contributions and removals have a third (core/data/or_map.py)
 )
-STEPS_SHARE = 4  # steps take at most this part of the versions' size: the complete state costs little more to send
+REVISIONS_SHARE = (
+    4  # revisions take at most this part of the versions' size: the complete state costs little more to send
+)
 ROW_BYTES = 200  # of memory for each member, beside its versions as bytes
 ORDERED_FROM = 500  # members of a sorted set: from here on it has a sorted index
 ENCODED_MAX = 4  # encoded states that are kept
@@ -131,7 +133,7 @@ class IndexedCollection(Indexed):
     # Fields that do not exist, but of which a removal has left versions: the greatest stamp of these.
     removed: Map[int]
     sorted_index: SortedIndex | None
-    steps: Steps
+    revisions: Revisions
     question: bytes = b""  # of a reader with this state that asks about all members (core/data/collection_sync.py)
     confirmation: bytes = (
         b""  # the versions that `with_confirmation` sends again: a delta, or an excerpt if there are none
@@ -298,7 +300,7 @@ def index_state(state: Record, missing: Iterable[Dot] = ()) -> IndexedCollection
     by_name = ListRows.of(list(sorted_in_runs(rows.items()))) if role == _ELEMENT else Map(rows)
     indexed = _create(role, by_name, tuple(others), totals, progress, state.world, state.partial)
     indexed.update_removed(Map(), rows)
-    indexed.sorted_index, indexed.steps = None, Steps()
+    indexed.sorted_index, indexed.revisions = None, Revisions()
     return indexed
 
 
@@ -311,7 +313,7 @@ def _create(
     world: int,
     partial: int,
 ) -> IndexedCollection:
-    """A collection that still lacks `removed`, `sorted_index` and `steps`."""
+    """A collection that still lacks `removed`, `sorted_index` and `revisions`."""
     vector, cloud = sorted(progress.vector.items()), sorted(progress.cloud) if progress.cloud else []
     checksum = totals.hash ^ records.head_hash(vector, cloud, world, partial)
     created = IndexedCollection(checksum.to_bytes(CHECKSUM_BYTES, "big") + b"\x03")
@@ -416,8 +418,8 @@ def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
         joined.sorted_index = state.sorted_index.changed(removed, added)
     elif len(rows) >= ORDERED_FROM:
         joined.sort_members()
-    step = Step(state[:CHECKSUM_BYTES], state.progress, tuple(changes), encoded_delta)
-    joined.steps = state.steps.and_then(step, state.totals.size // STEPS_SHARE)
+    revision = Revision(state[:CHECKSUM_BYTES], state.progress, tuple(changes), encoded_delta)
+    joined.revisions = state.revisions.and_then(revision, state.totals.size // REVISIONS_SHARE)
     return joined
 
 
@@ -456,8 +458,8 @@ def _list_after(state: IndexedCollection, rows: ListRows, delta: Delta, encoded_
     progress = Progress({**before.vector, actor: last}, before.cloud, before.missing)
     joined = _create(state.content_type, after, others, totals, progress, state.world, state.partial)
     joined.removed, joined.sorted_index = state.removed, None
-    step = Step(state[:CHECKSUM_BYTES], before, tuple(changes), encoded_delta)
-    joined.steps = state.steps.and_then(step, state.totals.size // STEPS_SHARE)
+    revision = Revision(state[:CHECKSUM_BYTES], before, tuple(changes), encoded_delta)
+    joined.revisions = state.revisions.and_then(revision, state.totals.size // REVISIONS_SHARE)
     return joined
 
 
@@ -568,29 +570,29 @@ def encode_sorted(state: Record, missing: Collection[Dot] = (), rows_checksum: b
 
 
 def _merge_by_steps(mine: IndexedCollection, theirs: IndexedCollection) -> bytes | None:
-    """The join by the steps that one state lacks; None if the other one does not remember them."""
-    if theirs.steps and theirs.steps[-1].base == mine[:CHECKSUM_BYTES]:
-        return theirs  # the usual case: one step ahead
+    """The join by the revisions that one state lacks; None if the other one does not remember them."""
+    if theirs.revisions and theirs.revisions[-1].base == mine[:CHECKSUM_BYTES]:
+        return theirs  # the usual case: one revision ahead
     if mine.progress == theirs.progress:
         return None  # they differ nevertheless: release 0f4377a did not note which changes a state lacks
     for state, other in ((mine, theirs), (theirs, mine)):
         if state.partial > other.partial:
             continue  # the join with a complete state is complete
-        steps = other.steps.missed_by(state.progress)
-        if steps is not None:
-            return _after_steps(state, steps)
+        revisions = other.revisions.missed_by(state.progress)
+        if revisions is not None:
+            return _after_revisions(state, revisions)
         if state.progress.includes(other.progress):
             return state
     return None
 
 
-def _after_steps(state: IndexedCollection, steps: Iterable[Step]) -> bytes | None:
+def _after_revisions(state: IndexedCollection, revisions: Iterable[Revision]) -> bytes | None:
     result: bytes = state
-    for step in steps:
+    for revision in revisions:
         indexed = as_indexed(result)
         if indexed is None:
             return None
-        result = with_delta(indexed, deltas.decode_delta(step.delta), step.delta) or b""
+        result = with_delta(indexed, deltas.decode_delta(revision.delta), revision.delta) or b""
     return result or None
 
 
@@ -602,16 +604,16 @@ def _without_covered(indexed: IndexedCollection, other: Record) -> Record:
 
 
 def unseen_versions(state: IndexedCollection, dots: DotSet) -> list[Sibling]:
-    """The versions whose dots are not in a set, in no order. If they came with the last steps, the other members are not looked
-    at."""
+    """The versions whose dots are not in a set, in no order. If they came with the last revisions, the other members are not
+    looked at."""
     reader = Progress.of(dots)
     versions: Iterable[Sibling] = state.versions()
     if not state.progress.missing:
         if reader.includes(state.progress):
             return []
-        steps = state.steps.missed_by(reader)
-        if steps is not None and not any(step.progress.missing for step in steps):
-            new = {each for step in steps for each in deltas.decode_delta(step.delta).siblings}
+        revisions = state.revisions.missed_by(reader)
+        if revisions is not None and not any(revision.progress.missing for revision in revisions):
+            new = {each for revision in revisions for each in deltas.decode_delta(revision.delta).siblings}
             versions = filter(state.has_version, new)
     return [each for each in versions if not dots.has(each.actor, each.counter)]
 

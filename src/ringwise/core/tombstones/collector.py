@@ -52,7 +52,7 @@ from ringwise.core.tombstones.quiescence import QuiescenceBarrier
 
 PAGE_NAMES = 256  # of a page, and of a frame to an owner: a millisecond or two of the event loop
 PAGE_NAMES_MAX = 2_048
-NAMES_PER_WRITE = 3  # more in both, for each write since the last tick: a round has four steps, and waits between them
+NAMES_PER_WRITE = 3  # more in both, for each write since the last tick: a round has four phases, and waits between them
 LOOKS_PER_KEY = (
     8  # entries of the index for each record that may be collected: two for each of three owners, and stale ones
 )
@@ -65,12 +65,12 @@ SAVED_S = 4  # an idle node saves up for so long
 ROUND_KEYS = 100_000  # a round takes some seconds however small it is, because it waits for the disks twice
 ROUND_WAIT_MS = 1_000.0  # for more records, after the first
 DROPS_IN_FLIGHT = 2  # frames to one owner; checks have no such limit, because their answers wait for a sync
-STEP_MS = 500.0  # the frames of a step are spread over so long, and a few over less
-DEADLINES = 10  # request timeouts that a step of a round may take after its last frame
+PHASE_MS = 500.0  # the frames of a phase are spread over so long, and a few over less
+DEADLINES = 10  # request timeouts that a phase of a round may take after its last frame
 PAUSE_MS = 2_000.0  # after a round that failed
 
 
-class Step(Enum):
+class Phase(Enum):
     """What the present round does."""
 
     IDLE = "no round"
@@ -122,12 +122,12 @@ class TombstoneCollector(NodeProtocol):
         self._first_ms = 0.0  # when the first of them was found
         self._not_before_ms = 0.0  # for the next round
         # The round.
-        self._step = Step.IDLE
+        self._phase = Phase.IDLE
         self._number = 0  # of the round: late answers to an earlier one are ignored
         self._candidates = Candidates(0)
         self._after_check: Callable[[], None] = self._wait_for_quiescence
         self._stamp = 0
-        self._step_ms = 0.0  # when the step began
+        self._phase_ms = 0.0  # when the phase began
         self._sent_ms = 0.0  # and when it has sent its last frame
         self._to_send: dict[NodeId, int] = {}  # by owner: how many of its records were sent; only if some are left
         self._asked: dict[tuple[NodeId, int], list[DeadRecord]] = {}  # by owner and request
@@ -150,7 +150,7 @@ class TombstoneCollector(NodeProtocol):
     @property
     def running(self) -> bool:
         """A round is under way."""
-        return self._step is not Step.IDLE
+        return self._phase is not Phase.IDLE
 
     def tick(self) -> None:
         topology = self._topology
@@ -161,7 +161,7 @@ class TombstoneCollector(NodeProtocol):
             self._next = Candidates(topology.epoch)
         self._allow()
         self._find()
-        if self._step is Step.IDLE:
+        if self._phase is Phase.IDLE:
             found = len(self._next.records)
             enough = found >= ROUND_KEYS or now_ms >= self._first_ms + ROUND_WAIT_MS
             if found and enough and now_ms >= self._not_before_ms and not self.suspended:
@@ -247,12 +247,12 @@ class TombstoneCollector(NodeProtocol):
 
     def _check(self, then: Callable[[], None]) -> None:
         self._after_check = then
-        self._enter(Step.CHECK)
+        self._enter(Phase.CHECK)
         self._to_send = dict.fromkeys(sorted(self._candidates.by_owner), 0)
 
-    def _enter(self, step: Step) -> None:
-        self._step = step
-        self._step_ms = self._sent_ms = self._now.now_ms
+    def _enter(self, phase: Phase) -> None:
+        self._phase = phase
+        self._phase_ms = self._sent_ms = self._now.now_ms
         for owner, request_id in self._asked:
             self._peers.end_in_background(owner, request_id)
         self._asked, self._to_send = {}, {}
@@ -263,9 +263,9 @@ class TombstoneCollector(NodeProtocol):
     def _take_frame(self, owner: NodeId) -> list[DeadRecord]:
         """The next records for an owner, if they are due."""
         sent, records = self._to_send[owner], self._candidates.by_owner[owner]
-        if sent > max(KEYS_PER_S, len(records)) * (self._now.now_ms - self._step_ms) / STEP_MS:
+        if sent > max(KEYS_PER_S, len(records)) * (self._now.now_ms - self._phase_ms) / PHASE_MS:
             return []
-        if self._step is Step.DROP and sum(asked == owner for asked, _ in self._asked) >= DROPS_IN_FLIGHT:
+        if self._phase is Phase.DROP and sum(asked == owner for asked, _ in self._asked) >= DROPS_IN_FLIGHT:
             return []
         self._sent_ms = self._now.now_ms
         self._to_send[owner] = end = sent + self._portion
@@ -281,13 +281,13 @@ class TombstoneCollector(NodeProtocol):
             return
         records = self._take_frame(owner)
         if not records:
-            self._end_step()
+            self._end_phase()
             return
         request_id, epoch = self._peers.next_id(), self._candidates.epoch
         self._asked[owner, request_id] = records
         floor = self._stamp if self._after_check == self._drop else 0
         if link is None:
-            if self._step is Step.CHECK:
+            if self._phase is Phase.CHECK:
                 self._local.check(records, partial(self._checked, owner, request_id), floor)
             else:
                 self._local.drop(records, self._stamp, partial(self._dropped, owner, request_id))
@@ -296,7 +296,7 @@ class TombstoneCollector(NodeProtocol):
         members = [member for _, _, member in records]
         if members.count(None) == len(members):
             members = []
-        if self._step is Step.CHECK:
+        if self._phase is Phase.CHECK:
             frame = encode(CheckTombstones(request_id, epoch, rkeys, digests, members, floor))
         else:
             frame = encode(DropTombstones(request_id, epoch, self._stamp, rkeys, digests, members))
@@ -311,38 +311,38 @@ class TombstoneCollector(NodeProtocol):
             self._checked(link.peer, message.id, message.positions)
         elif isinstance(message, DropReply):
             self._dropped(link.peer, message.id)
-        elif self._take_answer(link.peer, message.id, Step.QUIESCE) is not None:
+        elif self._take_answer(link.peer, message.id, Phase.QUIESCE) is not None:
             self._member_quiescent(self._number, link.peer)
 
-    def _take_answer(self, owner: NodeId, request_id: int, step: Step) -> list[DeadRecord] | None:
+    def _take_answer(self, owner: NodeId, request_id: int, phase: Phase) -> list[DeadRecord] | None:
         """The records of a request, or None if nothing waits for its answer."""
         self._peers.end_in_background(owner, request_id)
-        return self._asked.pop((owner, request_id), None) if self._step is step else None
+        return self._asked.pop((owner, request_id), None) if self._phase is phase else None
 
     def _checked(self, owner: NodeId, request_id: int, positions: Iterable[int]) -> None:
         """The owner agrees to drop the records at these positions."""
-        records = self._take_answer(owner, request_id, Step.CHECK)
+        records = self._take_answer(owner, request_id, Phase.CHECK)
         if records is not None:
             for position in set(range(len(records))).difference(positions):
                 self._candidates.records.discard(records[position])
-            self._end_step()
+            self._end_phase()
 
-    def _end_step(self) -> None:
+    def _end_phase(self) -> None:
         """Goes on if the owners have answered all questions."""
         if self._asked or self._to_send:
             return
-        if self._step is Step.CHECK and self._candidates.records:
+        if self._phase is Phase.CHECK and self._candidates.records:
             self._after_check()
-        elif self._step is Step.DROP and not self._own_turn:
+        elif self._phase is Phase.DROP and not self._own_turn:
             self._own_turn = True
-            self._enter(Step.DROP)
+            self._enter(Phase.DROP)
             self._to_send = {self._peers.me: 0}
         else:
             self.collected += len(self._candidates.records)
             self._end(succeeded=True)
 
     def _wait_for_quiescence(self) -> None:
-        self._enter(Step.QUIESCE)
+        self._enter(Phase.QUIESCE)
         self._stamp = self._clock.issue()
         self._not_quiescent = set(self._topology.members)
         request_id = self._peers.next_id()
@@ -355,21 +355,21 @@ class TombstoneCollector(NodeProtocol):
         self._barrier.ask(partial(self._member_quiescent, self._number, self._peers.me))
 
     def _member_quiescent(self, number: int, member: NodeId) -> None:
-        if number == self._number and self._step is Step.QUIESCE:
+        if number == self._number and self._phase is Phase.QUIESCE:
             self._not_quiescent.discard(member)
             if not self._not_quiescent:
                 self._check(self._drop)
 
     def _drop(self) -> None:
         """Has the records dropped, by this node last: so it finds a record again if another owner does not get the frame."""
-        self._enter(Step.DROP)
+        self._enter(Phase.DROP)
         self._clock.floor = max(self._clock.floor, min(self._stamp, self._clock.last))  # V7: it may have been set back
         self._to_send = dict.fromkeys(sorted(self._candidates.by_owner.keys() - {self._peers.me}), 0)
-        self._end_step()
+        self._end_phase()
 
     def _dropped(self, owner: NodeId, request_id: int) -> None:
-        if self._take_answer(owner, request_id, Step.DROP) is not None:
-            self._end_step()
+        if self._take_answer(owner, request_id, Phase.DROP) is not None:
+            self._end_phase()
 
     def _give_up(self, waits_for: set[NodeId]) -> None:
         self.waits_for = sorted(waits_for & set(self._topology.members) - {self._peers.me})
@@ -383,6 +383,6 @@ class TombstoneCollector(NodeProtocol):
             self.waits_for = []
         else:
             self._not_before_ms = self._now.now_ms + PAUSE_MS * self._rng.uniform(0.5, 1.5)
-        self._enter(Step.IDLE)
+        self._enter(Phase.IDLE)
         self._number += 1
         self._candidates, self._not_quiescent, self._own_turn = Candidates(0), set(), False
