@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
+from typing import TypeAlias
 
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.data.counter import decimal_of
@@ -20,14 +21,16 @@ _INTEGER = re.compile(rb"-?[1-9][0-9]{0,18}|0")
 _INFINITY = re.compile(rb"[+-]?inf(inity)?", re.IGNORECASE)
 _INTEGER_MAX = 2**63 - 1
 
-EXPIRY_OPTIONS = {b"EX": (1000, True), b"PX": (1, True), b"EXAT": (1000, False), b"PXAT": (1, False)}
+Unit: TypeAlias = tuple[int, bool]  # of a time: its milliseconds, and whether it counts from now
+EX, PX, EXAT, PXAT = (1000, True), (1, True), (1000, False), (1, False)
 
 
 def integer_of(
     text: bytes, trouble: str = NOT_AN_INTEGER, least: int = -_INTEGER_MAX - 1, most: int = _INTEGER_MAX
 ) -> int:
     """A 64-bit number, in the one spelling that Redis accepts; `trouble` is the error for anything else."""
-    if not _INTEGER.fullmatch(text) or not least <= (number := int(text)) <= most:
+    is_short = text.isdigit() and len(text) < 19 and text[0] != 0x30  # spares most numbers the pattern
+    if not (is_short or _INTEGER.fullmatch(text)) or not least <= (number := int(text)) <= most:
         raise CommandError(trouble)
     return number
 
@@ -85,9 +88,9 @@ def option_pairs(words: Sequence[bytes]) -> Iterable[tuple[bytes, bytes]]:
     return zip(map(bytes.upper, words[::2]), words[1::2], strict=True)
 
 
-def expiry_of(view: View, option: bytes, text: bytes, *, past: bool = False) -> int:
+def expiry_of(view: View, unit: Unit, text: bytes, *, past: bool = False) -> int:
     """The absolute expiry, in wall-clock milliseconds, that an option such as EX asks for; `past`: it may be over already."""
-    unit_ms, relative = EXPIRY_OPTIONS[option]
+    unit_ms, relative = unit
     now_ms = view.now_ms if relative else 0
     number = integer_of(text)
     least = -_INTEGER_MAX - 1 if past else 1

@@ -60,13 +60,13 @@ def timeout_in(text: bytes) -> float:
 def blocking(function: Function, wait_of: Callable[..., Wait]) -> Function:
     """`wait_of` gets the arguments of the body."""
 
-    def start(_function: Function, call: Call) -> None:
+    def start(variant: Function, call: Call) -> None:
         if isinstance(call.batch, TransactionBatch):
-            function(call)
+            function.start(variant, call)
         else:
             view = RecordView(call.node, call.client.protocol, b"")
             view.arguments = call.arguments
-            Blocked(function, call, wait_of(*function.parse(view)))
+            Blocked(partial(function.start, variant), call, wait_of(*variant.parse(view)))
 
     return replace(function, start=start)
 
@@ -107,7 +107,7 @@ class _Try(Call):
 class Blocked(ReplyBatch):
     """A command that may have to wait, and the place for the replies of its tries."""
 
-    def __init__(self, function: Function, call: Call, wait: Wait) -> None:
+    def __init__(self, function: Callable[[Call], object], call: Call, wait: Wait) -> None:
         super().__init__(call.client, 1)
         self._function, self._call, self._undo = function, call, wait.undo
         self.keys, self.kind, self.takes = list(wait.keys), wait.kind, wait.undo is not None

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.errors import Failure
 from ringwise.server.arguments import can_be
 from ringwise.server.call import Call
@@ -32,7 +31,7 @@ def in_turn(function: Function, call: Call) -> None:
     """Starts a command that moves something from its first key to its second one. With one hash tag, it may still turn out to be
     no step, as a RENAMENX does whose condition has to be agreed on. So these take their turn, too."""
     node, source = call.node, call.arguments[1]
-    if node.topology.format < FORMAT_STEPS or not can_be(call, source) or (node.bucket.grouped and keys_of_step(call)):
+    if not can_be(call, source) or (node.bucket.grouped and keys_of_step(call)):
         Run(function, call)
         return
     turn = _Turn(call.client, call.table, call.command, call.arguments, call.level, call.batch, call.index)

@@ -1,28 +1,17 @@
-"""Turns the arguments of a command line into those of its function, by their annotations."""
+"""A command on keys as the table has it: its function, and what is known of it before it runs."""
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
-from typing import Any, TypeAlias
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any
 
-from ringwise.server.arguments import check_key, check_value, integer_of
 from ringwise.server.call import Call, CommandTable
 from ringwise.server.clients import Client
-from ringwise.server.view import View
+from ringwise.server.parser import Parser
 from ringwise.wire.replies import Value
 from ringwise.wire.resp import Request
-
-Key: TypeAlias = bytes  # within the limits of a key
-Data: TypeAlias = bytes  # within those of a value
-
-_CONVERTERS: dict[str, Callable[[View, bytes], object] | None] = {
-    "Key": check_key,
-    "Data": check_value,
-    "int": lambda _view, text: integer_of(text),
-    "bytes": None,
-}
 
 
 @dataclass(eq=False)
@@ -35,26 +24,25 @@ class Function:
     resolve: Callable[[Client, Request], Request] | None = None
     prepare: Callable[..., Sequence[Any]] | None = None  # takes the arguments of the line, and returns those of `body`
     has_two_buckets: bool = False  # it names one key, but uses the key of that name in another bucket, too
+    is_conditional: Callable[..., bool] = lambda *_: False  # gets the parsed arguments (R7)
 
     def __post_init__(self) -> None:
-        parameters = list(inspect.signature(self.prepare or self.body).parameters.values())[1:]
-        converters = [_CONVERTERS[each.annotation] for each in parameters]
-        self._rest = converters.pop() if parameters[-1].kind is inspect.Parameter.VAR_POSITIONAL else None
-        self._count = len(converters)
-        self._converters = [(at, each) for at, each in enumerate(converters) if each is not None]
+        parser = Parser(self.body, self.prepare)
+        self.parse, self.members = parser.parse, parser.members
 
     def __call__(self, call: Call) -> None:
         self.start(self, call)
 
-    def parse(self, view: View) -> Sequence[Any]:
-        """Raises a Failure. The table has checked the number of arguments."""
-        values: list[Any] = view.arguments[1:]
-        for at, convert in self._converters:
-            values[at] = convert(view, values[at])
-        if self._rest is not None:
-            for at in range(self._count, len(values)):
-                values[at] = self._rest(view, values[at])
-        return values if self.prepare is None else self.prepare(view, *values)
+    def variant(self, **keywords: object) -> Function:
+        """The command with values for its keyword-only parameters: LPUSH is `push.variant(left=True)`."""
+        if self.prepare is not None:
+            return replace(self, prepare=partial(self.prepare, **keywords))
+        return replace(self, body=partial(self.body, **keywords))
+
+
+def conditional(when: Callable[..., bool] = lambda *_: True) -> Callable[[Function], Function]:
+    """Declares a command whose change rests on a condition that has to hold in a partition too (R7)."""
+    return partial(replace, is_conditional=when)
 
 
 def function_of(table: CommandTable, arguments: Request) -> Function | None:

@@ -10,12 +10,14 @@ about `PAGES_MAX` pages whatever COUNT says: with ten of 100,000 members a page,
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import Annotated, TypeAlias
 
 from xxhash import xxh3_64_intdigest
 
 from ringwise.core.glob import PATTERN_BYTES_MAX, Matches, matcher
 from ringwise.server.arguments import integer_of
 from ringwise.server.errors import SYNTAX, CommandError
+from ringwise.server.parser import Late, Options
 from ringwise.wire.replies import Value
 
 SCAN_COUNT = 10
@@ -38,32 +40,32 @@ def matcher_of(pattern: bytes) -> Matches | None:
     return None if pattern == b"*" else matcher(pattern)
 
 
-def scan_options(options: list[bytes], *, typed: bool = False) -> tuple[int, Matches | None, str]:
-    """COUNT, MATCH and, if `typed`, TYPE ("" without one)."""
-    count, matches, kind = SCAN_COUNT, None, ""
-    for at in range(0, len(options), 2):
-        match options[at].upper(), options[at + 1 : at + 2]:
-            case b"MATCH", [pattern]:
-                matches = matcher_of(pattern)
-            case b"COUNT", [text]:
-                count = integer_of(text)
-                if count < 1:
-                    raise CommandError(SYNTAX)
-            case b"TYPE", [text] if typed:
-                kind = text.lower().decode("ascii", "replace")
-            case _:
-                raise CommandError(SYNTAX)
-    return count, matches, kind
+def _count(_view: object, text: bytes) -> int:
+    if (count := integer_of(text)) < 1:
+        raise CommandError(SYNTAX)
+    return count
+
+
+Cursor: TypeAlias = Annotated[int, lambda _view, text: cursor_of(text)]
+Pattern: TypeAlias = Annotated[Matches | None, lambda _view, text: matcher_of(text)]
+
+
+class PageOptions(Options):
+    count: Annotated[int, _count] = SCAN_COUNT
+    match: Pattern = None
+
+
+class ScanOptions(PageOptions):
+    type: Annotated[str, lambda _view, text: text.lower().decode("ascii", "replace")] = ""
 
 
 def page_reply(
-    names: Collection[bytes], cursor: int, options: Sequence[bytes], parts: Callable[[bytes], Sequence[Value]]
+    names: Collection[bytes], cursor: int, options: Late[PageOptions], parts: Callable[[bytes], Sequence[Value]]
 ) -> Value:
     """The next cursor, and for each name of the page its parts."""
     if not names:
-        return [b"0", []]  # Redis does not check the options if the key does not exist
-    count, matches, _ = scan_options(list(options))
-    following, page = page_of(names, cursor, count, matches)
+        return [b"0", []]
+    following, page = page_of(names, cursor, options.get().count, options.get().match)
     return [following, [part for name in page for part in parts(name)]]
 
 

@@ -38,13 +38,13 @@ def in_parts(
 ) -> Function:
     """`change` gets the arguments of the function's body, and runs in its place. If a part fails, the Failure is raised in it."""
 
-    def start(_function: Function, call: Call) -> None:
+    def start(variant: Function, call: Call) -> None:
         if not may_be_long(call.arguments):
-            function.start(function, call)
+            function.start(variant, call)
             return
         view = RecordView(call.node, call.client.protocol, b"")
         view.arguments = call.arguments
-        parts = change(view, *function.parse(view))
+        parts = change(view, *variant.parse(view))
         call.begin_update([key for key in call.command.keys_of(call.arguments) if key])
         _next_part(call, parts, partial(parts.send, None))
 

@@ -11,7 +11,7 @@ from ringwise.server.commands.key_info import type_of
 from ringwise.server.errors import CommandError, wrong_arity
 from ringwise.server.function import Function, function_of
 from ringwise.server.group_step import GroupView
-from ringwise.server.pages import cursor_of, matcher_of, scan_options
+from ringwise.server.pages import ScanOptions, cursor_of, matcher_of
 from ringwise.server.steps import reply_to
 from ringwise.server.unsupported import NEVER, unknown_command
 from ringwise.server.view import DONE
@@ -119,9 +119,9 @@ def _keys(view: GroupView, line: Request) -> Value:
 
 def _scan(view: GroupView, line: Request) -> Value:
     """One page has all keys."""
-    cursor, (_, matches, kind) = cursor_of(line[1]), scan_options(line[2:], typed=True)
-    keys = () if cursor else filter(matches, view.keys())
-    return [b"0", [key for key in keys if not kind or type_of(view.visible(key)) == kind]]
+    cursor, options = cursor_of(line[1]), ScanOptions.of(view, line[2:])
+    keys = () if cursor else filter(options.match, view.keys())
+    return [b"0", [key for key in keys if not options.type or type_of(view.visible(key)) == options.type]]
 
 
 _WITHOUT_KEYS: dict[str, Callable[[GroupView, Request], Value]] = {

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import operator
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import reduce
+from operator import and_, or_, xor
+from typing import Annotated, TypeAlias
 
-from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.data import versions
 from ringwise.core.operations import bits, strings
 from ringwise.core.operations.bits import Access
 from ringwise.server.arguments import integer_of
 from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.function import Key
+from ringwise.server.parser import Key, Late, Rest, choice, integer
 from ringwise.server.run import command
 from ringwise.server.view import View
 from ringwise.wire.replies import Value
@@ -20,41 +20,30 @@ from ringwise.wire.replies import Value
 OFFSET_MAX = 2**32 - 1  # as in Redis. A change is also limited by the size of a value
 _BAD_OFFSET = "ERR bit offset is not an integer or out of range"
 _BAD_TYPE = "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
-_OPERATORS = {b"AND": operator.and_, b"OR": operator.or_, b"XOR": operator.xor, b"NOT": operator.xor}
 _ACTIONS = {b"GET": (bits.GET, 2), b"SET": (bits.SET, 3), b"INCRBY": (bits.INCRBY, 3)}  # and how many words follow
-_OVERFLOWS = {b"WRAP": bits.WRAP, b"SAT": bits.SAT, b"FAIL": bits.FAIL}
+_overflow = choice("ERR Invalid OVERFLOW type specified", WRAP=bits.WRAP, SAT=bits.SAT, FAIL=bits.FAIL)
+_unit = choice(BIT=1, BYTE=8)
+_Offset: TypeAlias = Annotated[int, integer(_BAD_OFFSET, 0, OFFSET_MAX)]
+_Bit: TypeAlias = Annotated[int, integer("ERR bit is not an integer or out of range", 0, 1)]
+_Operator: TypeAlias = Annotated[Callable[[int, int], int] | None, choice(AND=and_, OR=or_, XOR=xor, NOT=None)]
 
 
 @command
-def getbit(view: View, key: Key, offset: bytes) -> Value:
-    return Access(bits.GET, 0, 1, _offset(offset)).read(view.string(key) or b"")
+def getbit(view: View, key: Key, offset: _Offset) -> Value:
+    return Access(bits.GET, 0, 1, offset).read(view.string(key) or b"")
 
 
 @command
-def setbit(view: View, key: Key, offset: bytes, bit: bytes) -> Value:
-    access = Access(bits.SET, 0, 1, _offset(offset), integer_of(bit, "ERR bit is not an integer or out of range", 0, 1))
-    return _change(view, key, [access])[0]
-
-
-@command
-def bitfield(view: View, key: Key, *words: bytes) -> Value:
-    """BITFIELD and BITFIELD_RO."""
-    accesses = _accesses(words)
-    if all(access.action == bits.GET for access in accesses):
-        value = view.string(key) or b""
-        return [access.read(value) for access in accesses]
-    if view.name == "bitfield_ro":
-        raise CommandError("ERR BITFIELD_RO only supports the GET subcommand")
-    return list(_change(view, key, accesses))
+def setbit(view: View, key: Key, offset: _Offset, bit: _Bit) -> Value:
+    return _change(view, key, [Access(bits.SET, 0, 1, offset, bit)])[0]
 
 
 def _change(view: View, key: bytes, accesses: Sequence[Access]) -> Sequence[int | None]:
-    if view.node.topology.format < FORMAT_STEPS:  # an older owner does not know the operation (T6)
-        raise CommandError(f"ERR {view.name.upper()} is not served yet: it needs this version on all members")
     return view.apply(key, bits.change_bits, view.node.config.value_bytes_max, *bits.numbers_of(accesses))
 
 
-def _accesses(words: Sequence[bytes]) -> list[Access]:
+def _accesses(view: View, words: Sequence[bytes]) -> list[Access]:
+    """The words of BITFIELD are no options, but a program: their order matters."""
     accesses, overflow, at = [], bits.WRAP, 0
     while at < len(words):
         name = words[at].upper()
@@ -63,8 +52,7 @@ def _accesses(words: Sequence[bytes]) -> list[Access]:
         if len(given) < count or (action < 0 and name != b"OVERFLOW"):
             raise CommandError(SYNTAX)
         if action < 0:
-            if (overflow := _OVERFLOWS.get(given[0].upper(), -1)) < 0:
-                raise CommandError("ERR Invalid OVERFLOW type specified")
+            overflow = _overflow(view, given[0])
             continue
         kind, place, *number = given
         if kind[:1] not in (b"i", b"u"):
@@ -81,38 +69,53 @@ def _offset(text: bytes, unit: int = 1) -> int:
 
 
 @command
-def bitcount(view: View, key: Key, *words: bytes) -> Value:
-    """BITCOUNT key [first last [BYTE | BIT]]"""
-    if (value := view.string(key)) is None:
-        return 0
+def bitfield(
+    view: View, key: Key, accesses: Annotated[list[Access], Rest(_accesses)], *, read_only: bool = False
+) -> Value:
+    if all(access.action == bits.GET for access in accesses):
+        value = view.string(key) or b""
+        return [access.read(value) for access in accesses]
+    if read_only:
+        raise CommandError("ERR BITFIELD_RO only supports the GET subcommand")
+    return list(_change(view, key, accesses))
+
+
+def _counted(view: View, words: Sequence[bytes]) -> tuple[int, int, int] | None:
+    """[first last [BYTE | BIT]]; None if the range is empty in any value."""
     if len(words) not in (0, 2, 3):
         raise CommandError(SYNTAX)
     first, last = map(integer_of, words[:2] or (b"0", b"-1"))
-    if last < first < 0:
-        return 0
-    return _bits_in(value, _range(value, first, last, _unit(words[2:]))).bit_count()
+    return None if last < first < 0 else (first, last, _unit(view, words[2]) if words[2:] else 8)
 
 
 @command
-def bitpos(view: View, key: Key, bit: int, *words: bytes) -> Value:
-    """BITPOS key bit [first [last [BYTE | BIT]]]. Without `last`, the string goes on with zeros."""
+def bitcount(view: View, key: Key, span: Late[Annotated[tuple[int, int, int] | None, Rest(_counted)]]) -> Value:
+    if (value := view.string(key)) is None or (ends := span.get()) is None:
+        return 0
+    return _bits_in(value, _range(value, *ends)).bit_count()
+
+
+def _searched(view: View, words: Sequence[bytes]) -> tuple[int, int | None, int]:
+    """[first [last [BYTE | BIT]]]. Redis checks the unit before `last`."""
+    if len(words) > 3:
+        raise CommandError(SYNTAX)
+    first, unit = integer_of(words[0]) if words else 0, _unit(view, words[2]) if words[2:] else 8
+    return first, integer_of(words[1]) if words[1:] else None, unit
+
+
+@command
+def bitpos(
+    view: View, key: Key, bit: int, span: Late[Annotated[tuple[int, int | None, int], Rest(_searched)]]
+) -> Value:
+    """Without a last position, the string goes on with zeros."""
     if bit not in (0, 1):
         raise CommandError("ERR The bit argument must be 1 or 0.")
     if (value := view.string(key)) is None:
         return -bit
-    if len(words) > 3:
-        raise CommandError(SYNTAX)
-    first, unit = integer_of(words[0]) if words else 0, _unit(words[2:])
-    positions = _range(value, first, integer_of(words[1]) if words[1:] else -1, unit)
+    first, last, unit = span.get()
+    positions = _range(value, first, -1 if last is None else last, unit)
     found = _bits_in(value, positions) ^ (0 if bit else (1 << len(positions)) - 1)
-    return positions.stop - found.bit_length() if found or (positions and not bit and not words[1:]) else -1
-
-
-def _unit(words: Sequence[bytes]) -> int:
-    """In bits."""
-    if words and words[0].upper() not in (b"BIT", b"BYTE"):
-        raise CommandError(SYNTAX)
-    return 1 if words and words[0].upper() == b"BIT" else 8
+    return positions.stop - found.bit_length() if found or (positions and not bit and last is None) else -1
 
 
 def _range(value: bytes, first: int, last: int, unit: int) -> range:
@@ -129,17 +132,14 @@ def _bits_in(value: bytes, positions: range) -> int:
 
 
 @command
-def bitop(view: View, name: bytes, target: Key, *sources: bytes) -> Value:
+def bitop(view: View, combine: _Operator, target: Key, *sources: bytes) -> Value:
     """Returns the length of the result, which is that of the longest source. The others go on with zeros."""
-    if (combine := _OPERATORS.get(name.upper())) is None:
-        raise CommandError(SYNTAX)
-    is_not = name.upper() == b"NOT"
-    if is_not and len(sources) > 1:
+    if combine is None and len(sources) > 1:
         raise CommandError("ERR BITOP NOT must be called with a single source key.")
     values = [versions.value_of(record, view.wall_ms) or b"" for record in view.read_all(sources)]
     size = max(map(len, values))
-    if is_not:
-        values.append(b"\xff" * size)
+    if combine is None:  # NOT
+        combine, values = xor, [*values, b"\xff" * size]
     if size:
         result = reduce(combine, (int.from_bytes(value, "little") for value in values))
         view.send(target, strings.set_, result.to_bytes(size, "little"))

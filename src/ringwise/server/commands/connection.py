@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from typing import Annotated
 
 from ringwise import __version__
 from ringwise.server.arguments import integer_of, option_pairs
 from ringwise.server.call import Call
 from ringwise.server.clients import DEFAULT_USER, Client
 from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity
+from ringwise.server.parser import Options
 from ringwise.server.transaction import level_in, parts_of_at
 from ringwise.wire.replies import OK, Simple, Verbatim
 
@@ -20,6 +22,7 @@ HELLO_NEEDS_AUTH = (
     "option can be used to authenticate the client and select the RESP protocol version at the same time"
 )
 NAME_BYTES_MAX = 256
+NO_LOGIN = (b"", b"")
 
 
 def ping(call: Call) -> None:
@@ -77,35 +80,32 @@ def _log_in(call: Call, user: bytes, password: bytes, welcome: Callable[[], None
     clients.passwords.check(user, password, client.address, client.guarded(checked))
 
 
-def readonly(call: Call) -> None:
-    """READONLY, READWRITE and ASKING. Every node takes reads and writes, so they matter only for MOVED (cluster_session.py)."""
-    name = call.arguments[0].lower()
-    if name != b"asking":
-        call.client.reads_replicas = name == b"readonly"
+def readonly(call: Call, reads_replicas: bool) -> None:
+    """Every node takes reads and writes, so this matters only for MOVED (cluster_session.py)."""
+    call.client.reads_replicas = reads_replicas
     call.reply(OK)
+
+
+class _HelloOptions(Options):
+    setname: Annotated[bytes | None, lambda _call, name: checked_name(name)] = None
+    auth: Annotated[tuple[bytes, bytes], lambda _call, word: word] = NO_LOGIN
+
+    @staticmethod
+    def refusal(word: bytes) -> str:
+        return f"ERR Syntax error in HELLO option '{printable(word)}'"
 
 
 def hello(call: Call) -> None:
     client = call.client
     protocol = client.protocol
-    options = iter(call.arguments[2:])
     if len(call.arguments) > 1:
         protocol = integer_of(call.arguments[1], "ERR Protocol version is not an integer or out of range")
         if protocol not in (2, 3):
             raise CommandError("NOPROTO unsupported protocol version")
-    name = client.name
-    login: tuple[bytes, bytes] | None = None
-    for option in options:
-        argument = next(options, None)
-        if option.upper() == b"SETNAME" and argument is not None:
-            name = checked_name(argument)
-        elif option.upper() == b"AUTH" and argument is not None and (password := next(options, None)) is not None:
-            login = argument, password
-        else:
-            raise CommandError(f"ERR Syntax error in HELLO option '{printable(option)}'")
+    options = _HelloOptions.of(call, call.arguments[2:])
 
     def greet() -> None:
-        client.name = name
+        client.name = client.name if options.setname is None else options.setname
         client.set_protocol(protocol)
         call.answer(
             {
@@ -120,8 +120,8 @@ def hello(call: Call) -> None:
             }
         )
 
-    if login is not None:
-        _log_in(call, *login, greet)
+    if options.auth is not NO_LOGIN:
+        _log_in(call, *options.auth, greet)
     elif not client.authenticated:
         raise CommandError(client.turn_away() if client.clients.admits_all else HELLO_NEEDS_AUTH)
     else:

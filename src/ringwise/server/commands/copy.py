@@ -8,41 +8,40 @@ of one source take turns, so only one of them finds it.
 from __future__ import annotations
 
 from functools import partial
+from typing import Annotated
 
-from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.data import versions
 from ringwise.core.data.record import Sibling
-from ringwise.core.operations.copy import copied_values, forget, move_out, place, read_context
+from ringwise.core.operations.copy import copied_values, move_out, place, read_context
 from ringwise.server.commands.buckets import numbered_bucket
-from ringwise.server.errors import SYNTAX, CommandError
+from ringwise.server.errors import CommandError
 from ringwise.server.exclusive import in_turn
-from ringwise.server.function import Function, Key
+from ringwise.server.function import Function, conditional
+from ringwise.server.node_interface import Node
+from ringwise.server.parser import Key, Options
 from ringwise.server.run import command
 from ringwise.server.view import DONE, View
 from ringwise.wire.replies import Value
 
 
+class _CopyOptions(Options):
+    db: Annotated[Node | None, numbered_bucket] = None
+    replace: bool = False
+
+
+@conditional(lambda _source, _target, options: not options.replace)
 @command
-def copy(view: View, source: Key, target: Key, *options: bytes) -> Value:
-    """COPY source destination [DB n] [REPLACE]."""
-    replaces, rest = False, iter(options)
-    for option in rest:
-        if option.upper() == b"REPLACE":
-            replaces = True
-        elif option.upper() == b"DB" and (number := next(rest, None)) is not None:
-            view.target = numbered_bucket(view, number)
-        else:
-            raise CommandError(SYNTAX)
+def copy(view: View, source: Key, target: Key, options: _CopyOptions) -> Value:
+    view.target = options.db
     if source == target and (view.target is None or view.target.bucket is view.bucket):
         raise CommandError("ERR source and destination objects are the same")
     record, version = _source(view, source)
-    return int(version is not None and _write(view, target, replaces, record, version))
+    return int(version is not None and _write(view, target, options.replace, record, version))
 
 
 @partial(Function, start=in_turn)
-def rename(view: View, source: Key, target: Key) -> Value:
-    """RENAME and RENAMENX; in between, both keys exist."""
-    replaces = view.name == "rename"
+def rename(view: View, source: Key, target: Key, *, replaces: bool = True) -> Value:
+    """In between, both keys exist."""
     record, version = _source(view, source)
     if version is None:
         raise CommandError("ERR no such key")
@@ -51,10 +50,11 @@ def rename(view: View, source: Key, target: Key) -> Value:
     return DONE if replaces else int(is_moved)
 
 
+@conditional()
 @partial(Function, start=in_turn, has_two_buckets=True)
-def move(view: View, key: Key, number: bytes) -> Value:
-    """MOVE key db; in between, both buckets have the key."""
-    view.target = numbered_bucket(view, number)
+def move(view: View, key: Key, target: Annotated[Node, numbered_bucket]) -> Value:
+    """In between, both buckets have the key."""
+    view.target = target
     if view.target.bucket is view.bucket:
         raise CommandError("ERR source and destination objects are the same")
     record, version = _source(view, key)
@@ -66,9 +66,6 @@ def move(view: View, key: Key, number: bytes) -> Value:
 def _leave(view: View, source: Key, target: Key, record: bytes) -> None:
     """Removes the source, whose record is in the target."""
     other_bucket, view.target = view.target, None
-    if view.node.topology.format < FORMAT_STEPS:
-        view.send(source, forget, read_context(record))
-        return
     record = view.apply(source, move_out, read_context(record))
     if (version := versions.visible_version(record, view.wall_ms)) is not None:
         view.target = other_bucket

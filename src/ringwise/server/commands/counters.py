@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from ringwise.core.consistency import EVERYWHERE, LOCAL, LOCAL_QUORUM, LOCAL_STRONG, QUORUM, STRONG, Level
 from ringwise.core.data.counter import INTEGER_MAX
 from ringwise.core.data.record import COUNTER_MAX
 from ringwise.core.operations import counters
-from ringwise.server.arguments import (
-    check_decimal,
-    integer_of,
-)
-from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.function import Key
+from ringwise.server.arguments import check_decimal
+from ringwise.server.errors import CommandError
+from ringwise.server.parser import Key, choice
 from ringwise.server.run import command, update
 from ringwise.server.view import View
 from ringwise.wire.replies import Value
@@ -51,11 +50,16 @@ incrby, decrby = update(_add), update(_add, _negated)
 
 
 @command
-def rw_incr(view: View, key: Key, amount: int, *options: bytes) -> Value:
-    """RW.INCR key amount SESSION s SEQ n: however often it is sent, it counts once."""
-    if len(options) != 4 or [options[0].upper(), options[2].upper()] != [b"SESSION", b"SEQ"]:
-        raise CommandError(SYNTAX)
-    session, counter = options[1], integer_of(options[3])
+def rw_incr(
+    view: View,
+    key: Key,
+    amount: int,
+    _session: Annotated[None, choice(SESSION=None)],
+    session: bytes,
+    _seq: Annotated[None, choice(SEQ=None)],
+    counter: int,
+) -> Value:
+    """However often it is sent, it counts once."""
     if not 1 <= len(session) <= SESSION_BYTES_MAX:
         raise CommandError(f"ERR a session's name has 1 to {SESSION_BYTES_MAX} bytes")
     if not 1 <= counter <= COUNTER_MAX:

@@ -12,8 +12,8 @@ from ringwise.core.data.register import decode
 from ringwise.server.arguments import check_key
 from ringwise.server.call import Call
 from ringwise.server.commands.key_info import type_of
-from ringwise.server.function import Key
 from ringwise.server.gather import Gather
+from ringwise.server.parser import Key
 from ringwise.server.run import command
 from ringwise.server.view import View
 from ringwise.wire.replies import Value

@@ -6,44 +6,45 @@ time is not hidden by an older value with a new expiry (core/data/counter.py).
 
 from __future__ import annotations
 
+from typing import Annotated, TypeAlias
+
 from ringwise.core.data.counter import INTEGER_MAX
 from ringwise.core.operations import expiry
 from ringwise.core.operations.draft import GT, LT, NX, XX
 from ringwise.core.operations.expiry import PLAIN
-from ringwise.server.arguments import (
-    EXPIRY_OPTIONS,
-    expiry_of,
-)
-from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.function import Key
+from ringwise.server.arguments import EX, EXAT, PX, PXAT, Unit, expiry_of
+from ringwise.server.errors import CommandError
+from ringwise.server.parser import ONCE, AnyOf, Key, OneOf, Options, followed
 from ringwise.server.run import command, update, update_after
 from ringwise.server.view import View
 from ringwise.wire.replies import Value
 
-_UNITS = {b"expire": b"EX", b"pexpire": b"PX", b"expireat": b"EXAT", b"pexpireat": b"PXAT"}
-_CONDITIONS = {b"NX": NX, b"XX": XX, b"GT": GT, b"LT": LT}
+Lifetime: TypeAlias = tuple[Unit, bytes] | tuple[()]  # for `expiry_of`; empty if the option names no time
+LIFETIMES = {"EX": followed(EX), "PX": followed(PX), "EXAT": followed(EXAT), "PXAT": followed(PXAT)}
 NO_KEY, NO_EXPIRY = -2, -1
 
 
-def _lifetime(view: View, key: Key, time: bytes, *options: bytes) -> tuple[bytes, int, bool, int]:
-    conditions = 0
-    for option in options:
-        condition = _CONDITIONS.get(option.upper())
-        if condition is None:
-            raise CommandError(f"ERR Unsupported option {option.decode('utf-8', 'replace')}")
-        conditions |= condition
+class _ExpireOptions(Options):
+    conditions: Annotated[int, AnyOf(NX=NX, XX=XX, GT=GT, LT=LT)] = 0
+
+    @staticmethod
+    def refusal(word: bytes) -> str:
+        return f"ERR Unsupported option {word.decode('utf-8', 'replace')}"
+
+
+def _lifetime(
+    view: View, key: Key, time: bytes, options: _ExpireOptions, *, unit: Unit = EX
+) -> tuple[bytes, int, bool, int]:
+    conditions, (_, is_relative) = options.conditions, unit
     if conditions & NX and conditions != NX:
         raise CommandError("ERR NX and XX, GT or LT options at the same time are not compatible")
     if conditions & GT and conditions & LT:
         raise CommandError("ERR GT and LT options at the same time are not compatible")
-    unit = _UNITS[view.arguments[0].lower()]
-    _, is_relative = EXPIRY_OPTIONS[unit]
     return key, expiry_of(view, unit, time, past=True) - is_relative * view.now_ms, is_relative, conditions
 
 
 @update_after(_lifetime)
 def expire(view: View, key: bytes, time_ms: int, is_relative: bool, conditions: int) -> Value:
-    """EXPIRE, PEXPIRE, EXPIREAT, PEXPIREAT."""
     expiry_ms = time_ms + view.now_ms if is_relative else time_ms
     if not 0 < expiry_ms <= INTEGER_MAX:
         expiry_ms = 1 if expiry_ms <= 0 else INTEGER_MAX
@@ -57,16 +58,16 @@ def persist(view: View, key: Key) -> Value:
     return int(is_set)
 
 
+class _GetOptions(Options):
+    lifetime: Annotated[Lifetime | None, OneOf(PERSIST=(), **LIFETIMES), ONCE] = None
+
+
 @command
-def getex(view: View, key: Key, *options: bytes) -> Value:
-    """GETEX: the value, and another expiry."""
-    if not options:
+def getex(view: View, key: Key, options: _GetOptions) -> Value:
+    if options.lifetime is None:
         return view.string(key)
-    option = options[0].upper()
-    if len(options) != (1 if option == b"PERSIST" else 2) or option not in (b"PERSIST", *EXPIRY_OPTIONS):
-        raise CommandError(SYNTAX)
     try:
-        expiry_ms = 0 if option == b"PERSIST" else expiry_of(view, option, options[1])
+        expiry_ms = expiry_of(view, *options.lifetime) if options.lifetime else 0
     except CommandError:
         if view.string(key) is None:  # Redis does not check the time then
             return None
@@ -76,10 +77,10 @@ def getex(view: View, key: Key, *options: bytes) -> Value:
 
 
 @command
-def ttl(view: View, key: Key) -> Value:
-    """TTL, PTTL, EXPIRETIME and PEXPIRETIME. Seconds are rounded."""
-    live, name = view.visible(key), view.name
+def ttl(view: View, key: Key, *, unit: Unit) -> Value:
+    """Seconds are rounded."""
+    live, (unit_ms, is_relative) = view.visible(key), unit
     if live is None or not live.expiry_ms:
         return NO_KEY if live is None else NO_EXPIRY
-    time_ms = max(0, live.expiry_ms - view.now_ms) if name.endswith("ttl") else live.expiry_ms
-    return time_ms if name.startswith("p") else (time_ms + 500) // 1000
+    time_ms = max(0, live.expiry_ms - view.now_ms) if is_relative else live.expiry_ms
+    return (time_ms + unit_ms // 2) // unit_ms

@@ -13,11 +13,12 @@ from ringwise.core.cluster.document_changes import ChangeRefused, check_librarie
 from ringwise.core.errors import Refused
 from ringwise.server.call import Call
 from ringwise.server.cluster_map import cluster_port
-from ringwise.server.errors import SYNTAX, CommandError, printable
+from ringwise.server.errors import CommandError, printable
 from ringwise.server.gather import when_done
 from ringwise.server.lua.interpreter import interpreter
 from ringwise.server.node_interface import document_of
-from ringwise.server.pages import matcher_of
+from ringwise.server.pages import Pattern
+from ringwise.server.parser import Options
 from ringwise.server.view import DONE
 from ringwise.wire.replies import Value
 
@@ -106,18 +107,15 @@ def _change(call: Call, change: Callable[[list[Library]], list[Library]], reply:
     call.node.change_buckets(following, when_done(call, lambda _: reply))
 
 
+class _ListOptions(Options):
+    libraryname: Pattern = None
+    withcode: bool = False
+
+
 def list_(call: Call) -> None:
-    """FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]."""
-    with_code, matches, options = False, None, iter(call.arguments[2:])
-    for option in options:
-        if option.upper() == b"WITHCODE":
-            with_code = True
-        elif option.upper() == b"LIBRARYNAME" and (pattern := next(options, None)) is not None:
-            matches = matcher_of(pattern)
-        else:
-            raise CommandError(SYNTAX)
-    libraries = document_of(call.node).libraries
-    call.answer([_described(each, with_code) for each in libraries if matches is None or matches(each.name)])
+    options, libraries = _ListOptions.of(call, call.arguments[2:]), document_of(call.node).libraries
+    matches = options.libraryname
+    call.answer([_described(each, options.withcode) for each in libraries if matches is None or matches(each.name)])
 
 
 def _described(library: Library, with_code: bool) -> Value:

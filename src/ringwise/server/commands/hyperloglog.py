@@ -5,7 +5,7 @@ from __future__ import annotations
 from ringwise.core.data import hyperloglog, versions
 from ringwise.core.operations import hyperloglogs
 from ringwise.server.errors import CommandError
-from ringwise.server.function import Data, Key
+from ringwise.server.parser import Data, Key
 from ringwise.server.run import command
 from ringwise.server.view import DONE, View
 from ringwise.wire.replies import Value

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from ringwise.core.data import versions
 from ringwise.core.data.or_map import KINDS
 from ringwise.core.data.record import Sibling, size_of
-from ringwise.server.arguments import integer_of
 from ringwise.server.call import Call
 from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.function import Key
+from ringwise.server.parser import ONCE, Key, Options
 from ringwise.server.run import command
 from ringwise.server.view import View
 from ringwise.wire.replies import Simple, Value
@@ -48,10 +49,14 @@ def object_idletime(_call: Call) -> None:
 _OVERHEAD_BYTES = 33 + 33 + 100
 
 
+class _UsageOptions(Options):
+    samples: Annotated[int, ONCE] = 0
+
+
 @command
-def memory_usage(view: View, _name: bytes, key: Key, *options: bytes) -> Value:
-    """MEMORY USAGE key [SAMPLES n]: the size of the key's record in the memory of one owner."""
-    if options and (len(options) != 2 or options[0].upper() != b"SAMPLES" or integer_of(options[1]) < 0):
+def memory_usage(view: View, _name: bytes, key: Key, options: _UsageOptions) -> Value:
+    """The size of the key's record in the memory of one owner."""
+    if options.samples < 0:
         raise CommandError(SYNTAX)
     record = view.read(key)
     is_absent = versions.visible_version(record, view.wall_ms) is None

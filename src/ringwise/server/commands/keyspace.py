@@ -28,7 +28,7 @@ from ringwise.server.arguments import integer_of
 from ringwise.server.call import Call, Handler
 from ringwise.server.commands.key_info import type_of
 from ringwise.server.errors import CommandError
-from ringwise.server.pages import cursor_of, matcher_of, scan_options
+from ringwise.server.pages import ScanOptions, cursor_of, matcher_of
 from ringwise.wire.replies import Encoded, Value, bulk
 
 PAGE_NAMES = 256  # of the other commands: about two milliseconds of a turn
@@ -91,9 +91,9 @@ def _paged(command: Callable[[Call], Pages]) -> Handler:
 def scan(call: Call) -> Pages:
     """SCAN cursor [MATCH pattern] [COUNT n] [TYPE t]."""
     now, walk = call.node.now, _Walk(cursor_of(call.arguments[1]))
-    count, matches, kind = scan_options(call.arguments[2:], typed=True)
-    count = walk.names = min(count, PAGE_NAMES_MAX)
-    walk.with_records = bool(kind)
+    options = ScanOptions.of(call, call.arguments[2:])
+    count = walk.names = min(options.count, PAGE_NAMES_MAX)
+    walk.with_records = bool(options.type)
     found: list[Value] = []
     alive = names = 0  # `alive` includes keys that do not match: as in Redis, the client asks again for more
     end_ms = now.now_ms + SCAN_MS
@@ -102,8 +102,8 @@ def scan(call: Call) -> Pages:
         found += [
             key
             for key, record in page.found
-            if (matches is None or matches(key))
-            and (not kind or type_of(versions.visible_version(record, now.wall_ms)) == kind)
+            if (options.match is None or options.match(key))
+            and (not options.type or type_of(versions.visible_version(record, now.wall_ms)) == options.type)
         ]
         if 2 * alive >= count or names >= SCAN_NAMES or now.now_ms >= end_ms:
             break

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from ringwise.core.data import versions
 from ringwise.core.errors import WrongType
-from ringwise.server.arguments import integer_of
-from ringwise.server.errors import SYNTAX, CommandError
+from ringwise.server.errors import CommandError
+from ringwise.server.parser import Late, Options
 from ringwise.server.run import command
 from ringwise.server.view import View
 from ringwise.wire.replies import Value
@@ -17,33 +17,32 @@ from ringwise.wire.replies import Value
 BYTES_MAX = 4096  # of both values together: a few milliseconds of the event loop
 
 
+class _LcsOptions(Options):
+    len: bool = False
+    idx: bool = False
+    minmatchlen: int = 0
+    withmatchlen: bool = False
+
+
 @command
-def lcs(view: View, first: bytes, second: bytes, *options: bytes) -> Value:
-    """LCS key key [LEN] [IDX] [MINMATCHLEN n] [WITHMATCHLEN]."""
+def lcs(view: View, first: bytes, second: bytes, late: Late[_LcsOptions]) -> Value:
     try:
         a, b = (versions.value_of(record, view.wall_ms) or b"" for record in view.read_all((first, second)))
     except WrongType:
         raise CommandError("ERR The specified keys must contain string values") from None
-    flags, least, rest = set(), 0, iter(options)
-    for option in map(bytes.upper, rest):
-        if option in (b"LEN", b"IDX", b"WITHMATCHLEN"):
-            flags.add(option)
-        elif option == b"MINMATCHLEN" and (number := next(rest, None)) is not None:
-            least = integer_of(number)
-        else:
-            raise CommandError(SYNTAX)
-    if {b"LEN", b"IDX"} <= flags:
+    options = late.get()
+    if options.len and options.idx:
         raise CommandError("ERR If you want both the length and indexes, please just use IDX.")
     if len(a) + len(b) > BYTES_MAX:
         raise CommandError(f"ERR LCS compares at most {BYTES_MAX} bytes together; compare longer values in the client")
     runs = _common_runs(a, b)
     common = b"".join([a[i : i + size] for i, _, size in reversed(runs)])
-    if b"IDX" not in flags:
-        return len(common) if b"LEN" in flags else common
+    if not options.idx:
+        return len(common) if options.len else common
     matches: list[Value] = [
-        [[i, i + size - 1], [j, j + size - 1], *([size] if b"WITHMATCHLEN" in flags else [])]
+        [[i, i + size - 1], [j, j + size - 1], *([size] if options.withmatchlen else [])]
         for i, j, size in runs
-        if size >= least
+        if size >= options.minmatchlen
     ]
     return {"matches": matches, "len": len(common)}
 

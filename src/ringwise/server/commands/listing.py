@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ringwise.server.call import Call
 from ringwise.server.commands import keyspace
-from ringwise.server.pages import cursor_of, scan_options
+from ringwise.server.pages import ScanOptions, cursor_of
 
 
 def scan(call: Call) -> None:
@@ -18,7 +18,7 @@ def scan(call: Call) -> None:
             for member in cluster.listers_before(call.node.id)
         )
         if relies_on_other and not cursor_of(call.arguments[1]):
-            scan_options(call.arguments[2:], typed=True)  # raises if they are wrong
+            ScanOptions.of(call, call.arguments[2:])  # raises if they are wrong
             call.answer([b"0", []])
             return
     keyspace.scan(call)

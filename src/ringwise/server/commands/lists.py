@@ -5,17 +5,16 @@ from __future__ import annotations
 from collections.abc import Generator
 from functools import partial
 from itertools import islice
-from typing import Any
+from typing import Annotated, Any
 
-from ringwise.core.cluster.document import FORMAT_STEPS
 from ringwise.core.data.or_list import Elements, elements, span
 from ringwise.core.errors import Failure, UnknownOutcome
 from ringwise.core.operations import lists
 from ringwise.server.arguments import integer_of, limit_for
-from ringwise.server.commands.sets import count_to_pop
-from ringwise.server.errors import SYNTAX, CommandError, FailedAfterWrite, wrong_arity
-from ringwise.server.function import Data, Function, Key
-from ringwise.server.node_interface import Node
+from ringwise.server.commands.sets import PopCount
+from ringwise.server.errors import CommandError, FailedAfterWrite
+from ringwise.server.function import Function
+from ringwise.server.parser import ENDS_ARITY, Data, Key, Options, choice, integer
 from ringwise.server.parts import (
     CHANGED_AT_ONCE,
     READ_AT_ONCE,
@@ -40,25 +39,19 @@ _RANK_0 = (
 )
 
 
-def check_upgraded(node: Node, what: str = "lists") -> None:
-    """T6"""
-    if node.topology.format < FORMAT_STEPS and node.topology.epoch:
-        raise CommandError(f"ERR {what} are served when all members have been upgraded")
-
-
 def _elements(view: View, key: bytes) -> Elements:
     return view.decode(elements, view.read(key))
 
 
-def _pushed(view: View, key: Key, *values: Data) -> tuple[bytes, int, bool, bool, tuple[bytes, ...]]:
-    check_upgraded(view.node)
-    name = view.arguments[0]
-    return key, limit_for(view, values, "list"), name[0] in b"Ll", name[-1] in b"Hh", values
+def _pushed(
+    view: View, key: Key, *values: Data, left: bool = False, creates: bool = True
+) -> tuple[bytes, int, bool, bool, tuple[bytes, ...]]:
+    return key, limit_for(view, values, "list"), left, creates, values
 
 
 @update_after(_pushed)
 def push(view: View, key: bytes, limit: int, left: bool, creates: bool, values: tuple[bytes, ...]) -> Value:
-    """LPUSH, RPUSH, LPUSHX and RPUSHX. Very many elements go in parts, so that other clients do not wait."""
+    """Very many elements go in parts, so that other clients do not wait."""
     if len(values) <= MEMBERS_AT_ONCE:
         return view.apply(key, lists.list_push, limit, left, creates, *values)
     length = 0
@@ -67,11 +60,10 @@ def push(view: View, key: bytes, limit: int, left: bool, creates: bool, values: 
     return length
 
 
-def _popped(view: View, key: Key, *count: bytes) -> tuple[bytes, bool, int | None]:
-    if len(count) > 1:
-        raise CommandError(wrong_arity(view.name))
-    check_upgraded(view.node)
-    return key, view.arguments[0][0] in b"Ll", count_to_pop(count) if count else None
+def _popped(
+    _view: View, key: Key, count: Annotated[PopCount, ENDS_ARITY] = None, *, left: bool = True
+) -> tuple[bytes, bool, int | None]:
+    return key, left, count
 
 
 def may_have_large_count(line: Request) -> bool:
@@ -101,7 +93,6 @@ def _pop_in_parts(view: View, key: bytes, left: bool, count: int) -> Change:
 @partial(in_parts, change=_pop_in_parts, may_be_long=may_have_large_count)
 @update_after(_popped)
 def pop(view: View, key: bytes, left: bool, count: int | None) -> Value:
-    """LPOP and RPOP."""
     popped = view.apply(key, lists.list_pop, left, 1 if count is None else count)
     if count is None:
         return popped[0] if popped else None
@@ -136,19 +127,27 @@ def _range(found: Elements, first: int, end: int) -> Read:
     return reply.reply()
 
 
+def _negatable(_view: View, text: bytes) -> int:
+    if (number := integer_of(text)) < -_LONG_MAX:
+        raise CommandError(f"ERR value is out of range, value must between {-_LONG_MAX} and {_LONG_MAX}")
+    return number
+
+
+def _rank(view: View, text: bytes) -> int:
+    if not (rank := _negatable(view, text)):
+        raise CommandError(_RANK_0)
+    return rank
+
+
+class _SearchOptions(Options):
+    rank: Annotated[int, _rank] = 1
+    count: Annotated[int | None, integer("ERR COUNT can't be negative", 0)] = None
+    maxlen: Annotated[int, integer("ERR MAXLEN can't be negative", 0)] = 0
+
+
 @partial(Function, start=PacedRun)
-def lpos(view: View, key: Key, element: bytes, *options: bytes) -> Value:
-    """LPOS key element [RANK n] [COUNT n] [MAXLEN n]."""
-    rank, limits = 1, dict[bytes, int]()
-    for at in range(0, len(options), 2):
-        name = options[at].upper()
-        if at + 1 == len(options) or name not in (b"RANK", b"COUNT", b"MAXLEN"):
-            raise CommandError(SYNTAX)
-        if name != b"RANK":
-            limits[name] = integer_of(options[at + 1], f"ERR {name.decode()} can't be negative", 0)
-        elif not (rank := _negatable(options[at + 1])):
-            raise CommandError(_RANK_0)
-    return paced(view, _places(_elements(view, key), element, rank, limits.get(b"COUNT"), limits.get(b"MAXLEN", 0)))
+def lpos(view: View, key: Key, element: bytes, options: _SearchOptions) -> Value:
+    return paced(view, _places(_elements(view, key), element, options.rank, options.count, options.maxlen))
 
 
 def _places(found: Elements, element: bytes, rank: int, count: int | None, among: int) -> Read:
@@ -169,15 +168,8 @@ def _places(found: Elements, element: bytes, rank: int, count: int | None, among
     return None if count is None else reply.reply()
 
 
-def _negatable(text: bytes) -> int:
-    if (number := integer_of(text)) < -_LONG_MAX:
-        raise CommandError(f"ERR value is out of range, value must between {-_LONG_MAX} and {_LONG_MAX}")
-    return number
-
-
 @update
 def lset(view: View, key: Key, index: bytes, element: Data) -> Value:
-    check_upgraded(view.node)
     if view.apply(key, lists.list_peek, True) is None:
         raise CommandError("ERR no such key")
     view.apply(key, lists.list_set, view.node.config.collection_bytes_max, integer_of(index), element)
@@ -185,12 +177,10 @@ def lset(view: View, key: Key, index: bytes, element: Data) -> Value:
 
 
 @update
-def linsert(view: View, key: Key, where: bytes, pivot: bytes, element: Data) -> Value:
-    if where.upper() not in (b"BEFORE", b"AFTER"):
-        raise CommandError(SYNTAX)
-    check_upgraded(view.node)
-    limit = view.node.config.collection_bytes_max
-    return view.apply(key, lists.list_insert, limit, where.upper() == b"BEFORE", pivot, element)
+def linsert(
+    view: View, key: Key, before: Annotated[bool, choice(BEFORE=True, AFTER=False)], pivot: bytes, element: Data
+) -> Value:
+    return view.apply(key, lists.list_insert, view.node.config.collection_bytes_max, before, pivot, element)
 
 
 def _remove_many(
@@ -209,21 +199,14 @@ def _remove_many(
     return total
 
 
-def _removed(view: View, key: Key, count: bytes, element: bytes) -> tuple[bytes, bool, int, lists.Stretch, bytes]:
-    check_upgraded(view.node)
-    number = _negatable(count)
-    return key, number >= 0, abs(number), lists.WHOLE, element
+def _remove_in_parts(_view: View, key: bytes, count: int, element: bytes) -> Change:
+    return _remove_many(key, count >= 0, abs(count), lists.WHOLE, element)
 
 
-@partial(in_parts, change=lambda _view, *arguments: _remove_many(*arguments))
-@update_after(_removed)
-def lrem(view: View, key: bytes, left: bool, most: int, stretch: lists.Stretch, element: bytes) -> Value:
-    return view.apply(key, lists.list_remove, left, most, *stretch, element)[0]
-
-
-def _trimmed(view: View, key: Key, start: int, stop: int) -> tuple[bytes, int, int]:
-    check_upgraded(view.node)
-    return key, start, stop
+@partial(in_parts, change=_remove_in_parts)
+@update
+def lrem(view: View, key: Key, count: Annotated[int, _negatable], element: bytes) -> Value:
+    return view.apply(key, lists.list_remove, count >= 0, abs(count), *lists.WHOLE, element)[0]
 
 
 def _trim_in_parts(_view: View, key: bytes, start: int, stop: int) -> Change:
@@ -234,7 +217,7 @@ def _trim_in_parts(_view: View, key: bytes, start: int, stop: int) -> Change:
 
 
 @partial(in_parts, change=_trim_in_parts)
-@update_after(_trimmed)
-def ltrim(view: View, key: bytes, start: int, stop: int) -> Value:
+@update
+def ltrim(view: View, key: Key, start: int, stop: int) -> Value:
     view.apply(key, lists.list_trim, start, stop)
     return DONE

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple, TypeAlias
 
 import hiredis
 
@@ -12,19 +13,24 @@ from ringwise.core.data import versions
 from ringwise.core.data.or_list import elements
 from ringwise.core.data.or_map import LIST, SORTED, Kind
 from ringwise.core.operations import lists, maps
-from ringwise.server.arguments import check_key, distinct, integer_of
+from ringwise.server.arguments import check_key, distinct
 from ringwise.server.blocking import Wait, blocking, timeout_in
-from ringwise.server.commands.lists import check_upgraded, may_have_large_count, pop_many
-from ringwise.server.errors import SYNTAX, CommandError
+from ringwise.server.commands.lists import may_have_large_count, pop_many
+from ringwise.server.commands.sets import KEY_COUNT
 from ringwise.server.exclusive import in_step_or_turn
-from ringwise.server.function import Function, Key
+from ringwise.server.function import Function
+from ringwise.server.parser import ONCE, Counted, Key, Late, Options, Rest, choice, integer
 from ringwise.server.parts import Change, in_parts
 from ringwise.server.run import Run
 from ringwise.server.view import View
 from ringwise.wire.replies import NULL_ARRAY, Double, Value
 from ringwise.wire.resp import Request
 
-_ENDS = {LIST.name: (b"LEFT", b"RIGHT"), SORTED.name: (b"MIN", b"MAX")}
+_ENDS = {LIST.name: choice(LEFT=True, RIGHT=False), SORTED.name: choice(MIN=True, MAX=False)}
+_IsLeft: TypeAlias = Annotated[bool, _ENDS[LIST.name]]
+_Timeout: TypeAlias = Annotated[float, lambda _view, text: timeout_in(text)]  # in milliseconds
+_Keys: TypeAlias = Annotated[list[bytes], Rest(lambda view, keys: [check_key(view, key) for key in keys], but=1)]
+_CountedKeys: TypeAlias = Annotated[list[bytes], Counted(KEY_COUNT)]
 
 
 class Pop(NamedTuple):
@@ -32,38 +38,27 @@ class Pop(NamedTuple):
     kind: Kind
     first: bool  # the left end, or the lowest scores
     most: int | None  # None: one, in a flat reply
-    timeout_ms: float
+    timeout_ms: float = 0
 
 
-def _is_first(word: bytes, kind: Kind = LIST) -> bool:
-    if word.upper() not in _ENDS[kind.name]:
-        raise CommandError(SYNTAX)
-    return word.upper() == _ENDS[kind.name][0]
+class _PopOptions(Options):
+    count: Annotated[int, integer("ERR count should be greater than 0", 1), ONCE] = 1
 
 
-def _of_one(view: View, *words: bytes) -> tuple[Pop]:
-    """BLPOP, BRPOP, BZPOPMIN and BZPOPMAX: key … timeout."""
-    check_upgraded(view.node, "blocking pops")
-    name, keys = view.name, [check_key(view, key) for key in words[:-1]]
-    return (Pop(keys, SORTED if "z" in name else LIST, name in ("blpop", "bzpopmin"), None, timeout_in(words[-1])),)
+def _of_one(_view: View, keys: _Keys, timeout_ms: _Timeout, *, kind: Kind, first: bool) -> tuple[Pop]:
+    return (Pop(keys, kind, first, None, timeout_ms),)
 
 
-def _of_many(view: View, *words: bytes) -> tuple[Pop]:
-    """LMPOP, ZMPOP, BLMPOP and BZMPOP: [timeout] numkeys key … end [COUNT n]."""
-    check_upgraded(view.node, "pops from several keys")
-    blocks, kind = view.name.startswith("b"), SORTED if "z" in view.name else LIST
-    number, *rest = words[blocks:]
-    count = integer_of(number, "ERR numkeys should be greater than 0", 1)
-    if count >= len(rest):
-        raise CommandError(SYNTAX)
-    first, options, most = _is_first(rest[count], kind), rest[count + 1 :], 1
-    if len(options) > 1 and options[0].upper() == b"COUNT":
-        most, options = integer_of(options[1], "ERR count should be greater than 0", 1), options[2:]
-    if options:
-        raise CommandError(SYNTAX)
-    return (
-        Pop([check_key(view, key) for key in rest[:count]], kind, first, most, timeout_in(words[0]) if blocks else 0),
-    )
+def _of_many(view: View, keys: _CountedKeys, end: bytes, options: Late[_PopOptions], *, kind: Kind) -> tuple[Pop]:
+    first, most = _ENDS[kind.name](view, end), options.get().count
+    return (Pop([check_key(view, key) for key in keys], kind, first, most),)
+
+
+def _of_many_until(
+    view: View, timeout: bytes, keys: _CountedKeys, end: bytes, options: Late[_PopOptions], *, kind: Kind
+) -> tuple[Pop]:
+    """Redis checks the timeout last."""
+    return (_of_many(view, keys, end, options, kind=kind)[0]._replace(timeout_ms=timeout_in(timeout)),)
 
 
 def _pop(view: View, pop: Pop) -> Value:
@@ -81,7 +76,7 @@ def _pop(view: View, pop: Pop) -> Value:
 
 
 def _may_take_many(line: Request) -> bool:
-    return may_have_large_count(line) and b"z" not in line[0].lower() and line[-2].upper() == b"COUNT"
+    return may_have_large_count(line) and line[-3].upper() in (b"LEFT", b"RIGHT") and line[-2].upper() == b"COUNT"
 
 
 def _pop_in_parts(view: View, pop: Pop) -> Change:
@@ -112,18 +107,13 @@ def _wait_to_pop(pop: Pop) -> Wait:
 
 
 mpop = in_parts(Function(_pop, Run, prepare=_of_many), _pop_in_parts, _may_take_many)
-blocking_mpop = blocking(mpop, _wait_to_pop)
+blocking_mpop = blocking(replace(mpop, prepare=_of_many_until), _wait_to_pop)
 blocking_pop = blocking(Function(_pop, Run, prepare=_of_one), _wait_to_pop)
 
 
-def _moved(view: View, source: Key, target: Key, *words: bytes) -> tuple[bytes, bytes, bool, bool, float]:
-    """LMOVE, RPOPLPUSH, BLMOVE and BRPOPLPUSH: source destination [from to] [timeout]."""
-    check_upgraded(view.node)
-    from_left, to_left = map(_is_first, words[:2]) if len(words) > 1 else (False, True)
-    return source, target, from_left, to_left, timeout_in(words[-1]) if len(words) % 2 else 0
-
-
-def _move(view: View, source: bytes, target: bytes, from_left: bool, to_left: bool, _timeout_ms: float) -> Value:
+def _move(
+    view: View, source: Key, target: Key, from_left: _IsLeft, to_left: _IsLeft, _timeout_ms: _Timeout = 0
+) -> Value:
     """Between unrelated keys these are a read and two steps, and the moves from one source take turns. If another command takes
     the element meanwhile, the move takes its copy back and begins again."""
     if source == target:
@@ -141,5 +131,12 @@ def _move(view: View, source: bytes, target: bytes, from_left: bool, to_left: bo
     return None
 
 
-move = Function(_move, in_step_or_turn, prepare=_moved)
+def _right_to_left(
+    _view: View, source: Key, target: Key, timeout_ms: _Timeout = 0
+) -> tuple[bytes, bytes, bool, bool, float]:
+    return source, target, False, True, timeout_ms
+
+
+move = Function(_move, in_step_or_turn)
 blocking_move = blocking(move, lambda source, _target, _from, _to, timeout_ms: Wait([source], LIST, timeout_ms))
+rpoplpush, brpoplpush = (replace(each, prepare=_right_to_left) for each in (move, blocking_move))

@@ -16,13 +16,10 @@ from ringwise.wire.replies import Value, bulk, integer, push
 from ringwise.wire.resp import Request
 
 SUBSCRIPTIONS_MAX = 100_000  # of a connection; they end in one turn, and every node keeps them
-_KINDS = {b"p": PATTERN, b"s": SHARD_CHANNEL, b"": CHANNEL}  # by what stands before SUBSCRIBE or UNSUBSCRIBE
 
 
-def subscribe(call: Call) -> None:
-    """SUBSCRIBE, PSUBSCRIBE and SSUBSCRIBE."""
+def subscribe(call: Call, kind: bytes = CHANNEL) -> None:
     client, command = call.client, call.arguments[0].lower()
-    kind = _KINDS[command.removesuffix(b"subscribe")]
     names = [_checked_name(name) for name in call.arguments[1:]]
     _check_member(call)
     if sum(map(len, client.topics.values())) + len(names) > SUBSCRIPTIONS_MAX:
@@ -34,10 +31,9 @@ def subscribe(call: Call) -> None:
     _confirm(call, replies)
 
 
-def unsubscribe(call: Call) -> None:
-    """UNSUBSCRIBE, PUNSUBSCRIBE and SUNSUBSCRIBE: of the names, or of all of this kind."""
+def unsubscribe(call: Call, kind: bytes = CHANNEL) -> None:
+    """Of the names, or of all of this kind."""
     client, command = call.client, call.arguments[0].lower()
-    kind = _KINDS[command.removesuffix(b"unsubscribe")]
     replies = []
     for name in call.arguments[1:] or list(client.topics.get(kind, ())):
         client.unsubscribe(kind, name)
@@ -87,18 +83,16 @@ def _check_member(call: Call) -> None:
         raise NotReady
 
 
-def channels(call: Call) -> None:
-    """PUBSUB CHANNELS and SHARDCHANNELS [pattern]"""
+def channels(call: Call, kind: bytes = CHANNEL) -> None:
     if len(call.arguments) > 3:
         subcommand = printable(call.arguments[1])
         raise CommandError(f"ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try PUBSUB HELP.")
     matches = matcher(_checked_name(call.arguments[2]) if call.arguments[2:] else b"*")
-    call.answer([name for name in _in_use(call, _kind_asked(call)) if matches(name)])
+    call.answer([name for name in _in_use(call, kind) if matches(name)])
 
 
-def numsub(call: Call) -> None:
-    """PUBSUB NUMSUB and SHARDNUMSUB [channel …]"""
-    counts, kind = call.node.pubsub.subscriptions.counts, _kind_asked(call)
+def numsub(call: Call, kind: bytes = CHANNEL) -> None:
+    counts = call.node.pubsub.subscriptions.counts
     reply: list[Value] = []
     for name in call.arguments[2:]:
         reply += (name, _count(call, counts.get(kind + name, {})))
@@ -111,10 +105,6 @@ def numpat(call: Call) -> None:
 
 def count_in_use(call: Call, kind: bytes) -> int:
     return sum(1 for _ in _in_use(call, kind))
-
-
-def _kind_asked(call: Call) -> bytes:
-    return SHARD_CHANNEL if call.arguments[1].lower().startswith(b"shard") else CHANNEL
 
 
 def _in_use(call: Call, kind: bytes) -> Iterator[bytes]:

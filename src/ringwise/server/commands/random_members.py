@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import TypeVar
 
-from ringwise.server.arguments import integer_of
 from ringwise.server.commands.strings import check_reply_size
-from ringwise.server.errors import SYNTAX, CommandError
+from ringwise.server.errors import CommandError
 from ringwise.server.reply_cache import Decoder
 from ringwise.server.view import View
 from ringwise.wire.replies import Value
@@ -18,26 +17,18 @@ C = TypeVar("C", bound=Collection[bytes])
 
 
 def by_chance(
-    view: View,
-    decoder: Decoder[C],
-    key: bytes,
-    options: Sequence[bytes],
-    option: bytes = b"",
-    value_of: Callable[[C, bytes], Value] | None = None,
+    view: View, decoder: Decoder[C], key: bytes, count: int | None, value_of: Callable[[C, bytes], Value] | None = None
 ) -> Value:
-    """key [count [option]]. A negative count may return a member several times; `option` asks for the values as well."""
-    if len(options) > 2 or (len(options) == 2 and (value_of is None or options[1].upper() != option)):
-        raise CommandError(SYNTAX)
-    count = integer_of(options[0]) if options else 1
-    if count < -RANDOM_MAX:
+    """Without a count, one member and no list. A negative count may return a member several times."""
+    if count is not None and count < -RANDOM_MAX:
         raise CommandError(f"ERR value is out of range: at most {RANDOM_MAX} at once")
     members = view.decode(decoder, view.read(key))
     names = sorted(members)
+    if count is None:
+        return view.rng.choice(names) if names else None
     if names:
         names = view.rng.sample(names, min(count, len(names))) if count >= 0 else view.rng.choices(names, k=-count)
-    if not options:
-        return names[0] if names else None
-    if len(options) == 1 or value_of is None:
+    if value_of is None:
         return members_reply(names)
     chosen = [(name, value_of(members, name)) for name in names]
     check_reply_size(sum(len(part) for pair in chosen for part in pair if isinstance(part, bytes)))

@@ -34,8 +34,8 @@ class _NoScript(CommandError):
     """This node lacks the text."""
 
 
-def _eval(view: GroupView, text: bytes, key_count: int, *arguments: bytes) -> Value:
-    return run_script(view, text, key_count, arguments, flags_of(text))
+def _eval(view: GroupView, text: bytes, key_count: int, *arguments: bytes, read_only: bool = False) -> Value:
+    return run_script(view, text, key_count, arguments, flags_of(text), read_only)
 
 
 def run_script(
@@ -44,6 +44,7 @@ def run_script(
     key_count: int,
     arguments: Sequence[bytes],
     flags: set[bytes] | None,
+    is_read_only: bool,
     function: bytes | None = None,
 ) -> Value:
     """`flags`: None for a script that declares none. HOT"""
@@ -52,7 +53,6 @@ def run_script(
             f"ERR Number of keys can't be {'negative' if key_count < 0 else 'greater than number of args'}"
         )
     node, line, protocol = view.node, view.arguments, view.protocol
-    is_read_only = line[0][-3:].lower() == b"_ro"
     if flags is not None:
         if is_read_only and b"no-writes" not in flags:
             raise CommandError("ERR Can not execute a script with write flag using *_ro command.")
@@ -84,16 +84,18 @@ def run_script(
     return Encoded(reply)
 
 
+def _noted(client: Client, line: Request) -> Request:
+    """Keeps the script for EVALSHA. Raises a Failure, or Later."""
+    if client.node.scripts.get(digest_of(line[1])) is None:
+        _check(client, line[1])
+        _compile(client.node, line[1])
+        client.node.scripts.note(line[1])
+    return line
+
+
 def _with_text(client: Client, line: Request) -> Request:
-    """The node that runs a script gets its text. Raises a Failure, or Later."""
-    scripts = client.node.scripts
-    if line[0][4:7].lower() != b"sha":
-        if scripts.get(digest_of(line[1])) is None:
-            _check(client, line[1])
-            _compile(client.node, line[1])
-            scripts.note(line[1])
-        return line
-    text = scripts.get(line[1].lower())
+    """The node that runs a script gets its text. Raises a Failure."""
+    text = client.node.scripts.get(line[1].lower())
     if text is None:
         raise _NoScript(NO_SCRIPT)
     return [line[0], text, *line[2:]]
@@ -131,12 +133,12 @@ def _start(function: Function, call: Call, may_fetch: bool = True) -> None:
         node.scripts.fetch([line[1].lower()], _then(call, partial(_start, function, call, may_fetch=False)))
 
 
-eval_ = Function(_eval, _start, _with_text)
+eval_, evalsha = Function(_eval, _start, _noted), Function(_eval, _start, _with_text)
 
 
-def _fcall(view: GroupView, code: bytes, key_count: int, *rest: bytes) -> Value:
+def _fcall(view: GroupView, code: bytes, key_count: int, *rest: bytes, read_only: bool = False) -> Value:
     *arguments, name, flags = rest
-    return run_script(view, code, key_count, arguments, set(flags.split()), name)
+    return run_script(view, code, key_count, arguments, set(flags.split()), read_only, name)
 
 
 def _with_code(client: Client, line: Request) -> Request:

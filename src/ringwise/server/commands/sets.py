@@ -6,42 +6,37 @@ Commands on several sets read each by itself, at the level of the command; those
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Annotated, TypeAlias
 
 from ringwise.core.data import versions
 from ringwise.core.operations import sets
-from ringwise.server.arguments import distinct, integer_of
+from ringwise.server.arguments import distinct
 from ringwise.server.commands.random_members import by_chance
-from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.function import Data, Key
-from ringwise.server.pages import cursor_of, page_reply
+from ringwise.server.pages import Cursor, PageOptions, page_reply
+from ringwise.server.parser import Counted, Key, Late, Member, NewMember, Options, integer
 from ringwise.server.run import command, update
 from ringwise.server.view import View
 from ringwise.wire.replies import Value
 
-NOT_POSITIVE = "ERR value is out of range, must be positive"
+PopCount: TypeAlias = Annotated[int | None, integer("ERR value is out of range, must be positive", 0)]
+KEY_COUNT = integer("ERR numkeys should be greater than 0", 1)
+Combine: TypeAlias = Callable[..., set[bytes]]
 
 
 @update
-def sadd(view: View, key: Key, *members: Data) -> Value:
+def sadd(view: View, key: Key, *members: NewMember) -> Value:
     return view.change_members(key, sets.set_add, (view.node.config.collection_bytes_max,), distinct(members))
 
 
 @update
-def srem(view: View, key: Key, *members: bytes) -> Value:
+def srem(view: View, key: Key, *members: Member) -> Value:
     return view.change_members(key, sets.set_remove, (), distinct(members))
 
 
 @command
-def spop(view: View, key: Key, *count: bytes) -> Value:
-    members = view.apply(key, sets.set_pop, count_to_pop(count), seed=view.rng.getrandbits(62))
-    return set(members) if count else members[0] if members else None
-
-
-def count_to_pop(count: Sequence[bytes]) -> int:
-    """Of SPOP, ZPOPMIN, ZPOPMAX."""
-    if len(count) > 1:
-        raise CommandError(SYNTAX)
-    return integer_of(count[0], NOT_POSITIVE, 0) if count else 1
+def spop(view: View, key: Key, count: PopCount = None) -> Value:
+    members = view.apply(key, sets.set_pop, 1 if count is None else count, seed=view.rng.getrandbits(62))
+    return set(members) if count is not None else members[0] if members else None
 
 
 @command
@@ -55,73 +50,57 @@ def scard(view: View, key: Key) -> Value:
 
 
 @command
-def sismember(view: View, key: Key, member: bytes) -> Value:
+def sismember(view: View, key: Key, member: Member) -> Value:
     return int(member in view.members(key, [member]))
 
 
 @command
-def smismember(view: View, key: Key, *names: bytes) -> Value:
+def smismember(view: View, key: Key, *names: Member) -> Value:
     members = view.members(key, names)
     return [int(name in members) for name in names]
 
 
 @command
-def srandmember(view: View, key: bytes, *count: bytes) -> Value:
+def srandmember(view: View, key: bytes, count: int | None = None) -> Value:
     return by_chance(view, versions.members, key, count)
 
 
 @command
-def sscan(view: View, key: bytes, cursor: bytes, *options: bytes) -> Value:
-    start = cursor_of(cursor)
-    return page_reply(view.members(key), start, options, lambda member: [member])
+def sscan(view: View, key: bytes, cursor: Cursor, options: Late[PageOptions]) -> Value:
+    return page_reply(view.members(key), cursor, options, lambda member: [member])
 
 
 # -- several sets
 
 
-_COMBINED: dict[str, Callable[..., set[bytes]]] = {
-    "sunion": set.union,
-    "sinter": set.intersection,
-    "sdiff": set.difference,
-}
-
-
-def _combined(view: View, name: str, keys: Sequence[bytes]) -> set[bytes]:
+def _combined(view: View, how: Combine, keys: Sequence[bytes]) -> set[bytes]:
     first, *others = view.each(versions.members, keys)
-    return _COMBINED[name](set(first), *others)
+    return how(set(first), *others)
 
 
 @command
-def combine(view: View, *keys: bytes) -> Value:
-    """SUNION, SINTER, SDIFF."""
-    return _combined(view, view.name, keys)
+def combine(view: View, *keys: bytes, how: Combine) -> Value:
+    return _combined(view, how, keys)
 
 
 @command
-def store(view: View, target: Key, *keys: bytes) -> Value:
-    """SUNIONSTORE, SINTERSTORE, SDIFFSTORE."""
-    members = sorted(_combined(view, view.name.removesuffix("store"), keys))
+def store(view: View, target: Key, *keys: bytes, how: Combine) -> Value:
+    members = sorted(_combined(view, how, keys))
     view.send(target, sets.set_store, view.node.config.collection_bytes_max, *members)
     return len(members)
 
 
+class CountOptions(Options):
+    limit: Annotated[int, integer("ERR LIMIT can't be negative", 0)] = 0
+
+
+_Keys: TypeAlias = Annotated[list[bytes], Counted(KEY_COUNT, "ERR Number of keys can't be greater than number of args")]
+
+
 @command
-def sintercard(view: View, number: bytes, *rest: bytes) -> Value:
-    """SINTERCARD numkeys key … [LIMIT n]."""
-    count = integer_of(number, "ERR numkeys should be greater than 0", 1)
-    if count > len(rest):
-        raise CommandError("ERR Number of keys can't be greater than number of args")
-    keys, options, limit = rest[:count], rest[count:], 0
-    for at in range(0, len(options), 2):
-        if options[at].upper() != b"LIMIT" or len(options) == at + 1:
-            raise CommandError(SYNTAX)
-        limit = limit_in(options[at + 1])
-    size = len(_combined(view, "sinter", keys))
-    return min(size, limit or size)
-
-
-def limit_in(text: bytes) -> int:
-    return integer_of(text, "ERR LIMIT can't be negative", 0)
+def sintercard(view: View, keys: _Keys, options: CountOptions) -> Value:
+    size = len(_combined(view, set.intersection, keys))
+    return min(size, options.limit or size)
 
 
 @command

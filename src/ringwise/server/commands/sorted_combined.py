@@ -1,23 +1,32 @@
 """ZUNION, ZINTER, ZDIFF on sorted sets and sets, and the commands that store the result. Each key is read by itself.
 
-As in Redis, the sum of opposite infinities is 0, and so is an infinite score with the weight 0.
+As in Redis, the sum of opposite infinities is 0, and so is an infinite score with the weight 0. Options are checked only after
+the keys have proved to be of the right type.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from math import isnan
+from typing import Annotated, TypeAlias
 
 from ringwise.core.data import versions
-from ringwise.core.data.sorted_ranges import ranked
+from ringwise.core.data.sorted_ranges import Ranked, ranked
+from ringwise.server.arguments import integer_of
 from ringwise.server.commands import sorted_ranges
-from ringwise.server.commands.sets import limit_in
-from ringwise.server.commands.sorted_sets import Scores, in_order, score_in
-from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.function import Key
+from ringwise.server.commands.sets import CountOptions
+from ringwise.server.commands.sorted_sets import Scores, WithScores, in_order, score_in
+from ringwise.server.errors import CommandError
+from ringwise.server.parser import EACH_KEY, Counted, Key, Late, Options, choice
 from ringwise.server.run import command
 from ringwise.server.view import View
 from ringwise.wire.replies import Value
+
+
+def _key_count(view: View, text: bytes) -> int:
+    if (count := integer_of(text)) < 1:
+        raise CommandError(f"ERR at least 1 input key is needed for '{view.name}' command")
+    return count
 
 
 def _sum(a: float, b: float) -> float:
@@ -25,70 +34,49 @@ def _sum(a: float, b: float) -> float:
     return 0.0 if isnan(total) else total
 
 
-_AGGREGATES: dict[bytes, Callable[[float, float], float]] = {b"SUM": _sum, b"MIN": min, b"MAX": max}
+_Keys: TypeAlias = Annotated[list[bytes], Counted(_key_count)]
+_Aggregate: TypeAlias = Callable[[float, float], float]
+_Combine: TypeAlias = Callable[[Sequence[tuple[Scores, float]], _Aggregate], Scores]
 
 
-class _Combination:
-    """One command line. As in Redis, its options are checked only after the keys have proved to be of the right type."""
+class _Weighing(Options):
+    weights: Annotated[
+        Sequence[float], lambda _, text: score_in(text, "ERR weight value is not a float"), EACH_KEY
+    ] = ()
+    aggregate: Annotated[_Aggregate | None, choice(SUM=_sum, MIN=min, MAX=max)] = None
 
-    def __init__(self, view: View, count: int, rest: Sequence[bytes]) -> None:
-        self._stored, self._kind = view.name.endswith("store"), view.name.removesuffix("store")
-        if count < 1:
-            raise CommandError(f"ERR at least 1 input key is needed for '{view.name}' command")
-        if count > len(rest):
-            raise CommandError(SYNTAX)
-        inputs, options = view.each(_scores_of, rest[:count]), list(rest[count:])
-        self._weights = [1.0] * count
-        self._aggregate: Callable[[float, float], float] = _sum
-        self.scores = False
-        self.limit = 0
-        while options:
-            self._option(options)
-        self.result = self.of(inputs)
+    def combine(self, sets: Sequence[Scores], how: _Combine) -> Ranked:
+        return ranked(how(list(zip(sets, self.weights or [1.0] * len(sets), strict=True)), self.aggregate or _sum))
 
-    def _option(self, options: list[bytes]) -> None:
-        option, count = options.pop(0).upper(), len(self._weights)
-        weighs = self._kind in ("zunion", "zinter")
-        if option == b"WEIGHTS" and weighs and len(options) >= count:
-            self._weights = [score_in(text, "ERR weight value is not a float") for text in options[:count]]
-            del options[:count]
-        elif option == b"AGGREGATE" and weighs and options:
-            aggregate = _AGGREGATES.get(options.pop(0).upper())
-            if aggregate is None:
-                raise CommandError(SYNTAX)
-            self._aggregate = aggregate
-        elif option == b"WITHSCORES" and not self._stored and self._kind != "zintercard":
-            self.scores = True
-        elif option == b"LIMIT" and self._kind == "zintercard" and options:
-            self.limit = limit_in(options.pop(0))
-        else:
-            raise CommandError(SYNTAX)
 
-    def of(self, sets: Sequence[Scores]) -> Scores:
-        if self._kind == "zdiff":
-            others = set[bytes]().union(*sets[1:])
-            return {member: score for member, score in sets[0].items() if member not in others}
-        weighed = list(zip(sets, self._weights, strict=True))
-        if self._kind in ("zinter", "zintercard"):
-            return self._common(sorted(weighed, key=lambda each: len(each[0])))
-        total: dict[bytes, float] = {}
-        for scores, weight in weighed:
-            for member, score in scores.items():
-                value = _weighed(score, weight)
-                total[member] = self._aggregate(total[member], value) if member in total else value
-        return total
+class _CombineOptions(_Weighing, WithScores): ...
 
-    def _common(self, weighed: Sequence[tuple[Scores, float]]) -> Scores:
-        """Begins with the smallest set. Infinity times 0 is 0 there, and in the other sets it makes the sum 0, as in Redis."""
-        (least, weight), *others = weighed
-        total: dict[bytes, float] = {}
-        for member, score in least.items():
-            if all(member in scores for scores, _ in others):
-                value = _weighed(score, weight)
-                for scores, other in others:
-                    value = self._aggregate(value, scores[member] * other)
-                total[member] = value
-        return total
+
+def union(weighed: Sequence[tuple[Scores, float]], aggregate: _Aggregate) -> Scores:
+    total: dict[bytes, float] = {}
+    for scores, weight in weighed:
+        for member, score in scores.items():
+            value = _weighed(score, weight)
+            total[member] = aggregate(total[member], value) if member in total else value
+    return total
+
+
+def intersection(weighed: Sequence[tuple[Scores, float]], aggregate: _Aggregate) -> Scores:
+    """Begins with the smallest set. Infinity times 0 is 0 there, and in the other sets it makes the sum 0, as in Redis."""
+    (least, weight), *others = sorted(weighed, key=lambda each: len(each[0]))
+    total: dict[bytes, float] = {}
+    for member, score in least.items():
+        if all(member in scores for scores, _ in others):
+            value = _weighed(score, weight)
+            for scores, other in others:
+                value = aggregate(value, scores[member] * other)
+            total[member] = value
+    return total
+
+
+def _difference(sets: Sequence[Scores]) -> Ranked:
+    others = set[bytes]().union(*sets[1:])
+    return ranked({member: score for member, score in sets[0].items() if member not in others})
 
 
 def _weighed(score: float, weight: float) -> float:
@@ -102,20 +90,30 @@ def _scores_of(record: bytes, wall_ms: int) -> Scores | None:
 
 
 @command
-def combine(view: View, count: int, *rest: bytes) -> Value:
-    """ZUNION, ZINTER, ZDIFF: numkeys key … [WEIGHTS …] [AGGREGATE …] [WITHSCORES]."""
-    combination = _Combination(view, count, rest)
-    return in_order(view, ranked(combination.result), scores=combination.scores)
+def combine(view: View, keys: _Keys, options: Late[_CombineOptions], *, how: _Combine) -> Value:
+    sets = view.each(_scores_of, keys)
+    return in_order(view, options.get().combine(sets, how), scores=options.get().withscores)
 
 
 @command
-def store(view: View, target: Key, count: int, *rest: bytes) -> Value:
-    """ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE."""
-    return sorted_ranges.store(view, target, ranked(_Combination(view, count, rest).result))
+def store(view: View, target: Key, keys: _Keys, options: Late[_Weighing], *, how: _Combine) -> Value:
+    sets = view.each(_scores_of, keys)
+    return sorted_ranges.store(view, target, options.get().combine(sets, how))
 
 
 @command
-def zintercard(view: View, count: int, *rest: bytes) -> Value:
-    """ZINTERCARD numkeys key … [LIMIT n]."""
-    combination = _Combination(view, count, rest)
-    return min(len(combination.result), combination.limit or len(combination.result))
+def zdiff(view: View, keys: _Keys, options: Late[WithScores]) -> Value:
+    return in_order(view, _difference(view.each(_scores_of, keys)), scores=options.get().withscores)
+
+
+@command
+def zdiffstore(view: View, target: Key, keys: _Keys, no_options: Late[Options]) -> Value:
+    members = _difference(view.each(_scores_of, keys))
+    no_options.get()
+    return sorted_ranges.store(view, target, members)
+
+
+@command
+def zintercard(view: View, keys: _Keys, options: Late[CountOptions]) -> Value:
+    size = len(intersection([(each, 1.0) for each in view.each(_scores_of, keys)], _sum))
+    return min(size, options.get().limit or size)

@@ -6,37 +6,36 @@ Ranges are in sorted_ranges.py, commands on several sorted sets in sorted_combin
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Annotated
 
 from ringwise.core.data import versions
 from ringwise.core.data.or_map import score_bytes
 from ringwise.core.data.sorted_ranges import Ranked, score_of
 from ringwise.core.operations import maps
 from ringwise.core.operations.draft import GT, LT, NX, XX
-from ringwise.server.arguments import (
-    distinct,
-    limit_for,
-)
+from ringwise.server.arguments import distinct, limit_for
 from ringwise.server.commands.random_members import by_chance, pairs
-from ringwise.server.commands.sets import count_to_pop
+from ringwise.server.commands.sets import PopCount
 from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.function import Data, Key
-from ringwise.server.pages import cursor_of, page_reply
+from ringwise.server.pages import Cursor, PageOptions, page_reply
+from ringwise.server.parser import AnyOf, Data, Key, Late, Member, MemberPairs, Options, choice
 from ringwise.server.run import command, update, update_after
 from ringwise.server.view import View
 from ringwise.wire.replies import Double, Value
 
 NOT_A_FLOAT = "ERR value is not a valid float"
-_CONDITIONS = {b"NX": NX, b"XX": XX, b"GT": GT, b"LT": LT, b"CH": maps.COUNTS_CHANGED, b"INCR": 0}
 
 Scores = Mapping[bytes, float]
 
 
-def _scored(view: View, key: Key, *words: Data) -> tuple[bytes, int | None, int, list[bytes]]:
-    """ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member …; with INCR, it returns no limit."""
-    conditions, increments, at = 0, False, 0
-    while at < len(words) and (option := words[at].upper()) in _CONDITIONS:
-        conditions, increments, at = conditions | _CONDITIONS[option], increments or option == b"INCR", at + 1
-    rest = words[at:]
+class _AddOptions(Options):
+    conditions: Annotated[int, AnyOf(NX=NX, XX=XX, GT=GT, LT=LT, CH=maps.COUNTS_CHANGED)] = 0
+    incr: bool = False
+
+
+def _scored(view: View, key: Key, options: _AddOptions, *rest: Data) -> tuple[bytes, int | None, int, list[bytes]]:
+    """`rest`: scores and members. With INCR, it returns no limit."""
+    conditions, increments = options.conditions, options.incr
     if len(rest) % 2 or not rest:
         raise CommandError(SYNTAX)
     if conditions & (conditions - 1):  # several
@@ -53,7 +52,7 @@ def _scored(view: View, key: Key, *words: Data) -> tuple[bytes, int | None, int,
 
 
 @update_after(_scored)
-def zadd(view: View, key: bytes, limit: int | None, conditions: int, flat: list[bytes]) -> Value:
+def zadd(view: View, key: bytes, limit: int | None, conditions: int, flat: MemberPairs) -> Value:
     if limit is None:
         return _increment(view, key, flat[0], flat[1], conditions)
     return view.change_members(key, maps.score_set, (limit, conditions), flat, 2)
@@ -70,7 +69,7 @@ def _amount(_view: View, key: Key, amount: bytes, member: Data) -> tuple[bytes, 
     return key, member, score_bytes(score_in(amount)), 0
 
 
-def _increment(view: View, key: bytes, member: bytes, amount: bytes, conditions: int) -> Value:
+def _increment(view: View, key: bytes, member: Member, amount: bytes, conditions: int) -> Value:
     is_met = view.apply(key, maps.score_increment, view.node.config.collection_bytes_max, conditions, member, amount)
     return Double(view.after(versions.scores, key).get(member, 0.0)) if is_met else None
 
@@ -79,15 +78,14 @@ zincrby = update(_increment, _amount)
 
 
 @update
-def zrem(view: View, key: Key, *members: bytes) -> Value:
+def zrem(view: View, key: Key, *members: Member) -> Value:
     return view.change_members(key, maps.score_remove, (), distinct(members))
 
 
 @command
-def zpop(view: View, key: Key, *count: bytes) -> Value:
-    """ZPOPMIN and ZPOPMAX."""
-    members = with_scores(view.apply(key, maps.score_pop, count_to_pop(count), highest=view.name == "zpopmax"))
-    return pairs(view, members) if count else [part for pair in members for part in pair]
+def zpop(view: View, key: Key, count: PopCount = None, *, highest: bool) -> Value:
+    members = with_scores(view.apply(key, maps.score_pop, 1 if count is None else count, highest))
+    return [part for pair in members for part in pair] if count is None else pairs(view, members)
 
 
 def with_scores(members: Ranked) -> list[tuple[bytes, Value]]:
@@ -100,12 +98,12 @@ def _score(scores: Scores, member: bytes) -> Value:
 
 
 @command
-def zscore(view: View, key: Key, member: bytes) -> Value:
+def zscore(view: View, key: Key, member: Member) -> Value:
     return _score(view.scores(key, [member]), member)
 
 
 @command
-def zmscore(view: View, key: Key, *members: bytes) -> Value:
+def zmscore(view: View, key: Key, *members: Member) -> Value:
     scores = view.scores(key, members)
     return [_score(scores, member) for member in members]
 
@@ -116,14 +114,20 @@ def zcard(view: View, key: Key) -> Value:
 
 
 @command
-def zscan(view: View, key: Key, cursor: bytes, *options: bytes) -> Value:
-    start, scores = cursor_of(cursor), view.scores(key)
-    return page_reply(scores, start, options, lambda member: [member, Double(scores[member]).text])
+def zscan(view: View, key: Key, cursor: Cursor, options: Late[PageOptions]) -> Value:
+    scores = view.scores(key)
+    return page_reply(scores, cursor, options, lambda member: [member, Double(scores[member]).text])
 
 
 @command
-def zrandmember(view: View, key: Key, *options: bytes) -> Value:
-    return by_chance(view, versions.scores, key, options, b"WITHSCORES", _score)
+def zrandmember(
+    view: View, key: Key, count: int | None = None, scores: Annotated[bool, choice(WITHSCORES=True)] = False
+) -> Value:
+    return by_chance(view, versions.scores, key, count, _score if scores else None)
+
+
+class WithScores(Options):
+    withscores: bool = False
 
 
 def in_order(view: View, members: Ranked, *, scores: bool) -> Value:

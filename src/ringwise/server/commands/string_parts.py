@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ringwise.core.operations import strings
 from ringwise.server.errors import CommandError
-from ringwise.server.function import Data, Key
+from ringwise.server.parser import Data, Key
 from ringwise.server.run import command, update
 from ringwise.server.view import View
 from ringwise.wire.replies import Value

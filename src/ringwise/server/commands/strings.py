@@ -7,27 +7,26 @@ spellings, and with keys and values beyond a limit.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Annotated, TypeAlias
 
 from ringwise.core.data import versions
-from ringwise.core.operations import conditional, strings
+from ringwise.core.operations import conditional as conditions
+from ringwise.core.operations import strings
 from ringwise.core.operations.conditional import DIFFERENT, EQUAL
 from ringwise.core.operations.draft import NX, XX
 from ringwise.core.operations.group import no_step
-from ringwise.server.arguments import (
-    EXPIRY_OPTIONS,
-    can_be,
-    check_key,
-    check_value,
-    distinct,
-    expiry_of,
-)
-from ringwise.server.errors import SYNTAX, CommandError, wrong_arity
-from ringwise.server.function import Data, Key
+from ringwise.server.arguments import Unit, can_be, check_key, check_value, distinct, expiry_of
+from ringwise.server.commands.expiry import LIFETIMES, Lifetime
+from ringwise.server.errors import CommandError, wrong_arity
+from ringwise.server.function import conditional
+from ringwise.server.parser import ONCE, Data, Key, OneOf, Options, Rest, followed
 from ringwise.server.run import command, deletion, update
 from ringwise.server.view import DONE, View
 from ringwise.wire.replies import Value
 
-CONDITIONS = {b"NX": NX, b"XX": XX, b"IFEQ": EQUAL, b"IFNE": DIFFERENT}
+Condition: TypeAlias = tuple[int, bytes]  # with the expected value
+_COMPARISONS = {"IFEQ": followed(EQUAL), "IFNE": followed(DIFFERENT)}
+_KEEP_TTL = ()
 
 # A request of a few bytes may name one large value a million times. 64 MiB is as much as 64 of the largest values, and far more
 # than clients ask for at once; the reply is built in memory, more than once.
@@ -64,50 +63,27 @@ def exists(view: View, *keys: bytes) -> Value:
     return sum(versions.visible_version(record, view.wall_ms) is not None for record in view.read_all(keys))
 
 
+class _SetOptions(Options):
+    condition: Annotated[Condition | None, OneOf(NX=(NX, b""), XX=(XX, b""), **_COMPARISONS)] = None
+    lifetime: Annotated[Lifetime | None, OneOf(KEEPTTL=_KEEP_TTL, **LIFETIMES)] = None
+    get: bool = False
+
+
+@conditional(lambda _key, _value, options: options.condition is not None)
 @command
-def set_(view: View, key: Key, value: Data, *words: bytes) -> Value:
-    if not words:
-        view.put(key, value)
-        return DONE
-    options = _set_options(words)
-    expiry_ms = expiry_of(view, options.lifetime, options.time) if options.lifetime in EXPIRY_OPTIONS else 0
-    keeps_expiry, returns_old = options.lifetime == b"KEEPTTL", options.returns_old
+def set_(view: View, key: Key, value: Data, options: _SetOptions) -> Value:
+    expiry_ms = expiry_of(view, *options.lifetime) if options.lifetime else 0
+    keeps_expiry, returns_old = options.lifetime is _KEEP_TTL, options.get
     is_met, old = True, None
     if options.condition:
-        condition, expected = CONDITIONS[options.condition], options.expected
         is_met, old = view.apply_if(
-            key, conditional.set_if, condition, expected, value, expiry_ms, keeps_expiry, returns_old
+            key, conditions.set_if, *options.condition, value, expiry_ms, keeps_expiry, returns_old
         )
     elif keeps_expiry or returns_old:
         old = view.apply(key, strings.set_, value, expiry_ms, keeps_expiry, returns_old)
     else:
         view.put(key, value, expiry_ms)
     return old if returns_old else DONE if is_met else None
-
-
-class _SetOptions:
-    condition = expected = b""
-    lifetime = time = b""  # EX and its kin, or KEEPTTL
-    returns_old = False
-
-
-def _set_options(words: Sequence[bytes]) -> _SetOptions:
-    """In the combinations that Redis allows."""
-    options, rest = _SetOptions(), iter(words)
-    for word in rest:
-        option = word.upper()
-        argument = next(rest, None) if option in EXPIRY_OPTIONS or option.startswith(b"IF") else b""
-        if argument is None:
-            raise CommandError(SYNTAX)
-        if option in CONDITIONS and options.condition in (b"", option):
-            options.condition, options.expected = option, argument
-        elif (option in EXPIRY_OPTIONS or option == b"KEEPTTL") and options.lifetime in (b"", option):
-            options.lifetime, options.time = option, argument
-        elif option == b"GET":
-            options.returns_old = True
-        else:
-            raise CommandError(SYNTAX)
-    return options
 
 
 @update
@@ -121,31 +97,16 @@ def getdel(view: View, key: Key) -> Value:
 
 
 @command
-def setex(view: View, key: Key, lifetime: bytes, value: Data) -> Value:
-    """SETEX and PSETEX."""
-    view.put(key, value, expiry_of(view, b"PX" if view.name == "psetex" else b"EX", lifetime))
+def setex(view: View, key: Key, lifetime: bytes, value: Data, *, unit: Unit) -> Value:
+    view.put(key, value, expiry_of(view, unit, lifetime))
     return DONE
 
 
+@conditional()
 @command
 def set_new(view: View, key: Key, value: Data) -> Value:
-    is_met, _ = view.apply_if(key, conditional.set_if, NX, expected=b"", value=value)
+    is_met, _ = view.apply_if(key, conditions.set_if, NX, expected=b"", value=value)
     return int(is_met)
-
-
-@command
-def set_all_new(view: View, *pairs: bytes) -> Value:
-    """MSETNX."""
-    values = _pairs_in(view, pairs)
-    if len(values) == 1:
-        return set_new.body(view, *values.popitem())
-    if not view.is_atomic:
-        raise no_step(view.bucket, "MSETNX needs keys with the same {hashtag} that are not linearizable")
-    if any(map(view.visible, values)):
-        return 0
-    for key, value in values.items():
-        view.put(key, value)
-    return 1
 
 
 def _pairs_in(view: View, pairs: Sequence[bytes]) -> dict[bytes, bytes]:
@@ -155,21 +116,45 @@ def _pairs_in(view: View, pairs: Sequence[bytes]) -> dict[bytes, bytes]:
     return {check_key(view, key): check_value(view, value) for key, value in zip(keys, values, strict=True)}
 
 
+_Values: TypeAlias = Annotated[dict[bytes, bytes], Rest(_pairs_in)]
+
+
+@conditional(lambda values: len(values) == 1)
 @command
-def delete_if(view: View, key: Key, *condition: bytes) -> Value:
-    """DELEX key [IFEQ value | IFNE value], and DELIFEQ key value."""
-    if view.name == "delifeq":
-        condition = (b"IFEQ", *condition)
-    if not condition:
+def set_all_new(view: View, values: _Values) -> Value:
+    """MSETNX."""
+    if len(values) == 1:
+        return set_new.body(view, *values, *values.values())
+    if not view.is_atomic:
+        raise no_step(view.bucket, "MSETNX needs keys with the same {hashtag} that are not linearizable")
+    if any(map(view.visible, values)):
+        return 0
+    for key, value in values.items():
+        view.put(key, value)
+    return 1
+
+
+class _DeleteOptions(Options):
+    condition: Annotated[Condition | None, OneOf(**_COMPARISONS), ONCE] = None
+
+
+@conditional()
+@command
+def delex(view: View, key: Key, options: _DeleteOptions) -> Value:
+    if options.condition is None:
         return int(view.apply_if(key, strings.delete))
-    if len(condition) != 2 or condition[0].upper() not in (b"IFEQ", b"IFNE"):
-        raise CommandError(SYNTAX)
-    return int(view.apply_if(key, conditional.delete_if, CONDITIONS[condition[0].upper()], condition[1]))
+    return int(view.apply_if(key, conditions.delete_if, *options.condition))
+
+
+@conditional()
+@command
+def delifeq(view: View, key: Key, expected: bytes) -> Value:
+    return int(view.apply_if(key, conditions.delete_if, EQUAL, expected))
 
 
 @command
-def mset(view: View, *pairs: bytes) -> Value:
-    for key, value in _pairs_in(view, pairs).items():
+def mset(view: View, values: _Values) -> Value:
+    for key, value in values.items():
         view.put(key, value)
     return DONE
 

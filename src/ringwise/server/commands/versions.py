@@ -6,22 +6,26 @@ exactly what the client has seen; writes that other clients have made since stay
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.versions import Write, version_name
-from ringwise.core.operations import conditional
-from ringwise.core.operations.conditional import SAME_VERSION
+from ringwise.core.operations.conditional import SAME_VERSION, set_if
 from ringwise.server.arguments import (
     CONTENT_TYPE_BYTES_MAX,
+    EX,
     FLAGS_MAX,
+    PX,
+    PXAT,
     expiry_of,
-    integer_of,
-    option_pairs,
 )
 from ringwise.server.clock_text import clock_of
-from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.function import Data, Key
+from ringwise.server.commands.expiry import Lifetime
+from ringwise.server.errors import CommandError
+from ringwise.server.function import conditional
+from ringwise.server.parser import ONCE, Data, Key, OneOf, Options, followed
 from ringwise.server.run import command
 from ringwise.server.view import View
 from ringwise.wire.replies import Value
@@ -59,56 +63,44 @@ def _sibling(sibling: Sibling, wall_ms: int) -> Value:
     }
 
 
-@command
-def rw_put(view: View, key: Key, value: Data, *words: bytes) -> Value:
-    context: Context | None = None
-    content_type, flags, expiry_ms = "", 0, 0
-    options = list(words)
-    if_current = _remove_flag(options, b"IFCURRENT")
-    for option, text in option_pairs(options):
-        match option:
-            case b"CONTEXT":
-                context = Context.parse(text, view.bucket.context_key(key))
-            case b"TYPE":
-                content_type = _content_type(text)
-            case b"FLAGS":
-                flags = integer_of(text)
-                if not 0 <= flags <= FLAGS_MAX:
-                    raise CommandError(f"ERR flags are a number from 0 to {FLAGS_MAX}")
-            case (b"EX" | b"PX" | b"PXAT") as unit if not expiry_ms:
-                expiry_ms = expiry_of(view, unit, text)
-            case _:
-                raise CommandError(SYNTAX)
-    if if_current and context is None:
-        raise CommandError("ERR IFCURRENT needs the CONTEXT of a read: RW.GET gives it")
-    write = Write(value, content_type, flags, expiry_ms, context=context, if_current=if_current)
-    return _outcome(view, key, view.write(key, write), context)
-
-
-@command
-def rw_cas(view: View, key: Key, version: bytes, value: Data, *lifetime: bytes) -> Value:
-    """Returns the new version, or nothing if the key had another one. An empty version is that of a key that does not exist."""
-    if lifetime and (len(lifetime) != 2 or lifetime[0].upper() not in (b"EX", b"PX")):
-        raise CommandError(SYNTAX)
-    expiry_ms = expiry_of(view, lifetime[0].upper(), lifetime[1]) if lifetime else 0
-    is_met, _ = view.apply_if(key, conditional.set_if, SAME_VERSION, version, value, expiry_ms)
-    written = versions.newest(view.read(key)) if is_met else None
-    return version_name(written) if written is not None else None
-
-
-def _remove_flag(options: list[bytes], name: bytes) -> bool:
-    """Removes an option that has no value from the others, which have one; whether it was there."""
-    for at, option in enumerate(options):
-        if option.upper() == name and at % 2 == 0:
-            del options[at]
-            return True
-    return False
-
-
-def _content_type(text: bytes) -> str:
+def _content_type(_view: View, text: bytes) -> str:
     if len(text) > CONTENT_TYPE_BYTES_MAX or not (text.isascii() and text.decode("latin-1").isprintable()):
         raise CommandError(f"ERR a content type has at most {CONTENT_TYPE_BYTES_MAX} printable ASCII characters")
     return text.decode("ascii")
+
+
+class _PutOptions(Options):
+    context: bytes | None = None
+    ifcurrent: Annotated[bool, ONCE] = False
+    type: Annotated[str, _content_type] = ""
+    flags: int = 0
+    lifetime: Annotated[Lifetime, OneOf(EX=followed(EX), PX=followed(PX), PXAT=followed(PXAT)), ONCE] = ()
+
+
+@command
+def rw_put(view: View, key: Key, value: Data, options: _PutOptions) -> Value:
+    context = None if options.context is None else Context.parse(options.context, view.bucket.context_key(key))
+    if not 0 <= options.flags <= FLAGS_MAX:
+        raise CommandError(f"ERR flags are a number from 0 to {FLAGS_MAX}")
+    expiry_ms = expiry_of(view, *options.lifetime) if options.lifetime else 0
+    if options.ifcurrent and context is None:
+        raise CommandError("ERR IFCURRENT needs the CONTEXT of a read: RW.GET gives it")
+    write = Write(value, options.type, options.flags, expiry_ms, context=context, if_current=options.ifcurrent)
+    return _outcome(view, key, view.write(key, write), context)
+
+
+class _CasOptions(Options):
+    lifetime: Annotated[Lifetime, OneOf(EX=followed(EX), PX=followed(PX)), ONCE] = ()
+
+
+@conditional()
+@command
+def rw_cas(view: View, key: Key, version: bytes, value: Data, options: _CasOptions) -> Value:
+    """Returns the new version, or nothing if the key had another one. An empty version is that of a key that does not exist."""
+    expiry_ms = expiry_of(view, *options.lifetime) if options.lifetime else 0
+    is_met, _ = view.apply_if(key, set_if, SAME_VERSION, version, value, expiry_ms)
+    written = versions.newest(view.read(key)) if is_met else None
+    return version_name(written) if written is not None else None
 
 
 def was_overtaken(context: Context | None, record: bytes) -> bool:
@@ -133,13 +125,15 @@ def _outcome(view: View, key: Key, record: bytes, context: Context | None = None
     }
 
 
+class _DeleteOptions(Options):
+    context: Annotated[bytes | None, ONCE] = None
+
+
 @command
-def rw_del(view: View, key: Key, *options: bytes) -> Value:
+def rw_del(view: View, key: Key, options: _DeleteOptions) -> Value:
     """Without a context it deletes as DEL does, including siblings that a plain GET hides."""
-    if not options:
+    if options.context is None:
         view.delete([key])
         return _outcome(view, key, view.read(key))
-    if len(options) != 2 or options[0].upper() != b"CONTEXT":
-        raise CommandError(SYNTAX)
-    context = Context.parse(options[1], view.bucket.context_key(key))
+    context = Context.parse(options.context, view.bucket.context_key(key))
     return _outcome(view, key, view.write(key, Write(value=b"", tombstone=True, context=context)))
