@@ -77,18 +77,26 @@ class RecordCache:
 
     def insert_flushed(self, slot: int, records: Iterable[tuple[bytes, bytes]]) -> None:
         """Records of one slot, which the engine has now. Removed ones (b"") leave the cache, because the engine knows of them.
-        So do the entries of `memory` buckets, which are in memory already."""
+        So do the entries of `memory` buckets, which are in memory already. In a full cache, a small record that nobody has read
+        counts as evicted at once: a stream of writes must not push out what clients read."""
         shard = self._shards[slot % SHARDS]
         for rkey, record in records:
-            if rkey in shard:
+            is_wanted = rkey in shard
+            if is_wanted:
                 self._remove(shard, rkey)
             if self.pinned and rkey in self.pinned:
-                self.pinned[rkey] = None
-            if record and (not is_memory_row(rkey) or is_register(record)):
-                shard[rkey] = record
-                self.bytes += len(rkey) + memory_size_of(record) + ENTRY_BYTES
-                if self.bytes > self.bytes_max:
-                    self._evict(shard)
+                self.pinned[rkey], is_wanted = None, True
+            if not record or (is_memory_row(rkey) and not is_register(record)):
+                continue
+            is_bytes = type(record) is bytes
+            size = len(rkey) + (len(record) if is_bytes else memory_size_of(record)) + ENTRY_BYTES
+            if is_bytes and not is_wanted and self.bytes + size > self.bytes_max:
+                self._on_evicted(rkey)
+                continue
+            shard[rkey] = record
+            self.bytes += size
+            if self.bytes > self.bytes_max:
+                self._evict(shard)
 
     def drop(self, is_void: Callable[[bytes], bool]) -> Iterator[None]:
         """Remove the entries with void row keys, one shard in each step. This is no eviction."""

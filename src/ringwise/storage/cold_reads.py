@@ -79,8 +79,8 @@ class ColdReads:
         self._callback_count += 1
         return True
 
-    def read_now(self, slot: int, rkey: bytes) -> bytes | None:
-        """Brings a record that is not in memory into the cache, and returns it. None if it has to be loaded. HOT"""
+    def read_now(self, slot: int, rkey: bytes, keep: bool = True) -> bytes | None:
+        """A record that is not in memory; None if it has to be loaded. `keep`: the cache gets it, too. HOT"""
         if rkey in self._callbacks or self._now_keys >= NOW_KEYS_MAX:  # B1: earlier operations come first
             return None
         self._now_keys += 1
@@ -89,7 +89,7 @@ class ColdReads:
             xxh3_64_digest(record[FORM_AT:]) == record[:FORM_AT] and record[FORM_AT:COUNT_AT] in _SIMPLE
         ):
             record = None if may_be_large_collection(record) else checked(record)
-        return record if record is not None and self._cache.add_until_trim(slot, rkey, record) else None
+        return None if record is None or (keep and not self._cache.add_until_trim(slot, rkey, record)) else record
 
     def submit(self) -> None:
         """Give the queue to the worker. Called at the end of each turn."""

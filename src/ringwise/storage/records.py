@@ -141,21 +141,21 @@ class Records:
         unlisted = b"?" if has_older else b""  # the first is no base
         for position, rkey in enumerate(rkeys):
             table = tables[slots[position]]
-            present: bytes | None = table.get(rkey, unlisted)
-            if present[:CHECKSUM_BYTES] != bases[position]:  # type: ignore[index]  # not None yet
-                base = bases[position]
-                if present == b"?":
-                    present = self._find_older(slots[position], rkey)
-                    if present is None:
-                        present = self._reads.read_now(slots[position], rkey)
-                if present is None or (
-                    present[:CHECKSUM_BYTES] != base
+            present = table.get(rkey, unlisted)
+            if present[:CHECKSUM_BYTES] != bases[position]:
+                base, slot = bases[position], slots[position]
+                found = self._find_older(slot, rkey) if present == b"?" else present
+                if found is None:
+                    found = self._reads.read_now(slot, rkey, len(base) > CHECKSUM_BYTES)  # a delta needs it again
+                if found is None or (
+                    found[:CHECKSUM_BYTES] != base
                     # Without a record here, it is taken unless it is a delta, or a state that the owners vote on.
-                    and (present or len(base) > CHECKSUM_BYTES or is_register(records[position]))
+                    and (found or len(base) > CHECKSUM_BYTES or is_register(records[position]))
                 ):
                     others.append(position)
                     continue
-            note_before(present)  # type: ignore[arg-type]  # not None any more
+                present = found
+            note_before(present)
             table[rkey] = records[position]
         if others:
             replaced = bytearray(b"\x01") * len(rkeys)
