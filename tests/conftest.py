@@ -35,6 +35,7 @@ LONG = tomllib.loads(Path(__file__).with_name("long.toml").read_text())
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--long", action="store_true", help="also the long tests, all planted faults, and more examples")
     parser.addoption("--left-out", action="store_true", help="only the tests that do not run without --long")
+    parser.addoption("--rewrite", action="store_true", help="put the present output into the transcripts")
 
 
 def pytest_configure(config: pytest.Config) -> None:

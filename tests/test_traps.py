@@ -16,6 +16,7 @@ ROWS = [
     line.split(" | ") for line in PAGE.splitlines() if line.startswith("| ") and line[:6] not in ("| trap", "| --- ")
 ]
 NODE_ID = re.compile(r"`(tests/[\w/]+\.py)::(\w+)`")
+TRANSCRIPT = re.compile(r"`(tests/core/transcripts/[\w/]+\.txt)`")
 FAULT = re.compile(r"fault `(\w+)`")
 
 
@@ -46,11 +47,13 @@ def test_each_trap_names_tests_that_are_there(row: list[str]) -> None:
     _, _, tests, source = row
     named = NODE_ID.findall(tests)
     faults = FAULT.findall(tests)
-    assert named or faults, "a row is done when a named test would fail without the remedy"
-    assert len(named) + len(faults) == len(tests.split(", ")), "each is written so that it can be found"
+    transcripts = TRANSCRIPT.findall(tests)
+    assert named or faults or transcripts, "a row is done when a named test would fail without the remedy"
+    assert len(named + faults + transcripts) == len(tests.split(", ")), "each is written so that it can be found"
     assert source.strip("| ")
     for file, name in named:
         assert name in names_in(file), f"{file}::{name}"
+    assert all((ROOT / file).is_file() for file in transcripts)
     assert set(faults) <= planted_faults()
 
 

@@ -8,7 +8,6 @@ from tests.server.fake import Connection, FakeNode, request
 from tests.server.racing import Grouped, Racing, says
 
 from ringwise.core.coordinator import group_turn, key_counts
-from ringwise.core.coordinator.held_keys import HeldKeys
 from ringwise.core.peers import messages
 from ringwise.server import steps
 from ringwise.wire.refusals import reason_in
@@ -42,21 +41,6 @@ def test_transfers_keep_the_total(kind, seed):
     cluster = Grouped(kind, seed=seed)
     assert totals(cluster) == {200}
     assert cluster.ask(f"MGET {PAIR}") == ["76", "124"]
-
-
-@pytest.mark.parametrize("trusts_its_copies", [False, True])
-def test_an_owner_that_has_missed_a_step_reads_the_others(monkeypatch, trusts_its_copies):
-    cluster = Grouped("tagged", 3)
-    behind = cluster.nodes[2]
-    assert cluster.ask("MSET {k}a 1 {k}b 1") == "OK"
-    cluster.run()
-    before = dict(behind.store.records)
-    assert cluster.ask("MULTI; INCR {k}a; INCR {k}b; EXEC") == [2, 2]
-    cluster.run()
-    behind.store.records.update(before)
-    if trusts_its_copies:
-        monkeypatch.setattr(HeldKeys, "ask_owners", lambda _self, held, **_: held.found(0, b""))
-    assert (cluster.ask("MULTI; INCR {k}a; GET {k}b; EXEC", behind) == [3, "2"]) != trusts_its_copies
 
 
 def test_steps_on_one_key_are_ordered_with_those_on_several(cluster):

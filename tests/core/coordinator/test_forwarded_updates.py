@@ -8,7 +8,7 @@ from tests.core.rebalancing.moves import KEY, Moves
 
 from ringwise.core.consistency import ALL, LINEARIZABLE, QUORUM, Level
 from ringwise.core.data import versions
-from ringwise.core.errors import Failure, UnknownOutcome
+from ringwise.core.errors import Failure
 from ringwise.core.operations.table import Arguments
 from ringwise.core.sink import Sink
 
@@ -62,14 +62,6 @@ def test_only_the_increments_that_overflow_are_refused() -> None:
     scene.forward(*increments(1, 1, 1, 1))
     assert scene.sums() == [2**63 - 2, 2**63 - 1]
     assert ["overflow" in str(error) for error in scene.errors.values()] == [True, True]
-
-
-def test_no_increment_is_repeated_if_the_owner_dies() -> None:
-    scene = Scene()
-    scene.forward(*increments(1, 1))
-    scene.split(scene.owners[0])
-    assert not scene.sums()
-    assert list(map(type, scene.errors.values())) == [UnknownOutcome] * 2
 
 
 def test_a_member_of_a_linearizable_set_is_new_for_one_client_only() -> None:

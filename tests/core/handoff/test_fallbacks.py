@@ -146,19 +146,6 @@ def test_a_copy_that_has_counted_is_kept_past_the_limit() -> None:
         assert any(records.get(BucketIncarnation(0, 1).row_key(key)) for records in stores)
 
 
-def test_a_silent_owner_gets_a_fallback_node() -> None:
-    """Its link stands, so it still gets the write, but the coordinator does not wait for it."""
-    cluster, heard = Cluster(5), Heard()
-    (a, b, c), (d, _) = parts(cluster)
-    a.peers._unavailable |= {b.id, c.id}  # late, or dead by gossip
-    a.put(b"k", b"v", QUORUM, heard, 0)
-    cluster.step(a)
-    for silent in (b, c):
-        cluster.links[a.id, silent.id].wire.clear()
-    cluster.run()
-    assert heard.outcomes[0][0] == "stored" and held(cluster, d)
-
-
 def test_a_fallback_node_whose_link_breaks_is_replaced_by_the_next() -> None:
     cluster, heard = Cluster(5), Heard()
     (a, b, c), (d, e) = parts(cluster)
@@ -383,30 +370,6 @@ def test_an_owner_that_is_silent_for_long_causes_one_hint() -> None:
     assert a.hints.kept == 1
 
 
-def test_an_owner_and_its_fallback_node_count_once() -> None:
-    """Both have the write, but after the handover there is only one copy."""
-    cluster, heard = Cluster(5), Heard()
-    (a, b, c), (d, e) = parts(cluster)
-    store = cluster.stores[cluster.nodes.index(a)]
-    store.sync_mode = "batch"  # so the coordinator's own copy does not count yet
-    a.peers._unavailable = {b.id, c.id}  # late, while their links stand
-    a.put(b"k", b"v", QUORUM, heard, 0)
-    cluster.step(a)
-    (group,) = a.writes.batches.sent.values()
-    fallbacks = {request.peer: request.stands_for for request in group.pending if request.stands_for}
-    first, second = (node for node in (d, e) if node.id in fallbacks)
-    owner = fallbacks[first.id]
-    other = next(node for node in (b, c) if node.id != owner)
-    cluster.links[a.id, other.id].wire.clear()
-    cluster.links[a.id, second.id].wire.clear()
-    cluster.run()
-    assert held(cluster, first) and held(cluster, cluster.by_id[owner])
-    assert 0 not in heard.outcomes
-    store.sync()
-    cluster.run()
-    assert heard.outcomes[0][0] == "stored"
-
-
 def test_an_owner_that_refuses_gets_a_fallback_node() -> None:
     """Its disk is full, or its log has failed, so it has no copy."""
     cluster, heard = Cluster(5), Heard()
@@ -430,40 +393,3 @@ def test_a_fallback_node_without_room_is_still_read() -> None:
     d.get(b"k", QUORUM, heard, 1)
     cluster.run()
     assert value(heard, 1) == b"v"
-
-
-def test_a_slow_owner_gets_no_fallback_node() -> None:
-    """A read then asks another owner. It asks a fallback node, whose copy may be older, only if there are too few owners."""
-    cluster, heard = Cluster(5), Heard()
-    (a, b, c), (d, e) = parts(cluster)
-    isolate(cluster, c)
-    a.put(b"k", b"old", QUORUM, heard, 0)
-    cluster.run()
-    assert held(cluster, d)
-    for node in (a, b):
-        cluster.connect(node, c)
-        cluster.connect(c, node)
-    for node in (a, d, e):
-        cluster.cut(node, b)
-        cluster.cut(node, c)
-    cluster.run()
-    b.put(b"k", b"new", QUORUM, heard, 1)
-    cluster.run()
-    assert heard.outcomes[1][0] == "stored" and 1 not in heard.sloppy
-    cluster.connect(a, c)
-    cluster.connect(c, a)
-    a.get(b"k", QUORUM, heard, 2)
-    cluster.step(a)
-    link = cluster.links[a.id, c.id]
-    late, link.wire = list(link.wire), []
-    for _ in range(4):
-        cluster.now_ms += 10
-        a.begin(cluster.wall_ms, cluster.now_ms)
-        a.reads.quorum.tick()
-        cluster.step(a)
-    later, link.wire = list(link.wire), []
-    cluster.run()
-    assert 2 not in heard.outcomes
-    link.wire = late + later
-    cluster.run()
-    assert value(heard, 2) == b"new" and 2 not in heard.sloppy

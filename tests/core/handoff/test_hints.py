@@ -2,141 +2,23 @@
 
 from __future__ import annotations
 
-import random
 from itertools import pairwise
 
 import pytest
 from tests.core.nodes import Cluster, Heard
-from tests.core.outages import LIVE, ROW, TICK_MS, isolate, rejoin, rows_of_hints, settle
+from tests.core.outages import LIVE, ROW, TICK_MS, isolate, rejoin, settle
 from tests.core.outcomes import error
 
 from ringwise.core.cluster.ring import slot_of
-from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
-from ringwise.core.consistency import ONE, QUORUM
+from ringwise.core.consistency import QUORUM
 from ringwise.core.coordinator.explain import Explanation
-from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import POSITION_BITS, BucketIncarnation
 from ringwise.core.errors import Failure, QuorumNotReached
 from ringwise.core.handoff.hints import FRAME_BYTES
-from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
 from ringwise.core.replica.store_interface import NamesCallback
-
-
-def test_a_write_that_an_owner_missed_is_handed_over_when_it_is_back() -> None:
-    cluster, heard = Cluster(), Heard()
-    first, second, third = cluster.nodes
-    isolate(cluster, third)
-    for i in range(3):  # one key: one hint, however often it is written
-        first.put(b"k", b"v%d" % i, QUORUM, heard, i)
-    first.put(b"other", b"v", QUORUM, heard, 3)
-    cluster.run()
-    assert first.hints.waiting_for() == {third.id: 2} and not second.hints.waiting
-    assert len(rows_of_hints(cluster, 0)) == 2
-    rejoin(cluster, third)
-    settle(cluster)
-    for key in (b"k", b"other"):
-        assert len({store.records[LIVE.row_key(key)] for store in cluster.stores}) == 1
-    assert first.hints.handed_over == 2 and not rows_of_hints(cluster, 0)
-
-
-def test_what_was_under_way_when_the_link_broke_is_handed_over() -> None:
-    cluster, heard = Cluster(), Heard()
-    first, _, third = cluster.nodes
-    first.put(b"k", b"v", QUORUM, heard, 0)
-    cluster.step(first)
-    isolate(cluster, third)  # the frame is on the wire
-    cluster.run()
-    rejoin(cluster, third)
-    settle(cluster)
-    assert cluster.stores[2].records[LIVE.row_key(b"k")] == cluster.stores[0].records[LIVE.row_key(b"k")]
-
-
-def test_a_silent_owner_is_assumed_to_lack_the_write() -> None:
-    cluster, heard = Cluster(), Heard()
-    first, _, third = cluster.nodes
-    first.put(b"k", b"v", QUORUM, heard, 0)
-    cluster.step(first)
-    cluster.links[first.id, third.id].wire.clear()  # lost without a trace
-    cluster.run()
-    assert not first.hints.waiting
-    timeout_ms = NodeConfig().request_timeout_ms
-    cluster.pass_time(2 * timeout_ms + 1)
-    settle(cluster)
-    assert cluster.stores[2].records[LIVE.row_key(b"k")] == cluster.stores[0].records[LIVE.row_key(b"k")]
-    assert first.hints.handed_over == 1
-
-
-def test_a_copy_waits_for_room_on_a_full_disk_before_it_is_deleted() -> None:
-    """Otherwise it would stay for ever."""
-    cluster, heard = Cluster(5), Heard()
-    cluster.nodes[0].put(b"k", b"v", QUORUM, heard, 0)
-    settle(cluster)
-    rkey = LIVE.row_key(b"k")
-    owners = [number for number, store in enumerate(cluster.stores) if rkey in store.records]
-    number = next(each for each in range(5) if each not in owners)
-    store, hints = cluster.stores[number], cluster.nodes[number].hints
-    store.records[rkey] = cluster.stores[owners[0]].records[rkey]
-    hints.unneeded[rkey] = set()
-    store.failed = True
-    cluster.pass_time(TICK_MS)
-    assert store.records[rkey]
-    store.failed = False
-    cluster.pass_time(TICK_MS)
-    assert not store.records[rkey]
-
-
-def test_what_an_owner_refused_is_handed_over() -> None:
-    cluster, heard = Cluster(), Heard()
-    first, _, third = cluster.nodes
-    cluster.stores[2].overloaded = True
-    first.put(b"k", b"v", QUORUM, heard, 0)
-    cluster.run()
-    assert heard.outcomes[0][0] == "stored" and first.hints.waiting_for() == {third.id: 1}
-    cluster.pass_time(TICK_MS)
-    assert first.hints.waiting_for() == {third.id: 1} and first.hints.sent_again == 1
-    cluster.stores[2].overloaded = False
-    settle(cluster)
-    assert cluster.stores[2].records[LIVE.row_key(b"k")] == cluster.stores[0].records[LIVE.row_key(b"k")]
-
-
-def test_a_write_during_the_handover_renews_the_hint() -> None:
-    cluster, heard = Cluster(), Heard()
-    first, _, third = cluster.nodes
-    isolate(cluster, third)
-    first.put(b"k", b"old", ONE, heard, 0)
-    cluster.run()
-    rejoin(cluster, third)
-    first.begin(cluster.wall_ms, cluster.now_ms + TICK_MS)
-    first.tick()
-    first.end_turn()  # the old state is on the wire
-    first.put(b"k", b"new", ONE, heard, 1)
-    cluster.links[first.id, third.id].up = False  # refused at once: its buffer is full
-    first.end_turn()
-    cluster.links[first.id, third.id].up = True
-    cluster.run()
-    assert first.hints.waiting_for() == {third.id: 1}, "the owner has acknowledged the old state only"
-    settle(cluster)
-    assert cluster.stores[2].records[LIVE.row_key(b"k")] == cluster.stores[0].records[LIVE.row_key(b"k")]
-
-
-def test_a_handover_that_breaks_off_is_sent_again() -> None:
-    cluster, heard = Cluster(), Heard()
-    first, _, third = cluster.nodes
-    isolate(cluster, third)
-    first.put(b"k", b"v", ONE, heard, 0)
-    cluster.run()
-    rejoin(cluster, third)
-    first.begin(cluster.wall_ms, cluster.now_ms + TICK_MS)
-    first.tick()
-    first.end_turn()
-    isolate(cluster, third)
-    assert first.hints.waiting == 1 and first.hints.sent_again == 1
-    rejoin(cluster, third)
-    settle(cluster)
-    assert LIVE.row_key(b"k") in cluster.stores[2].records
 
 
 def test_a_failed_or_acknowledged_frame_is_no_longer_under_way() -> None:
@@ -184,42 +66,6 @@ def test_t5_a_frame_of_a_handover_is_of_one_incarnation() -> None:
     assert sorted(chunk.rkeys for chunk in chunks) == [[rows[0]], [rows[1]]]
 
 
-def test_hints_are_found_again_after_a_start() -> None:
-    cluster, heard = Cluster(), Heard()
-    first, _, third = cluster.nodes
-    isolate(cluster, third)
-    for i in range(50):
-        first.put(b"k%d" % i, b"v", QUORUM, heard, i)
-    cluster.run()
-    topology = Topology()
-    assert first.topology.document is not None
-    topology.install(first.topology.document)
-    rng = random.Random(1)
-    config = NodeConfig()
-    again = Node(
-        first.member,
-        topology,
-        None,
-        cluster.stores[0],
-        DotSource(first.id, b"next"),
-        HybridClock(config.max_clock_offset_ms, first.clock.last),
-        lambda _: None,
-        config,
-        rng,
-        cluster.wall_ms + 1,
-    )
-    again.begin(cluster.wall_ms, cluster.now_ms)
-    cluster.nodes[0] = cluster.by_id[first.id] = again
-    rejoin(cluster, again)
-    rejoin(cluster, third)
-    while not again.hints.ready:
-        cluster.pass_time(TICK_MS)
-    settle(cluster)
-    assert again.hints.handed_over == 50
-    assert sum(rkey.startswith(LIVE.prefix) for rkey in cluster.stores[2].records) == 50
-    assert not rows_of_hints(cluster, 0)
-
-
 def test_past_the_limit_hints_are_dropped_and_counted() -> None:
     """None of them has counted towards W, so no acknowledged copy is lost."""
     cluster, heard = Cluster(config=NodeConfig(hints_max=10)), Heard()
@@ -251,21 +97,6 @@ def test_what_is_not_acknowledged_is_sent_again_after_a_pause_of_its_own() -> No
     assert len(pauses) > 1 and pause_ms / 2 <= min(pauses) and max(pauses) <= pause_ms * 1.5 + TICK_MS
 
 
-def test_nothing_is_handed_over_while_the_link_is_full() -> None:
-    """Requests come first."""
-    cluster, heard = Cluster(), Heard()
-    first, _, third = cluster.nodes
-    isolate(cluster, third)
-    first.put(b"k", b"v", QUORUM, heard, 0)
-    cluster.run()
-    rejoin(cluster, third)
-    link = cluster.links[first.id, third.id]
-    link.ready = lambda: False  # type: ignore[method-assign]
-    for _ in range(10):
-        cluster.pass_time(TICK_MS)
-    assert first.hints.waiting == 1 and not first.hints.bytes
-
-
 def test_a_hint_of_the_coordinator_does_not_count() -> None:
     """R4: the coordinator's own copy has counted already."""
     cluster, heard = Cluster(), Heard()
@@ -278,18 +109,6 @@ def test_a_hint_of_the_coordinator_does_not_count() -> None:
     assert error(heard, 0)
     first.put(b"k", b"w", QUORUM, heard, 1)
     assert isinstance(error(heard, 1), QuorumNotReached)
-
-
-def test_a_flush_makes_hints_void() -> None:
-    cluster, heard = Cluster(), Heard()
-    first, second, third = cluster.nodes
-    isolate(cluster, third)
-    first.put(b"k", b"v", QUORUM, heard, 0)
-    cluster.run()
-    second.flush(lambda _: None)
-    cluster.run()
-    cluster.pass_time(50)
-    assert not first.hints.waiting and not rows_of_hints(cluster, 0)
 
 
 @pytest.mark.parametrize("size", [100, 40_000])

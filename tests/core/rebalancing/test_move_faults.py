@@ -14,13 +14,14 @@ import pytest
 from msgspec import structs
 from tests.core.nodes import Heard
 from tests.core.rebalancing.moves import FORGETFUL, KEY, NEW, OLD, SLOT, Moves
+from tests.core.transcript import plays_as_written
 from tests.sim.move_faults import earlier_owner_counts_alone, new_owner_counts_alone, read_before_it_is_copied
 from tests.sim.planted import Patch
 
 from ringwise.core.cluster import slot_moves
 from ringwise.core.cluster.document import PreferenceList
 from ringwise.core.cluster.quorum import Replicas
-from ringwise.core.consistency import ALL, ONE, STRONG
+from ringwise.core.consistency import ALL, STRONG
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Write
@@ -101,32 +102,6 @@ def write_that_the_reader_missed(replaced: int) -> bool:
     cluster.until(lambda: new.id in a.topology.serving[SLOT])
     cluster.split(a, new)
     return cluster.shows(NEW, a)
-
-
-def write_on_an_earlier_owner() -> bool:
-    """c alone has a write. It was away while its place was taken."""
-    cluster = Moves(config=FORGETFUL)
-    (a, b, c), (d, _) = cluster.owners, cluster.others
-    cluster.split(c)
-    assert cluster.write(c, NEW, ONE)
-    cluster.move(a, b, d)
-    cluster.until(lambda: not cluster.is_moving(a))
-    cluster.heal()
-    cluster.until(cluster.is_quiescent)
-    return cluster.shows(NEW, a, ALL)
-
-
-def write_on_a_fallback_node() -> bool:
-    """g alone has a write, with hints for its owners. It was away while all of them handed their places over."""
-    cluster = Moves(7)
-    d, e, f, g = cluster.others
-    cluster.split(g)
-    assert cluster.write(g, NEW, ONE)
-    cluster.move(d, e, f)
-    cluster.until(lambda: not cluster.is_moving(d))
-    cluster.heal()
-    cluster.until(cluster.is_quiescent)
-    return cluster.shows(NEW, d, ALL)
 
 
 def deletion_that_the_new_owner_missed() -> bool:
@@ -210,8 +185,8 @@ FAULTS: list[tuple[Callable[[Patch], None], Scene]] = [
     (old_epoch_is_accepted, write_from_before_the_move),
     (read_before_it_is_copied, partial(write_that_the_reader_missed, 1)),
     (two_owners_move_at_once, partial(write_that_the_reader_missed, 2)),
-    (surplus_copy_is_deleted_unasked, write_on_an_earlier_owner),
-    (hint_for_an_earlier_owner_is_forgotten, write_on_a_fallback_node),
+    (surplus_copy_is_deleted_unasked, partial(plays_as_written, "moves/only_an_earlier_owner_has_the_write")),
+    (hint_for_an_earlier_owner_is_forgotten, partial(plays_as_written, "moves/only_a_fallback_node_has_the_write")),
     (tombstone_of_a_moving_slot_is_collected, deletion_that_the_new_owner_missed),
 ]
 

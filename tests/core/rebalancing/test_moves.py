@@ -5,14 +5,12 @@ from __future__ import annotations
 import pytest
 from tests.core.growing import add, settle
 from tests.core.nodes import Cluster, Heard
-from tests.core.rebalancing.moves import FORGETFUL, KEY, NEW, SLOT, Moves
+from tests.core.rebalancing.moves import FORGETFUL, NEW, SLOT, Moves
 from tests.core.replacing import FAST, LIVE, write
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import ALL, QUORUM, STRONG
 from ringwise.core.data.keys import POSITION_BITS
-from ringwise.core.peers import messages
-from ringwise.core.peers.messages import ReadReply
 from ringwise.core.replica.store_interface import NamesCallback
 
 
@@ -56,21 +54,6 @@ def test_a_member_leaves_with_its_data() -> None:
     assert not any(cluster.nodes[1].id in each for each in check_owned)
     cluster.die(1)
     check(cluster, 300)
-
-
-def test_a_copy_stays_until_an_owner_has_answered_for_it() -> None:
-    """An owner may refuse some keys, and load others from its disk before it answers for them."""
-    cluster = Cluster(4, config=FAST)
-    node, owner = cluster.nodes[0], cluster.nodes[1]
-    keys = [key for key in (b"k%d" % i for i in range(99)) if not node.topology.stores(node.id, slot_of(key))]
-    rkeys = [LIVE.row_key(key) for key in keys[:2]]
-    surplus, link = node.surplus_copies, cluster.links[node.id, owner.id]
-    surplus._asked[owner.id, 7] = list(rkeys)
-    surplus.answer(link, ReadReply(7, [], [], [(0, messages.STALE)]))
-    assert not node.hints.unneeded
-    surplus._asked[owner.id, 8] = list(rkeys)
-    surplus.answer(link, ReadReply(8, [], [], []))
-    assert node.hints.unneeded.keys() == set(rkeys)
 
 
 @pytest.mark.parametrize("damaged", ["new", "earlier"])
@@ -123,23 +106,3 @@ def test_two_lost_members_can_be_removed_at_once() -> None:
     cluster.until(lambda: not cluster.is_moving(a))
     assert {a.id, *(node.id for node in cluster.others)} == set(a.topology.owners[SLOT])
     assert cluster.shows(NEW, a, ALL)
-
-
-def test_a_copy_for_an_owner_that_gives_up_its_slot_goes_to_the_others() -> None:
-    """One owner and a fallback node have acknowledged a write. The fallback node keeps its copy for the owner that leaves."""
-    cluster = Moves(4)
-    # The leaving owner asks the first one about surplus copies, which has the write.
-    first, (fallback,) = min(cluster.owners, key=lambda node: node.id), cluster.others
-    first.hints.keep = lambda *_: None  # type: ignore[method-assign]  # it has no room for hints of its own
-    cluster.split(first, fallback)
-    assert cluster.write(first, NEW, QUORUM)
-    (leaving,) = fallback.hints.hints_of(LIVE.row_key(KEY))
-    staying = [node for node in cluster.owners if node.id != leaving]
-    hand_over, fallback.hints.tick = fallback.hints.tick, lambda: None  # type: ignore[method-assign]
-    cluster.heal()
-    cluster.move(*staying)
-    cluster.until(lambda: cluster.by_id[leaving].given_up.is_done)
-    fallback.hints.tick = hand_over  # type: ignore[method-assign]
-    cluster.until(cluster.is_quiescent)
-    stores = dict(zip([node.id for node in cluster.nodes], cluster.stores, strict=True))
-    assert all(NEW in stores[node.id].records.get(LIVE.row_key(KEY), b"") for node in staying)

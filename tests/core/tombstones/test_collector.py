@@ -179,28 +179,6 @@ def test_an_owner_that_missed_the_delete_keeps_the_tombstone_everywhere() -> Non
     until(cluster, partial(gone, cluster))
 
 
-def test_a_hint_is_waited_for() -> None:
-    """A fallback node may have a copy from before the deletion."""
-    cluster, heard = cluster_of(4), Heard()
-    owners = cluster.nodes[0].topology.owners[slot_of(b"k")]
-    first, away = cluster.by_id[owners[0]], cluster.by_id[owners[2]]
-    isolate(cluster, away)
-    first.put(b"k", b"v", QUORUM, heard, 0)
-    cluster.run()
-    stand_in = next(node for node in cluster.nodes if node.id not in owners)
-    assert stand_in.hints.waiting_for() == {away.id: 1}
-    stand_in.hints._pause = lambda *_: None  # type: ignore[method-assign]
-    stand_in.hints._owners[away.id].not_before_ms = cluster.now_ms + 3_000
-    rejoin(cluster, away)
-    first.update(b"k", "delete", (), ALL, heard, 1)
-    cluster.run()
-    assert heard.outcomes[1][0] == "updated" and stand_in.hints.waiting
-    idle(cluster, 100)
-    assert stand_in.hints.waiting and sum(map(bool, held(cluster))) == 4
-    settle(cluster)
-    until(cluster, partial(gone, cluster))
-
-
 def test_a_tombstone_that_one_disk_has_not_got_yet_stays() -> None:
     cluster = cluster_of()
     set_and_delete(cluster)

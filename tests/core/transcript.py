@@ -1,0 +1,223 @@
+"""Plays a transcript on a cluster in one process. docs/internals/testing.md describes the commands.
+
+Nodes are driven only as they are in life: by clients, messages, time and their disks.
+"""
+
+import re
+from dataclasses import replace
+from pathlib import Path
+from string import ascii_lowercase
+
+from msgspec import structs
+from tests.core.rebalancing.moves import SLOT, Moves
+from tests.core.replacing import FAST, LIVE
+from tests.server.racing import Client
+
+from ringwise.core.cluster.document_changes import make_table
+from ringwise.core.data.versions import value_of
+
+FOLDER = Path(__file__).with_name("transcripts")
+INDENT = "    "
+TICK_MS = 10
+DISKS = {
+    "ok": {"sync_mode": "off", "overloaded": False, "failed": False, "fail_walks": False},
+    "slow": {"sync_mode": "batch"},
+    "overloaded": {"overloaded": True},
+    "failed": {"failed": True},
+    "unlistable": {"fail_walks": True},
+}
+
+
+def play(text):
+    """The transcript, with the output that its commands have now."""
+    lines, scene = [], None
+    for number, line in enumerate(text.splitlines(), 1):
+        if line.startswith(INDENT):
+            continue
+        lines.append(line)
+        if not (words := line.partition("#")[0].split()):
+            continue
+        try:
+            if words[0] == "cluster":
+                scene = Scene(int(words[1]), replace(FAST, **settings(words[2:])))
+            else:
+                lines += [INDENT + each for each in scene.command(*words)]
+        except Exception as error:
+            error.add_note(f"in line {number}: {line}")
+            raise
+    return "\n".join(lines) + "\n"
+
+
+def plays_as_written(name):
+    text = (FOLDER / f"{name}.txt").read_text()
+    return play(text) == text
+
+
+def settings(words):
+    return {name: int(value) for name, value in (word.split("=") for word in words)}
+
+
+class Scene(Moves):
+    """a, b and c own the key k, in the order of their ids. d, e, … are its fallback nodes, in their order."""
+
+    def __init__(self, count, config):
+        self.ids = {}  # by name
+        super().__init__(count, config)
+        first = self.nodes[0]
+        fallbacks = first.fallbacks.order(first.topology.sets[first.topology.owner_set[SLOT]])
+        self.ids = dict(zip(ascii_lowercase, [*(node.id for node in self.owners), *fallbacks], strict=False))
+        self.names = {node: name for name, node in self.ids.items()}
+        self.due, self.busy = {}, set()  # as a Client needs them
+        self.output, self.crashed, self.traced = [], {}, ()
+        self.held = set()  # pairs of ids: sender and receiver
+        self.dropped = {}  # by pair: kinds of messages, or () for all
+
+    def _start(self, member, document, store):
+        """In the first document, the key has the same owners whatever the placement is."""
+        if not self.ids:
+            owners = list(document.owners())
+            owners[SLOT] = tuple(each.id for each in document.members[:3])
+            document = structs.replace(document, table=make_table(document.members, owners, document.changed()))
+        return super()._start(member, document, store)
+
+    def command(self, name, *words):
+        """Runs it, and then all nodes until they are quiet. Returns the output."""
+        if name.endswith(">"):
+            self._client(name[0], " ".join(words), lambda reply: self.output.append(f"{name[0]}< {shown(reply)}"))
+        else:
+            getattr(self, f"do_{name}")(*words)
+        self.run()
+        output, self.output = self.output, []
+        return output
+
+    def node(self, name):
+        return self.by_id[self.ids[name]]
+
+    def pairs(self, pattern):
+        """Ids of senders and receivers: `a>b`, `ab>cd`, `a>*`; or `ab` for both ways between these and all others."""
+        if ">" not in pattern:
+            others = "".join(self.ids.keys() - set(pattern))
+            return self.pairs(f"{pattern}>{others}") + self.pairs(f"{others}>{pattern}")
+        senders, receivers = (sorted(self.ids if names == "*" else names) for names in pattern.split(">"))
+        return [(self.ids[one], self.ids[other]) for one in senders for other in receivers if one != other]
+
+    # -- the network
+
+    def do_cut(self, pattern):
+        for pair in self.pairs(pattern):
+            if pair in self.links and self.links[pair].up:
+                self.cut(*map(self.by_id.get, pair))
+
+    def do_drop(self, pattern, *kinds):
+        self.dropped |= dict.fromkeys(self.pairs(pattern), kinds)
+
+    def do_congest(self, pattern):
+        for pair in self.pairs(pattern):
+            self.links[pair].full = True
+
+    def do_heal(self, pattern="*>*"):
+        for pair in sorted(self.links.keys() & self.pairs(pattern)):
+            self.dropped.pop(pair, None)
+            self.links[pair].full = False
+            if not self.links[pair].up:
+                self.connect(*map(self.by_id.get, pair))
+
+    def do_hold(self, pattern):
+        self.held.update(self.pairs(pattern))
+
+    def do_deliver(self, pattern="*>*"):
+        self.held.difference_update(self.pairs(pattern))
+
+    def do_trace(self, *kinds):
+        self.traced = kinds
+
+    def deliver(self):
+        moved = self.deliver_datagrams()
+        for sender, receiver in sorted(self.links.keys() - self.held, key=lambda pair: [*map(self.names.get, pair)]):
+            requests = self.links[sender, receiver], self.back[sender, receiver]
+            answers = self.back[receiver, sender], self.links[receiver, sender]
+            for link, way_back in (requests, answers):
+                if link.up and link.wire:
+                    frames, link.wire, moved = link.wire, [], True
+                    for message in self.readers[id(link)].feed(b"".join(frames)):
+                        self._receive(sender, receiver, way_back, message)
+        return moved
+
+    def _receive(self, sender, receiver, way_back, message):
+        kind, kinds = type(message).__name__, self.dropped.get((sender, receiver))
+        is_dropped = kinds is not None and (not kinds or kind in kinds)
+        if kind in self.traced:
+            self.output.append(f"{self.names[sender]}>{self.names[receiver]} {kind}" + " dropped" * is_dropped)
+        if not is_dropped:
+            self.by_id[receiver].receive(way_back, message)
+
+    # -- nodes and time
+
+    def do_crash(self, name):
+        self.crashed[name] = self.die(self.nodes.index(self.node(name)))
+
+    def do_start(self, name, *words):
+        old, common = self.crashed.pop(name), self.config
+        self.wall_ms += 1
+        self.config = replace(common, **settings(words))
+        node = self.by_id[old.id] = self._start(old.member, old.topology.document, old.store)
+        self.config = common
+        for other in self.nodes:
+            self.connect(node, other)
+            self.connect(other, node)
+        self.nodes.append(node)
+        self.stores.append(node.store)
+
+    def do_disk(self, name, state):
+        store = self.node(name).store
+        vars(store).update(DISKS[state])
+        store.sync()
+
+    def do_move(self, names):
+        self.move(*map(self.node, names))
+
+    def do_tick(self, ms):
+        for _ in range(int(ms) // TICK_MS):
+            self.pass_time(TICK_MS)
+
+    def do_settle(self, name=None):
+        self.until(self.is_quiescent if name is None else lambda: not self.is_moving(self.node(name)))
+
+    def step(self, node):
+        super().step(node)
+        while actions := self.due.get(node.id):
+            actions.pop(0)()
+            super().step(node)
+
+    # -- looking
+
+    def do_show(self, key="k"):
+        """The copy on each disk, and the hints that INFO tells."""
+        for name in sorted(self.ids.keys() - self.crashed.keys()):
+            record = self.node(name).store.records.get(LIVE.row_key(key.encode()), b"")
+            parts = [(value_of(record, self.wall_ms) or b"(deleted)").decode()] if record else []
+            hints = re.findall(r"hints_for_(\w+):(\d+)", self._info(name))
+            parts += sorted(f"[{count} for {self.names[bytes.fromhex(owner)]}]" for owner, count in hints)
+            self.output += [f"{name}: {' '.join(parts)}"] if parts else []
+
+    def do_info(self, name, *fields):
+        self.output += [re.search(rf"^{field}:\S*", self._info(name), re.MULTILINE)[0] for field in fields]
+
+    def _info(self, name):
+        replies = []
+        self._client(name, "INFO ringwise", replies.append)
+        self.run()
+        return replies[0]
+
+    def _client(self, name, line, then):
+        def program():
+            then((yield line))
+
+        Client(self, self.node(name)).start(program())
+
+
+def shown(reply):
+    """Of an error, only its code."""
+    if isinstance(reply, list):
+        return f"[{', '.join(map(shown, reply))}]"
+    return "nil" if reply is None else str(reply).split()[0] if str(reply).startswith("-") else str(reply)
