@@ -19,7 +19,6 @@ import random
 import re
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -36,21 +35,15 @@ from harness import generator, report, servers
 from harness.repetitions import REQUESTS_MIN, Compared, Repetitions, Result, others_share, table
 from harness.servers import BenchmarkError, Process, System
 
-CASSANDRA_VERSION, ETCD_VERSION = "5.0.9", "3.7.3"
+from bench.cassandra import JARS, POM, Cassandra, warm_up
+
+ETCD_VERSION = "3.7.3"
 ROOT = Path(__file__).parent.parent
 PROGRAMS = ROOT / "build" / "databases"
 PACKAGES = {"redis-server": "redis-server", "redis-benchmark": "redis-tools"}  # Debian's, by the program that is needed
 PACKAGES |= {"mvn": "maven", "javac": "default-jdk-headless", "go": "golang-go"}
-POM = f"""<project>
-  <modelVersion>4.0.0</modelVersion><groupId>bench</groupId><artifactId>bench</artifactId><version>1</version>
-  <dependencies><dependency>
-    <groupId>org.apache.cassandra</groupId><artifactId>cassandra-all</artifactId><version>{CASSANDRA_VERSION}</version>
-  </dependency></dependencies>
-</project>"""
-# Packages of Java's own library that Cassandra uses although they are closed to programs.
-OPENED = "java.io java.lang java.math java.nio java.util java.util.concurrent java.util.concurrent.atomic"
-OPENED += " jdk.internal.misc jdk.internal.ref sun.nio.ch"
 CLIENTS, VALUE_BYTES = 50, 100
+WARMING_REQUESTS = 20_000
 ALL_NODES = range(servers.NODES)
 KILL_AFTER_SECONDS, KILL_TEST_SECONDS = 3.0, 12.0
 RUN_SECONDS_MAX = 3600.0  # a busy machine takes long to build etcd
@@ -79,12 +72,12 @@ def install(names: Sequence[str]) -> None:
     if missing := [program for program in PACKAGES if shutil.which(program) is None]:
         raise BenchmarkError(f"install these programs first: {', '.join(missing)}")
     with tempfile.TemporaryDirectory(prefix="ringwise-install-") as scratch:
-        if "cassandra" in names and not (PROGRAMS / "cassandra").exists():
-            report.say(f"getting Cassandra {CASSANDRA_VERSION}")
+        if "cassandra" in names and not JARS.exists():
+            report.say("getting Cassandra")
             Path(scratch, "pom.xml").write_text(POM)
             options = ["-q", "-B", f"-Dmaven.repo.local={scratch}/repository", f"-DoutputDirectory={scratch}/jars"]
             output_of("mvn", *options, "dependency:copy-dependencies", cwd=scratch)
-            shutil.copytree(f"{scratch}/jars", PROGRAMS / "cassandra")
+            shutil.copytree(f"{scratch}/jars", JARS)
         if "etcd" in names and not (PROGRAMS / "etcd").exists():
             report.say(f"building etcd {ETCD_VERSION}, which takes some minutes")
             environment = os.environ | {"GOPATH": f"{scratch}/go", "GOFLAGS": "-modcacherw"}
@@ -136,60 +129,15 @@ def etcd(stack: ExitStack, directory: Path, keys: int) -> Database:
 
 
 def cassandra(stack: ExitStack, directory: Path, keys: int) -> Database:
-    """The defaults, except for heaps of 1 GB, and a start without the pauses that a cluster with data needs."""
-    first = servers.free_ports([0, 1])
-    addresses = ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
-    jars = PROGRAMS / "cassandra"
-    directory.mkdir()
-    (directory / "logback.xml").write_text('<configuration><root level="OFF"/></configuration>')
-    java = ["java", f"-Djava.io.tmpdir={directory}", f"-Dlogback.configurationFile={directory}/logback.xml"]
-    java += ["-cp", f"{jars}/*"]
-    options = [f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in OPENED.split()]
-    options += ["-Xms1g", "-Xmx1g", f"-javaagent:{next(jars.glob('jamm-*.jar'))}"]
-    options += ["-Dcassandra.ring_delay_ms=2000", "-Dcassandra.skip_wait_for_gossip_to_settle=0"]
-    seeds = {"class_name": "org.apache.cassandra.locator.SimpleSeedProvider", "parameters": [{"seeds": addresses[0]}]}
-    settings: dict[str, object] = {"num_tokens": 16, "allocate_tokens_for_local_replication_factor": 3}
-    settings |= {"partitioner": "org.apache.cassandra.dht.Murmur3Partitioner", "endpoint_snitch": "SimpleSnitch"}
-    settings |= {"commitlog_sync": "periodic", "commitlog_sync_period": "10000ms", "seed_provider": [seeds]}
-    settings |= {"storage_port": first, "native_transport_port": first + 1, "auto_bootstrap": False}
-
-    def accepts(address: str) -> bool:
-        socket.create_connection((address, first + 1), timeout=5).close()
-        return True
-
-    pids = []
-    for address in addresses:
-        home = directory / address
-        home.mkdir()
-        own = settings | {"listen_address": address, "rpc_address": address}
-        (home / "cassandra.yaml").write_text(json.dumps(own))  # JSON is YAML
-        places = [f"-Dcassandra.storagedir={home}", f"-Dcassandra.config=file://{home}/cassandra.yaml"]
-        process = Process([*java, *options, *places, "org.apache.cassandra.service.CassandraDaemon"], home / "log")
-        stack.callback(process.stop)
-        stack.callback(process.popen.kill)  # a clean stop would flush its data first
-        servers.wait_until_ready(partial(accepts, address), process, f"Cassandra on {address}", 300)
-        pids.append(process.popen.pid)
-
-    @cache
-    def client(nodes: tuple[int, ...]) -> subprocess.Popen[str]:
-        """It stays, so that Java compiles its code once."""
-        words = [*java, f"{ROOT}/bench/CassandraLoad.java", str(keys), str(first + 1)]
-        words += [addresses[node] for node in nodes]
-        started = stack.enter_context(subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
-        stack.callback(started.kill)
-        return started
+    cluster = Cassandra(stack, directory, [keys], VALUE_BYTES)
+    client = cache(partial(cluster.client, keys))
 
     def run(operation: str, nodes: Sequence[int], clients: int, requests: int) -> Result:
-        load = client(tuple(nodes))
-        assert load.stdin is not None and load.stdout is not None
-        print(operation, clients, requests, file=load.stdin, flush=True)
-        if not (line := load.stdout.readline()):
-            raise BenchmarkError(f"the client of Cassandra ended with status {load.wait()}")
-        rate, p50, p99, errors = line.split()
-        return Result(requests, float(rate), float(p50), float(p99), int(errors))
+        numbers = [random.randrange(keys) for _ in range(requests)]
+        return client(tuple(nodes))(clients, numbers if operation == "GET" else [~number for number in numbers])
 
-    run("FILL", ALL_NODES, CLIENTS, keys)
-    return Database(System("cassandra", f"Cassandra {CASSANDRA_VERSION}", [first + 1], pids), run)
+    warm_up(lambda: sum(run(operation, ALL_NODES, CLIENTS, WARMING_REQUESTS).rate for operation in ("SET", "GET")) / 2)
+    return Database(cluster.system, run)
 
 
 def redis(system: System, keys: int) -> Database:

@@ -1,6 +1,5 @@
-"""Writes what `make bench` has found: docs/reference/performance.md, its plots, and the tables between marks on other pages."""
+"""Writes what `make bench` has found: docs/reference/performance.md and its plots."""
 
-import re
 from dataclasses import dataclass, field
 from pathlib import Path
 from statistics import median
@@ -14,13 +13,10 @@ from bench.uses import uses
 
 PAGE = "docs/reference/performance.md"
 TEMPLATE = Path(__file__).with_name("performance.md.in")
-MARKED = "README.md", "docs/reference/scale.md"
-MARKS = re.compile(r"(<!-- written by make bench -->\n).*?(<!-- end -->)", re.DOTALL)
 THREE = "Ringwise, 3 nodes"
 SET_WAIT = "`SET`; Redis: `SET` and `WAIT 1`"
 TARGETS = {SET_WAIT: 1.0, "`SET … EX`": 0.55, "`INCR`": 0.35, "`HSET`": 0.30}  # of Redis's rate
 NOT_MEASURED = "Not measured in this run.\n"
-LARGE_RATE = 10_000_000  # requests a second, in docs/reference/scale.md
 
 
 @dataclass
@@ -62,14 +58,10 @@ def write(found: Findings, root: Path) -> None:
         use_texts="\n".join(f"- **{use.title.capitalize()}:** {use.text}." for use in uses(found.keys)),
         uses=section("uses", "÷ Redis", rate, p99),
         commands=_commands(found.crowded("commands")),
-        databases=section("databases", "÷ Ringwise", rate, p99),
         linearizable=section("linearizable", "÷ Ringwise"),
         costs=scale_cost.table(found.costs) if found.costs else NOT_MEASURED,
     )
     (root / PAGE).write_text(page.rstrip() + "\n")
-    for name, text in zip(MARKED, (_headlines(found), _cores(found)), strict=True):
-        before, begin, end, after = MARKS.split((root / name).read_text())
-        (root / name).write_text(f"{before}{begin}\n{text}\n{end}{after}")
 
 
 def _table(found: list[Compared], ratio: str) -> str:
@@ -122,36 +114,3 @@ def _commands(found: list[Compared]) -> str:
         "target",
     )
     return report.markdown_table(headings, rows) if rows else NOT_MEASURED
-
-
-def _headlines(found: Findings) -> str:
-    rows = []
-    for each in (*found.crowded("uses"), *found.crowded("databases")):
-        rates = [
-            next((f"{each.median(system, 'rate'):,.0f}" for system in each.results if system.startswith(name)), "")
-            for name in (THREE, "Redis", "Cassandra", "etcd")
-        ]
-        title = f"`{each.title}`" if each.title.isupper() else each.title
-        rows.append([title, rates[0], f"{each.median(THREE, 'p99_ms'):.1f}", *rates[1:]])
-    headings = "requests a second", "Ringwise", "its p99, ms", "Redis, two replicas", "Cassandra", "etcd"
-    return report.markdown_table(headings, rows) if rows else NOT_MEASURED
-
-
-def _cores(found: Findings) -> str:
-    """The real cost of sessions on three nodes, multiplied by its growth up to 30 nodes."""
-    sessions = next((each for each in found.crowded("uses") if each.title == "sessions"), None)
-    if sessions is None or not found.costs:
-        return NOT_MEASURED
-    small, large = scale_cost.SIZES[0], scale_cost.SIZES[-1]
-
-    def cost_us(receiver: str, nodes: int) -> float:
-        return (2 * found.costs["GET", receiver][nodes] + found.costs["SET … EX", receiver][nodes]) / 3
-
-    rows, real_us = [], sessions.median(THREE, "cpu_us")
-    for receiver in (scale_cost.TO_OWNER, scale_cost.TO_ANY):
-        growth = cost_us(receiver, large) / cost_us(scale_cost.TO_OWNER, small)
-        us = real_us * growth
-        figures = f"{real_us:.0f}", f"{growth:.2f}", f"{us:.0f}", f"{round(1e6 / us, -2):,.0f}"
-        rows.append([receiver, *figures, f"{round(2 * LARGE_RATE * us / 1e6, -1):,.0f}"])
-    headings = "requests go to", f"µs on {small} nodes", "growth", f"µs on {large} nodes", "a second for each core"
-    return report.markdown_table((*headings, "cores for 10 million, at half load"), rows)

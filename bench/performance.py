@@ -1,16 +1,14 @@
-"""Measures what docs/reference/performance.md shows, and writes that page, its plots, and figures elsewhere: `make bench`.
+"""Measures what docs/reference/performance.md shows, and writes that page and its plots: `make bench`.
 
-    python -m bench.performance [--repetitions 3] [--seconds 0.8] [--keys 20000] [--without databases] [--into DIRECTORY]
+    python -m bench.performance [--repetitions 3] [--seconds 0.8] [--keys 20000] [--without linearizable] [--into DIRECTORY]
 
 It takes about eight minutes. If a part fails, the others go on, the page says so, and the exit status is 1.
 """
 
 import argparse
 import random
-import shutil
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
@@ -27,8 +25,7 @@ from bench.uses import SESSION, Client, uses
 
 CONNECTIONS = 1, 50
 FIELDS = 100  # of a hash
-CASSANDRA_WARM_UP_RUNS = 25  # for as long as so many runs, Java may compile its code
-PARTS = "commands", "uses", "linearizable", "databases", "cost"
+PARTS = "commands", "uses", "linearizable", "cost"
 
 
 class Run:
@@ -93,26 +90,11 @@ class Run:
             operations = "SET", "GET", databases.CONTENDED
             return [databases.measure(both, each, CONNECTIONS[-1], self._repetitions) for each in operations]
 
-    def databases(self) -> list[Compared]:
-        with ExitStack() as stack:
-            cassandra = databases.cassandra(stack, self._directory / "cassandra", self._keys)
-            until = time.monotonic() + CASSANDRA_WARM_UP_RUNS * self._repetitions.seconds
-            while time.monotonic() < until:
-                for operation in ("SET", "GET"):
-                    cassandra.run(operation, databases.ALL_NODES, CONNECTIONS[-1], self._keys // 20)
-            every = [databases.redis(system, self._keys) for system in (self._three, self._redis)]
-            every += [cassandra, databases.etcd(stack, self._directory / "etcd", self._keys)]
-            return [
-                databases.measure(every, operation, count, self._repetitions)
-                for operation in ("SET", "GET")
-                for count in CONNECTIONS
-            ]
-
 
 def measure(repetitions: int, seconds: float, keys: int, without: Sequence[str], into: Path) -> None:
     parts = [part for part in PARTS if part not in without]
-    if "databases" in parts or "linearizable" in parts:
-        databases.install(["cassandra", "etcd"] if "databases" in parts else ["etcd"])
+    if "linearizable" in parts:
+        databases.install(["etcd"])
     found = page.Findings(report.machine(), Repetitions(repetitions, seconds), keys)
     with ExitStack() as stack:
         run = Run(stack, found.repetitions, keys)
@@ -126,10 +108,7 @@ def measure(repetitions: int, seconds: float, keys: int, without: Sequence[str],
         if "cost" in parts:
             found.costs = scale_cost.measure(rounds=2 * repetitions - 1)
     finally:
-        if into != databases.ROOT:
-            for name in page.MARKED:
-                (into / name).parent.mkdir(parents=True, exist_ok=True)
-                shutil.copy(databases.ROOT / name, into / name)
+        (into / page.PAGE).parent.mkdir(parents=True, exist_ok=True)
         page.write(found, into)
         print((into / page.PAGE).read_text())
     if found.errors:
