@@ -1,7 +1,8 @@
-"""The memory of this process: how much it uses, and Python's garbage collector."""
+"""The memory of this process: how much it uses, its heap, and Python's garbage collector."""
 
 from __future__ import annotations
 
+import ctypes
 import gc
 import os
 import resource
@@ -13,6 +14,7 @@ from ringwise.server.clients import Usage
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 _MACHINE_BYTES = PAGE_BYTES * os.sysconf("SC_PHYS_PAGES")
 _PEAK_UNIT = 1 if sys.platform == "darwin" else 1024  # of ru_maxrss
+_M_ARENA_MAX = -8  # of glibc's mallopt
 
 
 def resident_bytes() -> int:
@@ -29,6 +31,13 @@ def usage() -> Usage:
     except OSError:
         resident = peak
     return Usage(resident, max(peak, resident), _MACHINE_BYTES, resources.ru_utime, resources.ru_stime)
+
+
+def share_one_heap() -> None:
+    """Call it before threads start. glibc gives each one a heap of its own, which keeps what was freed in it. All workers put
+    blocks into RocksDB's cache, so together they would hold several times its size."""
+    if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
+        mallopt(_M_ARENA_MAX, 1)
 
 
 def tune_garbage_collector() -> None:

@@ -52,7 +52,7 @@ from ringwise.runtime.gossip import GossipSocket
 from ringwise.runtime.http import LIMITS, HttpServer
 from ringwise.runtime.hugepages import HugePages
 from ringwise.runtime.jobs import NodeJobs
-from ringwise.runtime.memory import tune_garbage_collector, usage
+from ringwise.runtime.memory import share_one_heap, tune_garbage_collector, usage
 from ringwise.runtime.merging import Merger
 from ringwise.runtime.metrics import NodeMetrics
 from ringwise.runtime.overview import Gather, Overview
@@ -92,6 +92,7 @@ class Replaced(StartError):
 def run(settings: Settings, gather: Gather | None = None) -> int:
     """Runs the node until it is stopped; returns the exit code. Raises StartError if it cannot start."""
     file_limits = divide_files(raise_file_limit())
+    share_one_heap()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     # If the mapped file of LMDB cannot be read, the system ends the process. The log then says where that happened.
     faulthandler.enable(all_threads=False)
