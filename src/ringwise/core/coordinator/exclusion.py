@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from enum import Enum, auto
 from functools import partial
 from typing import TypeAlias
 
@@ -37,26 +38,39 @@ class Exclusions:
             queue.begin()
 
 
+class _State(Enum):
+    RELEASED = auto()
+    RESERVING = auto()
+    HELD = auto()  # by the first command that waits
+
+
 class _Queue(Claim):
     def __init__(self, exclusions: Exclusions, slot: int, name: bytes, first: tuple[Level, Start]) -> None:
         self._queues, self.reserving = exclusions.queues, exclusions.reserving
         self.peer, self.slot, self.rkey, self.tries = exclusions.me, slot, name, 0
         self.waiting = deque([first])  # one for each connection at most (B2)
-        self._ended = 0
+        self._state = _State.RELEASED
+        self._ended = 0  # commands behind which the name has still to be reserved again
 
     def begin(self) -> None:
+        assert self._state is not _State.HELD, "only its command ends an exclusion"
         if self.waiting:
+            self._state = _State.RESERVING
             self.reserving.reserve(self, self.waiting[0][0])
         else:
             del self._queues[self.rkey]
 
     def held(self) -> None:
+        assert self._state is _State.RESERVING
+        self._state = _State.HELD
         _, start = entry = self.waiting[0]
         start(partial(self._end, entry))
 
     def _end(self, entry: tuple[Level, Start]) -> None:
         if not self.waiting or self.waiting[0] is not entry:
             return
+        assert self._state is _State.HELD
+        self._state = _State.RELEASED
         self.waiting.popleft()
         self.reserving.release(self)
         self.tries, self._ended = 0, self._ended + 1

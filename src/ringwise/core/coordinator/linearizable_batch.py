@@ -15,9 +15,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
-from ringwise.core.cluster.quorum import PENDING, WON, Replicas
+from ringwise.core.cluster.quorum import PENDING, WON, Outcome, Replicas
 from ringwise.core.coordinator.linearizable_questions import Questions
-from ringwise.core.coordinator.linearizable_rounds import PendingKey, Proposer, Round
+from ringwise.core.coordinator.linearizable_rounds import VOTING, PendingKey, Proposer, Round
 from ringwise.core.data import record as records
 from ringwise.core.data import register as registers
 from ringwise.core.data import register_changes
@@ -53,7 +53,7 @@ class AcceptBatch(Request):
     size: int = 0  # bytes that are sent
     accepted: set[NodeId] = field(default_factory=set)
     apart: set[int] = field(default_factory=set)  # positions whose votes are counted by their rounds
-    ended: bool = False  # a majority has the records
+    outcome: Outcome = PENDING  # WON: a majority has the records
     id: int = 0
     started_ms: float = 0.0
 
@@ -104,9 +104,10 @@ class AcceptBatches(NodeProtocol):
                 fast,
                 votes_needed(question.ballot, len(replicas.owners)),
             )
-        key.round = Round(question, replicas, b"", self._now.now_ms, 0)
+        round_ = Round(question, replicas, b"", self._now.now_ms, 0)
+        key.enter(VOTING, round_)
         batch.keys.append(key)
-        batch.rounds.append(key.round)
+        batch.rounds.append(round_)
         batch.present.append(record)
         batch.records.append(new_record)
         batch.sent.append(sent)
@@ -155,7 +156,7 @@ class AcceptBatches(NodeProtocol):
                 if key.round is round_:
                     self._proposer.retry(key, at_once=True)
                 continue
-            if position not in batch.apart and not batch.ended:
+            if position not in batch.apart and batch.outcome is not WON:
                 batch.apart.add(position)
                 round_.votes = dict.fromkeys(batch.accepted, _ACCEPTED)
                 round_.waits_for = set(batch.waits_for)
@@ -165,17 +166,15 @@ class AcceptBatches(NodeProtocol):
         batch.waits_for.discard(node)
         if not lost:
             batch.accepted.add(node)
-        if batch.ended:
+        if batch.outcome is not PENDING:
             return
-        outcome = batch.replicas.outcome(batch.accepted, batch.waits_for, batch.need)
+        outcome = batch.outcome = batch.replicas.outcome(batch.accepted, batch.waits_for, batch.need)
         if outcome is PENDING:
             return
-        batch.ended = outcome is WON
         for position, (key, round_) in enumerate(zip(batch.keys, batch.rounds, strict=True)):
             if key.round is not round_ or position in batch.apart:
                 continue
-            if batch.ended:
-                key.round = None
+            if outcome is WON:
                 self._proposer.end(key, round_.question.ballot, round_.question.next_ballot)
             else:
                 self._proposer.retry(key, at_once=batch.fast)

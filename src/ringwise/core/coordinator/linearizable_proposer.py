@@ -17,7 +17,7 @@ An operation takes effect once. If an accept fails, nobody knows yet whether its
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import partial
 
 from msgspec import structs
@@ -28,7 +28,17 @@ from ringwise.core.consistency import EACH, EVERYWHERE, LINEARIZABLE, MAJORITY
 from ringwise.core.coordinator.linearizable_batch import AcceptBatches
 from ringwise.core.coordinator.linearizable_handover import KeyHandover
 from ringwise.core.coordinator.linearizable_questions import Questions
-from ringwise.core.coordinator.linearizable_rounds import Operation, PendingKey, Result, Round
+from ringwise.core.coordinator.linearizable_rounds import (
+    ENDED,
+    LOADING,
+    PAUSED,
+    READY,
+    VOTING,
+    Operation,
+    PendingKey,
+    Result,
+    Round,
+)
 from ringwise.core.data import record as records
 from ringwise.core.data import register as registers
 from ringwise.core.data import versions
@@ -66,7 +76,7 @@ class RegisterProposer(NodeProtocol):
         self._proposer = self._peers.me + self._rng.randbytes(4)
         self._last_operation = 0
         self.keys: dict[bytes, PendingKey] = {}  # by row key
-        self.ready: list[PendingKey] = []  # to begin a round at the end of this turn
+        self.ready: list[PendingKey] = []  # those that are READY, and some that have ENDED since
         self.questions = Questions(shared, self.count)
         self.batches = AcceptBatches(shared, acceptor, self, self.questions)
         self._handover = KeyHandover(shared)
@@ -103,14 +113,15 @@ class RegisterProposer(NodeProtocol):
         while self.ready or self.batches.open:
             ready, self.ready = self.ready, []
             for key in ready:
-                if self.keys.get(key.rkey) is key and key.round is None:
+                if key.state is READY:
                     self._begin(key)
             self.batches.seal()
 
     def _begin(self, key: PendingKey) -> None:
         record = self._store.find(key.slot, key.rkey)
         if record is None:
-            self._loader.load(key.slot, key.rkey, partial(self._begin_soon, key), partial(self._fail, key))
+            key.enter(LOADING)
+            self._loader.load(key.slot, key.rkey, partial(self._loaded, key), partial(self._fail, key))
             return
         reads = not key.changes
         for operation in key.operations() if key.runs else key.waiting:  # faster than `all`
@@ -158,7 +169,12 @@ class RegisterProposer(NodeProtocol):
         """V10: an ordinary key may have writes that only one data centre knows, and each one must stop taking more."""
         return EVERYWHERE if key.bucket.level is LINEARIZABLE else EACH
 
+    def _loaded(self, key: PendingKey) -> None:
+        if key.state is not ENDED:
+            self._begin_soon(key)
+
     def _begin_soon(self, key: PendingKey) -> None:
+        key.enter(READY)
         self.ready.append(key)
 
     def _next_ballot(self, above: bytes) -> bytes:
@@ -173,7 +189,8 @@ class RegisterProposer(NodeProtocol):
         if not replicas.is_majority(nodes):
             self._fail(key, NoMajority(replicas.needed(MAJORITY), replicas.votes(nodes)))
             return
-        key.round = round_ = Round(question, replicas, state, self._now.now_ms, self._last_operation, nodes)
+        round_ = Round(question, replicas, state, self._now.now_ms, self._last_operation, nodes)
+        key.enter(VOTING, round_)
         for node in sorted(nodes):
             if node == self._peers.me:
                 self._acceptor.vote(question, partial(self.count, key, round_, node))
@@ -195,7 +212,6 @@ class RegisterProposer(NodeProtocol):
         need = votes_needed(ballot, len(round_.replicas.owners)) if is_fast(ballot) else MAJORITY
         outcome = round_.replicas.outcome(round_.votes, round_.waits_for, need)
         if outcome is WON:
-            key.round = None
             if round_.question.state is not None:
                 self.end(key, ballot, round_.question.next_ballot)
             else:
@@ -213,7 +229,7 @@ class RegisterProposer(NodeProtocol):
         if self._has_common_record(key, question.ballot, accepted):
             # The accept goes with those of other keys at the end of the turn. This owner may promise another ballot before that.
             self._remember(key.rkey, question.ballot + accepted)
-            self.ready.append(key)
+            self._begin_soon(key)
             return
         state = round_.state_of(accepted)
         if accepted == NO_BALLOT and state and key.bucket.rules.evicts and round_.has_empty_owner:
@@ -252,7 +268,8 @@ class RegisterProposer(NodeProtocol):
                 self._change(key)
                 return
         results: list[Result] = []
-        again, unknown = key.waiting, set[Operation]()
+        unknown: Collection[Operation] = ()
+        again = key.waiting
         if key.runs:
             results, again, unknown = key.look_back(accepted)
             for ballot_before, failed in key.runs.items():
@@ -287,7 +304,7 @@ class RegisterProposer(NodeProtocol):
     def _change(self, key: PendingKey) -> None:
         """A round without a ballot was not enough."""
         key.changes = True
-        self.ready.append(key)
+        self._begin_soon(key)
 
     def _run_one(self, key: PendingKey, operation: Operation, state: bytes) -> Result:
         wall_ms = self.certain_ms(state)
@@ -325,8 +342,9 @@ class RegisterProposer(NodeProtocol):
         elif next_ballot:
             self._remember(key.rkey, next_ballot + (accepted or ballot))
         if key.waiting:
-            self.ready.append(key)
+            self._begin_soon(key)
         else:
+            key.enter(ENDED)
             del self.keys[key.rkey]
         for result in results:
             operation = result.operation
@@ -346,19 +364,19 @@ class RegisterProposer(NodeProtocol):
 
     def retry(self, key: PendingKey, *, at_once: bool = False) -> None:
         """Begins another round after a random pause, so that two proposers do not disturb each other for ever."""
-        key.round = None
         key.tries += 1
         if at_once:
-            self.ready.append(key)
+            self._begin_soon(key)
             return
+        key.enter(PAUSED)
         key.not_before_ms = self._now.now_ms + self._rng.random() * min(PAUSE_MS_MAX, PAUSE_MS * 2.0**key.tries)
 
     def _fail(self, key: PendingKey, error: Failure) -> None:
         """Fails all operations on a key. The outcome of those that have run is unknown."""
-        if self.keys.get(key.rkey) is not key:  # they are past their deadline
+        if key.state is ENDED:  # they are past their deadline
             return
         operations, ran = key.operations(), {each.operation for run in key.runs.values() for each in run}
-        key.round = None
+        key.enter(ENDED)
         del self.keys[key.rkey]
         for operation in operations:
             if operation in ran:
@@ -378,14 +396,15 @@ class RegisterProposer(NodeProtocol):
             late = [operation for operation in key.operations() if operation.arrived_ms + timeout_ms <= now_ms]
             if late:
                 self._give_up(key, late)
-            age_ms = 0.0 if key.round is None else now_ms - key.round.started_ms
-            if key.round is not None and is_fast(key.round.question.ballot):
-                if age_ms > self._hedge_ms(key.round.replicas.owners):  # an owner is slow
-                    self.retry(key, at_once=True)
-            elif age_ms > 2 * timeout_ms:  # a vote is missing, such as this node's own: its log has failed
-                self.retry(key)
-            elif key.round is None and key.tries and now_ms >= key.not_before_ms and key not in self.ready:
-                self.ready.append(key)
+            if key.state is PAUSED and now_ms >= key.not_before_ms:
+                self._begin_soon(key)
+            elif key.round is not None:
+                age_ms = now_ms - key.round.started_ms
+                if is_fast(key.round.question.ballot):
+                    if age_ms > self._hedge_ms(key.round.replicas.owners):  # an owner is slow
+                        self.retry(key, at_once=True)
+                elif age_ms > 2 * timeout_ms:  # a vote is missing, such as this node's own: its log has failed
+                    self.retry(key)
 
     def _give_up(self, key: PendingKey, late: Sequence[Operation]) -> None:
         given_up, refused = set(late), set(late).intersection(key.waiting)
@@ -394,7 +413,7 @@ class RegisterProposer(NodeProtocol):
             ballot: [each for each in results if each.operation not in given_up] for ballot, results in key.runs.items()
         }
         if not key.operations():
-            key.round = None
+            key.enter(ENDED)
             del self.keys[key.rkey]
         for operation in late:
             if operation in refused:
@@ -417,5 +436,5 @@ class RegisterProposer(NodeProtocol):
         if change.moved:
             self._promised.clear()
             for key in self.keys.values():
-                if key.round is not None:
+                if key.state is VOTING:
                     self.retry(key)

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from ringwise.core.cluster.quorum import PENDING, WON, Replicas
+from ringwise.core.cluster.quorum import LOST, PENDING, WON, Outcome, Replicas
 from ringwise.core.data import register as registers
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import BALLOT_BYTES, CHECKSUM_BYTES, state_in_register
@@ -43,6 +43,7 @@ class _Batch(Request):
     positions: dict[bytes, int] = field(default_factory=dict)  # the last one of each key
     waits_for: set[NodeId] = field(default_factory=set)
     same: set[NodeId] = field(default_factory=set)  # owners that have these records
+    outcome: Outcome = PENDING  # WON: enough owners agree
     id: int = 0
     started_ms: float = 0.0
 
@@ -119,13 +120,15 @@ class AgreedReads(NodeProtocol):
 
     def end_if_decided(self, batch: _Batch) -> None:
         outcome = batch.replicas.outcome(batch.same, batch.waits_for, batch.need)
-        if batch.id in self._sent and outcome is not PENDING:
-            self._end_all(batch, agreed=outcome is WON)
+        if batch.outcome is PENDING and outcome is not PENDING:
+            self._end_all(batch, outcome)
 
-    def _end_all(self, batch: _Batch, *, agreed: bool) -> None:
+    def _end_all(self, batch: _Batch, outcome: Outcome) -> None:
+        assert batch.outcome is PENDING, "a batch is decided once"
+        batch.outcome = outcome
         del self._sent[batch.id]
         for position in range(len(batch.rkeys)):
-            self._end(batch, position, agreed=agreed)
+            self._end(batch, position, agreed=outcome is WON)
 
     def _end(self, batch: _Batch, position: int, *, agreed: bool) -> None:
         """Answers the readers of a key, or lets the proposer do it. Changes that have waited for them begin after that."""
@@ -145,4 +148,4 @@ class AgreedReads(NodeProtocol):
             if self._now.now_ms < batch.started_ms + self._config.hedge_ms:
                 break
             if self._now.now_ms >= batch.started_ms + self._hedge_ms(batch.replicas.owners):
-                self._end_all(batch, agreed=False)
+                self._end_all(batch, LOST)

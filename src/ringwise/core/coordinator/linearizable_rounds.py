@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import dataclass, field
+from enum import IntEnum, auto
 from typing import Protocol
 
 from ringwise.core.cluster.bucket_catalog import Bucket
@@ -100,6 +101,26 @@ class Round:
         return state
 
 
+class KeyState(IntEnum):
+    """What a key with unanswered operations waits for."""
+
+    READY = auto()  # the end of the turn, when it begins a round
+    LOADING = auto()  # its record
+    VOTING = auto()  # the votes of its round
+    PAUSED = auto()  # the end of the pause after a round that has failed
+    ENDED = auto()  # nothing: the proposer has forgotten it, and a later operation makes another one
+
+
+READY, LOADING, VOTING, PAUSED, ENDED = KeyState  # a global is found faster than a member of an enum
+_FOLLOWING = {
+    READY: {LOADING, VOTING, ENDED},
+    LOADING: {READY, ENDED},
+    VOTING: {VOTING, READY, PAUSED, ENDED},  # an accept follows its prepare at once
+    PAUSED: {READY, ENDED},
+    ENDED: set(),
+}
+
+
 @dataclass(eq=False, slots=True)
 class PendingKey:
     """A key with unanswered operations."""
@@ -109,11 +130,17 @@ class PendingKey:
     bucket: Bucket
     waiting: list[Operation] = field(default_factory=list)
     runs: dict[bytes, list[Result]] = field(default_factory=dict)  # by ballot, until one of them is known to last
-    round: Round | None = None
+    state: KeyState = READY
+    round: Round | None = None  # while VOTING
     changes: bool = False  # the next round needs a ballot, although only reads may wait
     tries: int = 0
     refused_for: bytes = b""  # the greatest ballot for which an owner has refused one of this node
-    not_before_ms: float = 0.0
+    not_before_ms: float = 0.0  # while PAUSED
+
+    def enter(self, state: KeyState, round_: Round | None = None) -> None:
+        """Votes for the round before count no more. HOT"""
+        assert state in _FOLLOWING[self.state], f"{self.state.name} cannot become {state.name}"
+        self.state, self.round = state, round_
 
     def operations(self) -> list[Operation]:
         run = [result.operation for results in self.runs.values() for result in results]

@@ -25,6 +25,7 @@ from ringwise.core.data.keys import BUCKET_BYTES, key_of
 from ringwise.core.data.record import FORM_AT, REGISTER
 from ringwise.core.errors import Failure, ReadNotAnswered
 from ringwise.core.handoff.fallbacks import Fallbacks
+from ringwise.core.peers.batch import OPEN
 from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.sink import Sink
@@ -189,13 +190,14 @@ class ReadCoordinator(NodeProtocol):
         sent, opened = self.quorum.sent, self.open
         begun = [batch for batch in (*sent.values(), *opened.values()) if self._is_concerned(batch, change)]
         for batch in begun:
-            sent.pop(batch.id, None)
+            if batch.state is not OPEN:
+                del sent[batch.id]
         self.open = {code: batch for code, batch in opened.items() if batch not in begun}
         for batch in begun:
-            for i in batch.tally.unreached() if batch.id else range(len(batch.slots)):
+            for i in range(len(batch.slots)) if batch.state is OPEN else batch.tally.unreached():
                 if batch.level is None:
                     self.quorum.fail(batch, i)
-                elif not batch.id or batch.tally.close(i):
+                elif batch.state is OPEN or batch.tally.close(i):
                     key, sink, index = key_of(batch.rkeys[i]), batch.sinks[i], batch.indexes[i]
                     self.get(key, batch.level, sink, index, batch.bucket, ordered=False, raw=i in batch.raw)
 

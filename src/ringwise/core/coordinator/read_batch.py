@@ -56,7 +56,6 @@ class ReadBatch(QuorumBatch[ReadRequest]):
     is_fallback: bool = field(init=False, default=False)  # this node takes the place of an owner (R2)
     asked: list[tuple[NodeId, Sequence[int]]] = field(init=False, default_factory=list)  # each with its positions
     hedges: int = field(init=False, default=0)
-    unsynced: bool = field(init=False, default=False)  # our own records count only after the next sync of the log
     # Positions whose readers take the record of a linearizable key as it is (V10).
     raw: set[int] = field(init=False, default_factory=set)
     differing: dict[int, list[bytes]] = field(init=False, default_factory=dict)  # records of others, by position

@@ -25,7 +25,7 @@ from ringwise.core.data.record import EXCERPT, FORM_AT, STUB
 from ringwise.core.errors import ReadNotAnswered
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.peers import messages
-from ringwise.core.peers.batch import picker
+from ringwise.core.peers.batch import AWAITS_LOG, picker
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, ReadReply, encode
 from ringwise.core.peers.topology_sync import sync_topology
@@ -66,7 +66,7 @@ class ReadQuorum(NodeProtocol):
         )  # R3: such a read shows only what is on the disk
         self.sent[batch.id] = batch
         if batch.owned and batch.synced:
-            batch.unsynced = True
+            batch.state = AWAITS_LOG
             self.unsynced.append(batch)
         elif batch.owned:
             self._count(batch, tally.positions)
@@ -166,13 +166,13 @@ class ReadQuorum(NodeProtocol):
     def count_synced(self, batches: list[ReadBatch]) -> None:
         """The log is synced, so this node's own records count."""
         for batch in batches:
-            batch.unsynced = False
+            batch.end_log_wait()
             self._count(batch, batch.tally.positions)
 
     def give_up_sync(self, batches: list[ReadBatch]) -> None:
         """The log has failed (S3), so other owners are asked in the place of this node."""
         for batch in batches:
-            batch.unsynced = False
+            batch.end_log_wait()
             self.ask_more(batch)
 
     def receive(self, request: ReadRequest, link: Link, message: ReadReply) -> None:
@@ -322,11 +322,11 @@ def _frame(request: ReadRequest) -> bytes:
 def _alike(batch: ReadBatch) -> Iterable[tuple[Replicas, Sequence[NodeId], int, Sequence[int]]]:
     """The unfinished reads in groups: their replicas, the nodes that were asked, the answers that they have or await, and their
     positions."""
-    tally = batch.tally
+    tally, own = batch.tally, batch.state is AWAITS_LOG
     if not tally.open:
         return ()
     if tally.is_uniform and not (batch.asked or batch.is_mixed):  # so that no single read has to be looked at
-        return [(batch.replicas, (), tally.acknowledged(0) + batch.unsynced, tally.positions)]
+        return [(batch.replicas, (), tally.acknowledged(0) + own, tally.positions)]
     asked: dict[int, list[NodeId]] = {position: [] for position in tally.unreached()}
     for node, positions in batch.asked:
         for position in asked.keys() & positions:
@@ -334,7 +334,7 @@ def _alike(batch: ReadBatch) -> Iterable[tuple[Replicas, Sequence[NodeId], int, 
     awaited = Counter(position for request in batch.pending for position in request.unanswered)
     groups: dict[object, tuple[Replicas, Sequence[NodeId], int, list[int]]] = {}
     for position, nodes in asked.items():
-        replicas, answers = batch.sets[position], tally.acknowledged(position) + awaited[position] + batch.unsynced
+        replicas, answers = batch.sets[position], tally.acknowledged(position) + awaited[position] + own
         groups.setdefault((id(replicas), answers, *nodes), (replicas, nodes, answers, []))[3].append(position)
     return groups.values()
 

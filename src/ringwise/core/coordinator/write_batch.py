@@ -22,7 +22,7 @@ from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import CHECKSUM_BYTES, UNKNOWN, Dot
 from ringwise.core.data.register import is_register
-from ringwise.core.peers.batch import BatchRequest, QuorumBatch
+from ringwise.core.peers.batch import OPEN, BatchRequest, QuorumBatch
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Answer, NodeId, WriteReply
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
@@ -98,7 +98,6 @@ class WriteBatch(QuorumBatch[WriteRequest]):
     counter: AnswerCounter = field(init=False)
     chunk: bytes = field(init=False)
     place: NodeId = field(init=False)  # the replica that this node is, or whose place it takes
-    unlogged: bool = field(init=False)  # whether this node's own acknowledgement is still to come
     # The writes in the first `_indexed_rows` rows, with their positions.
     _writes: dict[WriteId, tuple[int, IssuedWrite]] = field(init=False, default_factory=dict)
     _indexed_rows: int = field(init=False, default=0)
@@ -136,7 +135,7 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         if (rkey, dot) not in self._writes:
             return None
         position, write = self._writes[rkey, dot]
-        return write if not self.id or self.tally.is_open(position) else None
+        return write if self.state is OPEN or self.tally.is_open(position) else None
 
     def writes_at(self, position: int, actor_prefix: bytes) -> Iterator[tuple[WriteId, IssuedWrite]]:
         """The write of a value in a row, if it has one."""

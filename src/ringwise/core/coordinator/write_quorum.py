@@ -24,7 +24,7 @@ from ringwise.core.errors import UnknownOutcome
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.peers import messages
-from ringwise.core.peers.batch import picker
+from ringwise.core.peers.batch import AWAITS_LOG, picker
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, WriteReply, encode
 from ringwise.core.peers.topology_sync import sync_topology
@@ -78,8 +78,8 @@ class WriteQuorum(NodeProtocol):
         else:
             batch.chunk = messages.encode_chunk(batch.slots, batch.rkeys, batch.bases, batch.records)
         self._sent[batch.id] = batch
-        batch.unlogged = batch.local
         if batch.local:
+            batch.state = AWAITS_LOG
             if not batch.in_pages:
                 self._journal.log_staged(batch.chunk)
             self.unlogged.append(batch)
@@ -212,7 +212,7 @@ class WriteQuorum(NodeProtocol):
     def count_logged(self, batches: list[WriteBatch]) -> None:
         """The log has these batches, which is this node's own acknowledgement."""
         for batch in batches:
-            batch.unlogged = False
+            batch.end_log_wait()
             self._count(batch, batch.place, batch.tally.positions)
             if batch.tally.open and not batch.is_healthy:
                 self.fail_hopeless(batch)
@@ -220,7 +220,7 @@ class WriteQuorum(NodeProtocol):
     def give_up_log(self, batches: list[WriteBatch]) -> None:
         """The log has failed (S3), so this node will never acknowledge these batches."""
         for batch in batches:
-            batch.unlogged = False
+            batch.end_log_wait()
             self.fail_hopeless(batch)
 
     def acknowledged(self, request: WriteRequest, reply: WriteReply) -> None:
@@ -318,7 +318,7 @@ class WriteQuorum(NodeProtocol):
     def fail_hopeless(self, batch: WriteBatch) -> None:
         """Fails the writes that too few owners can still acknowledge. They may be stored somewhere, so the outcome is unknown."""
         tally = batch.tally
-        own = {batch.place} if batch.unlogged else set()
+        own = {batch.place} if batch.state is AWAITS_LOG else set()
         unreached = tally.unreached()
         if tally.is_uniform and not batch.is_mixed and all(request.missing is None for request in batch.pending):
             waiting = own.union([request.owner for request in batch.pending])

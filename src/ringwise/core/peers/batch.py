@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from operator import itemgetter
 from typing import Any, Generic, TypeVar
 
@@ -25,18 +26,30 @@ B = TypeVar("B", bound="QuorumBatch[Any]")
 R = TypeVar("R")
 
 
+class BatchState(Enum):
+    """OPEN ─▶ AWAITS_LOG ─▶ SENT, or at once to SENT if the log does not matter. The tally says which operations have ended."""
+
+    OPEN = auto()  # it takes operations
+    AWAITS_LOG = auto()  # it is sent, and this node's own answer counts when the log is written, or synced (S3, R3)
+    SENT = auto()  # only other nodes can still answer
+
+
+OPEN, AWAITS_LOG, SENT = BatchState  # a global is found faster than a member of an enum
+
+
 @dataclass(eq=False, slots=True)
 class QuorumBatch(Generic[R]):
     """Operations with the same bucket and level, whose owners count alike (core/coordinator/batch_groups.py)."""
 
     replicas: Replicas  # of the first operation
     need: int  # how many answers each operation needs
+    state: BatchState = field(init=False, default=OPEN)
     # Whether all owners are up and no slot moves. Only then may the operations have different owners.
     is_healthy: bool = field(init=False, default=False)
     # The positions for which a fallback node has counted.
     by_fallback: frozenset[int] = field(init=False, default=frozenset())
     pending: dict[R, None] = field(init=False, default_factory=dict)  # the requests that are not answered yet
-    id: int = field(init=False, default=0)  # this and the following are set when the batch is sent
+    id: int = field(init=False)  # this and the following are set when the batch is sent
     epoch: int = field(init=False)
     started_ms: float = field(init=False)
     tally: Tally = field(init=False)
@@ -51,6 +64,8 @@ class QuorumBatch(Generic[R]):
 
     def begin(self, peers: Peers, topology: Topology, now_ms: float, reading: bool = False) -> None:
         """Prepares the counting of answers. No operation comes after that. HOT"""
+        assert self.state is OPEN, "a batch is sent once"
+        self.state = SENT
         self.id, self.epoch, self.started_ms = peers.next_id(), topology.epoch, now_ms
         slots = self.slots
         self.sets, self.is_mixed = (self.replicas,) * len(slots), False
@@ -62,6 +77,11 @@ class QuorumBatch(Generic[R]):
                 self.sets = picker(numbers)(topology.sets)
             self.replicas, self.is_mixed = self.sets[0], numbers.count(numbers[0]) < len(slots)
         self.tally = Tally(self.sets, self.need, reading)
+
+    def end_log_wait(self) -> None:
+        """The log has what this node's own answer relies on, or has failed."""
+        assert self.state is AWAITS_LOG, "this node answers once"
+        self.state = SENT
 
     def by_set(self, positions: Sequence[int]) -> Iterable[tuple[Replicas, Sequence[int]]]:
         """These positions, grouped by their replicas."""
