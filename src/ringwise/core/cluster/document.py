@@ -32,8 +32,6 @@ from ringwise.wire.frame import MALFORMED
 NodeId = bytes  # six random bytes: the identity of a data directory (T3)
 PreferenceList = tuple[NodeId, ...]  # the owners of a slot
 FORMAT_BEFORE = 11  # of the oldest version that runs beside this one. Stored documents may be older (T6)
-FORMAT_LATE_WRITES = 11  # registers merge ordinary states (V10), and a DEL that finds nothing leaves a tombstone (V5)
-FORMAT_STEPS = 11  # owners reserve keys, and run the commands of clients as steps (R11)
 FORMAT = 11  # the newest that this version can read
 NODE_ID_BYTES = 6
 PLANNED, COPYING, SWITCHED = range(3)  # the phases of a move (slot_moves.py)

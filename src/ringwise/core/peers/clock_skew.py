@@ -99,7 +99,7 @@ class ClockSkew:
                 self._peers.post(link, encode(Time(now.now_ms)))  # without the time here, or the peer might ask back
         elif 0 <= now.now_ms - message.sent_ms <= ROUND_TRIP_MS_MAX:
             self._clocks[link.peer] = message.wall_ms - (message.sent_ms + now.now_ms) / 2
-            self._machines[link.peer] = (message.machine_ms or message.wall_ms) - (message.sent_ms + now.now_ms) / 2
+            self._machines[link.peer] = message.machine_ms - (message.sent_ms + now.now_ms) / 2
             took_ms, round_trips_ms = now.now_ms - message.sent_ms, self._peers.round_trips_ms
             # One slow answer says little about the distance, so the figure rises slowly.
             round_trips_ms[link.peer] = min(took_ms, (3 * round_trips_ms.get(link.peer, took_ms) + took_ms) / 4)

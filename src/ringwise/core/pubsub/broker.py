@@ -23,7 +23,6 @@ from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL, 
 from ringwise.core.turn_clock import TurnClock
 from ringwise.wire.replies import bulk, push
 
-FORMAT_PUBSUB = 11  # of the topology: all members know the frames of a feed (T6)
 _KINDS = {CHANNEL: b"message", PATTERN: b"pmessage", SHARD_CHANNEL: b"smessage"}
 
 Channel: TypeAlias = tuple[bytes, bool]  # its name, and whether it is a shard channel
