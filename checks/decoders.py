@@ -35,7 +35,15 @@ from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import Level
-from ringwise.core.data import collection_sync, deltas, indexed_collection, register, register_changes, versions
+from ringwise.core.data import (
+    collection_excerpts,
+    collection_sync,
+    deltas,
+    indexed_collection,
+    register,
+    register_changes,
+    versions,
+)
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, Progress
 from ringwise.core.data.collection_supplement import merge_supplement, supplement
@@ -470,11 +478,11 @@ def delta() -> Decoder:
     return Decoder([DELTA], decode, IN_MESSAGE, True, _repair_checksum)
 
 
-@covers("core/data/indexed_collection.py")
+@covers("core/data/collection_excerpts.py")
 def excerpt() -> Decoder:
-    sample = indexed_collection.excerpt(_collection(), [b"ann"])
+    sample = collection_excerpts.excerpt(_collection(), [b"ann"])
     return Decoder(
-        [sample], partial(indexed_collection.delta_from_excerpt, STATES[2]), IN_MESSAGE, repair=_repair_checksum
+        [sample], partial(collection_excerpts.delta_from_excerpt, STATES[2]), IN_MESSAGE, repair=_repair_checksum
     )
 
 

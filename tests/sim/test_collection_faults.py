@@ -11,11 +11,11 @@ from msgspec import structs
 from tests.sim.planted import SEEDS_MAX, Fault, Patch, expect_caught, planting_test, replace_operation, run_short
 from tests.sim.scenarios import ADDING, ADDING_MEMBERS, FIELDS, KILLS, NETWORK, SCORED
 
-from ringwise.core.data import collection_sync, versions
-from ringwise.core.data import indexed_collection as rows
+from ringwise.core.data import collection_changes, collection_merge, collection_sync, versions
 from ringwise.core.data.causal_context import DotSet
+from ringwise.core.data.collection_changes import Covered
 from ringwise.core.data.deltas import Revisions
-from ringwise.core.data.indexed_collection import Covered, IndexedCollection
+from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.record import Dot
 from ringwise.core.operations.sets import set_add
 from ringwise.sim.scenario import LONG_TURN_MS, Scenario
@@ -36,7 +36,7 @@ RESTARTS = replace(KILLS, mix=ADDING_MEMBERS, memtable_bytes=4_000, segment_byte
 
 def many_steps(patch: Patch) -> None:
     """This is no fault: small collections remember their last changes as large ones do, and send those instead of everything."""
-    patch.setattr(rows, "REVISIONS_SHARE", 0.01)
+    patch.setattr(collection_changes, "REVISIONS_SHARE", 0.01)
 
 
 def gap_taken_for_seen(patch: Patch) -> None:
@@ -53,17 +53,17 @@ def missing_change_taken_for_applied(patch: Patch) -> None:
     """V3: a node does not ask for a change of which it only knows the dot, and nobody notices that the states differ."""
     many_steps(patch)
     patch.setattr(collection_sync, "_contradicts", lambda *_: False)
-    patch.setattr(rows, "_missing_changes", lambda *_: frozenset())
+    patch.setattr(collection_changes, "_missing_changes", lambda *_: frozenset())
 
 
 def removal_without_names(patch: Patch) -> None:
     """The delta of a removal does not name the members, so other owners do not find them."""
-    written = rows.after_write
+    written = collection_changes.after_write
 
     def nameless(state: IndexedCollection, made: Any, covered: Covered, generic: Any) -> bytes:
         return written(state, made, structs.replace(covered, names=()), generic)
 
-    patch.setattr(rows, "after_write", nameless)
+    patch.setattr(collection_changes, "after_write", nameless)
 
 
 def new_changes_not_sent(patch: Patch) -> None:
@@ -85,7 +85,7 @@ def replay_without_the_base(patch: Patch) -> None:
 
 def changes_of_the_other_side_lost_in_a_merge(patch: Patch) -> None:
     """A merge of two states ignores the changes of one."""
-    patch.setattr(rows, "_merge_by_steps", lambda mine, _theirs: mine)
+    patch.setattr(collection_merge, "_merge_by_steps", lambda mine, _theirs: mine)
 
 
 def second_writer_of_a_turn_lost(patch: Patch) -> None:

@@ -7,8 +7,8 @@ from tests.core.forms import ALWAYS, NEVER, opening
 
 from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
+from ringwise.core.data.collection_changes import covering
 from ringwise.core.data.dots import DotSource
-from ringwise.core.data.indexed_collection import covering
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.data.or_set import MEMBER
 from ringwise.core.data.versions import Write

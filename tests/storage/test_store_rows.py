@@ -11,11 +11,12 @@ from tests.storage.machine import Machine
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import ONE
 from ringwise.core.data.causal_context import DotSet
+from ringwise.core.data.collection_excerpts import excerpt
 from ringwise.core.data.collection_supplement import supplement
 from ringwise.core.data.collection_sync import as_sent
 from ringwise.core.data.deltas import decode_delta, is_delta
 from ringwise.core.data.dots import DotSource
-from ringwise.core.data.indexed_collection import IndexedCollection, excerpt
+from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import key_of, storage_key
 from ringwise.core.data.record import encode, encoded, pack, with_checksum
 from ringwise.core.data.versions import merge

@@ -8,8 +8,8 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
 from ringwise.core.data import record
 from ringwise.core.data.causal_context import Context
+from ringwise.core.data.collection_changes import covering
 from ringwise.core.data.dots import DotSource
-from ringwise.core.data.indexed_collection import covering
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.register import is_register
 from ringwise.core.errors import Failure

@@ -7,8 +7,9 @@ base), and is merged with any other.
 
 from __future__ import annotations
 
+from ringwise.core.data.collection_excerpts import is_excerpt
 from ringwise.core.data.deltas import from_first_form, is_first_form
-from ringwise.core.data.indexed_collection import indexed_if_large, is_excerpt
+from ringwise.core.data.indexed_collection import indexed_if_large
 from ringwise.core.data.keys import is_memory_row, key_of, split_storage_key, storage_key
 from ringwise.core.data.record import CHECKSUM_BYTES, DOT_AT, FORM_AT, PLAIN, STAMP_AT, Indexed, is_intact
 from ringwise.core.data.register import is_register

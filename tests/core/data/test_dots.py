@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from tests.core.data.plain_dots import INCARNATION, NODE, compact, dots_of, expand, plain
 from tests.core.forms import ALWAYS, NEVER, opening
 
-from ringwise.core.data import collection_sync, deltas
+from ringwise.core.data import collection_changes, collection_sync, deltas
 from ringwise.core.data import indexed_collection as rows
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context
@@ -38,7 +38,7 @@ def collections(draw: st.DrawFn) -> Record:
 def contexts(draw: st.DrawFn, state: Record) -> Context:
     """A context from a client, or one that covers exactly some of the versions."""
     if draw(st.booleans()):
-        return rows.covering(draw(st.lists(st.sampled_from(state.siblings), unique=True)))
+        return collection_changes.covering(draw(st.lists(st.sampled_from(state.siblings), unique=True)))
     dots = st.tuples(st.sampled_from([OTHERS[0], OWN[1], OWN[3], OTHERS[1]]), st.integers(1, 4))
     return Context(*compact(draw(st.sets(dots))), draw(st.integers(0, 20)))
 
@@ -86,7 +86,7 @@ def test_a_put_replaces_only_what_its_context_covers(
 ) -> None:
     """V6: a put derived from its context is stamped above the context only, not above concurrent versions."""
     state, told = write
-    derived = derived and not isinstance(told, rows.Covered)
+    derived = derived and not isinstance(told, collection_changes.Covered)
     covered = told.stamp if derived else max(told.stamp, *(each.stamp for each in state.siblings), 0)
     for form, stamp in FORMS_AND_STAMPS:
         with opening(form):
@@ -129,10 +129,10 @@ def test_v3_a_write_to_a_collection_is_sent_as_a_delta() -> None:
             rows.indexed_if_large(records.encode(Record([(OWN[1], 1)], [], [member]))),
             DotSource(NODE, INCARNATION),
         )
-        expiry = Write(b"", EXPIRY, expiry_ms=9, context=rows.covering([]))
+        expiry = Write(b"", EXPIRY, expiry_ms=9, context=collection_changes.covering([]))
         for after in (
             source.write(held, expiry, 6),
-            source.write_each(held, [(MEMBER, b"n")], rows.covering([]), 6),
+            source.write_each(held, [(MEMBER, b"n")], collection_changes.covering([]), 6),
         ):
             assert deltas.is_delta(collection_sync.as_sent(held[:8], after)[1])
 

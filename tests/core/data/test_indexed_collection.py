@@ -27,17 +27,18 @@ from tests.core.data.map_changes import MEGABYTE, change
 from tests.core.data.replicas import NOW_MS, Replica, replicas
 from tests.core.forms import ALWAYS, NEVER, opening
 
-from ringwise.core.data import collection_sync, deltas, record, versions
+from ringwise.core.data import collection_changes, collection_excerpts, collection_sync, deltas, record, versions
 from ringwise.core.data import counter as counters
 from ringwise.core.data import indexed_collection as rows
 from ringwise.core.data import or_map as maps
 from ringwise.core.data import or_set as sets
 from ringwise.core.data.causal_context import DotSet, Progress
+from ringwise.core.data.collection_excerpts import with_confirmation
 from ringwise.core.data.collection_supplement import supplement
 from ringwise.core.data.counter import is_value
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.hyperloglog import ESTIMATE
-from ringwise.core.data.indexed_collection import IndexedCollection, with_confirmation
+from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.or_map import HASH, SORTED
 from ringwise.core.data.sorted_index import SortedIndex
 from ringwise.core.data.sorted_ranges import LEX, RANK, SCORE, Range, ranked
@@ -242,15 +243,15 @@ def test_rows_are_what_bytes_are(history: list[tuple[str, int, int, int]]) -> No
             case "ask":
                 with opening(ALWAYS):
                     told = versions.reply_for(as_rows[other].state, collection_sync.question(base, names(number)))
-                    if told is not None and rows.is_excerpt(told):
-                        told = rows.delta_from_excerpt(base, told)
+                    if told is not None and collection_excerpts.is_excerpt(told):
+                        told = collection_excerpts.delta_from_excerpt(base, told)
                 if told:
                     receive(at, told)
             case "deliver":
                 wire = sent[number % len(sent)] if sent else b""
-                if rows.is_excerpt(wire):  # as a replica does
+                if collection_excerpts.is_excerpt(wire):  # as a replica does
                     with opening(ALWAYS):
-                        wire = rows.delta_from_excerpt(base, wire)
+                        wire = collection_excerpts.delta_from_excerpt(base, wire)
                 if wire:
                     receive(at, wire)
             case _:
@@ -390,7 +391,10 @@ def test_what_is_remembered_is_bounded() -> None:
         change(node, AddMembers((b"x%d" % each,), MEGABYTE))
     assert isinstance(node.state, IndexedCollection)
     assert 20 < len(node.state.revisions) < 200
-    assert sum(len(step.delta) for step in node.state.revisions) <= node.state.totals.size // rows.REVISIONS_SHARE
+    assert (
+        sum(len(step.delta) for step in node.state.revisions)
+        <= node.state.totals.size // collection_changes.REVISIONS_SHARE
+    )
     change(node, AddMembers((b"y" * 100_000,), MEGABYTE))
     change(node, AddMembers((b"z",), MEGABYTE))
     assert isinstance(node.state, IndexedCollection)

@@ -8,9 +8,10 @@ from tests.core.forms import ALWAYS, NEVER, opening
 
 from ringwise.core.data import record as records
 from ringwise.core.data import versions
+from ringwise.core.data.collection_changes import covering
 from ringwise.core.data.counter import VisibleValue
 from ringwise.core.data.dots import DotSource
-from ringwise.core.data.indexed_collection import ORDERED_FROM, covering
+from ringwise.core.data.indexed_collection import ORDERED_FROM
 from ringwise.core.data.or_map import score_bytes
 from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at

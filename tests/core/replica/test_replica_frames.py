@@ -14,9 +14,10 @@ from ringwise.core.cluster.document import Former
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.config import NodeConfig
 from ringwise.core.data import versions
+from ringwise.core.data.collection_excerpts import is_excerpt, with_confirmation
 from ringwise.core.data.collection_sync import as_sent, stub
 from ringwise.core.data.dots import DotSource
-from ringwise.core.data.indexed_collection import IndexedCollection, index_state, is_excerpt, with_confirmation
+from ringwise.core.data.indexed_collection import IndexedCollection, index_state
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.data.or_set import MEMBER
 from ringwise.core.data.record import Record, Sibling, encoded

@@ -9,7 +9,7 @@ from tests.core.roles import parts
 
 from ringwise.core.consistency import QUORUM, STRONG, Level
 from ringwise.core.coordinator.explain import Explanation
-from ringwise.core.data import collection_sync, versions
+from ringwise.core.data import collection_excerpts, collection_sync, versions
 from ringwise.core.data import indexed_collection as rows
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.data.record import encoded
@@ -339,6 +339,6 @@ def test_an_update_is_sent_although_its_last_members_are_not_there(scene: Scene)
     """The collection does not remember the step before, so it is sent as a whole."""
     state = scene.stores[scene.nodes.index(parts(scene)[0][0])].records[ROW]
     assert isinstance(state, rows.IndexedCollection)
-    changed = rows.with_confirmation(state, [b"not there"])
+    changed = collection_excerpts.with_confirmation(state, [b"not there"])
     base, sent = collection_sync.as_sent(b"-" * 8, changed)
     assert base == b"-" * 8 and sent == state.encoded()

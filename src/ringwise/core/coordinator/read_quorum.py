@@ -19,8 +19,8 @@ from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.coordinator.read_batch import ReadBatch, ReadRequest
 from ringwise.core.coordinator.read_repair import ReadRepair
 from ringwise.core.data import collection_sync, deltas, versions
+from ringwise.core.data.collection_excerpts import is_excerpt, lacks_only_sums
 from ringwise.core.data.collection_sync import is_stub
-from ringwise.core.data.indexed_collection import is_excerpt, lacks_only_sums
 from ringwise.core.data.record import EXCERPT, FORM_AT, STUB
 from ringwise.core.errors import ReadNotAnswered
 from ringwise.core.handoff.fallbacks import Fallbacks

@@ -15,7 +15,8 @@ from typing import NamedTuple
 from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.coordinator.read_batch import Names, ReadBatch
 from ringwise.core.data import deltas, versions
-from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed, is_excerpt
+from ringwise.core.data.collection_excerpts import is_excerpt
+from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.record import FORM_AT, ROWS
 from ringwise.core.data.register import NO_BALLOT, Register, decode, is_fast, is_register, votes_needed

@@ -26,7 +26,7 @@ from ringwise.core.coordinator.read import ReadCoordinator
 from ringwise.core.coordinator.read_batch import Names
 from ringwise.core.coordinator.write_batch import WriteBatch, WriteBatches
 from ringwise.core.coordinator.write_quorum import WriteQuorum
-from ringwise.core.data import indexed_collection, versions
+from ringwise.core.data import collection_excerpts, versions
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import FORM_AT, REGISTER
@@ -231,13 +231,13 @@ class WriteCoordinator(NodeProtocol):
             return
         in_pages = need > 1 and names is None and owned and isinstance(record, IndexedCollection)
         batch = self.batches.open_internal(slot, rkey, need, False, in_pages=in_pages, scope=scope)
-        if indexed_collection.is_excerpt(record):  # it is marked, because it is not the whole record
+        if collection_excerpts.is_excerpt(record):  # it is marked, because it is not the whole record
             batch.rows.append((slot, rkey, messages.OFFERED, record, sink, index))
             return
         merged = versions.merge(local_record, record) if local_record else record
         self._shared.late_writes.keep_replaced(rkey, merged, local_record)
         if isinstance(merged, IndexedCollection) and names is not None:
-            merged = indexed_collection.with_confirmation(merged, names)
+            merged = collection_excerpts.with_confirmation(merged, names)
         elif need == 1 and isinstance(merged, IndexedCollection) and merged[:8] == local_record[:8]:
             sink.stored(index, merged)  # nothing is new here, and the other owners are about to get it
             return

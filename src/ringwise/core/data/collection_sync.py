@@ -20,8 +20,9 @@ from xxhash import xxh3_64_digest
 from ringwise.core.data import deltas
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Progress
+from ringwise.core.data.collection_excerpts import excerpt, is_excerpt
 from ringwise.core.data.deltas import Revision
-from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed, excerpt, is_excerpt, name_of
+from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed, name_of
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, STUB, UNKNOWN, Dot, Record, Sibling
 
 SENT_WHOLE_MAX = 32 * 1024  # bytes: to encode or merge a larger state would stop the event loop for milliseconds

@@ -21,10 +21,11 @@ from operator import attrgetter
 
 from xxhash import xxh3_64_digest
 
-from ringwise.core.data import indexed_collection, versions
+from ringwise.core.data import collection_changes, collection_merge, indexed_collection, versions
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, DotSet
-from ringwise.core.data.indexed_collection import Covered, as_indexed, covering
+from ringwise.core.data.collection_changes import Covered, covering
+from ringwise.core.data.indexed_collection import as_indexed
 from ringwise.core.data.record import (
     COUNT_AT,
     COUNTER_AT,
@@ -206,7 +207,7 @@ class DotSource:
             last += 1
             added.append(Sibling(actor, last, stamp, expiry_ms, flags, role, tombstone, value))
         if indexed is not None:
-            return indexed_collection.after_write(indexed, added, covering(replaced or ()), versions.merge_states)
+            return collection_changes.after_write(indexed, added, covering(replaced or ()), versions.merge_states)
         vector = [(actor, last)]
         if len(state.vector) > (dot[1] > 0):  # it has other actors
             vector = sorted((dict(state.vector) | {actor: last}).items())
@@ -246,10 +247,10 @@ class DotSource:
         if isinstance(state, Record):
             kept = versions.unseen(state.siblings, client) if context is not None else []
         elif isinstance(context, Covered):  # without a look at the other members (V4)
-            return indexed_collection.after_write(state, siblings, context, versions.merge_states)
+            return collection_changes.after_write(state, siblings, context, versions.merge_states)
         else:
-            kept = indexed_collection.unseen_versions(state, client) if context is not None else []
-        missing = indexed_collection.missing_after(old, state, client)
+            kept = collection_merge.unseen_versions(state, client) if context is not None else []
+        missing = collection_merge.missing_after(old, state, client)
         dots.update(client)
         return indexed_collection.encode(Record(*dots.lists(), kept + siblings, state.world, state.partial), missing)
 

@@ -29,7 +29,15 @@ import msgspec
 from msgspec import structs
 from xxhash import xxh3_64_digest
 
-from ringwise.core.data import collection_json, collection_sync, deltas, hyperloglog, indexed_collection
+from ringwise.core.data import (
+    collection_changes,
+    collection_json,
+    collection_merge,
+    collection_sync,
+    deltas,
+    hyperloglog,
+    indexed_collection,
+)
 from ringwise.core.data import counter as counters
 from ringwise.core.data import or_map as maps
 from ringwise.core.data import or_set as sets
@@ -107,7 +115,7 @@ def merge(a: bytes, b: bytes) -> bytes:
     elif b[FORM_AT] == SUPPLEMENT:
         return merge_supplement(a, b)
     elif a[FORM_AT] >= ROWS or b[FORM_AT] >= ROWS:
-        return indexed_collection.merge(a, b, merge_states)
+        return collection_merge.merge(a, b, merge_states)
     return records.encode(merge_states(records.decode(a), records.decode(b)))
 
 
@@ -476,8 +484,8 @@ def without_members(record: bytes, names: Collection[bytes]) -> bytes:
     indexed = _index(record)
     if indexed is None:
         return record
-    covered = indexed_collection.covering([each for name in names for each in indexed.rows.get(name, ())])
-    left = indexed_collection.after_write(indexed, (), covered, merge_states)
+    covered = collection_changes.covering([each for name in names for each in indexed.rows.get(name, ())])
+    left = collection_changes.after_write(indexed, (), covered, merge_states)
     return left if isinstance(record, IndexedCollection) else records.encoded(left)
 
 

@@ -6,6 +6,7 @@ from msgspec import Struct
 
 from ringwise.core.data import hyperloglog, versions
 from ringwise.core.data import record as records
+from ringwise.core.data.collection_changes import covering
 from ringwise.core.data.counter import (
     CONTRIBUTION,
     EXPIRY,
@@ -21,7 +22,7 @@ from ringwise.core.data.counter import (
     number_of,
     session_actor,
 )
-from ringwise.core.data.indexed_collection import as_indexed, covering
+from ringwise.core.data.indexed_collection import as_indexed
 from ringwise.core.data.record import Sibling
 from ringwise.core.errors import SequenceGap, TooManySessions, WrongType
 from ringwise.core.hybrid_clock import stamp_above

@@ -19,7 +19,7 @@ from typing import Any, Protocol
 from msgspec import structs
 
 from ringwise.core.cluster.ring import slot_of_row
-from ringwise.core.data import collection_sync, deltas, versions
+from ringwise.core.data import collection_excerpts, collection_sync, deltas, versions
 from ringwise.core.data import indexed_collection as rows
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, is_whole_slot
 from ringwise.core.data.record import UNKNOWN, size_of
@@ -188,12 +188,12 @@ class Replica(NodeProtocol):
         if not record and is_memory_row(rkey):  # S7: this node has missed a write, which the sender has evicted since
             self._eviction.evict(slot, rkey, local)
             return
-        if not local and is_memory_row(rkey) and (deltas.is_delta(record) or rows.is_excerpt(record)):
+        if not local and is_memory_row(rkey) and (deltas.is_delta(record) or collection_excerpts.is_excerpt(record)):
             # S7: a part of an evicted collection would look like all of it.
             self._catch_up.bring(link.peer, slot, rkey, partial(self._merge_fetched, link, slot, rkey, record))
             return
-        if rows.is_excerpt(record):
-            record = rows.delta_from_excerpt(local, record)
+        if collection_excerpts.is_excerpt(record):
+            record = collection_excerpts.delta_from_excerpt(local, record)
             if not record:
                 return
         state = versions.merge(local, record)
