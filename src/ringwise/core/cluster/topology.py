@@ -209,7 +209,7 @@ class Topology:
         steps = [route.present for route in document.routes]
         kind_of = {step: self._kind(step) for step in set(steps)}
         kinds = [kind_of[step] for step in steps]
-        # No set: its order would depend on the process, and some of them are equal to the sort.
+        # The sort keeps ties in this order, which must be the same in every process. So this is a dict, and not a set.
         used = dict.fromkeys(kinds[number][1] for number in document.used_numbers)
         self.sets[:] = sorted(used, key=lambda each: (each.owners, each.writers))
         index_of = {replicas: index for index, replicas in enumerate(self.sets)}

@@ -46,7 +46,9 @@ Then = Callable[[Vote], None]
 def _nobody_waits() -> None: ...
 
 
-_NOT_IN_MEMORY = b"\xff" * messages.DIGEST_BYTES  # a question about the key alone loads its record
+# Stands for the digest of a record that is only on disk, and matches none. So the proposer is told LACKING, and then asks about
+# that key by itself, which loads the record.
+_NOT_IN_MEMORY = b"\xff" * messages.DIGEST_BYTES
 
 
 class RegisterAcceptor(NodeProtocol):
