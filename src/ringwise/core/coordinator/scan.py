@@ -3,8 +3,7 @@
     scan(cursor, count) ─▶ R owners of every slot name their keys after the cursor ─▶ the page ends with the shortest answer
         ─▶ ordinary reads (read.py) leave out the keys that were deleted ─▶ done(Page)
 
-If the client wants only names, each owner adds a *verdict* on each key: the checksum of its record, and whether the key exists.
-A key on which the owners agree needs no read.
+If the client wants only names, a key on which the owners agree needs no read (verdicts.py).
 
 A cursor is a position (core/data/keys.py): the slot of a key, and the first bits of its hash. Slots count from the first one of
 the bucket. No node keeps state for a cursor. A scan begins and ends with 0.
@@ -30,11 +29,11 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.first_live_owner import is_first
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.read import ReadCoordinator
+from ringwise.core.coordinator.verdicts import ByOwner, Names, agreed, verdict_on
 from ringwise.core.data import versions
-from ringwise.core.data.indexed_collection import INDEX_FROM_BYTES_DEFAULT
 from ringwise.core.data.keys import KEY_AT, POSITION_BITS, position_of
 from ringwise.core.data.outline import outline
-from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, PLAIN, REGISTER, ROWS, size_of
+from ringwise.core.data.record import size_of
 from ringwise.core.data.register import decode
 from ringwise.core.errors import Failure, Overloaded, ReadNotAnswered
 from ringwise.core.peers import messages
@@ -52,9 +51,6 @@ FIRST_READS = 32
 PAGE_BYTES = 1024 * 1024
 # Someone may create many keys with one position, which all belong on one page. Only so many of them are read in a turn.
 SAME_POSITION_READS = 256
-_UNJUDGED, _ALIVE, _DEAD = b"?", b"+", b"-"  # a verdict begins with one of them
-
-Names: TypeAlias = list[tuple[int, bytes]]  # positions and keys
 
 
 class Page(NamedTuple):
@@ -99,8 +95,8 @@ class _NameRequest(Request):
     started_ms: float
     prefix: bytes  # the incarnation of the bucket
     frame: bytes
-    names: set[tuple[int, bytes]] = field(default_factory=set)
-    verdicts: dict[NodeId, dict[bytes, bytes]] = field(default_factory=dict)  # by owner and key
+    names: dict[bytes, int] = field(default_factory=dict)  # their positions
+    verdicts: ByOwner = field(default_factory=dict)
     asked: set[NodeId] = field(default_factory=set)
     pending: set[NodeId] = field(default_factory=set)
     answered: set[NodeId] = field(default_factory=set)
@@ -227,13 +223,13 @@ class ScanCoordinator(NodeProtocol):
 
     def _add_listed(self, request: _NameRequest, owner: NodeId, listed: ScanReply) -> None:
         if not listed.refused:
-            slot_of, earlier = request.page.bucket.slot_of, next(iter(request.verdicts.values()), {})
-            names = [(position_of(slot_of(key), key), key) for key in listed.keys if key not in earlier]
+            slot_of, earlier = request.page.bucket.slot_of, request.names
+            names = {key: position_of(slot_of(key), key) for key in listed.keys if key not in earlier}
             request.verdicts[owner] = dict(zip(listed.keys, listed.verdicts, strict=False))
             self._add(request, owner, names, listed.end)
         self.ask_more(request)
 
-    def _add(self, request: _NameRequest, owner: NodeId, names: Names, end: int) -> None:
+    def _add(self, request: _NameRequest, owner: NodeId, names: dict[bytes, int], end: int) -> None:
         request.answered.add(owner)
         request.names.update(names)
         request.end = min(request.end, end)
@@ -270,29 +266,13 @@ class ScanCoordinator(NodeProtocol):
             self._begin(page)
             return
         page.end = request.end
-        page.unread = sorted(name for name in request.names if name[0] < request.end)
+        page.unread = sorted([(position, key) for key, position in request.names.items() if position < page.end])
         if page.first_only:
             page.unread = [name for name in page.unread if self._is_first(name[0] >> POSITION_BITS)]
         if page.is_judged:
-            self._leave_out_judged(request)
+            page.alive, dead = agreed(page.unread, request.verdicts, self._topology)
+            page.unread = [name for name in page.unread if name[1] not in dead] if dead else page.unread
         self._read(page, FIRST_READS)
-
-    def _leave_out_judged(self, request: _NameRequest) -> None:
-        """Each owner that has answered for the slot of a key must have the same verdict. They are enough for the level."""
-        page, owner_set, sets = request.page, self._topology.owner_set, self._topology.sets
-        judges: dict[int, list[dict[bytes, bytes]]] = {}  # by set of owners
-        unread: Names = []
-        for name in page.unread:
-            number, key = owner_set[name[0] >> POSITION_BITS], name[1]
-            if number not in judges:
-                judges[number] = [each for owner, each in request.verdicts.items() if owner in sets[number].serving]
-            verdicts = {each.get(key, _UNJUDGED) for each in judges[number]}
-            verdict = verdicts.pop()[:1] if len(verdicts) == 1 else _UNJUDGED
-            if verdict == _ALIVE:
-                page.alive.add(key)
-            if verdict != _DEAD:
-                unread.append(name)
-        page.unread = unread
 
     def _is_first(self, slot: int) -> bool:
         return is_first(self._topology.local[slot], self._me, self._peers.is_up)
@@ -377,7 +357,7 @@ class ScanCoordinator(NodeProtocol):
             then(damaged if rows is None else ScanReply(0, upto, keys, 0, verdicts))
 
         if judge:
-            return self._store.judge(prefix, start, end, count, partial(_verdict, self._now.wall_ms), with_verdicts)
+            return self._store.judge(prefix, start, end, count, partial(verdict_on, self._now.wall_ms), with_verdicts)
         return self._store.names(prefix, start, end, count, named)
 
     # -- deadlines
@@ -402,18 +382,6 @@ class ScanCoordinator(NodeProtocol):
             elif now_ms - request.started_ms >= self._config.hedge_ms * (1 + request.hedges):
                 request.hedges += 1
                 self.ask_more(request, extra=1)
-
-
-def _verdict(wall_ms: int, record: bytes | None) -> bytes:
-    """A linearizable key has to be read (V10), and so has a large collection that is not decoded."""
-    if not record:
-        return _UNJUDGED if record is None else b""
-    form = record[FORM_AT]
-    if form == PLAIN:
-        return _ALIVE + record[:CHECKSUM_BYTES]
-    if form == REGISTER or (form == ROWS and len(record) >= INDEX_FROM_BYTES_DEFAULT) or versions.is_partial(record):
-        return _UNJUDGED
-    return (_DEAD if versions.visible_version(record, wall_ms) is None else _ALIVE) + record[:CHECKSUM_BYTES]
 
 
 class _Reads(Collector):

@@ -16,7 +16,7 @@ JSON keep no larger integer.
 from struct import Struct
 
 import msgspec
-from xxhash import xxh3_64_digest
+from xxhash import xxh3_64_digest, xxh3_64_intdigest
 
 from ringwise.core.errors import KeyTooLong, RecordDamaged
 
@@ -95,13 +95,12 @@ def hash48(key: bytes) -> bytes:
 
 def position_of(slot: int, key: bytes) -> int:
     """The position of a key in a scan, which has the order of the storage keys."""
-    return slot << POSITION_BITS | int.from_bytes(hash48(key), "big") >> _CUT_BITS
+    return slot << POSITION_BITS | xxh3_64_intdigest(key) >> 64 - POSITION_BITS
 
 
 def position_in(stored: bytes) -> int:
     """The position of a storage key."""
-    hashed = int.from_bytes(stored[_HASH_AT:_REST_AT], "big") >> _CUT_BITS
-    return int.from_bytes(stored[:2], "big") << POSITION_BITS | hashed
+    return int.from_bytes(stored[:2] + stored[_HASH_AT:_REST_AT]) >> _CUT_BITS
 
 
 def slots_of_range(start: int, end: int) -> tuple[int, int]:
@@ -124,9 +123,8 @@ def storage_key(slot: int, rkey: bytes) -> bytes:
 def split_storage_key(stored: bytes) -> tuple[int, bytes]:
     """(slot, row key) of a storage key; raises RecordDamaged if its parts do not fit together (S4)."""
     rkey = stored[2:_HASH_AT] + stored[_REST_AT:]
-    key = key_of(rkey)
-    if len(rkey) < KEY_AT or len(key) != int.from_bytes(rkey[BUCKET_BYTES:KEY_AT], "big"):
+    if len(rkey) < KEY_AT or len(rkey) < (end := KEY_AT + (rkey[BUCKET_BYTES] << 8 | rkey[BUCKET_BYTES + 1])):
         raise RecordDamaged("a storage key is cut short")
-    if hash48(key) != stored[_HASH_AT:_REST_AT]:
+    if xxh3_64_digest(rkey[KEY_AT:end])[:HASH_BYTES] != stored[_HASH_AT:_REST_AT]:
         raise RecordDamaged("a storage key does not match its hash")
-    return int.from_bytes(stored[:2], "big"), rkey
+    return stored[0] << 8 | stored[1], rkey

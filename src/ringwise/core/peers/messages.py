@@ -190,7 +190,7 @@ class ScanReply(Answer, frozen=True, tag=9):
     end: int
     keys: list[bytes]
     refused: int  # 0, or why there is no answer
-    verdicts: list[bytes] = []  # one for each key (core/coordinator/scan.py), or none
+    verdicts: list[bytes] = []  # one for each key (core/coordinator/verdicts.py), or none
 
 
 class GetHashes(_Request, frozen=True, tag=10):

@@ -1,0 +1,61 @@
+"""Verdicts: how a scan for names learns whether its keys exist, without reading them (R9).
+
+Each owner adds a verdict to each key that it names: whether the key exists, and the checksum of its record. If all owners that have
+answered for a slot agree, a read at the level of the scan would find just that record. Only the other keys are read.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import TypeAlias
+
+from ringwise.core.cluster.topology import Topology
+from ringwise.core.data import versions
+from ringwise.core.data.indexed_collection import INDEX_FROM_BYTES_DEFAULT
+from ringwise.core.data.keys import POSITION_BITS
+from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, PLAIN, REGISTER, ROWS
+from ringwise.core.peers.messages import NodeId
+
+_UNJUDGED, _ALIVE, _DEAD = b"?", b"+", b"-"  # a verdict begins with one of them
+
+Names: TypeAlias = list[tuple[int, bytes]]  # positions and keys
+ByOwner: TypeAlias = dict[NodeId, dict[bytes, bytes]]  # verdicts, by owner and key
+
+
+def verdict_on(wall_ms: int, record: bytes | None) -> bytes:
+    """A linearizable key has to be read (V10), and so has a large collection that is not decoded."""
+    if not record:
+        return _UNJUDGED if record is None else b""
+    form = record[FORM_AT]
+    if form == PLAIN:
+        return _ALIVE + record[:CHECKSUM_BYTES]
+    if form == REGISTER or (form == ROWS and len(record) >= INDEX_FROM_BYTES_DEFAULT) or versions.is_partial(record):
+        return _UNJUDGED
+    return (_DEAD if versions.visible_version(record, wall_ms) is None else _ALIVE) + record[:CHECKSUM_BYTES]
+
+
+def agreed(names: Names, verdicts: ByOwner, topology: Topology) -> tuple[set[bytes], set[bytes]]:
+    """The keys that exist, and those that do not, by all owners that have answered for their slots. HOT"""
+    owner_set = topology.owner_set
+    by_set: dict[int, list[bytes]] = defaultdict(list)
+    for position, key in names:
+        by_set[owner_set[position >> POSITION_BITS]].append(key)
+    alive: set[bytes] = set()
+    dead: set[bytes] = set()
+    for number, keys in by_set.items():
+        owners = topology.sets[number].serving
+        common = _common([list(map(of.get, keys)) for owner, of in verdicts.items() if owner in owners])
+        for key, verdict in zip(keys, common, strict=False):
+            if verdict and verdict[:1] != _UNJUDGED:
+                (alive if verdict[:1] == _ALIVE else dead).add(key)
+    return alive, dead
+
+
+def _common(columns: Sequence[list[bytes | None]]) -> list[bytes | None]:
+    """For each key the verdict of all columns, or None."""
+    common = columns[0] if columns else []
+    for column in columns[1:]:
+        if column != common:
+            common = [one if one == other else None for one, other in zip(common, column, strict=True)]
+    return common
