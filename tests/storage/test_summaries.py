@@ -559,3 +559,13 @@ def test_a_dead_record_is_found_again_after_the_clock_was_ahead() -> None:
     assert machine.due(NOW_MS + 3_600_000)[0] and not machine.due(NOW_MS + 20_000)[0]
     scrubbed(machine, NOW_MS + 20_000)
     assert machine.due(NOW_MS + 21_000)[0] == {machine.row(KEYS[0])[1]}
+
+
+def test_a_flush_leaves_a_start_few_rows_to_catch_up_with(monkeypatch) -> None:
+    monkeypatch.setattr("ringwise.storage.store.MEMTABLE_ROWS_MAX", 40)
+    machine = Machine(LARGE)
+    for keys, flushes in (KEYS[:20] * 5, 0), (KEYS, 1):
+        for key in keys:
+            machine.write(key)
+        machine.work()
+        assert machine.medium.flushes == flushes

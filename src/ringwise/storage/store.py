@@ -45,6 +45,7 @@ COLLECTIONS_FACTOR = (
     4  # changed collections take at most so many times the memtable's size; a flush writes them as a whole
 )
 REPLAY_RECORDS_MAX = 2_000_000  # and so many records: a start after a crash replays them in some seconds
+MEMTABLE_ROWS_MAX = 250_000  # after a crash, their summaries catch up in two seconds (summaries/catch_up.py)
 STOP_RECORDS_MAX = 50_000  # with more in the log, a clean stop flushes them, so that the next start is fast
 STOP_BYTES_MAX = 64 * MEBIBYTE
 CHECKPOINT_MS = 300_000.0  # with buckets of `btree` or `memory`, a write is flushed after so long at the latest
@@ -296,7 +297,7 @@ class Store(Records, StoreLog):
             or self._summaries.deaths.unflushed * DEATH_BYTES >= self._memtable_bytes_max
             or self._scrub.needs_flush
         )
-        if not due and self._memtable_bytes < self._memtable_bytes_max * share:
+        if not due and self._has_room(share):
             return False  # nearly always, and `busy` takes some microseconds
         return not self._engine.busy() and (due or not self._is_mostly_overwritten())
 
@@ -308,7 +309,14 @@ class Store(Records, StoreLog):
         self._count_memtable()
         if self._log.position - self._engine.position > REPLAY_FACTOR * self._memtable_bytes_max:
             return False
-        return self._memtable_bytes < self._memtable_bytes_max * (1 - self._early) * 3 / 4
+        return self._has_room((1 - self._early) * 3 / 4)
+
+    def _has_room(self, share: float) -> bool:
+        """Whether the memtable is below this share of its limits."""
+        return (
+            self._memtable_bytes < self._memtable_bytes_max * share
+            and self._memtable_records < MEMTABLE_ROWS_MAX * share
+        )
 
     def _count_memtable(self) -> None:
         count = sum(map(len, self.tables))

@@ -8,25 +8,32 @@ Invariant: no flush begins meanwhile, because it would replace the records that 
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Mapping
+from collections import defaultdict, deque
+from collections.abc import Iterator, Mapping
 from functools import partial
-from itertools import compress
+from itertools import chain, compress, islice, repeat, starmap
 from typing import NamedTuple
 
+from xxhash import xxh3_64_digest, xxh3_64_intdigest
+
 from ringwise.core.cluster.ring import ALL_SLOTS
-from ringwise.core.data.keys import BUCKET_BYTES, HINTS, storage_key
+from ringwise.core.data.keys import BUCKET_BYTES, HINTS, is_memory_row, key_of, storage_key
 from ringwise.core.data.lifetime import lifetime
-from ringwise.core.data.record import CHECKSUM_BYTES
+from ringwise.core.data.record import CHECKSUM_BYTES, COUNT_AT, FORM_AT, PLAIN
 from ringwise.core.replica import counts
-from ringwise.core.replica.merkle_tree import term
+from ringwise.core.replica.counts import PLAIN_KEY, SIZE_AT
+from ringwise.core.replica.merkle_tree import HASH_SHIFT, term
 from ringwise.storage.cold_reads import checked
 from ringwise.storage.engine import Engine, Worker, read_each
 from ringwise.storage.summaries.bucket import SlotSummary
 from ringwise.storage.summaries.summaries import Summaries, Tables
+from ringwise.storage.walk import Table
 
 JOB_ROWS = 1_024  # the event loop takes their result in about a millisecond
-READ_KEYS = 128
+JOBS_MAX = 2  # one reads, without the interpreter lock, while the other compares
+READ_KEYS = 256
+
+_PLAIN = bytes([PLAIN])
 
 
 class _Result(NamedTuple):
@@ -48,7 +55,7 @@ class ReplayedRows:
         self._unfinished = unfinished
         self._is_empty = engine.empty()
         self._left = deque((slot, replayed[slot].copy()) for slot in compress(range(ALL_SLOTS), replayed))
-        self._job: list[int] = []  # its slots
+        self._jobs: list[list[int]] = []  # their slots
         ready = summaries.tree.ready
         ready[:] = summaries.unknown.translate(b"\1" + bytes(255))
         for slot, _ in self._left:
@@ -56,63 +63,92 @@ class ReplayedRows:
 
     @property
     def is_done(self) -> bool:
-        return not (self._left or self._job)
+        return not (self._left or self._jobs)
 
     def give_up(self) -> None:
         """A flush cannot wait any longer. The scrub makes the remaining slots anew."""
-        for slot in (*self._job, *(slot for slot, _ in self._left)):
+        for slot in (*chain(*self._jobs), *(slot for slot, _ in self._left)):
             self._summaries.doubt(slot)
         self._left.clear()
-        self._job = []
+        self._jobs = []
         self._unfinished = {}
 
     def submit(self) -> None:
-        """Gives the next rows to a worker, unless it has some."""
-        if self._job or not self._left:
-            return
-        rows: list[tuple[int, bytes, bytes]] = []
-        while self._left and len(rows) < JOB_ROWS:
-            slot, table = self._left[0]
-            self._job.append(slot)
-            rows += [(slot, *table.popitem()) for _ in range(min(len(table), JOB_ROWS - len(rows)))]
-            if not table:
-                self._left.popleft()
-        self._worker.submit(partial(self._compare, rows), self._apply)
+        """Gives the next rows to workers, unless they have enough."""
+        while self._left and len(self._jobs) < JOBS_MAX:
+            tables: list[tuple[int, Table]] = []
+            room = JOB_ROWS
+            while self._left and room:
+                slot, table = self._left[0]
+                if len(table) > room:
+                    table = dict(table.popitem() for _ in range(room))
+                else:
+                    self._left.popleft()
+                tables.append((slot, table))
+                room -= len(table)
+            self._jobs.append([slot for slot, _ in tables])
+            self._worker.submit(partial(self._compare, tables), partial(self._apply, self._jobs[-1]))
 
-    def _compare(self, rows: list[tuple[int, bytes, bytes]]) -> _Result:
-        """In a worker."""
-        result = _Result({}, [], set())
-        rows = [row for row in rows if not row[1].startswith(HINTS.prefix)]
-        keys = [] if self._is_empty else [storage_key(slot, rkey) for slot, rkey, _ in rows]
-        stored = read_each(self._engine, keys, READ_KEYS)
-        for slot, rkey, record in rows:
-            before = self._unfinished.get(rkey, next(stored, b""))
-            if before is None or (before and (before := checked(before)) is None):
-                result.damaged.add(slot)
-                continue
-            life, life_before = lifetime(record), lifetime(before)
-            terms = term(rkey, record[:CHECKSUM_BYTES]) ^ term(rkey, before[:CHECKSUM_BYTES])
-            change = SlotSummary.of(rkey, terms, counts.pack(record, life) - counts.pack(before, life_before))
-            name = slot, rkey[:BUCKET_BYTES]
-            result.changes[name] = result.changes[name].plus(change) if name in result.changes else change
-            if life.due_ms < life_before.due_ms:
-                result.deaths.append((rkey, life.due_ms))
+    def _compare(self, tables: list[tuple[int, Table]]) -> _Result:
+        """In a worker. HOT: for plain values, `term`, `SlotSummary.of` and `counts.pack` are written out."""
+        result, hashed = _Result({}, [], set()), xxh3_64_intdigest
+        groups: dict[tuple[int, bytes], list[tuple[bytes, bytes]]] = defaultdict(list)
+        for slot, table in tables:
+            for row in table.items():
+                groups[slot, row[0][:BUCKET_BYTES]].append(row)
+        groups = {name: rows for name, rows in groups.items() if name[1] != HINTS.prefix}
+        stored = self._stored([(slot, rkey) for (slot, _), rows in groups.items() for rkey, _ in rows])
+        for (slot, prefix), rows in groups.items():
+            leaves = root = counted = 0
+            for (rkey, record), before in zip(rows, stored, strict=False):
+                if record[FORM_AT:COUNT_AT] == _PLAIN and before == b"":
+                    terms = hashed(rkey + record[:CHECKSUM_BYTES])
+                    counted += (len(record) << SIZE_AT) + PLAIN_KEY
+                elif (
+                    before
+                    and record[FORM_AT:COUNT_AT] == _PLAIN == before[FORM_AT:COUNT_AT]
+                    and xxh3_64_digest(before[FORM_AT:]) == before[:CHECKSUM_BYTES]
+                ):
+                    terms = hashed(rkey + record[:CHECKSUM_BYTES]) ^ hashed(rkey + before[:CHECKSUM_BYTES])
+                    counted += len(record) - len(before) << SIZE_AT
+                elif (intact := checked(before)) is None:
+                    result.damaged.add(slot)
+                    continue
+                else:
+                    life, life_before = lifetime(record), lifetime(intact)
+                    terms = term(rkey, record[:CHECKSUM_BYTES]) ^ term(rkey, intact[:CHECKSUM_BYTES])
+                    counted += counts.pack(record, life) - counts.pack(intact, life_before)
+                    if life.due_ms < life_before.due_ms:
+                        result.deaths.append((rkey, life.due_ms))
+                leaves ^= terms << 64 * (hashed(key_of(rkey)) >> HASH_SHIFT)
+                root ^= terms
+            is_hashed = not is_memory_row(prefix)
+            result.changes[slot, prefix] = SlotSummary(leaves * is_hashed, root * is_hashed, counted)
         return result
 
-    def _apply(self, result: _Result | BaseException) -> None:
+    def _stored(self, rows: list[tuple[int, bytes]]) -> Iterator[bytes | None]:
+        """The records that the summaries have of these rows; None for one that cannot be read."""
+        stored: Iterator[bytes | None] = repeat(b"")
+        if not self._is_empty:
+            stored = read_each(self._engine, list(starmap(storage_key, rows)), READ_KEYS)
+        return map(self._unfinished.get, [rkey for _, rkey in rows], stored)
+
+    def _apply(self, slots: list[int], result: _Result | BaseException) -> None:
         if isinstance(result, BaseException):
             raise result  # a bug: `_compare` raises nothing
-        if not self._job:  # given up
+        if not self._jobs:  # given up
             return
-        summaries, slots, self._job = self._summaries, self._job, []
+        summaries = self._summaries
+        self._jobs.remove(slots)
         for (slot, prefix), change in result.changes.items():
             summaries.add(slot, prefix, change)
         for rkey, due_ms in result.deaths:
             summaries.deaths.add(rkey, due_ms)
         for slot in result.damaged:
             summaries.doubt(slot)
+        unfinished = {*chain(*self._jobs), *(slot for slot, _ in islice(self._left, 1))}
         for slot in slots:
-            summaries.tree.ready[slot] = not (summaries.unknown[slot] or (self._left and self._left[0][0] == slot))
-        if not self._left:
+            summaries.tree.ready[slot] = not (summaries.unknown[slot] or slot in unfinished)
+        if self.is_done:
             self._unfinished = {}
         self.submit()
