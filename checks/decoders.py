@@ -297,8 +297,8 @@ def drain_note() -> Decoder:
 
 @covers("storage/summaries/rows.py", "storage/summaries/deaths.py")
 def summary_row() -> Decoder:
-    """The bytes as the head, as the summary of a slot, and as a row of the index of deaths. A store opens, and reads them."""
-    keys = [b"\xfet\0\0\0", b"\xfes\0\0\0" + bytes(8), b"\xfed\0\0\0" + bytes(13)]
+    """The bytes as the head, the summary of a slot, marks, and a row of the index of deaths. A store opens, and reads them."""
+    keys = [b"\xfet\0\0\0", b"\xfes\0\0\0" + bytes(8), b"\xfed\0\0\0" + bytes(13), b"\xfex\0\0\0" + bytes(8)]
 
     def decode(data: bytes) -> object:
         medium, taken = Medium(), list[list[bytes]]()

@@ -85,3 +85,16 @@ def test_every_key_is_found_while_a_node_dies(tmp_path: Path) -> None:
 
         until(refused, "a scan without a quorum to be refused")
         assert first.execute_command("RW.AT", "one", "DBSIZE") == len(alive) + 1
+
+
+@pytest.mark.long
+def test_expired_keys_leave_the_counts_while_a_member_is_down(tmp_path: Path) -> None:
+    with three_small_nodes(tmp_path) as nodes, client_of(nodes[0]) as client:
+        nodes[2].process.kill()
+        for start in range(0, 9_000, 1000):
+            with client.pipeline(transaction=False) as pipe:
+                for number in range(start, start + 1000):
+                    pipe.set(f"key:{number}", "v", px=None if number % 3 else 1)
+                pipe.execute()
+        until(lambda: client.dbsize() == client.info("keyspace")["db0"]["keys"] == 6_000, "the exact count")
+        assert not client.info("ringwise")["reaped"]

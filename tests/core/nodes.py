@@ -190,6 +190,11 @@ class DictStore:
         ]
         return counts.unpack(sum(counts.pack(record, lifetime(record)) for record in own))
 
+    expired_keys = 0
+
+    def expired(self, _bucket, _wanted):
+        return 0
+
     def due(self, question, then):
         """It has no index, and searches."""
         until_ms = question.until_ms

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.storage.fakes import BUCKET, StoreMachine, chunk
+from xxhash import xxh3_64_digest
 
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of, slot_of_row
 from ringwise.core.data import versions
@@ -29,6 +30,8 @@ class Machine(StoreMachine):
     def __init__(self, config: StoreConfig = SMALL) -> None:
         self.buckets = {0: BUCKET, 1: BucketIncarnation(1, 1), 20: BucketIncarnation(20, 1)}
         self.next_number = 21
+        self.asked_ms = 0  # for the records that are due
+        self.is_held_up = True  # their collection
         self.stamp = stamp_at(NOW_MS)
         self.dots = DotSource(b"node-1", b"inc1")
         super().__init__(config)
@@ -132,6 +135,15 @@ class Machine(StoreMachine):
         for prefix in self.live:
             own = [counts.pack(record, lifetime(record)) for rkey, record in records.items() if rkey[:6] == prefix]
             assert self.store.counts(prefix, bytes(tree.ready)) == counts.unpack(sum(own))
+            assert self.store.expired(prefix, EVERY) == self.expired(prefix)
+
+    def expired(self, prefix: bytes) -> int:
+        """The records of a bucket that have a mark. Each of them has expired."""
+        marks = b"".join(self.store._summaries.expired._groups.values())
+        records = self.live_records().items() if marks else ()
+        own = [record for rkey, record in records if rkey[:6] == prefix and xxh3_64_digest(rkey)[2:] in marks]
+        assert all(0 < lifetime(record).ends_ms <= self.asked_ms for record in own)
+        return len(own)
 
     def flush_memtable(self) -> None:
         done = []
@@ -142,9 +154,11 @@ class Machine(StoreMachine):
             self.worker.drain()
 
     def ask_due(self, until_ms, then, limit=7) -> None:
-        self.store.due(
-            DueQuestion(until_ms, limit, EVERY, lambda record: versions.is_dead(record, until_ms), 1_000), then
-        )
+        def is_dead(record):
+            return versions.is_dead(record, until_ms)
+
+        self.asked_ms = max(self.asked_ms, until_ms)
+        self.store.due(DueQuestion(until_ms, limit, EVERY, is_dead, 1_000, self.is_held_up), then)
 
     def due(self, until_ms) -> tuple[set[bytes], int]:
         """The row keys of the dead records by the index, and the number of its entries that were looked at."""

@@ -260,3 +260,24 @@ def test_a_purge_of_a_large_slot_hides_no_rows_of_other_buckets(monkeypatch: pyt
     for key in keys[50:]:
         machine.replace(slot, other.row_key(key), b"", record(b"v"))
     assert listed() == sorted(keys)
+
+
+@pytest.mark.parametrize(("count", "is_rewritten"), [(3, False), (400, True)])
+def test_the_work_of_a_purge_follows_the_flushed_bucket(machine, monkeypatch, count, is_rewritten) -> None:
+    monkeypatch.setattr("ringwise.storage.purge.REWRITE_BYTES", 0)
+    other, drops, rewrites, drop = BucketIncarnation(1, 1), [], [], ModelEngine.drop
+    monkeypatch.setattr(ModelEngine, "drop", lambda *arguments: drops.append(1) or drop(*arguments))
+    monkeypatch.setattr(ModelEngine, "reclaim", lambda _, first=0, end=1: rewrites.append(end > first))
+    machine.write(OLD, count)
+    machine.write(other, 500)
+    machine.work()
+    machine.store.set_live_buckets([LIVE.prefix, other.prefix], [LIVE.prefix], VOID)
+    machine.work()
+    assert machine.stored() == {other.prefix} and rewrites == [is_rewritten] and len(drops) <= count + 2
+    machine.store.checkpoint(lambda: None, lambda _: None)
+    machine.work()
+    machine.open()
+    drops.clear()
+    machine.store.set_live_buckets([LIVE.prefix, other.prefix], [], VOID)
+    machine.work()
+    assert len(drops) == 2, "a start does not search all slots again"

@@ -4,6 +4,9 @@
     ENGINE   as ranges of keys, 128 slots at a time     in the worker, one job in each slice
     SPACE    the engine rewrites its SSTables           in the worker, at a limited speed
 
+The work follows the void rows, and not the other buckets: the summaries tell their slots and their size (S9). If they are a small
+part of much data, the usual compactions give back their space.
+
 Nobody reads these void rows, and no new ones are written. So a purge may take its time, and needs no log record. A crash may
 bring rows back that were removed. The next start purges again, because the topology document tells it which rows are void.
 
@@ -13,8 +16,9 @@ A purge that fails, as on a full disk, begins again with the engine after a paus
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache, partial
+from math import inf
 from operator import itemgetter
 
 from ringwise.core.cluster.ring import ALL_SLOTS
@@ -25,6 +29,8 @@ from ringwise.storage.engine import Engine, Worker
 RUN_ROWS = 4096  # a fraction of a millisecond
 EMPTY_SLOTS_AT_ONCE = 64
 SLOTS_OF_A_JOB = 128  # a few milliseconds for the worker; all slots take seconds
+REWRITE_FACTOR = 20  # all SSTables are rewritten if they are at most so many times as large as the void rows
+REWRITE_BYTES = 64 * 1024 * 1024  # or this small
 PAUSE_MS = 2_000.0  # it doubles with each failure, because a compaction without room fills the disk for a moment
 PAUSE_MS_MAX = 600_000.0
 
@@ -43,6 +49,22 @@ def void_test(ranges: Ranges) -> Callable[[bytes], bool]:
     return lambda rkey: is_void(rkey[:BUCKET_BYTES])
 
 
+class VoidRows:
+    """Where the engine may have void rows, and about their size."""
+
+    def __init__(self) -> None:
+        self.slots = bytearray(ALL_SLOTS)
+        self.size_bytes = 0.0
+
+    def add(self, slots: Iterable[int], size_bytes: int) -> None:
+        for slot in slots:
+            self.slots[slot] = 1
+        self.size_bytes += size_bytes
+
+    def add_unknown(self) -> None:
+        self.slots, self.size_bytes = bytearray(b"\1") * ALL_SLOTS, inf
+
+
 class Purge:
     """The removal of all rows in the void ranges."""
 
@@ -52,6 +74,7 @@ class Purge:
         cache: RecordCache,
         engine: Engine,
         worker: Worker,
+        rows: VoidRows,
         void: Ranges,
         on_memory_purged: Callable[[], None],
         on_failed: Callable[[BaseException], None],
@@ -60,6 +83,7 @@ class Purge:
         self._clock_ms = clock_ms
         self._pause_ms = PAUSE_MS
         self._due_ms = clock_ms()
+        self._rows = rows
         self._void = void
         self._layers = layers
         self._cache = cache
@@ -87,13 +111,17 @@ class Purge:
         if self._working or self.ended or self._steps is not None or self._clock_ms() < self._due_ms:
             return
         if self._next_slot < ALL_SLOTS:
-            first, self._next_slot = self._next_slot, self._next_slot + SLOTS_OF_A_JOB
+            # The engines begin and end their work with the first and the last slot.
+            first = self._next_slot and self._rows.slots.find(1, self._next_slot) % ALL_SLOTS
+            first -= first % SLOTS_OF_A_JOB
+            self._next_slot = first + SLOTS_OF_A_JOB
             self._working = True
             self._worker.submit(partial(self._engine.drop, self._void, first, self._next_slot), self._job_done)
         elif self._dropped_ranges:
             self._dropped_ranges = 0
             self._working = True
-            self._worker.submit(self._engine.reclaim, self._job_done)
+            pays = self._engine.table_bytes <= max(REWRITE_BYTES, REWRITE_FACTOR * self._rows.size_bytes)
+            self._worker.submit(partial(self._engine.reclaim, 0, ALL_SLOTS if pays else 0), self._job_done)
         else:
             self.ended = True
 

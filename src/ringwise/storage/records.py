@@ -70,7 +70,7 @@ class Records:
         self._memory_buckets = self.memory.buckets
         self._summaries = summaries = Summaries(DeathIndex(engine, worker), self.layers, clock_ms)
         self._listings = Listings(summaries, engine, worker, self.layers, self._walks.rows, lambda: self._reads.flushes)
-        self._due = DueRecords(summaries, engine, worker, self.peek_many)
+        self._due = DueRecords(summaries, engine, worker, self.peek_many, lambda: self._reads.flushes)
         self._written_slots, self._written_rkeys = summaries.written_slots, summaries.written_rkeys
         self._written_before, self._written_records = summaries.written_before, summaries.written_records
 
@@ -209,6 +209,14 @@ class Records:
     def counts(self, bucket: bytes, wanted: bytes) -> Counts | None:
         """Of a bucket in the `wanted` slots; None while some of them are not ready. Empty: all slots as they are."""
         return self._summaries.counts(bucket, wanted)
+
+    def expired(self, bucket: bytes, wanted: bytes) -> int:
+        """The counted keys in the `wanted` slots that are marked as expired."""
+        return self._summaries.expired.count_in(bucket, wanted)
+
+    @property
+    def expired_keys(self) -> int:
+        return self._summaries.expired.count
 
     def due(self, question: DueQuestion, then: DueCallback) -> None:
         """Find the records that may have something to collect (V8)."""

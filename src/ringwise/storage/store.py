@@ -28,13 +28,14 @@ from ringwise.storage.disk import Disk
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.errors import FlushFailed, WritingEnded
 from ringwise.storage.flush import Flush
-from ringwise.storage.purge import Purge, void_test
+from ringwise.storage.purge import Purge, VoidRows, void_test
 from ringwise.storage.reclaim import SpaceReclaimer
 from ringwise.storage.records import Records, empty_tables
 from ringwise.storage.replay import Replay
 from ringwise.storage.store_log import MEBIBYTE, RETRY_MS, ROOM_BYTES, StoreLog
 from ringwise.storage.summaries import rows
 from ringwise.storage.summaries.catch_up import ReplayedRows
+from ringwise.storage.summaries.expired import MARK_BYTES
 from ringwise.storage.summaries.scrub import Scrub
 from ringwise.storage.summaries.summaries import SETTLE_RUN, UNSETTLED_MAX
 
@@ -54,6 +55,7 @@ GIVE_UP_PRESSURE = 1.9  # a flush this late does not wait for the summaries of t
 GIVE_UP_GROWTH = 0.4  # unless the replay itself has filled the memtable so much
 DEATH_BYTES = 150  # of memory, for an entry of the index of deaths
 LENT_CACHE_SHARE = 0.75  # at most, for summaries, filters and indexes
+MARKS_SHARE = 0.25  # of the cache, at most, for the marks of expired keys
 SUMMARY_BYTES = 12 * MEBIBYTE  # those of one large bucket; more come out of the cache
 ENTRY_BYTES = 200  # what CPython spends on an entry of the memtable, beside the bytes of the chunk
 
@@ -119,6 +121,7 @@ class Store(Records, StoreLog):
         self._frozen_records = self._frozen_removed = 0  # that were logged, and removed, before the last freeze
         self._count_memtable()
 
+        self._summaries.expired.count_max = int(config.cache_bytes * MARKS_SHARE) // MARK_BYTES
         head = rows.load(engine, self._summaries)
         self._summaries.deaths.now_ms = wall_of(self.stamp)
         self._catch_up = ReplayedRows(self._summaries, engine, worker, self.tables, replay.unfinished)
@@ -143,6 +146,7 @@ class Store(Records, StoreLog):
                 self._cache,
                 self._engine,
                 self._worker,
+                self._summaries.void,
                 void,
                 self._memory_purged,
                 self._space_kept,
@@ -390,7 +394,7 @@ class Store(Records, StoreLog):
                 return True
         purge.submit()
         if purge.ended:
-            self._purge = None
+            self._purge, self._summaries.void = None, VoidRows()
             self.conditions.clear("space_kept")
         return False
 

@@ -6,6 +6,7 @@ import pytest
 from tests.core.nodes import Cluster, Heard
 from tests.server.racing import Racing
 
+from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import QUORUM
 from ringwise.core.coordinator.key_counts import SILENT_MS, BucketKeys
 from ringwise.core.data.versions import Write
@@ -95,3 +96,6 @@ def test_dbsize_counts_a_large_bucket_and_reads_a_small_one(monkeypatch):
     walks = sum(store.walks for store in cluster.stores)
     assert ask("DBSIZE") == 598, "with the keys that have just expired"
     assert sum(store.walks for store in cluster.stores) - walks <= 5, "one page"
+    for store in cluster.stores:
+        store.expired = lambda _, wanted: sum(wanted[slot_of(b"%d" % number)] for number in range(50))
+    assert ask("DBSIZE") == 548, "without those that collection has marked"

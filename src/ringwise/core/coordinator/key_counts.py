@@ -1,7 +1,8 @@
 """How many keys a bucket has in the whole cluster, from the counts that the stores keep (S9).
 
 One owner counts each slot: the asking node, or else the first owner that it can reach. The question names the members that it
-cannot, so all owners agree on their shares. The sum is exact while the owners of each slot have the same records.
+cannot, so all owners agree on their shares. The sum is exact while the owners of each slot have the same records,
+but for keys that have expired since collection last looked.
 
 If that fails, as just after a start, INFO shows an estimate from this node's own slots.
 """
@@ -216,8 +217,9 @@ class KeyCounter(NodeProtocol):
                 summed = 0
                 yield
             if (counts := self._store.counts(bucket.prefix, slots)) is not None:
-                share[bucket.number] = counts
-                summed += min(counts.records, len(bucket.slots))
+                expired = min(counts.expiring, self._store.expired(bucket.prefix, slots))
+                share[bucket.number] = counts._replace(keys=counts.keys - expired, expiring=counts.expiring - expired)
+                summed += min(counts.records, len(bucket.slots)) + min(expired, len(bucket.slots))
         done(share if self._topology.changed_max <= epoch else {})
 
 

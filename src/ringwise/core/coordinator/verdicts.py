@@ -1,7 +1,7 @@
 """Verdicts: how a scan for names learns whether its keys exist, without reading them (R9).
 
-Each owner adds a verdict to each key that it names: whether the key exists, and the checksum of its record. If all owners that have
-answered for a slot agree, a read at the level of the scan would find just that record. Only the other keys are read.
+Each owner adds a verdict to each key that it names: whether the key exists, and the checksum of its record. If all owners that
+have answered for a slot agree, a read at the level of the scan would find just that record. Only the other keys are read.
 """
 
 from __future__ import annotations

@@ -31,6 +31,11 @@ class Lifetime(NamedTuple):
     due_ms: int  # nothing of the record can be collected before
     lingers: bool = False  # the key expires, and its record stays much longer: it has older siblings, or sessions
 
+    @property
+    def look_ms(self) -> int:
+        """When collection has to look at the record first: to remove it, or to take its key out of the counts."""
+        return min(self.ends_ms, self.due_ms) if self.lingers else self.due_ms
+
 
 FOR_EVER = Lifetime(NEVER, NEVER)
 NO_RECORD = Lifetime(0, NEVER)

@@ -486,7 +486,7 @@ class KeyCounts(msgspec.Struct, array_like=True, frozen=True, tag=75):
     epoch: int = 0
     down: list[bytes] = []  # owners that the asker cannot reach
     numbers: list[int] = []  # of the buckets to count
-    counts: dict[int, tuple[int, int, int, int, int, int]] = {}  # by number, as `Counts` has them
+    counts: dict[int, tuple[int, int, int, int, int]] = {}  # by number, as `Counts` has them
 
 
 Message: TypeAlias = (

@@ -12,7 +12,7 @@ from ringwise.core.data.lifetime import NEVER, Lifetime
 from ringwise.core.data.record import size_of
 
 _BITS = 48
-_KEYS_AT, _EXPIRING_AT, _LINGERING_AT, _ENDS_AT = range(_BITS, 5 * _BITS, _BITS)
+_KEYS_AT, _EXPIRING_AT, _ENDS_AT = range(_BITS, 4 * _BITS, _BITS)
 _ENDS_BITS = 64 + _BITS
 SIZE_AT = _ENDS_AT + _ENDS_BITS
 PACKED_BYTES = (SIZE_AT + 64) // 8
@@ -23,7 +23,6 @@ class Counts(NamedTuple):
     records: int = 0
     keys: int = 0  # records that are not deleted. An expired one counts until it is collected (V8)
     expiring: int = 0  # keys with a time to live
-    lingering: int = 0  # those of them whose records are not collected when they expire
     ends_ms: int = 0  # the mean time at which they expire
     size_bytes: int = 0  # of all records, about
 
@@ -34,18 +33,18 @@ def pack(record: bytes, life: Lifetime) -> int:
         return 0
     counts = (PLAIN_KEY if life.ends_ms else 1) | size_of(record) << SIZE_AT
     if 0 < life.ends_ms < NEVER:
-        counts |= 1 << _EXPIRING_AT | life.lingers << _LINGERING_AT | life.ends_ms << _ENDS_AT
+        counts |= 1 << _EXPIRING_AT | life.ends_ms << _ENDS_AT
     return counts
 
 
 def unpack(packed: int) -> Counts:
     """Wrong counts, which the scrub has still to correct, may be negative. They are shown as 0."""
     fields = []
-    for bits in (_BITS, _BITS, _BITS, _BITS, _ENDS_BITS):
+    for bits in (_BITS, _BITS, _BITS, _ENDS_BITS):
         packed, field = divmod(packed + (1 << bits - 1), 1 << bits)
         fields.append(max(0, field - (1 << bits - 1)))
-    records, keys, expiring, lingering, ends_ms = fields
-    return Counts(records, keys, expiring, lingering, min(NEVER - 1, ends_ms // max(1, expiring)), max(0, packed))
+    records, keys, expiring, ends_ms = fields
+    return Counts(records, keys, expiring, min(NEVER - 1, ends_ms // max(1, expiring)), max(0, packed))
 
 
 def are_equal(packed: int, other: int) -> bool:

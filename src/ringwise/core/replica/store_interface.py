@@ -28,6 +28,7 @@ class DueQuestion(NamedTuple):
     wanted: bytes  # a byte for each slot: 1 if its records may be accepted
     accepts: Callable[[bytes], bool]  # a worker may call it
     pause_ms: int  # a record that stays is due again after so long, at the earliest
+    is_held_up: bool = False  # nothing can be collected at present
 
 
 class Backlog(NamedTuple):
@@ -181,6 +182,13 @@ class Store(Protocol):
 
         That takes up to two milliseconds. If `wanted` is empty, it returns the counts of all slots at once, ready or not.
         """
+
+    def expired(self, bucket: bytes, wanted: bytes) -> int:
+        """How many of the counted keys in the `wanted` slots `due` has found expired, with records that stay for now."""
+
+    @property
+    def expired_keys(self) -> int:
+        """The same for all buckets and slots."""
 
     def due(self, question: DueQuestion, then: DueCallback) -> None:
         """Finds records in the index of deaths (S9). They may have been replaced meanwhile. Ask one question at a time."""

@@ -114,6 +114,7 @@ class TombstoneCollector(NodeProtocol):
         self._next_page_ms = 0.0
         self._found_ms = 0.0  # the last dead record
         self._given_up = 0  # the records of the last round, if it has failed or could not begin
+        self._expired_keys = 0  # of the store, after the last page
         self._pages_left = 0  # in this tick
         self._allowed = 0.0  # records that it may still find
         self._allowed_at = 0.0, 0  # the time, and the writes of the store
@@ -197,7 +198,8 @@ class TombstoneCollector(NodeProtocol):
         self._is_finding = True
         self._pages_left -= 1
         limit = PAGE_NAMES if self.waits_for else self._portion
-        self._local.find_due(limit, self._own_slots(), partial(self._add_page, self._topology.epoch))
+        is_held_up = bool(self.waits_for or self._away())
+        self._local.find_due(limit, self._own_slots(), is_held_up, partial(self._add_page, self._topology.epoch))
 
     def _own_slots(self) -> bytes:
         """A byte for each slot: 1 if this node collects its dead records, because it is the first owner. Of a slot that moves,
@@ -224,7 +226,9 @@ class TombstoneCollector(NodeProtocol):
         self._allowed -= max(len(found.records) - before, looked / LOOKS_PER_KEY)
         late_ms = self._now.wall_ms - self._config.collect_after_ms - next_ms
         self.behind_ms = max(0, late_ms)
-        self._next_page_ms = now_ms + (WAITING_PAGE_MS if self._away() else CALM_MS if late_ms < 0 else 0.0)
+        expired_before, self._expired_keys = self._expired_keys, self._store.expired_keys
+        is_in_vain = self._expired_keys <= expired_before and self._away()  # else DBSIZE gains from the next page
+        self._next_page_ms = now_ms + (WAITING_PAGE_MS if is_in_vain else CALM_MS if late_ms < 0 else 0.0)
         self._find()
 
     def _away(self) -> list[NodeId]:

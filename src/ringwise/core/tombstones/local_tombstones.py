@@ -102,10 +102,10 @@ class LocalTombstones(NodeProtocol):
 
         return is_dead
 
-    def find_due(self, limit: int, wanted: bytes, then: DueCallback) -> None:
+    def find_due(self, limit: int, wanted: bytes, is_held_up: bool, then: DueCallback) -> None:
         """Lists the records that have something to collect, of about `limit` that are due (`Store.due`)."""
         accepts, pause_ms = self._judge(or_members=True), self._config.collect_interval_ms
-        self._store.due(DueQuestion(self._dead_since_ms, limit, wanted, accepts, pause_ms), then)
+        self._store.due(DueQuestion(self._dead_since_ms, limit, wanted, accepts, pause_ms, is_held_up), then)
 
     def dead_in(self, page: Sequence[tuple[bytes, bytes]]) -> Iterator[tuple[int, DeadRecord]]:
         """What can be collected of the records that were due, with its slot: a record, or the rests of its members."""

@@ -39,6 +39,7 @@ SCAN_NAMES = 10_000
 # A reply is built in memory; clients that want more keys read them in pages.
 KEYS_MAX = 100_000
 READ_KEYS_MAX = 5_000  # that DBSIZE reads: a fraction of a second
+READ_RECORDS_MAX = 20_000  # with those of deleted and expired keys
 
 
 @dataclass
@@ -123,7 +124,7 @@ def keys(call: Call) -> Pages:
 
 
 def dbsize(call: Call) -> None:
-    """The owners' counts include keys that have expired and are not collected yet. So a small bucket is read, as is one that the
+    """The owners' counts include keys that have just expired. So a small bucket is read, as is one that the
     owners cannot count. The first page may have all keys, and fails if the level cannot be reached."""
     node, walk = call.node, _Walk()
 
@@ -131,7 +132,7 @@ def dbsize(call: Call) -> None:
         call.client.in_next_turn(partial(_run, call, _count(walk, first), call.answer))
 
     def counted(first: int, counts: Counts | None) -> None:
-        if counts is None or counts.lingering or counts.keys <= READ_KEYS_MAX:
+        if counts is None or (counts.keys <= READ_KEYS_MAX and counts.records <= READ_RECORDS_MAX):
             read_rest(first)
         else:
             call.answer(counts.keys)

@@ -58,8 +58,10 @@ class ReplayedRows:
         self._jobs: list[list[int]] = []  # their slots
         ready = summaries.tree.ready
         ready[:] = summaries.unknown.translate(b"\1" + bytes(255))
-        for slot, _ in self._left:
+        for slot, table in self._left:
             ready[slot] = 0
+            for rkey in table if summaries.expired.count else ():
+                summaries.expired.mark(slot, rkey, False)
 
     @property
     def is_done(self) -> bool:
@@ -118,8 +120,8 @@ class ReplayedRows:
                     life, life_before = lifetime(record), lifetime(intact)
                     terms = term(rkey, record[:CHECKSUM_BYTES]) ^ term(rkey, intact[:CHECKSUM_BYTES])
                     counted += counts.pack(record, life) - counts.pack(intact, life_before)
-                    if life.due_ms < life_before.due_ms:
-                        result.deaths.append((rkey, life.due_ms))
+                    if life.due_ms < life_before.due_ms or life.lingers:
+                        result.deaths.append((rkey, life.look_ms))
                 leaves ^= terms << 64 * (hashed(key_of(rkey)) >> HASH_SHIFT)
                 root ^= terms
             is_hashed = not is_memory_row(prefix)

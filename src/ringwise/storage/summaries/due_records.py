@@ -4,14 +4,14 @@
                                                                                 └▶ into the index again, if they are still there
 
 The index keeps a dead record until it is gone, because a round of the collection may fail, and this node may be the first owner
-later. The longer a record has been dead, the less often it is looked at.
+later. The longer a record has been dead, the less often it is looked at. An expired one that stays gets a mark (expired.py).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES, storage_key
@@ -23,19 +23,31 @@ from ringwise.storage.engine import Engine, Worker, read_each
 from ringwise.storage.summaries.summaries import Summaries
 
 PAUSES_MAX = 30  # times the usual one
+OVERDUE_PAUSES = 3  # then an expired key is marked, whatever holds up its collection
 
 Peek: TypeAlias = Callable[[Sequence[int], Sequence[bytes]], list[bytes | None]]
-Verdict: TypeAlias = tuple[bytes, int, bytes]  # row key, due time, and the checksum if the record is accepted
+
+
+class Verdict(NamedTuple):
+    slot: int
+    rkey: bytes
+    due_ms: int
+    checksum: bytes
+    is_accepted: bool = False
+    needs_mark: bool = False
 
 
 class DueRecords:
     """Answers one question at a time."""
 
-    def __init__(self, summaries: Summaries, engine: Engine, worker: Worker, peek: Peek) -> None:
+    def __init__(
+        self, summaries: Summaries, engine: Engine, worker: Worker, peek: Peek, flushes: Callable[[], int]
+    ) -> None:
         self._summaries = summaries
         self._engine = engine
         self._worker = worker
         self._peek = peek
+        self._flushes = flushes
 
     def find(self, question: DueQuestion, then: DueCallback) -> None:
         self._summaries.deaths.take(question.until_ms, question.limit, partial(self._look_up, question, then))
@@ -55,7 +67,7 @@ class DueRecords:
                 collections.append((slot, rkey, record))
             elif record:
                 verdicts.append(self._judge(question, slot, rkey, record))
-        done = partial(self._answer, question, then, len(taken), verdicts)
+        done = partial(self._answer, question, then, len(taken), self._flushes(), verdicts)
         if cold or collections:
             self._worker.submit(partial(self._read, question, cold, collections), done)
         else:
@@ -70,16 +82,37 @@ class DueRecords:
 
     def _judge(self, question: DueQuestion, slot: int, rkey: bytes, record: bytes | None) -> Verdict:
         if record is None:  # damaged: it is looked at again, when the scrub or a client has had it repaired (S4)
-            return rkey, 0, b""
-        due_ms = lifetime(record).due_ms
-        is_due = due_ms <= question.until_ms and question.wanted[slot] and rkey[:BUCKET_BYTES] in self._summaries.live
-        return rkey, due_ms, record[:CHECKSUM_BYTES] if is_due and question.accepts(record) else b""
+            return Verdict(slot, rkey, 0, b"")
+        life, until_ms = lifetime(record), question.until_ms
+        due_ms, has_expired = life.due_ms, 0 < life.ends_ms <= until_ms
+        is_due = due_ms <= until_ms and question.wanted[slot] and rkey[:BUCKET_BYTES] in self._summaries.live
+        stays = question.is_held_up or life.lingers or life.ends_ms < until_ms - OVERDUE_PAUSES * question.pause_ms
+        is_accepted = bool(is_due) and question.accepts(record)
+        next_ms = due_ms if has_expired else life.look_ms
+        return Verdict(slot, rkey, next_ms, record[:CHECKSUM_BYTES], is_accepted, has_expired and stays)
+
+    def _mark(self, verdicts: list[Verdict], is_flushed: bool) -> list[tuple[bytes, int]]:
+        """Marks the records that are still the same. Returns (row key, due time) of those that a flush may have changed."""
+        summaries = self._summaries
+        if not summaries.expired.count:
+            verdicts = [each for each in verdicts if each.needs_mark]
+        slots, rkeys = [each.slot for each in verdicts], [each.rkey for each in verdicts]
+        summaries.settle_rows(rkeys)
+        again = []
+        for each, record in zip(verdicts, self._peek(slots, rkeys), strict=True):
+            if record is None and is_flushed:
+                again += [(each.rkey, 0)] * each.needs_mark
+            elif record is None or record[:CHECKSUM_BYTES] == each.checksum:
+                is_counted = summaries.bucket_of(each.rkey[:BUCKET_BYTES]) is not None
+                summaries.expired.mark(each.slot, each.rkey, each.needs_mark and is_counted)
+        return again
 
     def _answer(
         self,
         question: DueQuestion,
         then: DueCallback,
         looked: int,
+        flushes: int,
         verdicts: list[Verdict],
         read: list[Verdict] | BaseException,
     ) -> None:
@@ -94,5 +127,7 @@ class DueRecords:
             # Removed members have no due time of their own.
             return now_ms + (min(max(pause_ms, (now_ms - due_ms) // 2), PAUSES_MAX * pause_ms) if due_ms else pause_ms)
 
-        deaths.drop_taken((rkey, next_look_ms(due_ms)) for rkey, due_ms, _ in verdicts if due_ms < NEVER)
-        then([(rkey, checksum) for rkey, _, checksum in verdicts if checksum], looked, deaths.first_ms)
+        again = self._mark(verdicts, flushes != self._flushes())
+        again += [(each.rkey, each.due_ms) for each in verdicts if each.due_ms < NEVER]
+        deaths.drop_taken((rkey, next_look_ms(due_ms)) for rkey, due_ms in again)
+        then([(each.rkey, each.checksum) for each in verdicts if each.is_accepted], looked, deaths.first_ms)

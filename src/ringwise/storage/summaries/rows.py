@@ -3,6 +3,7 @@
     fe 'd' 000000 | second u40 | xxh3(value)     msgpack: the row keys that are due in this second (deaths.py)
     fe 's' 000000 | bucket 6 | slot u16          root u64 | packed counts, signed | the leaves, the first one last
     fe 't' 000000                                msgpack `Head`
+    fe 'x' 000000 | bucket 6 | group u16         the marks of expired keys (expired.py)
 
 A flush writes the rows that have changed. These keys sort behind all storage keys, so release 0.3.0 does not see them. If it has
 flushed since, the position in the head is not that of the engine, and all summaries are made anew.
@@ -21,6 +22,7 @@ from ringwise.core.replica.counts import PACKED_BYTES
 from ringwise.core.replica.merkle_tree import LEAVES
 from ringwise.storage.engine import SUMMARY_KEYS, Engine, Pairs
 from ringwise.storage.errors import ReadFailed
+from ringwise.storage.summaries import expired
 from ringwise.storage.summaries.bucket import BucketSummary
 from ringwise.storage.summaries.summaries import Summaries
 
@@ -37,6 +39,7 @@ class Head(msgspec.Struct, array_like=True):
     unknown: bytes = b""  # a byte for each slot, without the zeros at the end
     scrub_slot: int = 0  # where the scrub goes on
     scrubbed_ms: int = 0  # by the wall clock, when it last ended
+    has_void: bool = False  # the engine may have rows of flushed buckets, which are in no summary any more
 
 
 class FrozenSummaries:
@@ -45,9 +48,13 @@ class FrozenSummaries:
     def __init__(self, summaries: Summaries, head: Head) -> None:
         """It completes the head."""
         self._deaths = summaries.deaths.freeze()
+        self._expired = summaries.expired.freeze()
         self._changed = {prefix: each.freeze() for prefix, each in summaries.buckets.items() if each.changed}
         self._head = msgspec.structs.replace(
-            head, check=_check(summaries), unknown=bytes(summaries.unknown.rstrip(b"\0"))
+            head,
+            check=_check(summaries),
+            unknown=bytes(summaries.unknown.rstrip(b"\0")),
+            has_void=1 in summaries.void.slots,
         )
         for prefix in [prefix for prefix, each in summaries.buckets.items() if not each.counts]:
             summaries.tree.include(prefix, None)
@@ -61,6 +68,7 @@ class FrozenSummaries:
             for at in range(0, len(slots), RUN_ROWS):
                 yield [_row(prefix, bucket, slot) for slot in slots[at : at + RUN_ROWS]]
         yield [(_HEAD_KEY, msgspec.msgpack.encode(self._head))]
+        yield from self._expired()
 
 
 def _check(summaries: Summaries) -> int:
@@ -79,22 +87,33 @@ def load(engine: Engine, summaries: Summaries) -> Head:
     """Fills the summaries at a start. If they are not those of the engine's records, all slots are unknown."""
     try:
         _load_slots(engine, summaries)
+        for row in _rows(engine, expired.KEYS):
+            summaries.expired.load(*row)
         heads = engine.summaries(_HEAD_KEY, _HEAD_KEY + b"\0", 1)
         head = msgspec.msgpack.decode(heads[0][1], type=Head) if heads else Head()
         is_right = (head.position, head.check) == (engine.position, _check(summaries)) and (heads or engine.empty())
     except (ReadFailed, *UNDECODABLE):  # the scrub reads the records, and reports the damage that matters
         head, is_right = Head(), False
     summaries.unknown[:] = head.unknown.ljust(ALL_SLOTS, b"\0")[:ALL_SLOTS] if is_right else b"\1" * ALL_SLOTS
+    if not is_right:
+        summaries.expired.clear(lambda _: True)
+    if head.has_void:
+        summaries.void.add_unknown()
     return head
 
 
 def _load_slots(engine: Engine, summaries: Summaries) -> None:
-    start = _SLOT_KEYS
-    while page := engine.summaries(start, _SLOT_KEYS + HINTS.prefix, LOADED_ROWS):
+    for key, value in _rows(engine, _SLOT_KEYS):
+        prefix, slot = key[len(_SLOT_KEYS) :][:BUCKET_BYTES], int.from_bytes(key[-2:])
+        bucket = summaries.buckets.get(prefix) or summaries.buckets.setdefault(prefix, BucketSummary())
+        bucket.roots[slot] = int.from_bytes(value[:_COUNTS_AT])
+        bucket.leaves[slot] = int.from_bytes(value[_LEAVES_AT:][: 8 * LEAVES])
+        bucket.count(slot, int.from_bytes(value[_COUNTS_AT:_LEAVES_AT], signed=True))
+
+
+def _rows(engine: Engine, kind: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """All whose keys are `kind`, followed by a bucket."""
+    start = kind
+    while page := engine.summaries(start, kind + HINTS.prefix, LOADED_ROWS):
         start = page[-1][0] + b"\0"
-        for key, value in page:
-            prefix, slot = key[len(_SLOT_KEYS) :][:BUCKET_BYTES], int.from_bytes(key[-2:])
-            bucket = summaries.buckets.get(prefix) or summaries.buckets.setdefault(prefix, BucketSummary())
-            bucket.roots[slot] = int.from_bytes(value[:_COUNTS_AT])
-            bucket.leaves[slot] = int.from_bytes(value[_LEAVES_AT:][: 8 * LEAVES])
-            bucket.count(slot, int.from_bytes(value[_COUNTS_AT:_LEAVES_AT], signed=True))
+        yield from page

@@ -33,8 +33,10 @@ from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, PLAIN
 from ringwise.core.replica import counts
 from ringwise.core.replica.counts import PLAIN_KEY, SIZE_AT, Counts
 from ringwise.core.replica.merkle_tree import HASH_SHIFT, MerkleTree
+from ringwise.storage.purge import VoidRows
 from ringwise.storage.summaries.bucket import BucketSummary, SlotSummary
 from ringwise.storage.summaries.deaths import DeathIndex
+from ringwise.storage.summaries.expired import MARK_BYTES, ExpiredKeys
 
 UNSETTLED_MAX = 16_384  # two MiB, and a tenth of a second of work, in slices, before a flush
 SETTLED_PER_S = 3_000  # a few percent of a core, for usual records
@@ -53,6 +55,8 @@ class Summaries:
         self.tree = MerkleTree()
         self.buckets: dict[bytes, BucketSummary] = {}  # by prefix
         self.deaths = deaths
+        self.expired = ExpiredKeys()
+        self.void = VoidRows()
         self.live: frozenset[bytes] = frozenset()
         self.unknown = bytearray(ALL_SLOTS)  # by slot: its summary has to be made anew from its records
         self.mended = 0  # summaries that were found wrong; more than 0 means that changes of records were missed
@@ -85,7 +89,11 @@ class Summaries:
         for prefix, bucket in self.buckets.items():
             self.tree.include(prefix, bucket if prefix in live and not is_memory_row(prefix) else None)
             if prefix not in live and self._is_void(prefix):
+                self.void.add(bucket.counts.keys() | bucket.changed, counts.unpack(bucket.total).size_bytes)
                 bucket.clear()
+        self.expired.clear(lambda prefix: prefix not in live and self._is_void(prefix))
+        if is_void and 1 in self.unknown:
+            self.void.add_unknown()
 
     def bucket_of(self, prefix: bytes) -> BucketSummary | None:
         """None if such rows are in no summary."""
@@ -126,7 +134,8 @@ class Summaries:
 
     @property
     def memory_bytes(self) -> int:
-        return sum(8 * ALL_SLOTS + SLOT_BYTES * len(bucket.leaves) for bucket in self.buckets.values())
+        of_buckets = sum(8 * ALL_SLOTS + SLOT_BYTES * len(bucket.leaves) for bucket in self.buckets.values())
+        return of_buckets + MARK_BYTES * self.expired.count
 
     def occupied(self, prefix: bytes) -> bytes:
         """A byte for each slot: 0 if the bucket surely has no row there. Empty if it may have rows in many."""
@@ -222,8 +231,10 @@ class Summaries:
         life = lifetime(record)
         change = counts.pack(record, life) - counted
         bucket.count(slot, change)
-        if life.due_ms < due_ms:
-            self.deaths.add(rkey, life.due_ms)
+        if life.due_ms < due_ms or life.lingers:
+            self.deaths.add(rkey, life.look_ms)
+        if self.expired.count:
+            self.expired.mark(slot, rkey, False)
         if slot == self.scrubbed_upto >> POSITION_BITS:
             self._add_scrubbed(slot, rkey, SlotSummary(0, 0, change))
 
