@@ -1,14 +1,16 @@
-"""Keys a second that a new node copies from idle donors, beside release 10cd5ed (T4).
+"""Keys a second that a new node copies from idle donors, beside release 0.3.0 and beside `cp` (T4).
 
-    python -m checks.join_speed [--keys 400000] [--bytes 100]
+    python -m checks.join_speed [--keys 400000] [--bytes 300]
 
-Three nodes have the keys, and a fourth one joins. The time counts while it copies, without the pauses between two steps of the
-change, which do not grow with the data. Exits with 1 below `TIMES_MIN`.
+Three nodes have more keys than memory, and a fourth one joins. The time counts while it copies, without the pauses between two
+steps of the change, which do not grow with the data. Exits with 1 below `TIMES_MIN`.
 """
 
 from __future__ import annotations
 
 import argparse
+import random
+import subprocess
 import sys
 import tempfile
 import time
@@ -17,6 +19,7 @@ from contextlib import ExitStack
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
+from typing import NamedTuple
 
 from bench.one_node import send_all
 from bench.refill import info
@@ -26,54 +29,81 @@ from checks import releases
 
 LOOK_S = 0.1
 COPY_S_MAX = 600.0
-TIMES_MIN = 5.0
+TIMES_MIN = 4.0
+MEMORY = "--memtable-mb=16", "--cache-mb=32"
 
 
-def copy_rate(directory: Path, behind: Sequence[str], keys: int, value_bytes: int) -> float:
-    """Keys a second."""
+class Copy(NamedTuple):
+    keys_per_s: float
+    processor_us: float  # of all nodes, for a key
+
+
+def measure_copy(directory: Path, behind: Sequence[str], keys: int, value_bytes: int) -> Copy:
     with ExitStack() as stack:
-        donors = servers.serve(stack, directory, behind=behind)
-        first, value = donors[0].port, b"v" * value_bytes
-        send_all(first, "0", (generator.command(b"SET", generator.key_of(number), value) for number in range(keys)))
-        servers.running("donors", "the donors", [node.port for node in donors]).settle()
+        donors = servers.serve(stack, directory, *MEMORY, behind=behind)
+        first, ports, chance = donors[0].port, [node.port for node in donors], random.Random(1)
+        values = ((generator.key_of(number), chance.randbytes(value_bytes)) for number in range(keys))
+        send_all(first, "0", (generator.command(b"SET", *pair) for pair in values))
+        for port in ports:
+            servers.until(partial(_has_trees, port), "the trees are ready", COPY_S_MAX)
+        servers.running("donors", "the donors", ports).settle()
 
         port = servers.free_ports([0, 1, 2, 3])
         options = [f"--{name}port={port + at}" for at, name in enumerate(("", "http-", "peer-", "cluster-"))]
-        options += [f"--data-dir={directory / 'n4'}", f"--join=127.0.0.1:{first + 2000}", "--membership=local"]
+        options += [f"--data-dir={directory / 'n4'}", f"--join=127.0.0.1:{first + 2000}", "--membership=local", *MEMORY]
         new = servers.Node("n4", port, directory / "n4", directory / "n4.log", options)
         stack.callback(new.stop)
         new.start(behind)
         servers.until(new.answers, "n4 answers")
+        nodes = servers.running("nodes", "the nodes", [*ports, port])
 
-        def look() -> tuple[int, float]:
+        def look() -> tuple[int, float, float]:
             time.sleep(LOOK_S)
-            return int(info(port)["fill_received"]), time.monotonic()
+            return int(info(port)["fill_received"]), time.monotonic(), nodes.cpu_seconds()
 
         looks = [look()]
         while looks[-1][0] < 0.73 * keys:  # its share is three quarters
             looks.append(look())
             if looks[-1][1] > looks[0][1] + COPY_S_MAX:
                 raise servers.BenchmarkError(f"{looks[-1][0]:,} keys were copied in {COPY_S_MAX:.0f} s")
-    copying = [(a, b) for a, b in pairwise(looks) if b[0] > a[0]]
-    return sum(b[0] - a[0] for a, b in copying) / sum(b[1] - a[1] for a, b in copying)
+    copying = [[after - before for before, after in zip(*pair, strict=True)] for pair in pairwise(looks)]
+    copied, seconds, processor_s = map(sum, zip(*(each for each in copying if each[0]), strict=True))
+    return Copy(copied / seconds, 1e6 * processor_s / copied)
+
+
+def _has_trees(port: int) -> bool:
+    return int(info(port)["repair_ready"]) >= 16384
+
+
+def cp_bytes_per_s(directory: Path) -> float:
+    """Of a node's SSTables, until they are on the disk."""
+    tables, target = list((directory / "n1" / "engine").glob("*.sst")), directory / "cp"
+    target.mkdir()
+    began = time.monotonic()
+    subprocess.run(["cp", "--reflink=never", *tables, target], check=True)
+    subprocess.run(["sync", *target.iterdir()], check=True)
+    return sum(table.stat().st_size for table in tables) / (time.monotonic() - began)
 
 
 def run(keys: int, value_bytes: int) -> None:
     with tempfile.TemporaryDirectory(prefix="ringwise-bench-") as name:
         directory = Path(name)
-        release = releases.check_out(releases.SECOND, directory / "release")
-        before = copy_rate(directory / "before", release, keys, value_bytes)
-        now = copy_rate(directory / "now", (), keys, value_bytes)
-    print(f"keys a second: {before:,.0f} with {releases.SECOND}, {now:,.0f} now, which is {now / before:.1f} times")
+        release = releases.check_out(releases.THIRD, directory / "release")
+        before = measure_copy(directory / "before", release, keys, value_bytes)
+        now = measure_copy(directory / "now", (), keys, value_bytes)
+        cp_rate = cp_bytes_per_s(directory / "now")
+    for title, (rate, processor_us) in ((releases.THIRD, before), ("now", now)):
+        print(f"{title}: {rate:,.0f} keys and {rate * value_bytes / 1e6:.0f} MB a second, {processor_us:.0f} µs a key")
+    print(f"that is {now.keys_per_s / before.keys_per_s:.1f} times; cp and sync: {cp_rate / 1e6:.0f} MB a second")
     print(report.machine_text(report.machine()))
-    if now < TIMES_MIN * before:
+    if now.keys_per_s < TIMES_MIN * before.keys_per_s:
         raise servers.BenchmarkError(f"less than {TIMES_MIN:g} times as fast")
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m checks.join_speed", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--keys", type=int, default=400_000)
-    parser.add_argument("--bytes", type=int, default=100, help="of a value")
+    parser.add_argument("--bytes", type=int, default=300, help="of a value")
     given = parser.parse_args()
     return servers.run_to_the_end(partial(run, given.keys, given.bytes))
 

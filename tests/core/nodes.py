@@ -32,7 +32,7 @@ from ringwise.core.replica.merkle_tree import MerkleTree
 from ringwise.core.replica.store_interface import Backlog, DigestsCallback, LogFailed, NamesCallback
 from ringwise.core.sink import Sink
 from ringwise.server.commands.table import forwarded_commands
-from ringwise.storage.record_search import whole_if_small
+from ringwise.storage.record_page import RecordPage
 from ringwise.storage.walk import cut
 from ringwise.wire.frame import FrameReader
 
@@ -55,6 +55,7 @@ class DictStore:
         self.failed = False
         self.failure = ""
         self.overloaded = False
+        self.pressure = 0.0
         self.fail_next_append = False
         self.live: frozenset[bytes] = frozenset()  # incarnations in force
         self.tree = MerkleTree()
@@ -110,6 +111,13 @@ class DictStore:
                 self.put(slot, rkey, (held or b"")[:8], record)
         return others
 
+    def take(self, slots, rkeys, records, in_haste):
+        self.position += 1
+        return self.replace_many(slots, rkeys, [b""] * len(rkeys), records)
+
+    def flush_taken(self):
+        return True
+
     def append(self, chunks: Sequence[bytes]) -> int:
         if self.fail_next_append:
             self.failed, self.failure = True, "the disk is full; free some space"
@@ -149,12 +157,15 @@ class DictStore:
 
         return self.names(b"", start, end, limit, named)
 
-    def small_records(self, start, end, limit, wanted, then):
-        def listed(page, upto):
-            rows = [(rkey, whole_if_small(self.find(0, rkey))) for rkey, digest in page or () if digest]
-            then(page and rows, upto)
+    def read_range(self, start, end, limit, wanted, bytes_max, then):
+        def named(names, upto):
+            page = RecordPage(bytes_max)
+            rows = names and [row for row in names if not wanted or wanted[slot_of_row(row[1])]]
+            for _, rkey in rows or ():
+                page.in_memory[rkey] = self.records[rkey] + b"rot" if rkey in self.damaged else self.records[rkey]
+            page.end(then, rows, upto)
 
-        return self.digests(start, end, limit, wanted, listed)
+        return self.names(b"", start, end, limit, named)
 
     def cached(self, start, end, limit, wanted, then):
         def listed(page, upto):

@@ -14,6 +14,7 @@ class IdleNode:
     """A turn can open and end it, and it has no background work."""
 
     pressure = 0.0
+    is_in_haste = False
 
     def advance(self, past_ms): ...
     def begin(self, wall_ms: int, now_ms: float, past_ms: float = 0.0) -> None: ...

@@ -35,6 +35,7 @@ class FakeNode:
         self._note("tick")
 
     pressure = 0.0
+    is_in_haste = False
 
     def background(self, budget_ms: float) -> bool:
         assert budget_ms > 0
@@ -70,6 +71,20 @@ def test_a_turn_that_no_client_begins_knows_its_microseconds(monkeypatch):
         monkeypatch.setattr(time, "time_ns", lambda: 1_700_000_000_000_250_000)
         Turn(asyncio.get_running_loop(), node, node, _nothing, _raise).enter()
         assert told == [0.25]
+
+    uvloop.run(scenario())
+
+
+def test_slices_have_no_pauses_while_the_store_is_in_haste(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ringwise.runtime.turn.CALM_PAUSE_S", 3_600.0)
+
+    async def scenario() -> None:
+        node = FakeNode()
+        node.slices, node.is_in_haste = 3, True
+        turn = Turn(asyncio.get_running_loop(), node, node, _nothing, _raise)
+        turn.start()
+        await until(lambda: node.calls.count("slice") >= 3)
+        turn.stop()
 
     uvloop.run(scenario())
 

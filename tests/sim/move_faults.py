@@ -18,7 +18,7 @@ def in_long_steps(patch: Patch) -> None:
     """This is no fault: all slots move at once, and each step takes some seconds."""
     patch.setattr(slot_moves, "SLOTS_AT_ONCE", SLOTS)
     patch.setattr(scheduler, "PAUSE_MS", 4_000.0)
-    patch.setattr(hash_responder, "PAGE_KEYS", 4)
+    patch.setattr(hash_responder, "BULK_KEYS", 4)
 
 
 def _count_alone(patch: Patch, partner: str) -> None:
@@ -48,5 +48,5 @@ def earlier_owner_counts_alone(patch: Patch) -> None:
 
 def read_before_it_is_copied(patch: Patch) -> None:
     """Reads go to the new owner before it has the data."""
-    patch.setattr(hash_responder, "PAGE_KEYS", 4)
+    patch.setattr(hash_responder, "BULK_KEYS", 4)
     patch.setattr(Bootstrap, "_has_enough", lambda self: self._begun is not None)

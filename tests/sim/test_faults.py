@@ -690,6 +690,11 @@ def bootstrap_from_one_donor(patch: Patch) -> None:
     patch.setattr(Bootstrap, "_has_enough", lambda self: any(donor.done for donor in self.donors.values()))
 
 
+def copied_records_are_not_flushed(patch: Patch) -> None:
+    """T4: a node counts as an owner while the records that it has copied are in its memory alone."""
+    patch.setattr(Store, "flush_taken", lambda _: True)
+
+
 def racing(mix: Mix) -> Scenario:
     """Updates are ordered only at a majority. At `one`, they are concurrent."""
     return replace(ADDING, nodes=3, mix=replace(mix, levels=(("one", 1),)))
@@ -757,6 +762,11 @@ FAULTS: list[Fault] = [
     (
         bootstrap_from_one_donor,
         replace(FEW_COPIES, mix=replace(FEW_COPIES.mix, kinds=(("set", 1),), keys=300)),
+        {"filled", "stale", "lost"},
+    ),
+    (
+        copied_records_are_not_flushed,
+        replace(LOST_DISKS, faults=("crash", "empty disk"), mix=replace(LOST_DISKS.mix, kinds=(("set", 1),), keys=300)),
         {"filled", "stale", "lost"},
     ),
     (failed_sync_repeated, replace(POWER, faults=("bad disk", "crash all")), {"lost", "stale"}),

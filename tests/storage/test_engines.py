@@ -119,19 +119,87 @@ def test_a_store_is_a_dictionary_through_flushes_and_crashes(machine: Machine, s
         assert machine.listed() == sorted(filter(model.get, model))
 
 
-def test_small_records_are_listed_whole_and_large_ones_by_their_checksums(machine):
-    model = {b"flushed": machine.put(b"flushed", b"v"), b"large": machine.put(b"large", bytes(20_000))[:8]}
-    machine.put(b"removed", b"v")
+def test_a_search_lists_the_checksums_of_accepted_records(machine):
+    large = machine.put(b"large", bytes(20_000))
+    machine.put(b"removed", bytes(20_000))
     machine.flush()
     machine.crash()
     machine.put(b"removed", None)
-    model[b"new"] = machine.put(b"new", b"v")
+    machine.put(b"new", b"v")
     pages = []
-    machine.store.small_records(0, POSITIONS_END, 10, b"", lambda page, _: pages.append(dict(page)))
     machine.store.search(0, POSITIONS_END, 10, b"", lambda record: len(record) > 99, lambda page, _: pages.append(page))
     machine.worker.drain()
-    assert pages[0] == {machine.bucket.row_key(key): record for key, record in model.items()}
-    assert pages[1] == [(machine.bucket.row_key(b"large"), model[b"large"])]
+    assert pages == [[(machine.bucket.row_key(b"large"), large[:8])]]
+
+
+def test_a_range_is_read_in_pages_of_limited_size_with_the_newest_records(machine):
+    rng = random.Random(1)
+    keys = [b"%s%d" % (tag, number) for number in range(40) for tag in (b"key", b"{tag}")]
+    model = {key: machine.put(key, rng.randbytes(rng.choice([10, 1_000]))) for key in keys}
+    model[b"large"] = machine.put(b"large", bytes(20_000))[:8]
+    machine.flush()
+    model |= {key: machine.put(key, rng.choice([None, b"newer"])) for key in [*keys[::3], b"new"]}
+    pages = [([], 0)]
+    while pages[-1][1] < POSITIONS_END:
+        machine.store.read_range(pages[-1][1], POSITIONS_END, 10, b"", 3_000, lambda *page: pages.append(page))
+        machine.worker.drain()
+    listed = sorted(row for page, _ in pages for row in page)
+    assert listed == sorted((machine.bucket.row_key(key), record) for key, record in model.items() if record)
+    assert all(len(page) <= 10 and sum(len(record) for _, record in page) < 4_200 for page, _ in pages)
+
+
+def test_a_flush_during_the_read_of_a_range_hides_no_write(machine):
+    machine.put(b"key", b"old")
+    machine.flush()
+    new, pages = machine.put(b"key", b"new"), []
+    machine.store.read_range(0, POSITIONS_END, 10, b"", 3_000, lambda page, _: pages.append(page))
+    machine.worker.run(-1)
+    late = machine.worker.results.pop()
+    machine.flush()
+    machine.worker.results.append(late)
+    machine.worker.drain()
+    assert pages == [[(machine.bucket.row_key(b"key"), new)]]
+
+
+def take(machine, records):
+    """Returns the keys that the store refuses."""
+    keys = list(records)
+    rkeys = list(map(machine.bucket.row_key, keys))
+    return [keys[at] for at in machine.store.take(list(map(slot_of, keys)), rkeys, list(records.values()), False)]
+
+
+@pytest.mark.parametrize("engine", ["lsm", "btree"])
+def test_taken_records_pass_by_log_and_cache_and_are_durable_after_their_flush(tmp_path, engine):
+    records = {b"key%d" % number: record(b"the value") for number in range(20)}
+    with closing(Machine(tmp_path, engine)) as machine:
+        assert not take(machine, records)
+        assert machine.get(b"key1") == records[b"key1"] and not machine.store.flush_taken()
+        assert not any(b"the value" in file for file in machine.disk.files.values())
+        while not machine.store.flush_taken():
+            machine.tick()
+        assert not machine.store.cache_bytes
+        assert machine.get(b"key1") == records[b"key1"]
+        machine.crash()
+        assert {key: machine.get(key) for key in records} == records
+
+
+def test_a_taken_record_replaces_none_in_memory_or_on_the_disk(machine):
+    model = {b"flushed": machine.put(b"flushed", b"own")}
+    machine.flush()
+    machine.crash()
+    model[b"written"] = machine.put(b"written", b"own")
+    assert take(machine, dict.fromkeys(model, record(b"theirs"))) == list(model)
+    assert {key: machine.get(key) for key in model} == model
+
+
+def test_flushes_of_slots_that_come_in_order_need_no_compaction(tmp_path):
+    rng = random.Random(1)
+    keys = sorted((b"key%d" % number for number in range(450)), key=slot_of)
+    with closing(Machine(tmp_path, "lsm")) as machine:
+        for at in range(0, len(keys), 150):
+            assert not take(machine, {key: record(rng.randbytes(10_000)) for key in keys[at : at + 150]})
+            machine.flush()
+        assert [file["level"] for file in machine.engine.lsm._db.live_files() if file["size"] > 1 << 20] == [6, 6, 6]
 
 
 def test_a_dictionary_makes_small_records_smaller_and_they_stay_readable(machine: Machine) -> None:

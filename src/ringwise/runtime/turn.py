@@ -36,6 +36,11 @@ class BackgroundWork(Protocol):
         """How urgent it is: 0 not at all, 1 it is due, 2 the node refuses writes."""
         ...
 
+    @property
+    def is_in_haste(self) -> bool:
+        """There are no requests, so one slice follows upon the other."""
+        ...
+
     def background(self, budget_ms: float) -> bool:
         """Runs one slice; True if there is more to do."""
         ...
@@ -188,4 +193,4 @@ class Turn:
             return
         if more and not self._stopped:
             pause_s = CALM_PAUSE_S if pressure < CALM_PRESSURE else SLICE_PAUSE_S
-            self._slice_timer = self._loop.call_later(pause_s, self._run_slice)
+            self._slice_timer = self._loop.call_later(0.0 if self._background.is_in_haste else pause_s, self._run_slice)

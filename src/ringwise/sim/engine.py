@@ -11,6 +11,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import is_btree_row
 from ringwise.storage.engine import SUMMARY_KEYS
 from ringwise.storage.errors import FlushFailed, ReadFailed
+from ringwise.storage.record_page import RecordPage
 from ringwise.storage.walk import end_key, walk_engine
 
 
@@ -113,11 +114,16 @@ class ModelEngine:
         return sorted(row for row in self._medium.summaries.items() if start <= row[0] < end)[:limit]
 
     def rows(
-        self, live: Collection[bytes], start: int, end: int, limit: int, wanted: bytes = b""
+        self,
+        live: Collection[bytes],
+        start: int,
+        end: int,
+        limit: int,
+        wanted: bytes = b"",
+        page: RecordPage | None = None,
     ) -> tuple[list[tuple[int, bytes]], int]:
         self._check_reads()
-        keys = self._medium.sorted_keys()
-        return walk_engine(_Iterator(keys, bisect_left(keys, end_key(end))), live, start, end, limit, wanted)
+        return walk_engine(_Iterator(self._medium, end_key(end)), live, start, end, limit, wanted, page)
 
     def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:
         keys = self._medium.sorted_keys()
@@ -143,9 +149,10 @@ class ModelEngine:
 class _Iterator:
     """An iterator like that of RocksDB, over a sorted list."""
 
-    def __init__(self, keys: list[bytes], end: int) -> None:
-        self._keys = keys
-        self._end = end
+    def __init__(self, medium: Medium, end: bytes) -> None:
+        self._records = medium.records
+        self._keys = medium.sorted_keys()
+        self._end = bisect_left(self._keys, end)
         self._at = 0
 
     def seek(self, key: bytes) -> None:
@@ -156,6 +163,9 @@ class _Iterator:
 
     def key(self) -> bytes:
         return self._keys[self._at]
+
+    def value(self) -> bytes:
+        return self._records[self.key()]
 
     def next(self) -> None:
         self._at += 1

@@ -86,7 +86,12 @@ class WitnessedStore(Store):
     def replace_many(
         self, slots: Sequence[int], rkeys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
     ) -> list[int]:
-        refused = super().replace_many(slots, rkeys, bases, records)
+        return self._report(rkeys, records, super().replace_many(slots, rkeys, bases, records))
+
+    def take(self, slots: Sequence[int], rkeys: Sequence[bytes], records: Sequence[bytes], in_haste: bool) -> list[int]:
+        return self._report(rkeys, records, super().take(slots, rkeys, records, in_haste))
+
+    def _report(self, rkeys: Sequence[bytes], records: Sequence[bytes], refused: list[int]) -> list[int]:
         for position, rkey in enumerate(rkeys):
             if position not in refused and not is_register(records[position]):
                 self.witness.record_stored(self.name, rkey, records[position])

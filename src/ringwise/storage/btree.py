@@ -18,7 +18,7 @@ import os
 import shutil
 import threading
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from struct import Struct
@@ -38,6 +38,7 @@ from ringwise.storage.disk import sync_path
 from ringwise.storage.engine import READ_BYTES, Pairs
 from ringwise.storage.errors import BlockDamaged, EngineDamaged, FlushFailed, ReadFailed, UnknownFormat
 from ringwise.storage.page_cache import PageCacheWatch
+from ringwise.storage.record_page import RecordPage
 from ringwise.storage.walk import Rows, end_key, occupied_ranges, walk_engine
 
 FORMAT = 1
@@ -100,7 +101,7 @@ class BtreeEngine:
             with self._db.begin(buffers=True) as transaction:
                 value: Any = transaction.get(short)
                 if value is None:
-                    return self._record(key, _Entries(transaction.cursor(), _ROWS_END).get(key))
+                    return self._record(key, _Entries(transaction.cursor(), _ROWS_END, self._record).get(key))
                 return self._record(key, decode_entry(short, value)[1]) if len(value) <= NOW_BYTES_MAX else None
         except (lmdb.Error, RecordDamaged, ReadFailed):  # `get_many` reports it
             return None
@@ -122,9 +123,17 @@ class BtreeEngine:
                 entries.next()
         return sorted(pairs)[:limit]
 
-    def rows(self, live: Collection[bytes], start: int, end: int, limit: int, wanted: bytes = b"") -> tuple[Rows, int]:
+    def rows(
+        self,
+        live: Collection[bytes],
+        start: int,
+        end: int,
+        limit: int,
+        wanted: bytes = b"",
+        page: RecordPage | None = None,
+    ) -> tuple[Rows, int]:
         with self._reading(end_key(end)) as entries:
-            return walk_engine(entries, live, start, end, limit, wanted)
+            return walk_engine(entries, live, start, end, limit, wanted, page)
 
     def empty(self) -> bool:
         try:
@@ -256,7 +265,7 @@ class BtreeEngine:
     def _reading(self, end: bytes = _ROWS_END) -> Iterator[_Entries]:
         try:
             with self._db.begin(buffers=True) as transaction:
-                yield _Entries(transaction.cursor(), end)
+                yield _Entries(transaction.cursor(), end, self._record)
         except (lmdb.CorruptedError, lmdb.PageNotFoundError, RecordDamaged) as error:
             raise BlockDamaged(f"reading from {self._path} failed: {error}") from error
         except lmdb.Error as error:
@@ -288,8 +297,9 @@ class BtreeEngine:
 class _Entries:
     """A cursor over the entries below `end`, which checks them. Its methods raise RecordDamaged."""
 
-    def __init__(self, cursor: Any, end: bytes) -> None:
+    def __init__(self, cursor: Any, end: bytes, record_of: Callable[[bytes, bytes], bytes]) -> None:
         self._cursor = cursor
+        self._record_of = record_of  # a key and its content
         self._end = end
         self._key = b""  # at the cursor, as LMDB has it; empty outside the entries
 
@@ -318,6 +328,13 @@ class _Entries:
 
     def content(self) -> bytes:
         return decode_entry(self._key, self._cursor.value())[1]
+
+    def value(self) -> bytes:
+        """The record. A damaged one is b"", so that a walk goes on."""
+        try:
+            return self._record_of(self._key, self.content())
+        except (RecordDamaged, BlockDamaged):
+            return b""
 
     def next(self) -> None:
         before = self._key

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 
-from ringwise.core.data.keys import is_memory_row
+from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row
 from ringwise.core.data.record import memory_size_of
 from ringwise.core.data.register import is_register
 
@@ -97,6 +97,17 @@ class RecordCache:
             self.bytes += size
             if self.bytes > self.bytes_max:
                 self._evict(shard)
+
+    def pass_by(self, slot: int, records: Iterable[tuple[bytes, bytes]]) -> None:
+        """As `insert_flushed`, for records that no client has asked for: they only replace entries, and count as evicted."""
+        shard, by_bucket, replacing = self._shards[slot % SHARDS], {}, []
+        for rkey, record in records:
+            by_bucket[rkey[:BUCKET_BYTES]] = rkey
+            if rkey in shard or rkey in self.pinned:
+                replacing.append((rkey, record))
+        self.insert_flushed(slot, replacing)
+        for rkey in by_bucket.values():
+            self._on_evicted(rkey)
 
     def drop(self, is_void: Callable[[bytes], bool]) -> Iterator[None]:
         """Remove the entries with void row keys, one shard in each step. This is no eviction."""

@@ -14,6 +14,7 @@ from typing import Protocol, TypeVar
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.storage.errors import ReadFailed
+from ringwise.storage.record_page import RecordPage
 
 T = TypeVar("T")
 Pairs = list[tuple[bytes, bytes]]  # (storage key, record)
@@ -89,10 +90,16 @@ class Engine(Protocol):
         """As `scan`, for the rows from SUMMARY_KEYS on. A flush adds them as it adds records, and nothing else shows them."""
 
     def rows(
-        self, live: Collection[bytes], start: int, end: int, limit: int, wanted: bytes = b""
+        self,
+        live: Collection[bytes],
+        start: int,
+        end: int,
+        limit: int,
+        wanted: bytes = b"",
+        page: RecordPage | None = None,
     ) -> tuple[list[tuple[int, bytes]], int]:
         """The rows of these incarnations of buckets with start <= position < end, about `limit` of them. `wanted` has a byte for
-        each slot, 1 or 0; empty: all are.
+        each slot, 1 or 0; empty: all are. `page` gets their records, and limits them by size.
 
         Returns (position, row key) in ascending order, and the position below which the list is complete. Rows of one position
         are on one page. Called in a worker. Raises ReadFailed.

@@ -27,6 +27,7 @@ from ringwise.storage.engine import READ_BYTES, Pairs
 from ringwise.storage.entries import header, read_entries
 from ringwise.storage.errors import EngineDamaged, FlushFailed
 from ringwise.storage.lsm import LsmEngine, LsmWriter
+from ringwise.storage.record_page import RecordPage
 from ringwise.storage.walk import Rows, cut
 
 LSM_DIRECTORY = "engine"
@@ -124,12 +125,20 @@ class Engines:
     def summaries(self, start: bytes, end: bytes, limit: int) -> Pairs:
         return self.lsm.summaries(start, end, limit)
 
-    def rows(self, live: Collection[bytes], start: int, end: int, limit: int, wanted: bytes = b"") -> tuple[Rows, int]:
+    def rows(
+        self,
+        live: Collection[bytes],
+        start: int,
+        end: int,
+        limit: int,
+        wanted: bytes = b"",
+        page: RecordPage | None = None,
+    ) -> tuple[Rows, int]:
         of_btree = set(filter(is_btree_row, live))
-        rows, upto = self.lsm.rows(set(live) - of_btree, start, end, limit, wanted)
+        rows, upto = self.lsm.rows(set(live) - of_btree, start, end, limit, wanted, page)
         if self.btree is None or not of_btree:
             return rows, upto
-        more, upto = self.btree.rows(of_btree, start, upto, limit, wanted)
+        more, upto = self.btree.rows(of_btree, start, upto, limit, wanted, page)
         return cut(sorted(row for row in rows + more if row[0] < upto), upto, limit)
 
     def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:

@@ -8,12 +8,13 @@
     MOVING     from the frozen memtable into the cache      on the loop, a few records at a time
 
 Meanwhile, each record is always in the frozen memtable or, once its slot has moved, in the cache or the engine. A slot moves as a
-whole, and its records replace older ones in the cache. A flush that fails leaves no trace, and can be tried again.
+whole, and its records replace older ones in the cache. Slots with records of another owner (T4) pass it by, so that they do
+not push out what clients read. A flush that fails leaves no trace, and can be tried again.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from heapq import merge
 from itertools import islice
 
@@ -26,6 +27,7 @@ from ringwise.storage.errors import FlushFailed
 
 RUN_RECORDS = 128  # of 2 to 3 µs each, so that a slice of a millisecond ends in time
 RUN_BYTES = 256 * 1024  # of large records there are fewer
+SORTED_AT_ONCE = 1024  # records of a slot: under a millisecond
 ENCODED_ON_LOOP = 64 * 1024  # bytes: a millisecond or two; larger collections go to the worker
 SLOTS_AT_ONCE = 512  # however few records they have
 
@@ -43,15 +45,17 @@ class Flush:
         engine: Engine,
         worker: Worker,
         cache: RecordCache,
+        uncached: Collection[int],
         on_flushed: Callable[[BaseException | None], None],
     ) -> None:
-        """`on_flushed` is called when the engine has the records, or with the error."""
+        """The `uncached` slots pass by the cache. `on_flushed` is called when the engine has the records, or with the error."""
         self._tables = tables
         self._summaries = summaries
         self._position = position
         self._stamp = engine.stamp
         self._worker = worker
         self._cache = cache
+        self.uncached = uncached
         self._on_flushed = on_flushed
         self._engine = engine
         self._writer: FlushWriter | None = None
@@ -152,11 +156,12 @@ class Flush:
         tables, moved = self._tables, 0
         for slot, table in enumerate(tables):
             records = iter(table.items())
+            move = self._cache.pass_by if slot in self.uncached else self._cache.insert_flushed
             for _ in range(0, len(table), RUN_RECORDS):
                 if moved >= RUN_RECORDS:
                     moved = 0
                     yield
-                self._cache.insert_flushed(slot, islice(records, RUN_RECORDS))
+                move(slot, islice(records, RUN_RECORDS))
                 moved += len(table)
             tables[slot] = _EMPTY
             if not slot % SLOTS_AT_ONCE:
@@ -182,7 +187,7 @@ def _sorted_runs(tables: list[dict[bytes, bytes]]) -> Iterator[Pairs]:
 def _runs_of_large_slot(slot: int, table: dict[bytes, bytes]) -> Iterator[Pairs]:
     runs: list[Pairs] = []
     records = iter(table.items())
-    while run := [(storage_key(slot, rkey), record) for rkey, record in islice(records, RUN_RECORDS)]:
+    while run := [(storage_key(slot, rkey), record) for rkey, record in islice(records, SORTED_AT_ONCE)]:
         runs.append(sorted(run))
         yield []
     sorted_records = merge(*runs)

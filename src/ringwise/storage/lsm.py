@@ -45,7 +45,7 @@ from rocksdict import (
     WriteOptions,
 )
 
-from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS
 from ringwise.core.errors import RecordDamaged
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engine import READ_BYTES, SUMMARY_KEYS
@@ -59,6 +59,7 @@ from ringwise.storage.errors import (
 )
 from ringwise.storage.lsm_iterator import LsmIterator, ReadAhead
 from ringwise.storage.page_cache import PageCacheWatch
+from ringwise.storage.record_page import RecordPage
 from ringwise.storage.record_sizes import RecordSizes
 from ringwise.storage.shared_lock import SharedLock
 from ringwise.storage.sstable import read_ends
@@ -77,6 +78,7 @@ _ENGINE_FILES = re.compile(
 )
 
 _FILE_BYTES = 64 * 1024 * 1024  # `finish` holds the interpreter lock about 4 ms for each of this size
+_RANGE_BYTES_MIN = 1024 * 1024  # of records that are worth a file of their own, which needs no compaction
 _LEVEL_BASE_BYTES_MIN = 32 * 1024 * 1024
 _COMPACTION_BYTES_PER_S = 64 * 1024 * 1024  # leaves most of a cheap SSD to reads and the commit log (S5)
 _COMPACTION_FILES = 4  # in level 0, where a read has to ask the filter of each file
@@ -211,9 +213,17 @@ class LsmEngine:
                 keys.next()
         return pairs
 
-    def rows(self, live: Collection[bytes], start: int, end: int, limit: int, wanted: bytes = b"") -> tuple[Rows, int]:
+    def rows(
+        self,
+        live: Collection[bytes],
+        start: int,
+        end: int,
+        limit: int,
+        wanted: bytes = b"",
+        page: RecordPage | None = None,
+    ) -> tuple[Rows, int]:
         with self._iterate(end_key(end)) as keys:
-            return walk_engine(keys, live, start, end, limit, wanted)
+            return walk_engine(keys, live, start, end, limit, wanted, page)
 
     def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:
         if not first and (self._must_reopen or (self._number(_ERRORS) and not self._is_damaged)):
@@ -373,11 +383,12 @@ class LsmWriter:
         self._options = options
         self._writers: dict[Path, SstFileWriter] = {}
         self._first_keys: dict[SstFileWriter, bytes] = {}
+        self._slots: list[int] = []  # of the first and the last record of each run, until the summaries begin
         self._next_file()
 
     def add(self, records: Sequence[tuple[bytes, bytes]]) -> None:
         with _flushing():
-            if self._writer.file_size() >= _FILE_BYTES:
+            if self._ends_range(records) or self._writer.file_size() >= _FILE_BYTES:
                 self._next_file()
             writer = self._writer
             if records:
@@ -404,6 +415,15 @@ class LsmWriter:
         for file in self._writers:
             with suppress(OSError):  # the next start removes the file
                 file.unlink()
+
+    def _ends_range(self, records: Sequence[tuple[bytes, bytes]]) -> bool:
+        """Whether the summaries follow upon the records of few slots, as when slots move (T4). Without them, the file overlaps
+        few others, and RocksDB puts it into a deep level at once."""
+        if not records or records[0][0] < SUMMARY_KEYS:
+            self._slots += [int.from_bytes(key[:2]) for key, _ in (*records[:1], *records[-1:])]
+            return False
+        slots, self._slots = self._slots, []
+        return bool(slots) and slots[-1] - slots[0] < SLOTS // 2 and self._writer.file_size() >= _RANGE_BYTES_MIN
 
     def _next_file(self) -> None:
         file = self._stem.with_name(f"{self._stem.name}-{len(self._writers)}.sst")

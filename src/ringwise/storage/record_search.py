@@ -1,4 +1,4 @@
-"""Reads a page of this node's records: for a scan (R9), a new owner (T4), or a comparison of caches (S7).
+"""Reads a page of this node's records: for a scan (R9) or a comparison of caches (S7).
 
     row keys ─▶ in memory: judged at once       only on disk: a worker reads and judges them, past the cache ─▶ then()
 
@@ -12,12 +12,10 @@ from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
 from ringwise.core.data.keys import POSITION_BITS, storage_key
-from ringwise.core.data.record import CHECKSUM_BYTES, UNKNOWN, Indexed, is_intact
+from ringwise.core.data.record import CHECKSUM_BYTES, is_intact
 from ringwise.core.replica.store_interface import DigestsCallback
-from ringwise.storage.cold_reads import may_be_large_collection
 from ringwise.storage.engine import Engine, Worker, read_each
 
-WHOLE_BYTES_MAX = 16 * 1024  # a page of such records takes some MiB
 READ_KEYS = 64  # in one call of the engine
 
 Select: TypeAlias = Callable[[bytes | None], bytes]
@@ -25,14 +23,6 @@ Select: TypeAlias = Callable[[bytes | None], bytes]
 
 def checksum_if(accepts: Callable[[bytes], bool]) -> Select:
     return lambda record: record[:CHECKSUM_BYTES] if record and accepts(record) else b""
-
-
-def whole_if_small(record: bytes | None) -> bytes:
-    """Of a large record the checksum, and of a damaged one a checksum that no record has."""
-    if record is None:
-        return UNKNOWN
-    is_large = len(record) > WHOLE_BYTES_MAX or isinstance(record, Indexed) or may_be_large_collection(record)
-    return record[:CHECKSUM_BYTES] if is_large else record
 
 
 def search(

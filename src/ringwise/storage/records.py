@@ -21,7 +21,7 @@ from math import inf
 
 from ringwise.core.cluster.document import BucketRules
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
-from ringwise.core.data.keys import BUCKET_BYTES, key_of
+from ringwise.core.data.keys import BUCKET_BYTES, key_of, storage_key
 from ringwise.core.data.record import CHECKSUM_BYTES, Indexed, size_of
 from ringwise.core.data.register import is_register
 from ringwise.core.handoff.hints import BUCKET as HINTS
@@ -32,7 +32,8 @@ from ringwise.storage.cache import RecordCache
 from ringwise.storage.cold_reads import ColdReads
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.memory import MemoryEngine
-from ringwise.storage.record_search import Select, checksum_if, search, whole_if_small
+from ringwise.storage.record_page import RecordPage
+from ringwise.storage.record_search import Select, checksum_if, search
 from ringwise.storage.summaries.deaths import DeathIndex
 from ringwise.storage.summaries.due_records import DueRecords
 from ringwise.storage.summaries.listings import Listings
@@ -242,9 +243,12 @@ class Records:
         """List (row key, checksum) of the accepted records among about `limit` rows; False if too many walks wait."""
         return self._search(self._summaries.live, start, end, limit, wanted, checksum_if(accepts), then)
 
-    def small_records(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
+    def read_range(
+        self, start: int, end: int, limit: int, wanted: bytes, bytes_max: int, then: DigestsCallback
+    ) -> bool:
         """List (row key, record), with the checksum in the place of a large record; False if too many walks wait."""
-        return self._search(self._summaries.live, start, end, limit, wanted, whole_if_small, then)
+        page = RecordPage(bytes_max)
+        return self._walks.rows(self._summaries.live, start, end, limit, wanted, partial(page.end, then), page=page)
 
     def judge(self, bucket: bytes, start: int, end: int, limit: int, verdict: Select, then: DigestsCallback) -> bool:
         """List (row key, verdict) of a bucket; False if too many walks wait."""
@@ -305,6 +309,31 @@ class Records:
             self._complete_in[prefix] = bytearray(b"\x01") * ALL_SLOTS
             if len(self._complete_in) > NEW_BUCKETS_MAX:
                 del self._complete_in[next(iter(self._complete_in))]
+
+    def _put_absent(self, slots: Sequence[int], rkeys: Sequence[bytes], records: Sequence[bytes]) -> list[int]:
+        """Puts the records of one incarnation whose keys are surely absent. Returns the positions of the others. HOT"""
+        complete, complete_in = self._complete, self._complete_in.get(rkeys[0][:BUCKET_BYTES], self._complete)
+        tables, frozen, get_now = self.tables, self._frozen or self.tables, self._engine.get_now
+        cached = self._cache.peek_many(slots, rkeys)
+        others: list[int] = []
+        for at, (slot, rkey) in enumerate(zip(slots, rkeys, strict=True)):
+            if (
+                rkey in tables[slot]
+                or rkey in frozen[slot]
+                or cached[at]
+                or not (complete[slot] or complete_in[slot] or get_now(storage_key(slot, rkey)) == b"")
+            ):
+                others.append(at)
+            else:
+                tables[slot][rkey] = records[at]
+        is_put = bytearray(b"\x01") * len(rkeys)
+        for at in others:
+            is_put[at] = 0
+        self._written_slots += compress(slots, is_put)
+        self._written_rkeys += compress(rkeys, is_put)
+        self._written_before += [b""] * (len(rkeys) - len(others))
+        self._written_records += compress(records, is_put)
+        return others
 
     def _peek(self, slot: int, rkey: bytes) -> bytes | None:
         """As `find`, for background work: it does not keep a key from being evicted."""

@@ -5,6 +5,7 @@ Slow work runs in the worker, and long work in slices of `background`.
 Invariants
 * What the log has above the engine's position is also in the memtable or the frozen one, at every moment. So no appended write is
   missing after a crash (S2).
+* Records that were *taken* from another owner are in no log. A crash before their flush loses them, with their summaries (T4).
 * There is one flush at a time. While the memtable has more than twice its limit, the store is `overloaded`.
 """
 
@@ -20,7 +21,8 @@ from typing import TypeVar
 
 from ringwise.core.data.keys import is_btree_row, is_memory_row
 from ringwise.core.hybrid_clock import wall_of
-from ringwise.core.replica.store_interface import Backlog
+from ringwise.core.peers.messages import encode_chunk
+from ringwise.core.replica.store_interface import Backlog, LogFailed
 from ringwise.core.status_conditions import Conditions
 from ringwise.storage.checkpoints import Checkpoints
 from ringwise.storage.commitlog import CommitLog, SyncMode
@@ -58,6 +60,8 @@ LENT_CACHE_SHARE = 0.75  # at most, for summaries, filters and indexes
 MARKS_SHARE = 0.25  # of the cache, at most, for the marks of expired keys
 SUMMARY_BYTES = 12 * MEBIBYTE  # those of one large bucket; more come out of the cache
 ENTRY_BYTES = 200  # what CPython spends on an entry of the memtable, beside the bytes of the chunk
+
+_NO_ROWS = encode_chunk([], [], [], [])
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +107,8 @@ class Store(Records, StoreLog):
         self._flush: Flush | None = None
         self._flush_due = False  # so that the log can be cut, though the memtable has room
         self._flush_retry_ms = 0.0
+        self._taken_slots: set[int] = set()  # in which the memtable has taken records
+        self.is_in_haste = False  # no client waits for this node, and a move waits for its flushes
         self._checkpoints = Checkpoints(worker)
         self._has_timed_flushes = False
         self._frozen_ms = clock_ms()
@@ -193,6 +199,26 @@ class Store(Records, StoreLog):
             chunks = list(map(self.memory.as_logged, chunks))
         return self._log.append(chunks)
 
+    def take(self, slots: Sequence[int], rkeys: Sequence[bytes], records: Sequence[bytes], in_haste: bool) -> list[int]:
+        """Puts records of another owner past the log, if their keys are absent. Returns the positions of the others."""
+        with suppress(LogFailed):  # `failed` tells it
+            self._log.append([_NO_ROWS])  # the position names a flush (S6), so the next one needs another
+        if self.failed or is_memory_row(rkeys[0]):
+            return list(range(len(rkeys)))
+        others = self._put_absent(slots, rkeys, records)
+        if count := len(rkeys) - len(others):
+            size = sum(map(len, rkeys)) + sum(map(len, records)) - sum(len(rkeys[at] + records[at]) for at in others)
+            self._memtable_records += count
+            self._memtable_bytes += size + ENTRY_BYTES * count
+            self._taken_slots.update(slots)
+            self.is_in_haste = in_haste
+        return others
+
+    def flush_taken(self) -> bool:
+        """Returns whether all taken records are on the disk. If not, they are flushed soon."""
+        self._flush_due |= bool(self._taken_slots)
+        return not (self._taken_slots or (self._flush is not None and self._flush.uncached))
+
     @property
     def written(self) -> int:
         """The number of records that were logged since the start, without removals."""
@@ -271,6 +297,7 @@ class Store(Records, StoreLog):
         if not flush.is_complete:
             return False
         self._flush = self._frozen = None
+        self.is_in_haste &= bool(self._taken_slots)
         self._walks.forget_indexes()
         return self._memtable_bytes >= self._memtable_bytes_max
 
@@ -290,7 +317,7 @@ class Store(Records, StoreLog):
             return False
         if self._checkpoints.waiting:
             return True
-        share = 1 - self._early
+        share = 1 if self._taken_slots else 1 - self._early  # a move flushes at the end of its window
         is_timed = self._has_timed_flushes and self._logged_records > 0
         due = (
             self._flush_due
@@ -348,8 +375,9 @@ class Store(Records, StoreLog):
         self._frozen, self.tables = self.tables, empty_tables()
         self._has_older = self._walks.on_disk = True
         self._memtable_bytes = self._memtable_records = self._collection_bytes = 0
+        taken, self._taken_slots = self._taken_slots, set()
         self._flush = Flush(
-            self._frozen, summaries.runs, self.position, self._engine, self._worker, self._cache, self._flushed
+            self._frozen, summaries.runs, self.position, self._engine, self._worker, self._cache, taken, self._flushed
         )
         return self._flush
 

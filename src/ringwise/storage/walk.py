@@ -37,6 +37,7 @@ from ringwise.core.data.keys import (
 from ringwise.core.replica.store_interface import NamesCallback
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.errors import ReadFailed
+from ringwise.storage.record_page import RecordPage
 
 Rows = list[tuple[int, bytes]]  # (position, row key), ascending
 Table = dict[bytes, bytes]
@@ -44,6 +45,7 @@ Table = dict[bytes, bytes]
 WAITING_MAX = 1000  # a walk takes the worker about a millisecond
 LARGE = 2000  # rows of a slot; to sort so many takes two milliseconds
 PAGE_ROWS_MAX = 2500  # that a page looks at in memory, with the removed ones: two milliseconds
+RECORDS_IN_MEMORY = 256  # for a page of records: most are on the disk, so the page ends long before more are needed
 INDEXES_MAX = 8  # each takes nine bytes a row
 INDEX_BITS = 12  # a million rows in groups of 250
 JUMPS_MAX = 1000  # over rows of other buckets, in one page; each takes as long as ten rows
@@ -57,6 +59,7 @@ class KeyIterator(Protocol):
     def seek(self, key: bytes) -> object: ...
     def valid(self) -> bool: ...
     def key(self) -> bytes: ...
+    def value(self) -> bytes: ...
     def next(self) -> object: ...
 
 
@@ -68,6 +71,7 @@ class _Walk(NamedTuple):
     wanted: bytes
     then: NamesCallback
     removed: bool
+    page: RecordPage | None
 
 
 class Walks:
@@ -92,10 +96,11 @@ class Walks:
         wanted: bytes,
         then: NamesCallback,
         removed: bool = True,
+        page: RecordPage | None = None,
     ) -> bool:
         """List rows of these incarnations, with those that were `removed` since the last flush. False if too many walks wait.
 
-        `wanted` has a byte for each slot, 1 or 0; empty: all are.
+        `wanted` has a byte for each slot, 1 or 0; empty: all are. `page` gets the records of the rows.
         """
         if len(self._queue) + len(self._unindexed) >= WAITING_MAX:
             return False
@@ -103,7 +108,7 @@ class Walks:
             first = wanted.find(1, *slots_of_range(start, end))
             start = max(start, first << POSITION_BITS) if first >= 0 else end
         if start < end:
-            self._begin(_Walk(live, start, end, limit, wanted, then, removed))
+            self._begin(_Walk(live, start, end, limit, wanted, then, removed, page))
         else:
             then([], end)
         return True
@@ -116,7 +121,7 @@ class Walks:
         if not self._update_indexes(walk.start >> POSITION_BITS):
             self._unindexed.append(walk)
             return
-        rows, upto = self._in_memory(walk)
+        rows, upto = self._in_memory(walk) if walk.page is None else self._records_in_memory(walk, walk.page)
         if self.on_disk:
             self._queue.append((walk._replace(end=upto), rows))
             self._submit()
@@ -124,6 +129,16 @@ class Walks:
             walk.then(rows, upto)
 
     # -- memory
+
+    def _records_in_memory(self, walk: _Walk, page: RecordPage) -> tuple[Rows, int]:
+        """Now, because a flush may take them out of memory before the walk ends."""
+        limit = min(walk.limit, RECORDS_IN_MEMORY) if self.on_disk else walk.limit
+        rows, upto = self._in_memory(walk._replace(limit=limit))
+        for layer in reversed(self._layers()):
+            for position, rkey in rows:
+                if (record := layer[position >> POSITION_BITS].get(rkey)) is not None:
+                    page.in_memory[rkey] = record
+        return rows, upto
 
     def _in_memory(self, walk: _Walk) -> tuple[Rows, int]:
         layers, end = self._layers(), walk.end
@@ -208,7 +223,7 @@ class Walks:
         if self._queue and not self._walking:
             self._walking = True
             walk, rows = self._queue.popleft()
-            work = partial(self._engine.rows, walk.live, walk.start, walk.end, walk.limit, walk.wanted)
+            work = partial(self._engine.rows, walk.live, walk.start, walk.end, walk.limit, walk.wanted, walk.page)
             self._worker.submit(work, partial(self._merge, walk, rows))
 
     def _merge(self, walk: _Walk, in_memory: Rows, on_disk: tuple[Rows, int] | BaseException) -> None:
@@ -299,7 +314,13 @@ def cut(rows: Rows, upto: int, limit: int) -> tuple[Rows, int]:
 
 
 def walk_engine(
-    keys: KeyIterator, live: Collection[bytes], start: int, end: int, limit: int, wanted: bytes
+    keys: KeyIterator,
+    live: Collection[bytes],
+    start: int,
+    end: int,
+    limit: int,
+    wanted: bytes,
+    page: RecordPage | None = None,
 ) -> tuple[Rows, int]:
     """`Engine.rows` for an iterator that ends at `end_key(end)`.
 
@@ -312,6 +333,8 @@ def walk_engine(
     rows: Rows = []
     slot = group = b""  # a group is the rows of one bucket in one slot
     jumps = room = count = 0
+    read = read_max = 0  # bytes of records: so far, and at the end of the group
+    bytes_max = room_bytes = page.bytes_max if page else 1
     last = -1
     upto = end
     keys.seek(first_storage_key(prefixes[0], start))
@@ -320,7 +343,7 @@ def walk_engine(
         if not group or not stored.startswith(group):
             if not slot or not stored.startswith(slot):
                 number = int.from_bytes(stored[:2], "big")
-                if (slot or jumps) and (upto < end or len(rows) >= limit or jumps > JUMPS_MAX):
+                if (slot or jumps) and (upto < end or len(rows) >= limit or read >= bytes_max or jumps > JUMPS_MAX):
                     upto = min(upto, number << POSITION_BITS)
                     break
                 if wanted and not wanted[number]:
@@ -330,23 +353,26 @@ def walk_engine(
                     keys.seek(following.to_bytes(2, "big") + prefixes[0])
                     jumps += 1
                     continue
-                slot, room = stored[:2], limit - len(rows)
+                slot, room, room_bytes = stored[:2], limit - len(rows), bytes_max - read
             at = bisect_left(prefixes, stored[2 : 2 + BUCKET_BYTES])
             if at == len(prefixes) or not stored.startswith(prefixes[at], 2):
                 next_slot = (int.from_bytes(slot, "big") + 1).to_bytes(2, "big")
                 keys.seek(next_slot + prefixes[0] if at == len(prefixes) else slot + prefixes[at])
                 jumps += 1
                 continue
-            group, count = slot + prefixes[at], 0
+            group, count, read_max = slot + prefixes[at], 0, read + room_bytes
         position = position_in(stored)
         if position < start:
             keys.seek(first_storage_key(group[2:], start))
-        elif position >= upto or (count >= room and position != last):
+        elif position >= upto or ((count >= room or read >= read_max) and position != last):
             if position < upto:
                 upto = last + 1
             keys.seek((int.from_bytes(group, "big") + 1).to_bytes(len(group), "big"))
         else:
-            rows.append((position, split_storage_key(stored)[1]))
+            rkey = split_storage_key(stored)[1]
+            rows.append((position, rkey))
+            if page is not None:
+                read += page.add(rkey, keys.value())
             count, last = count + 1, position
             keys.next()
     rows.sort()

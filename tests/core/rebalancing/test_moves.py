@@ -11,6 +11,7 @@ from tests.core.replacing import FAST, LIVE, write
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import ALL, QUORUM, STRONG
 from ringwise.core.data.keys import POSITION_BITS
+from ringwise.core.rebalancing import copy_search, surplus_copies
 from ringwise.core.replica.store_interface import NamesCallback
 
 
@@ -40,6 +41,29 @@ def test_a_new_member_takes_its_share_with_the_data() -> None:
     owners = new.topology.owners
     assert sum(new.id in each for each in owners) == 12288
     check(cluster, 300)
+
+
+def test_surplus_copies_wait_for_slots_that_are_copied_but_not_for_ever(monkeypatch):
+    monkeypatch.setattr(surplus_copies, "SETTLE_MS", 0.0)
+    monkeypatch.setattr(surplus_copies, "SETTLE_SPREAD_MS", 0.0)
+    monkeypatch.setattr(copy_search, "PAGE_KEYS", 2)
+    cluster = Cluster(config=FAST)
+    write(cluster, cluster.nodes[0], 100)
+    new = add(cluster)
+    new.store.flush_taken = lambda: not any(new.id in each.serving for each in new.topology.sets)
+
+    def deleted_after(ticks):
+        for _ in range(ticks):
+            cluster.pass_time(10)
+            new.store.sync()
+        return sum(not record for store in cluster.stores for record in store.records.values())
+
+    while not deleted_after(1):
+        assert cluster.now_ms < 10_000
+    first = deleted_after(10)
+    assert new.bootstrap.active and first == deleted_after(10)
+    monkeypatch.setattr(surplus_copies, "YIELD_MS", 0.0)
+    assert deleted_after(10) > first
 
 
 def test_a_member_leaves_with_its_data() -> None:

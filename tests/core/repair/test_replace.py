@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -11,13 +12,14 @@ from tests.core.outages import isolate, rejoin, settle
 from tests.core.outcomes import error
 from tests.core.replacing import FAST, LIVE, lose, write
 
-from ringwise.core.cluster.ring import slot_of
+from ringwise.core.cluster.ring import slot_of, slot_of_row
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, ONE, QUORUM, STRONG, Level
 from ringwise.core.coordinator.scan import Page
+from ringwise.core.data import versions
 from ringwise.core.data.dots import DotSource
-from ringwise.core.data.keys import BucketIncarnation
+from ringwise.core.data.keys import BucketIncarnation, first_incarnation
 from ringwise.core.errors import Failure, QuorumNotReached, Replaced, UnknownOutcome
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
@@ -429,7 +431,7 @@ def test_records_come_in_bulk_and_the_copying_pauses_only_for_clients(clients_at
 
     took_ms = copy_ms(cluster, new, 2000, serve_a_client)
     assert took_ms <= 60 if clients_at is None else took_ms >= 70
-    assert len(reads) <= 200, "only the first page is fetched key by key"
+    assert not reads
 
 
 def test_a_donor_of_the_version_before_sends_no_records_in_bulk(monkeypatch):
@@ -437,7 +439,7 @@ def test_a_donor_of_the_version_before_sends_no_records_in_bulk(monkeypatch):
     write(cluster, cluster.nodes[0], 700)
     _, new = empty_third(cluster)
     reply = messages.DigestsReply
-    monkeypatch.setattr("ringwise.core.repair.hash_responder.DigestsReply", lambda *fields: reply(*fields[:5]))
+    monkeypatch.setattr("ringwise.core.repair.hash_responder.DigestsReply", lambda *fields, **_: reply(*fields[:5]))
     fill(cluster, new)
     assert same_everywhere(cluster, 700)
 
@@ -458,6 +460,80 @@ def test_large_and_damaged_records_and_newer_writes_are_not_lost_in_bulk():
         cluster.pass_time(100)
     fill(cluster, new)
     assert same_everywhere(cluster, 600)
+
+
+def listed_by(node):
+    """The number of keys in each page that the node sends from now on."""
+    counts, send = [], node.bootstrap.responder._send_page
+    node.bootstrap.responder._send_page = lambda *page: (counts.append(len(page[2])), send(*page))
+    return counts
+
+
+@pytest.mark.parametrize("has_cache", [False, True])
+def test_a_second_donor_lists_only_the_slots_that_differ_and_its_records_merge(has_cache):
+    cluster = Cluster(config=FAST)
+    write(cluster, cluster.nodes[0], 600)
+    _, new = empty_third(cluster)
+    rkey, states = LIVE.row_key(b"key-1"), []
+    for number, (node, store) in enumerate(zip(cluster.nodes[:2], cluster.stores, strict=False)):
+        old = store.records[rkey]
+        states.append(DotSource(b"other%d" % number, b"inc1").put(old, b"sibling", versions.max_stamp(old) + 1))
+        store.put(slot_of(b"key-1"), rkey, old[:8], states[-1])
+        if has_cache:
+            node.bootstrap.responder._live = {LIVE.prefix, BucketIncarnation(20, first_incarnation("memory")).prefix}
+    pages = [listed_by(node) for node in cluster.nodes[:2]]
+    fill(cluster, new)
+    assert cluster.stores[2].records[rkey] == versions.merge(*states)
+    fewer, more = sorted(map(sum, pages))
+    assert more == 600 and (fewer == 600 if has_cache else fewer < 5)
+
+
+def test_a_node_counts_only_when_the_copied_records_are_flushed():
+    cluster = Cluster(config=FAST)
+    write(cluster, cluster.nodes[0], 100)
+    _, new = empty_third(cluster)
+    cluster.stores[2].flush_taken = lambda: False
+    assert not ends(cluster, 50) and same_everywhere(cluster, 100)
+    del cluster.stores[2].flush_taken
+    fill(cluster, new)
+
+
+def test_the_copying_waits_for_a_flush_before_clients_have_to():
+    cluster = Cluster(config=FAST)
+    write(cluster, cluster.nodes[0], 100)
+    _, new = empty_third(cluster)
+    cluster.stores[2].pressure = 1.0
+    assert not ends(cluster, 20) and not new.bootstrap.received
+    cluster.stores[2].pressure = 0.9
+    fill(cluster, new)
+
+
+def test_all_donors_give_a_window_of_slots_before_the_next_one_begins():
+    cluster = Cluster(config=replace(FAST, memtable_bytes=30_000))
+    write(cluster, cluster.nodes[0], 400)
+    for store, is_even in zip(cluster.stores, (True, False), strict=False):
+        for rkey, record in list(store.records.items()):
+            if slot_of_row(rkey) % 2 == is_even:
+                store.put(slot_of_row(rkey), rkey, record[:8], b"")
+    _, new = empty_third(cluster)
+    store, flushes = cluster.stores[2], [[]]
+    take = store.take
+
+    def noting(slots, *rest):
+        flushes[-1] += slots
+        store.pressure = len(flushes[-1]) / 100
+        return take(slots, *rest)
+
+    def flush_taken():
+        store.pressure = 0.0
+        flushes.append([])
+        return True
+
+    store.take, store.flush_taken = noting, flush_taken
+    fill(cluster, new)
+    flushes = list(filter(None, flushes))
+    assert new.bootstrap.received == 400 and len(flushes) > 2
+    assert all(max(first) < min(second) for first, second in pairwise(flushes))
 
 
 def test_the_limit_of_keys_a_second_holds_in_bulk():

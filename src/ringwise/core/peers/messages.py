@@ -225,6 +225,8 @@ class GetDigests(_Request, frozen=True, tag=12):
     slots: bytes = b""
     caches: bool = False  # only the rows of `memory` buckets (S7)
     records: bool = False  # also the records, as far as they are small (T4)
+    bytes_max: int = 0  # of these records; 0: as much as a frame has
+    roots: bool = False  # no rows, but the roots of the slots. Release 0.3.0 lists rows nevertheless
 
 
 class DigestsReply(Answer, frozen=True, tag=13):
@@ -236,6 +238,7 @@ class DigestsReply(Answer, frozen=True, tag=13):
     refused: int
     records: list[bytes] = []  # if they were asked for: one for each row; b"" for one that has to be read by itself
     requests: int = -1  # grows while the sender serves clients
+    roots: list[int] = []  # if they were asked for, and can be told
 
     @property
     def whole(self) -> bool:

@@ -24,6 +24,9 @@ from ringwise.core.replica.shared_state import SharedState
 # each needs some milliseconds.
 SETTLE_MS = 2_000.0
 SETTLE_SPREAD_MS = 2_000.0
+# To delete a copy takes longer than to move it, here and at its owner. So slots that still move come first, but not for so long
+# that disks fill with copies and tombstones.
+YIELD_MS = 300_000.0
 
 
 class SurplusCopies(CopySearch):
@@ -35,6 +38,7 @@ class SurplusCopies(CopySearch):
         self._searched = -1  # up to which change of the owners all slots were searched
         self._noticed = -1  # the last one, for which a search begins at this time:
         self._begin_ms = 0.0
+        self._has_found = False  # a surplus copy, in the present search
 
     @property
     def is_quiescent(self) -> bool:
@@ -53,8 +57,13 @@ class SurplusCopies(CopySearch):
         if self._epoch != self._noticed:
             elsewhere = topology.slots_where(lambda replicas: self._peers.me not in replicas.writers)
             self._begin(self._noticed, bytes(map(and_, elsewhere, map(self._searched.__lt__, topology.changed))))
+        if self._has_found and now_ms < self._begin_ms + YIELD_MS and self._are_slots_copied():
+            return
         if self._step():
-            self._searched = self._epoch
+            self._searched, self._has_found = self._epoch, False
+
+    def _are_slots_copied(self) -> bool:
+        return any(each.filling is not None and self._peers.is_up(each.filling) for each in self._topology.sets)
 
     def _is_left(self, rkey: bytes) -> bool:
         return not self._hints.hints_of(rkey)
@@ -65,6 +74,7 @@ class SurplusCopies(CopySearch):
     def _is_same(self, owner: NodeId, rkey: bytes) -> None:
         if not self._topology.stores(self._peers.me, slot_of_row(rkey)):
             self._hints.unneeded.setdefault(rkey, set())
+            self._has_found = True
 
     def _differs(self, rkey: bytes, theirs: bytes) -> None:
         if not self._topology.stores(self._peers.me, slot_of_row(rkey)):

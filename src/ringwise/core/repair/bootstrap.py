@@ -2,8 +2,9 @@
 
 A newcomer, a member that gets more slots, and an empty node in the place of a lost one all do the same:
 
-    with one donor after another: list all keys of the slots, page by page ─▶ fetch the records that this node lacks
-        if it lacks most of a page, the next page brings its records along (bulk_copy.py)
+    for each window of slots (copy_window.py), with one donor after another:
+        leave out the slots with equal trees ─▶ copy the others, page by page (bulk_copy.py)
+        if this node has most of a page, the next page lists only keys ─▶ fetch the records that it lacks
     enough donors are done, and everything is on this node's disk ─▶ scheduler.py proposes that this node answers reads
 
 Why no write is lost
@@ -11,6 +12,7 @@ Why no write is lost
   place: together they have every write that a majority acknowledged.
 * A donor answers only under an epoch in which this node gets the writes, too. From then on, it refuses writes of earlier epochs
   (T5). So its list has everything that it acknowledged without this node.
+* Copied records are in no log. A crash loses those that are not flushed, and this node counts for nothing until all are.
 
 This node sends no records: anti-entropy repairs the donors (R5).
 
@@ -21,7 +23,6 @@ change meanwhile, or else `bootstrap_keys_per_s`. The progress is not on disk: a
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Sequence
 from itertools import compress
 
@@ -32,10 +33,12 @@ from ringwise.core.data import versions
 from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.data.record import size_of
 from ringwise.core.peers import messages
+from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.repair.anti_entropy import ANSWER_DEADLINES
 from ringwise.core.repair.bulk_copy import BulkCopy
-from ringwise.core.repair.comparison import DifferingKey, are_near, position_ranges
+from ringwise.core.repair.comparison import DifferingKey
+from ringwise.core.repair.copy_window import CopyWindow
 from ringwise.core.repair.hash_responder import HashResponder
 from ringwise.core.repair.pauses import Pauses
 from ringwise.core.repair.record_fetch import RecordFetch
@@ -56,22 +59,21 @@ class Donor(RecordFetch):
     def __init__(self, shared: SharedState, bootstrap: Bootstrap, peer: NodeId) -> None:
         super().__init__(shared, bootstrap.catch_up, peer)
         self._bootstrap = bootstrap
-        self._comparison = BulkCopy(shared, bootstrap.responder, peer, self, self.merge, self._count)
+        self._comparison = BulkCopy(shared, bootstrap.responder, peer, self)
         self.gives: list[Replicas] = []  # the sets of nodes whose slots it is to give
         self.slots = 0
         self._wanted = bytearray(ALL_SLOTS)  # by slot: 1 if it is to give it
-        self._ranges: deque[tuple[int, int]] = deque()  # to be listed; the first may be under way
-        self.done = False
+        self._position = 0  # the keys before it are listed
         self.keys = 0  # listed
         self.received = 0
         self.unreadable = 0
-        self._list_tries = 0  # of the first range
+        self._list_tries = 0  # of the next page
         self._skips = 0  # of unreadable places, one after another
         self._pause_until_ms = 0.0
         self._list_from_ms = 0.0
         self._fetch_from_ms = 0.0
-        self._paid_until_ms = 0.0  # when the keys so far are within the limit
-        self._lacks_most = False  # of the last page
+        self._lacks_most = True  # of the last page
+        self._compared_upto = 0  # slot: the roots before it were compared
         self._has_clients = True  # one of the two nodes, during the last page
         self._requests = 0  # of both nodes, at the last page
         self._list_pauses = Pauses()
@@ -84,13 +86,27 @@ class Donor(RecordFetch):
         self.slots += len(slots)
         for slot in slots:
             self._wanted[slot] = 1
-        self._ranges = deque(position_ranges(compress(range(ALL_SLOTS), self._wanted), POSITION_BITS, are_near))
-        self.done = False
+        self._position = self._compared_upto = 0
+
+    @property
+    def next_slot(self) -> int:
+        """The first one that is still to be listed, or ALL_SLOTS."""
+        slot = self._wanted.find(1, self._position >> POSITION_BITS)
+        return ALL_SLOTS if slot < 0 else slot
 
     @property
     def left(self) -> int:
         """Slots that are still to be listed."""
-        return sum((end - start) >> POSITION_BITS for start, end in self._ranges)
+        return self._wanted.count(1, self._position >> POSITION_BITS)
+
+    @property
+    def done(self) -> bool:
+        return self.next_slot == ALL_SLOTS and not self.has_work
+
+    @property
+    def has_work(self) -> bool:
+        """In the present window."""
+        return bool(self.next_slot < self._bootstrap.window.end or self.differing or self.busy)
 
     @property
     def share(self) -> float:
@@ -104,23 +120,34 @@ class Donor(RecordFetch):
         if (asking and self._comparison.asked_ms < late_ms) or (self.request_id and self.asked_ms < late_ms):
             self.retry()
         self._ask()
-        self.done = not (self._ranges or self.differing or self.busy)
 
     def _ask(self) -> None:
         now_ms, link = self._now.now_ms, self._peers.links.get(self.peer)
-        may_ask = now_ms >= max(self._pause_until_ms, self._paid_until_ms - AHEAD_MS)
+        may_ask = now_ms >= max(self._pause_until_ms, self._bootstrap.paid_until_ms - AHEAD_MS)
         if not may_ask or link is None or not link.ready() or self._store.failed or self._store.overloaded:
             return
         if self.differing and not self.busy and now_ms >= self._fetch_from_ms:
             self.fetch(link, self.take_batch())
         has_room = len(self.differing) < DIFFERING_MAX and not self.loading
-        if self._ranges and has_room and self._comparison.question is None and now_ms >= self._list_from_ms:
-            if self._lacks_most:
-                responder = self._bootstrap.responder
-                keys = min(responder.page_keys if self._has_clients else responder.bulk_keys, self._keys_per_s // 10)
-                self._comparison.copy_records(link, *self._ranges[0], bytes(self._wanted), keys)
-            else:
-                self._comparison.compare_keys(link, *self._ranges[0], bytes(self._wanted))
+        if has_room and self._comparison.question is None and now_ms >= self._list_from_ms:
+            self._ask_for_page(link, self.next_slot, self._bootstrap.window.end)
+
+    def _ask_for_page(self, link: Link, first: int, last: int) -> None:
+        """Of the slots first <= slot < last."""
+        if first >= last:
+            return
+        start, end = max(self._position, first << POSITION_BITS), last << POSITION_BITS
+        roots = self._store.tree.roots
+        if self._compared_upto < last and not any(compress(roots[first:last], self._wanted[first:last])):
+            self._compared_upto = last  # this node has nothing there yet
+        if self._compared_upto < last:
+            self._comparison.compare_roots(link, start, end)
+        elif not self._lacks_most:
+            self._comparison.compare_keys(link, start, end, bytes(self._wanted))
+        elif self._store.pressure < 1:  # the rest of the memtable is for clients
+            responder, in_haste = self._bootstrap.responder, not self._has_clients
+            keys = min(responder.bulk_keys if in_haste else responder.page_keys, self._keys_per_s // 10)
+            self._comparison.copy_records(link, start, end, bytes(self._wanted), keys, in_haste)
 
     @property
     def _keys_per_s(self) -> int:
@@ -128,7 +155,8 @@ class Donor(RecordFetch):
         return (document.copy_keys_per_s if document else 0) or self._config.bootstrap_keys_per_s
 
     def _pay(self, count: int, since_ms: float) -> None:
-        self._paid_until_ms = max(self._paid_until_ms, since_ms) + 1000.0 * count / self._keys_per_s
+        bootstrap = self._bootstrap
+        bootstrap.paid_until_ms = max(bootstrap.paid_until_ms, since_ms) + 1000.0 * count / self._keys_per_s
 
     def retry(self) -> None:
         """The donor has not answered, or refuses: the same questions are asked again after a pause."""
@@ -153,14 +181,21 @@ class Donor(RecordFetch):
         self.differing.extend(lacking)
         if listed:
             self._lacks_most = 2 * (len(lacking) + comparison.brought) > listed
-        self._ranges.popleft()
-        if rest is not None:
-            self._ranges.appendleft(rest)
+        self._go_on(rest[0] if rest else comparison.asked_upto)
+
+    def roots_compared(self, same: list[int]) -> None:
+        self._compared_upto = self._comparison.asked_upto >> POSITION_BITS
+        for slot in same:
+            self._wanted[slot] = 0
+        self._go_on(self._position)
+
+    def _go_on(self, position: int) -> None:
+        self._position = position
         if not self._has_clients:
-            self._ask()
+            self._bootstrap.tick()
 
     def hashes_compared(self, level: int, differing: list[int]) -> None:
-        """The lists of keys are the proof: a slot that is written all the time never has equal hashes."""
+        """The slots whose roots differ are listed: one that is written all the time never has equal hashes."""
 
     def trees_lacking(self, slots: list[int]) -> None:
         """The lists of keys need no trees."""
@@ -174,10 +209,7 @@ class Donor(RecordFetch):
 
     def _skip(self) -> None:
         """Leaves a place that a disk does not give back to the other donors. Each time, twice as many slots are left out."""
-        start, end = self._ranges.popleft()
-        start = ((start >> POSITION_BITS) + (1 << self._skips)) << POSITION_BITS
-        if start < end:
-            self._ranges.appendleft((start, end))
+        self._position = self.next_slot + (1 << self._skips) << POSITION_BITS
         self._list_tries, self._skips = 0, min(self._skips + 1, SKIP_DOUBLINGS_MAX)
         self._report_unreadable()
 
@@ -200,12 +232,13 @@ class Donor(RecordFetch):
         return versions.copy_merge(local, record)
 
     def merged(self, key: DifferingKey, record: bytes, state: bytes, *, changed: bool) -> None:
-        self._count(changed, size_of(record))
+        self.count(changed, size_of(record))
 
-    def _count(self, keys: int, size_bytes: int) -> None:
+    def count(self, keys: int, size_bytes: int) -> None:
         self.received += keys
         self._bootstrap.received += keys
         self._bootstrap.received_bytes += size_bytes
+        self._bootstrap.window.count(keys, size_bytes)
 
     def batch_ended(self, count: int) -> None:
         self._pay(count, self.asked_ms)
@@ -221,15 +254,18 @@ class Bootstrap(NodeProtocol):
         self.catch_up = catch_up
         self.donors: dict[NodeId, Donor] = {}
         self._current: Donor | None = None
+        self.window = CopyWindow(self._store, self._config.memtable_bytes)
         self.received = 0  # keys, since the start of the node
         self.received_bytes = 0  # of records
+        self.paid_until_ms = 0.0  # when the keys so far are within the limit
         self.unreadable = 0
         self._epoch = 0  # of `_slots`
         self._slots: dict[Replicas, list[int]] = {}  # to be copied
         self._since = 0  # the epoch from which on this node gets all writes to `_slots`
         # When the copying began: the flushes, `_since` and the slots.
         self._begun: tuple[int, int, dict[Replicas, list[int]]] | None = None
-        self._synced_from: int | None = None  # the log position up to which the copied data reach
+        self._synced_from: int | None = None  # the log position up to which the merged records reach
+        self._is_flushed = False  # the others
 
     # -- progress
 
@@ -258,7 +294,7 @@ class Bootstrap(NodeProtocol):
         store = self._store
         if not self.active or self._synced_from is None or store.failed or not self._has_enough():
             return False
-        return store.sync_mode == "off" or store.synced >= self._synced_from
+        return self._is_flushed and (store.sync_mode == "off" or store.synced >= self._synced_from)
 
     @property
     def share(self) -> float:
@@ -301,26 +337,33 @@ class Bootstrap(NodeProtocol):
             if self.donors:
                 self._conditions.clear("fill_waits")
                 self._close()
+                self._store.flush_taken()
             return
         # The data from before a flush are void (T5). And if the slots were other nodes' for a while, this one has missed writes.
         if self._begun != (self._buckets.void_count, self._since, self.slots):
             self._begin()
         if self._has_enough():
             self._conditions.clear("fill_waits")
-            if self._synced_from is None:
+            if self._synced_from is None and not self._journal.entries:  # else the log lacks records of this turn
                 self._synced_from = self._store.position
+            self._is_flushed = self._store.flush_taken()
             return
         self._report_waiting()
         donor = self._current
-        if donor is None or donor.done or not self._peers.is_up(donor.peer):
-            if donor is not None and not donor.done:
+        if donor is None or not (donor.has_work and self._peers.is_up(donor.peer)):
+            if donor is not None and donor.has_work:
                 donor.retry()
-            for replicas, slots in self.slots.items():
-                self._choose_donors(replicas, slots)
-            left = (each for peer, each in self.donors.items() if not each.done and self._peers.is_up(peer))
-            self._current = next(left, None)
-        elif not (self._store.failed or self._store.overloaded):
+            donor = self._current = self._next_donor()
+        if donor is not None and not (self._store.failed or self._store.overloaded):
             donor.tick()
+
+    def _next_donor(self) -> Donor | None:
+        for replicas, slots in self.slots.items():
+            self._choose_donors(replicas, slots)
+        left = [each for peer, each in self.donors.items() if not each.done and self._peers.is_up(peer)]
+        if left and not any(each.has_work for each in left):
+            self.window.move(min(each.next_slot for each in left))
+        return next((each for each in left if each.has_work), None)
 
     def _begin(self) -> None:
         self._close()
@@ -345,7 +388,8 @@ class Bootstrap(NodeProtocol):
         for donor in self.donors.values():
             donor.close()
         self.donors, self._current, self._begun = {}, None, None
-        self._synced_from = None
+        self._synced_from, self._is_flushed = None, False
+        self.window = CopyWindow(self._store, self._config.memtable_bytes)
 
     def _has_enough(self) -> bool:
         """Whether enough donors of each slot are done: together they have every write that a majority acknowledged."""

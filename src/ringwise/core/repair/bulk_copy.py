@@ -1,99 +1,124 @@
 """Copies the records of a range of keys with one question a page, for a node that lacks most of them (T4).
 
-    GetDigests with `records` ─▶ the donor's keys, their digests, and the small records ─▶ memtable and log
+    GetDigests with `records` ─▶ the donor's keys and records, in one pass over its disk ─▶ the store takes those of absent keys
+    GetDigests with `roots`   ─▶ the slots in which this node already has all that the donor has
 
-This node lists none of its own keys. Large collections (V4) and damaged records (S4) come without their record, and are fetched
-by their keys (record_fetch.py). So are all records of an older version, which ignores the wish.
+This node lists none of its own keys. What the store takes is in no log, and gets to the disk with the next flush. A record that
+meets one of this node is merged with it, and logged. Large collections (V4) and damaged records (S4) are fetched by their keys
+(record_fetch.py).
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable
+from typing import Protocol
 
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data import versions
 from ringwise.core.data.keys import BUCKET_BYTES, slots_of_range
-from ringwise.core.data.record import is_intact
-from ringwise.core.data.register import is_register
+from ringwise.core.data.record import FORM_AT, GENERAL, PLAIN, ROWS, is_intact
 from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import DIGEST_BYTES, Answer, Chunk, DigestsReply, GetDigests, NodeId, encode_chunk
+from ringwise.core.peers.messages import DIGEST_BYTES, Answer, DigestsReply, GetDigests, NodeId
 from ringwise.core.repair.comparison import Comparer, Comparison, DifferingKey
-from ringwise.core.repair.hash_responder import HashResponder, pack_slots
+from ringwise.core.repair.hash_responder import BULK_FRAMES, HashResponder, pack_slots
 from ringwise.core.replica.shared_state import SharedState
+
+_ORDINARY = PLAIN, GENERAL, ROWS  # the record of a linearizable key has votes, which have to be in the log (R7)
+
+
+class Copier(Comparer, Protocol):
+    """Gets the results of a copy."""
+
+    def merge(self, key: DifferingKey, record: bytes) -> None:
+        """For a record that the store has not taken as it is."""
+
+    def count(self, keys: int, size_bytes: int) -> None:
+        """The store has taken so many."""
+
+    def roots_compared(self, same: list[int]) -> None:
+        """The slots in which both nodes have the same records."""
 
 
 class BulkCopy(Comparison):
     """A comparison with one donor, which can bring the records along."""
 
-    def __init__(
-        self,
-        shared: SharedState,
-        responder: HashResponder,
-        peer: NodeId,
-        comparer: Comparer,
-        merge: Callable[[DifferingKey, bytes], None],
-        on_stored: Callable[[int, int], None],
-    ) -> None:
-        """`merge` gets the records that meet one of this node, and `on_stored` the number and the bytes of the others."""
-        super().__init__(shared, responder, peer, comparer)
-        self._merge = merge
-        self._on_stored = on_stored
+    def __init__(self, shared: SharedState, responder: HashResponder, peer: NodeId, copier: Copier) -> None:
+        super().__init__(shared, responder, peer, copier)
+        self._copier = copier
         self.brought = 0  # records with the last page, which this node lacked
         self.peer_requests = -1  # as in the last answer
-        self._record_bytes = 0  # on average, in the last page
+        self.asked_upto = 0  # the end of the range in the last question that was answered
+        self._in_haste = False
 
-    def copy_records(self, link: Link, start: int, end: int, wanted: bytes, keys_max: int) -> None:
-        """As `compare_keys`. The comparer gets only the differing keys that came without their records."""
-        limit = max(1, min(keys_max, self._config.frame_bytes_max * 3 // 4 // (self._record_bytes + 1)))
-        slots = pack_slots(wanted, *slots_of_range(start, end))
-        self._ask(link, GetDigests(self._peers.next_id(), self._topology.epoch, start, end, limit, slots, records=True))
+    def compare_roots(self, link: Link, start: int, end: int) -> None:
+        self._ask(link, GetDigests(self._peers.next_id(), self._topology.epoch, start, end, 1, roots=True))
+
+    def copy_records(self, link: Link, start: int, end: int, wanted: bytes, keys_max: int, in_haste: bool) -> None:
+        """As `compare_keys`. The copier gets only the differing keys that came without their records.
+
+        `in_haste`: neither node has clients.
+        """
+        self._in_haste = in_haste
+        number, epoch, slots = (
+            self._peers.next_id(),
+            self._topology.epoch,
+            pack_slots(wanted, *slots_of_range(start, end)),
+        )
+        bytes_max = self._config.frame_bytes_max * (BULK_FRAMES if in_haste else 1)
+        self._ask(
+            link, GetDigests(number, epoch, start, end, max(1, keys_max), slots, records=True, bytes_max=bytes_max)
+        )
 
     def answer(self, link: Link, message: Answer) -> None:
         question, self.brought = self.question, 0
         if isinstance(message, DigestsReply) and isinstance(question, GetDigests):
-            self.peer_requests = message.requests
+            self.peer_requests, self.asked_upto = message.requests, question.end
+            if question.roots and not message.refused:
+                self.cancel()
+                first, last = slots_of_range(question.start, question.end)
+                pairs = enumerate(zip(message.roots, self._responder.roots(first, last), strict=False), first)
+                self._copier.roots_compared([slot for slot, (theirs, own) in pairs if own and own == theirs])
+                return
             if question.records and message.whole and not message.refused:
                 self.cancel()
                 rest = (message.end, question.end) if message.end < question.end else None
-                self._comparer.keys_compared(self._store_page(message), len(message.rkeys), rest)
+                self._copier.keys_compared(self._store_page(message), len(message.rkeys), rest)
                 return
         super().answer(link, message)
 
     def _store_page(self, page: DigestsReply) -> list[DifferingKey]:
         """Returns the keys that are left to fetch."""
-        store, now_ms = self._store, self._now.now_ms
-        records = page.records if len(page.records) == len(page.rkeys) and not store.failed else [b""] * len(page.rkeys)
-        self._record_bytes = sum(map(len, records)) // max(1, sum(map(bool, records)))
-        slots = list(map(slot_of_row, page.rkeys))
-        new: defaultdict[bytes, list[int]] = defaultdict(list)  # positions by incarnation: a chunk has rows of one
-        others: list[int] = []
-        for at, (rkey, record) in enumerate(zip(page.rkeys, records, strict=True)):
-            if (prefix := rkey[:BUCKET_BYTES]) in self._live:
-                is_whole = record and not is_register(record) and is_intact(record)
-                (new[prefix] if is_whole and store.find(slots[at], rkey) == b"" else others).append(at)
-        for some in new.values():
-            rkeys, stored = [page.rkeys[at] for at in some], [records[at] for at in some]
-            chunk = Chunk([slots[at] for at in some], rkeys, [b""] * len(some), stored)
-            others += [some[at] for at in self._store_new(chunk)]
+        rkeys, store = page.rkeys, self._store
+        sent = page.records if len(page.records) == len(rkeys) and not store.failed else [b""] * len(rkeys)
+        records = [record if is_intact(record) else b"" for record in sent]
+        by_bucket: defaultdict[bytes, list[int]] = defaultdict(list)  # positions
+        for at, rkey in enumerate(rkeys):
+            by_bucket[rkey[:BUCKET_BYTES]].append(at)
         left: list[DifferingKey] = []
-        for at in others:
-            local = (store.find(slots[at], page.rkeys[at]) or b"")[:DIGEST_BYTES]
-            digest = page.digests[at * DIGEST_BYTES : (at + 1) * DIGEST_BYTES]
-            key = DifferingKey(slots[at], page.rkeys[at], local, digest, now_ms)
-            if local != digest and records[at]:
-                self.brought += 1
-                self._merge(key, records[at])
-            elif local != digest:
-                left.append(key)
+        for prefix, positions in by_bucket.items():
+            for at in self._take(positions, rkeys, records) if prefix in self._live else ():
+                slot, digest = slot_of_row(rkeys[at]), page.digests[at * DIGEST_BYTES : (at + 1) * DIGEST_BYTES]
+                local = (store.find(slot, rkeys[at]) or b"")[:DIGEST_BYTES]
+                key = DifferingKey(slot, rkeys[at], local, digest, self._now.now_ms)
+                if local != digest and records[at]:
+                    self.brought += 1
+                    self._copier.merge(key, records[at])
+                elif local != digest:
+                    left.append(key)
         return left
 
-    def _store_new(self, chunk: Chunk) -> list[int]:
-        """Records of keys that this node lacks. Returns the positions of those that the store does not take as they are."""
-        records = chunk.records
-        for stamp in map(versions.max_stamp, records):
-            self._clock.follow(stamp, self._now.wall_ms)
-        others = self._journal.store_chunk(chunk, encode_chunk(chunk.slots, chunk.rkeys, chunk.bases, records))
-        self.brought += len(records) - len(others)
-        self._on_stored(len(records) - len(others), sum(map(len, records)))
-        return others
+    def _take(self, positions: list[int], rkeys: list[bytes], records: list[bytes]) -> list[int]:
+        """Offers rows of one incarnation to the store. Returns the positions of those that it does not take as they are."""
+        offered = [at for at in positions if records[at] and records[at][FORM_AT] in _ORDINARY]
+        others = set(positions).difference(offered)
+        if offered:
+            rkeys, records = [rkeys[at] for at in offered], [records[at] for at in offered]
+            for stamp in sorted(filter(self._clock.last.__lt__, map(versions.max_stamp, records))):
+                self._clock.follow(stamp, self._now.wall_ms)
+            refused = self._store.take(list(map(slot_of_row, rkeys)), rkeys, records, self._in_haste)
+            others.update(offered[at] for at in refused)
+            self.brought += len(offered) - len(refused)
+            self._copier.count(
+                len(offered) - len(refused), sum(map(len, records)) - sum(len(records[at]) for at in refused)
+            )
+        return sorted(others)

@@ -8,10 +8,11 @@ that do not exist.
 from __future__ import annotations
 
 from functools import partial
+from operator import mul
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.deltas import is_delta
-from ringwise.core.data.keys import slots_of_range
+from ringwise.core.data.keys import is_memory_row, slots_of_range
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import DIGEST_BYTES, DigestsReply, GetDigests, GetHashes, HashesReply, NodeId, encode
@@ -21,7 +22,8 @@ from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 PAGE_KEYS = 200  # 6 KB of usual keys, and a millisecond or two of the event loop, during which requests wait
-BULK_KEYS = 500  # in a page with records: two or three milliseconds
+BULK_KEYS = 1000  # in a page with records: two or three milliseconds
+BULK_FRAMES = 4  # its bytes at most, in usual frames
 FOLDED_AT_ONCE = 1000  # writes: a millisecond or two
 FOLDS_MAX = (
     20  # ticks that a comparison waits for the tree; then it goes on, and may find differences that do not exist
@@ -43,6 +45,11 @@ def unpack_slots(packed: bytes, first: int, last: int) -> bytes:
         return b""
     bits = f"{int.from_bytes(packed, 'big'):0{last - first}b}"[: last - first]
     return (bytes(first) + bits.encode().translate(_FROM_DIGITS)).ljust(ALL_SLOTS, b"\0")
+
+
+def _to_send(record: bytes) -> bytes:
+    """b"" for one that has to be read by its key."""
+    return record if len(record) > DIGEST_BYTES and not is_delta(record) else b""
 
 
 class HashResponder(NodeProtocol):
@@ -96,14 +103,20 @@ class HashResponder(NodeProtocol):
         refusal = self._refuse_epoch(question.epoch)
         if not refusal and self._reservations.has_older():  # R11
             refusal = messages.OVERLOADED
+        if not refusal and question.roots:
+            roots = self.roots(*slots_of_range(question.start, question.end))
+            self._peers.post(link, encode(DigestsReply(question.id, 0, [], b"", 0, roots=roots)))
+            return
         if not refusal:
             limit = max(1, min(question.limit, self.bulk_keys if question.records else self.page_keys))
-            start, end = question.start, question.end
+            start, end, send = question.start, question.end, partial(self._send_page, link, question)
             wanted = unpack_slots(question.slots, *slots_of_range(start, end))
-            list_rows = self._store.cached if question.caches else self._store.digests
             if question.records:
-                list_rows = self._store.small_records
-            if list_rows(start, end, limit, wanted, partial(self._send_page, link, question)):
+                frame_bytes = self._config.frame_bytes_max
+                bytes_max = max(frame_bytes, min(question.bytes_max, BULK_FRAMES * frame_bytes))
+                if self._store.read_range(start, end, limit, wanted, bytes_max, send):
+                    return
+            elif (self._store.cached if question.caches else self._store.digests)(start, end, limit, wanted, send):
                 return
             refusal = messages.OVERLOADED
         self._peers.post(link, self.encode(DigestsReply(question.id, 0, [], b"", refusal)))
@@ -114,18 +127,19 @@ class HashResponder(NodeProtocol):
             reply = DigestsReply(question.id, 0, [], b"", refusal or messages.DAMAGED)
         else:
             rkeys, digests = [rkey for rkey, _ in page], b"".join([each[:DIGEST_BYTES] for _, each in page])
-            records = self._to_send(page) if question.records else []
+            records = [_to_send(record) for _, record in page] if question.records else []
             reply = DigestsReply(question.id, end, rkeys, digests, 0, records, self._shared.requests)
         self._peers.post(link, encode(reply) if question.records else self.encode(reply))
 
-    def _to_send(self, page: list[tuple[bytes, bytes]]) -> list[bytes]:
-        """The records of a page, as far as a frame has room, and b"" for the others."""
-        room, records = self._config.frame_bytes_max, []
-        for _, record in page:
-            is_sent = room > 0 and len(record) > DIGEST_BYTES and not is_delta(record)
-            records.append(record if is_sent else b"")
-            room -= len(record)
-        return records
+    def roots(self, first: int, last: int) -> list[int]:
+        """For first <= slot < last, the hash of its records; 0 if there are none, or if its tree is not ready.
+
+        Empty if the trees do not tell of all records: with `memory` buckets (S7), or after a burst of writes.
+        """
+        tree = self._store.tree
+        if any(map(is_memory_row, self._live)) or not self._store.fold(2 * FOLDED_AT_ONCE):
+            return []
+        return list(map(mul, tree.roots[first:last], tree.ready[first:last]))
 
     def encode(self, message: GetHashes | HashesReply | GetDigests | DigestsReply) -> bytes:
         """A message as a frame, whose bytes are counted."""

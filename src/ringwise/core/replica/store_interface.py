@@ -74,6 +74,10 @@ class Store(Protocol):
         """Why the log has failed, and what an operator can do."""
 
     @property
+    def pressure(self) -> float:
+        """How full the memtable is. At 1, a flush is due (S5)."""
+
+    @property
     def overloaded(self) -> bool:
         """The memtable is full, because writes come faster than they are flushed (S5)."""
 
@@ -103,6 +107,16 @@ class Store(Protocol):
 
         Returns the positions of all others: their keys have another record, or one that is not in memory.
         """
+
+    def take(self, slots: Sequence[int], rkeys: Sequence[bytes], records: Sequence[bytes], in_haste: bool) -> list[int]:
+        """Puts records of one incarnation that another owner has, if their keys are surely absent. Returns the positions of the
+        others. They need no `append`, and a crash loses them until `flush_taken` is true (T4).
+
+        `in_haste`: no client waits for this node, so its flushes need no pauses.
+        """
+
+    def flush_taken(self) -> bool:
+        """Returns whether all taken records are on the disk. If not, they are flushed soon."""
 
     def append(self, chunks: Sequence[bytes]) -> int:
         """Appends to the commit log, and returns its new end. Raises LogFailed, and then `failed` is set."""
@@ -143,8 +157,13 @@ class Store(Protocol):
     def cached(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
         """As `digests`, for the `memory` buckets alone, which are in no tree (S7)."""
 
-    def small_records(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
-        """As `digests`, with each small, intact record in the place of its checksum."""
+    def read_range(
+        self, start: int, end: int, limit: int, wanted: bytes, bytes_max: int, then: DigestsCallback
+    ) -> bool:
+        """As `digests`, with the records in the place of their checksums, about `bytes_max` of them. They are not checked.
+
+        Of a large collection, and of a record above `bytes_max`, it still lists the checksum.
+        """
 
     def search(
         self,
