@@ -37,6 +37,7 @@ class GivenUpSlots(CopySearch):
         self._hints = hints
         self._settle = settle
         self._topology_epoch = 0  # that the search is for
+        self._present: tuple[int, list[Replicas]] = 0, []  # with the epoch of their topology
         # Row keys of the present page:
         self._had_by: dict[bytes, set[NodeId]] = {}  # the owners that have the record
         self._brought: set[bytes] = set()  # the others have the record, as soon as there is no hint with the key
@@ -45,6 +46,11 @@ class GivenUpSlots(CopySearch):
     @property
     def present(self) -> list[Replicas]:
         """The nodes that store these slots."""
+        if self._present[0] != self._topology.epoch:
+            self._present = self._topology.epoch, self._find_present()
+        return self._present[1]
+
+    def _find_present(self) -> list[Replicas]:
         me, document = self._peers.me, self._topology.document
         if document is not None and me in document.survivors and is_to_plan(document):
             return [each for each in self._topology.sets if each.removed and me in each.serving and each.serving[1:]]

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import NamedTuple
 
 from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import bootstrapped, plan_owners
@@ -47,6 +48,15 @@ PAUSE_MS = 100.0  # between two looks at the topology
 BACK_MS = 60_000.0
 
 
+class _Part(NamedTuple):
+    """What a document has for this node to do. A large cluster has thousands of routes, so it is looked up once."""
+
+    epoch: int
+    taken_over: list[Replicas]  # it answers reads, and the earlier owner still gets the writes
+    can_start: bool
+    gives_up: bool
+
+
 class Rebalancing(NodeProtocol):
     """Proposes the next steps of the moves in which this node has a part."""
 
@@ -70,6 +80,7 @@ class Rebalancing(NodeProtocol):
         self._rest_ms = 0.0
         self._back_ms: float | None = None  # since when this node runs although it is declared lost
         self._busy = False  # a step is being made, or decided
+        self._part = _Part(0, [], False, False)
 
     def tick(self) -> None:
         document = self._topology.document
@@ -98,15 +109,15 @@ class Rebalancing(NodeProtocol):
         elif is_to_plan(document):
             if next(filter(self._peers.is_up, self._topology.members), None) == me and self._can_plan(document):
                 self._propose(document, _plan)
-        elif taken_over := [each for each in self._topology.sets if each.partner == me and each.filling is None]:
+        elif taken_over := self._part_in(document).taken_over:
             if all(map(self._is_known, taken_over)):
                 self._propose(document, end_moves)
-        elif can_start(document, me):
+        elif self._part_in(document).can_start:
             self._propose(document, start_copying)
         elif given_up := self._given_up.present:
             if self._given_up.is_done and all(self._is_known(each, by_majority=True) for each in given_up):
                 self._propose(document, end_giving_up)
-        elif gives_up(document, me):
+        elif self._part_in(document).gives_up:
             if all(self._is_known(each, by_majority=True) for each in self._topology.sets if me in each.owners):
                 self._propose(document, give_up)
         elif (
@@ -115,6 +126,13 @@ class Rebalancing(NodeProtocol):
         ):
             self._leaves_since = self._topology.changed_max
             self._when_quiescent(partial(self._depart, self._leaves_since))
+
+    def _part_in(self, document: Document) -> _Part:
+        if self._part.epoch != document.epoch:
+            me = self._peers.me
+            taken_over = [each for each in self._topology.sets if each.partner == me and each.filling is None]
+            self._part = _Part(document.epoch, taken_over, can_start(document, me), gives_up(document, me))
+        return self._part
 
     def _is_disputed(self, late_write: bytes) -> bool:
         """R7: whether one donor had a fast state of the key, and another one an ordinary write that this state lacks.
