@@ -3,19 +3,27 @@
 from __future__ import annotations
 
 import json
+import re
 from importlib import import_module
 from threading import Lock
 
 import hiredis
 import pytest
 from click.testing import CliRunner
+from msgspec import structs
+from tests.core.cluster import documents
 from tests.server.fake import MEMBERS, Connection, FakeNode
+from tests.server.member_plans import advance
 
 from ringwise import __version__
 from ringwise.admin.cluster_status import ChangeStatus, ClusterStatus, MemberStatus, _add_slots
 from ringwise.admin.node_client import NodeClient, NodeError, Reply
 from ringwise.cli import cli
 from ringwise.cli.status import ATTENTION, _background, status
+from ringwise.core.cluster.document_changes import make_table
+from ringwise.core.cluster.placement import plan
+from ringwise.core.cluster.regrouping import regroup
+from ringwise.core.cluster.ring import SLOTS
 
 ONE_AT_A_TIME = Lock()  # `status` asks the members in threads
 
@@ -54,6 +62,25 @@ def test_a_condition_of_a_node_needs_attention(monkeypatch: pytest.MonkeyPatch) 
     assert members[0]["conditions"] == {"log_failed": "the disk is full / free some space"}
     node.conditions.clear("log_failed")
     assert CliRunner().invoke(status).exit_code == 0
+
+
+def test_status_advises_a_grown_cluster_to_regroup_and_the_plan_tells_what_that_moves(monkeypatch):
+    by_port = connections()
+    monkeypatch.setattr(NodeClient, "call", lambda _asked, *words, **_: answer(by_port[7379], words))
+    assert "regroup" not in CliRunner().invoke(status).output
+    assert "few sets of owners already" in str(answer(by_port[7379], ("RW.MEMBERS", "PLAN", "regroup")))
+    assert "a change of its own" in CliRunner().invoke(cli, ["plan", "--regroup", "--add", "1"]).output
+
+    node = by_port[7379].node
+    members = [*MEMBERS, *(structs.replace(documents.member(number), host=MEMBERS[0].host) for number in range(4, 17))]
+    table = make_table(members, plan(members, 3, plan(members[:15], 3, None)), [1] * SLOTS)
+    advance(node, lambda document: document.successor(members=members, table=table))
+    assert re.search(r"\d{3} sets of owners: .* 'ringwise plan --regroup'", CliRunner().invoke(status).output)
+    told = CliRunner().invoke(cli, ["plan", "--regroup"]).output
+    assert re.search(r"^1\d,\d{3} slots would move.*\nn\d+ would get the most", told)
+    assert re.search(r"sets of owners: \d{3} now, and 3\d then\nchance .*: \d\d\.?\d?% now, and \d\.?\d*% then", told)
+    advance(node, regroup)
+    assert "regroup" not in CliRunner().invoke(status).output
 
 
 def test_a_member_that_refuses_clients_is_not_called_down(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,7 +14,7 @@ from typing import TypeVar
 import msgspec
 
 from ringwise.core.cluster.document import Changes, Document, Member
-from ringwise.core.cluster.document_changes import first_document, form, join
+from ringwise.core.cluster.document_changes import ChangeRefused, first_document, form, join
 from ringwise.core.cluster.paxos_messages import Join
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.cluster.topology import Topology
@@ -253,7 +253,7 @@ class DictStore:
         def run() -> None:
             try:
                 result: T | BaseException = job()
-            except (OSError, RecordDamaged) as error:
+            except (OSError, RecordDamaged, ChangeRefused) as error:
                 result = error
             then(result)
 

@@ -15,6 +15,8 @@ from tests.sim.move_faults import (
 from tests.sim.planted import Fault, Patch, expect_caught, planting_test, run_short
 from tests.sim.scenarios import NETWORK, WRITES
 
+from ringwise.core import topology_requests
+from ringwise.core.cluster.regrouping import regroup
 from ringwise.sim.network import Quality
 from ringwise.sim.scenario import Scenario
 
@@ -53,6 +55,18 @@ def test_a_deliberate_fault_is_caught(
 def test_the_scenarios_have_no_violation_without_the_faults(scenario: Scenario, monkeypatch: Patch) -> None:
     in_long_steps(monkeypatch)
     assert run_short(1, scenario).violations == []
+
+
+@pytest.mark.long
+def test_a_cluster_regroups_amid_faults_and_other_changes(monkeypatch: Patch) -> None:
+    """Some histories draw no regrouping, or never have all members up."""
+    planned = []
+    monkeypatch.setattr(topology_requests, "regroup", lambda document: planned.append(regroup(document)) or planned[-1])
+    for seed in range(1, 20):
+        assert run_short(seed, replace(MOVES, nodes=8, spares=1)).violations == []
+        if planned:
+            return
+    pytest.fail("no history has regrouped")
 
 
 test_a_fault_can_be_planted = planting_test(FAULTS)

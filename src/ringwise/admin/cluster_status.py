@@ -117,6 +117,8 @@ class ClusterStatus:
     attention: list[str]
     change: ChangeStatus | None = None  # None if the members stay as they are
     needs_recovery: bool = False  # the members that are down cannot be replaced one by one (T8)
+    owner_sets: int | None = None  # None while slots move
+    worth_regrouping: bool = False
 
 
 def cluster_status(node: NodeClient) -> ClusterStatus:
@@ -166,6 +168,7 @@ def _add_slots(cluster: ClusterStatus, reply: dict[str, Any]) -> None:
             count * percents.get(name, 0) // 100 for name, count in reply.get("arriving", {}).items()
         )
     cluster.needs_recovery = bool(reply.get("needs_recovery"))
+    cluster.owner_sets, cluster.worth_regrouping = reply.get("owner_sets"), bool(reply.get("worth_regrouping"))
     slots = {member["node"]: member for member in reply["members"]}
     for member in cluster.members:
         if member.name in slots:

@@ -28,7 +28,7 @@ COMMANDS = {
     **dict.fromkeys(("get", "put", "delete"), "keys"),
     **dict.fromkeys(("export", "import"), "export_import"),
     **dict.fromkeys(("certs", "password"), "certs"),
-    **dict.fromkeys(("plan", "leave", "remove", "weight", "pace", "abort"), "members"),
+    **dict.fromkeys(("plan", "leave", "remove", "weight", "regroup", "pace", "abort"), "members"),
     "autoscale": "autoscale",
 }
 

@@ -1,7 +1,8 @@
-"""`ringwise plan`, `leave`, `remove`, `weight`, `pace` and `abort`: change the members (docs/operate/resize.md)."""
+"""`ringwise plan`, `leave`, `remove`, `weight`, `regroup`, `pace` and `abort`: change the members (docs/operate/resize.md)."""
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Any
 
 import click
@@ -12,6 +13,7 @@ from ringwise.cli.options import as_json
 from ringwise.cli.output import print_json, print_table, size_text, terminal
 
 PLAN_TIMEOUT_S = 60.0  # for 1,000 members on a busy machine
+MOVES_SHOWN_MAX = 100  # pairs of members
 WATCH = "ringwise status --watch shows the progress"
 ABORT = "ringwise abort takes it back"
 
@@ -22,10 +24,16 @@ ABORT = "ringwise abort takes it back"
 @click.option(
     "--weight", type=(str, str), multiple=True, metavar="NAME W", help="This member gets weight W. May be repeated."
 )
+@click.option("--regroup", is_flag=True, help="What 'ringwise regroup' would move.")
 @at_node
 @as_json
 def plan(
-    add: int | None, leave: tuple[str, ...], weight: tuple[tuple[str, str], ...], node: NodeClient, as_json: bool
+    add: int | None,
+    leave: tuple[str, ...],
+    weight: tuple[tuple[str, str], ...],
+    node: NodeClient,
+    as_json: bool,
+    regroup: bool = False,
 ) -> None:
     """Show what a change of the members would move. Nothing is changed."""
     options = ["ADD", str(add)] if add else []
@@ -33,6 +41,10 @@ def plan(
         options += ["LEAVE", name]
     for name, value in weight:
         options += ["WEIGHT", name, value]
+    if regroup:
+        if options:
+            raise click.UsageError("--regroup is a change of its own: leave out the other options")
+        options = ["REGROUP"]
     reply = node.json("RW.MEMBERS", "PLAN", *options, timeout_s=PLAN_TIMEOUT_S)
     if as_json:
         print_json(reply)
@@ -92,6 +104,18 @@ def weight(name: str, weight: str, node: NodeClient, as_json: bool) -> None:
 
 
 @click.command()
+@at_node
+@as_json
+def regroup(node: NodeClient, as_json: bool) -> None:
+    """Move slots so that a cluster that has grown has few sets of owners.
+
+    Then three nodes that fail rarely have all copies of a key. 'ringwise plan --regroup' shows what would move.
+    """
+    text = f"slots move to few sets of owners; {WATCH}, and ringwise abort stops it"
+    _change(node, as_json, text, "REGROUP", timeout_s=PLAN_TIMEOUT_S)
+
+
+@click.command()
 @click.argument("keys", type=click.IntRange(0))
 @at_node
 @as_json
@@ -109,8 +133,8 @@ def abort(node: NodeClient, as_json: bool) -> None:
     _change(node, as_json, f"the change is taken back; {WATCH}", "ABORT")
 
 
-def _change(node: NodeClient, as_json: bool, text: str, *arguments: str) -> None:
-    reply = node.json("RW.MEMBERS", *arguments, timeout_s=DECISION_TIMEOUT_S)
+def _change(node: NodeClient, as_json: bool, text: str, *arguments: str, timeout_s: float = DECISION_TIMEOUT_S) -> None:
+    reply = node.json("RW.MEMBERS", *arguments, timeout_s=timeout_s)
     if as_json:
         print_json(reply)
     else:
@@ -121,7 +145,13 @@ def _print(reply: dict[str, Any]) -> None:
     console = terminal()
     amount = f"{reply['slots']:,} slots would move, with about {reply['keys']:,} keys and {size_text(reply['bytes'])}"
     console.print(amount if reply["slots"] else "no slot would move", soft_wrap=True)
-    if reply["moves"]:
+    if len(reply["moves"]) > MOVES_SHOWN_MAX:
+        received: Counter[str] = Counter()
+        for move in reply["moves"]:
+            received[move["to"]] += move["bytes"]
+        ((name, most),) = received.most_common(1)
+        console.print(f"{name} would get the most, about {size_text(most)}; --json lists all moves", soft_wrap=True)
+    elif reply["moves"]:
         rows = [
             (
                 move["from"] or "new copy",
@@ -139,6 +169,10 @@ def _print(reply: dict[str, Any]) -> None:
         for member in reply["members"]
     ]
     print_table(console, ("member", "weight", "slots now", "slots then"), members)
+    if "owner_sets" in reply:  # older nodes do not tell it
+        console.print(f"sets of owners: {reply['owner_sets']:,} now, and {reply['owner_sets_planned']:,} then")
+        chances = f"{100 * reply['loss_chance']:.3g}% now, and {100 * reply['loss_chance_planned']:.3g}% then"
+        console.print(f"chance that three failed nodes take all copies of a slot: {chances}", soft_wrap=True)
     now, then = reply["worst_load"], reply["worst_load_planned"]
     console.print(
         f"the fullest member has {now:.3f} times its fair share now, and {then:.3f} times then", soft_wrap=True

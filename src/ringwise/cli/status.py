@@ -131,6 +131,12 @@ def _print(cluster: ClusterStatus) -> None:
         console.print(f"deleted or expired, and not gone yet: {counted(waiting, 'record')}{held_up}", soft_wrap=True)
     for line in (*_background(cluster), *_refusals(cluster)):
         console.print(line, soft_wrap=True)
+    if cluster.worth_regrouping:
+        console.print(
+            f"{cluster.owner_sets:,} sets of owners: with fewer, three failed nodes would lose keys less often; "
+            "see 'ringwise plan --regroup'",
+            soft_wrap=True,
+        )
     if cluster.change is not None:
         console.print(f"change under way: {cluster.change}", soft_wrap=True)
     for line in cluster.attention:

@@ -230,6 +230,7 @@ class Node:
         self.change_buckets = requests.change_buckets
         self.replace = requests.replace
         self.set_weight = requests.set_weight
+        self.regroup = requests.regroup
         self.set_pace = requests.set_pace
         self.remove = requests.remove
         self.remove_datacenters = requests.remove_datacenters

@@ -22,6 +22,7 @@ from ringwise.core.cluster.copies import label_of
 from ringwise.core.cluster.document import Document, Member
 from ringwise.core.cluster.document_changes import ChangeRefused, flush
 from ringwise.core.cluster.paxos import Change, Paxos, ProposalFailed
+from ringwise.core.cluster.regrouping import regroup
 from ringwise.core.cluster.slot_moves import (
     abort,
     declare_lost,
@@ -140,6 +141,32 @@ class TopologyRequests(NodeProtocol):
     def set_weight(self, name: str, weight: float, done: Callable[[Document | Failure], None]) -> None:
         """Gives a member another weight. With 0, it hands its data over and leaves (T4)."""
         self._change_members(lambda newest: set_weight(newest, name, weight), done, done)
+
+    def regroup(self, done: Callable[[Document | Failure], None]) -> None:
+        """Moves slots so that there are few sets of owners (T1). A worker plans the moves, which takes about a second."""
+        document = self._topology.document
+        if document is None:
+            done(NotReady())
+            return
+        if down := [member.name for node, member in self._topology.members.items() if not self._peers.is_up(node)]:
+            done(Refused(f"slots would move to members that are down: start or remove {', '.join(down)} first"))
+            return
+
+        def planned(following: Document | BaseException) -> None:
+            if isinstance(following, ChangeRefused):
+                done(Refused(following.reason))
+                return
+            if isinstance(following, BaseException):
+                raise following
+
+            def change(newest: Document) -> Document:
+                if newest.epoch != document.epoch:
+                    raise ChangeRefused("the topology has changed while the moves were planned: try again", again=True)
+                return following
+
+            self._change_members(change, done, done)
+
+        self._store.compute(partial(regroup, document), planned)
 
     def set_pace(self, keys_per_s: int, done: Callable[[Document | Failure], None]) -> None:
         """Limits how fast nodes copy slots. 0: as their settings say."""

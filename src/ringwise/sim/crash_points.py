@@ -33,6 +33,7 @@ CHANGES = {
     "remove": (4, {3}),
     "replace": (3, {3}),
     "weight": (4, {4}),
+    "regroup": (8, {8}),
     "abort": (3, {3, 4}),  # it may come too late
     "more copies": (4, {4}),
     "fewer copies": (4, {4}),
@@ -134,6 +135,8 @@ class MemberChange(Simulation):
                 return changes.remove(machine)
             case "weight":
                 return changes.set_weight(machine, 2.0)
+            case "regroup":
+                return changes.regroup()
             case "replace":
                 return nemesis.empty_disk()
             case "more copies":

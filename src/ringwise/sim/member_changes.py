@@ -24,6 +24,7 @@ CHANGES_MAX = 6
 ASK_PAUSE_MS = 700.0
 REPLY_MS = 5.0  # a node answers at the end of its turn, when its state is on the disk
 TRIES_MAX = 8
+REGROUP_FROM_MEMBERS = 7  # in one data centre; fewer have little to gain
 WEIGHTS = (0.5, 1.0, 2.0)
 
 Steps: TypeAlias = Iterator[tuple[str, float]]  # what was done, and how long to wait then
@@ -49,6 +50,8 @@ class MemberChanges:
         ]
         if len(members) < len(self._cluster.members):  # perhaps a change is under way
             changes.append((4, self.abort()))
+        if len(members) >= REGROUP_FROM_MEMBERS * len(self._cluster.datacenters):
+            changes.append((12, self.regroup()))
         if spares:
             changes.append((6, self.join(self._rng.choice(spares))))
         if len(members) > 3:
@@ -87,6 +90,10 @@ class MemberChanges:
         change = partial(change_bucket, label="0", settings=Settings(n=copies))
         yield from self._ask(None, lambda node, done: node.change_buckets(change, done))
 
+    def regroup(self) -> Steps:
+        yield "the members are to regroup", 0.0
+        yield from self._ask(None, lambda node, done: node.regroup(done))
+
     def abort(self) -> Steps:
         yield "the change of the members is to be aborted", 0.0
         yield from self._ask(None, lambda node, done: node.abort(done))
@@ -114,7 +121,7 @@ class MemberChanges:
                     return
                 if isinstance(answer, Refused):
                     yield f"{asked.name} refuses: {answer}", 0.0
-                    if " is up" not in str(answer):
+                    if not any(passing in str(answer) for passing in (" is up", "members that are down")):
                         return
                 elif not isinstance(answer, UnknownOutcome):
                     yield f"{asked.name} cannot do it: {answer}", 0.0

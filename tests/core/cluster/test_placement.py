@@ -8,6 +8,7 @@ from itertools import combinations, islice
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.core.cluster.tables import check_balance, check_owners, loads, moved
 
 from ringwise.core.cluster import placement
 from ringwise.core.cluster.document import Member
@@ -25,35 +26,6 @@ def cluster(count: int, racks: int = 0, *, weighted: bool = False) -> list[Membe
         member(number, weights[number % len(weights)], f"r{number % racks}" if racks else "")
         for number in range(1, count + 1)
     ]
-
-
-def loads(owners: Owners, first: int | None = None) -> Counter[bytes]:
-    return Counter(node for nodes in owners for node in nodes[:first])
-
-
-def moved(before: Owners, after: Owners) -> int:
-    return sum(len(set(new) - set(old)) for old, new in zip(before, after, strict=True))
-
-
-def check_owners(members: Sequence[Member], owners: Owners, replicas: int) -> None:
-    copies = min(replicas, len(members))
-    by_id = {each.id: each for each in members}
-    rack_most, host_most = copies_per_rack_and_host(members, copies)
-    assert len(owners) == SLOTS
-    for nodes in set(owners):
-        assert len(nodes) == len(set(nodes)) == copies
-        racks = Counter((by_id[node].dc, by_id[node].rack) for node in nodes)
-        hosts = Counter((by_id[node].dc, by_id[node].rack, by_id[node].host) for node in nodes)
-        assert max(racks.values()) <= rack_most
-        assert max(hosts.values()) <= host_most
-
-
-def check_balance(members: Sequence[Member], owners: Owners, replicas: int) -> None:
-    copies = min(replicas, len(members))
-    held, first = loads(owners), loads(owners, 1)
-    for each, share in zip(members, fair_shares(members, copies), strict=True):
-        assert share - 1 < held[each.id] < share + 1, f"{each.name} holds {held[each.id]} of a fair {share:.1f}"
-        assert first[each.id] <= 1.05 * share / copies + 1
 
 
 TOPOLOGIES = [

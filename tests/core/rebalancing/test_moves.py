@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 import pytest
 from tests.core.growing import add, settle
 from tests.core.nodes import Cluster, Heard
@@ -11,7 +13,8 @@ from tests.core.replacing import FAST, LIVE, write
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import ALL, QUORUM, STRONG
 from ringwise.core.data.keys import POSITION_BITS
-from ringwise.core.rebalancing import copy_search, surplus_copies
+from ringwise.core.errors import Refused
+from ringwise.core.rebalancing import copy_search, scheduler, surplus_copies
 from ringwise.core.replica.store_interface import NamesCallback
 
 
@@ -78,6 +81,43 @@ def test_a_member_leaves_with_its_data() -> None:
     assert not any(cluster.nodes[1].id in each for each in check_owned)
     cluster.die(1)
     check(cluster, 300)
+
+
+def test_a_member_that_waits_for_a_change_reads_the_routes_of_a_document_once(monkeypatch) -> None:
+    cluster = Cluster(config=FAST)
+    write(cluster, cluster.nodes[0], 1)
+    looks = Counter()
+    can_start = scheduler.can_start
+    monkeypatch.setattr(
+        scheduler, "can_start", lambda document, me: looks.update([(document.epoch, me)]) or can_start(document, me)
+    )
+    add(cluster)
+    cluster.die(3)
+    for _ in range(20):
+        cluster.pass_time(100)
+    assert len(looks) >= 3 and set(looks.values()) == {1}
+
+
+@pytest.mark.long
+def test_a_cluster_regroups_with_its_data() -> None:
+    cluster = Cluster(8, config=FAST)
+    node, told = cluster.nodes[3], []
+    write(cluster, node, 300)
+    node.regroup(told.append)
+    node.set_pace(100_000, told.append)  # decided while a worker plans
+    cluster.pass_time(100)
+    assert any("try again" in str(each) for each in told if isinstance(each, Refused))
+    node.regroup(told.append)
+    cluster.pass_time(100)
+    settle(cluster)
+    assert len(set(map(frozenset, node.topology.document.owners()))) <= 24
+    check(cluster, 300)
+    node.regroup(told.append)
+    cluster.pass_time(100)
+    assert "already" in str(told[-1])
+    cluster.die(1)
+    node.regroup(told.append)
+    assert "start or remove n2 first" in str(told[-1])
 
 
 @pytest.mark.parametrize("damaged", ["new", "earlier"])

@@ -11,7 +11,9 @@ from typing import NamedTuple
 
 from ringwise.core.cluster.document import Document, Member, NodeId
 from ringwise.core.cluster.document_changes import ChangeRefused, join, plan_owners
+from ringwise.core.cluster.loss_chance import loss_chance
 from ringwise.core.cluster.placement import Owners, by_datacenter, fair_shares
+from ringwise.core.cluster.regrouping import count_sets, regrouped_owners
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.slot_moves import set_weight
 
@@ -32,6 +34,8 @@ class Preview(NamedTuple):
     members: list[Member]  # after the change
     slots: Counter[str]  # by name of a member, after the change
     worst_load: tuple[float, float]  # before and after: the load of the fullest node, divided by its fair share
+    sets: tuple[int, int]  # of owners, before and after
+    loss_chance: tuple[float, float]  # before and after: that three failed nodes have all copies of a slot
 
 
 def requested_change(document: Document) -> RequestedChange:
@@ -64,7 +68,6 @@ def preview(document: Document, added: int, leaving: Iterable[str], weights: Ite
     """Plans a change without making it. Takes about a second. Raises ChangeRefused where the change itself would be refused."""
     if not document.formed:
         raise ChangeRefused("the cluster holds no data yet, so no slot would have to move")
-    present = [member for member in document.members if member.weight]
     changed = document
     for number in range(added):
         changed = join(changed, _new_member(changed, number)) or changed
@@ -73,8 +76,18 @@ def preview(document: Document, added: int, leaving: Iterable[str], weights: Ite
     for name in leaving:
         changed = set_weight(changed, name, 0.0) or changed
     members = [member for member in changed.members if member.weight]
+    return _compare(document, changed, plan_owners(document, members, document.owners()))
+
+
+def preview_regrouping(document: Document) -> Preview:
+    """As `preview`, for regrouping.py."""
+    return _compare(document, document, regrouped_owners(document))
+
+
+def _compare(document: Document, changed: Document, after: Owners) -> Preview:
+    """`changed` has the members after the change, and those that leave."""
+    present, members = ([member for member in each.members if member.weight] for each in (document, changed))
     before = document.owners()
-    after = plan_owners(document, members, before)
     names = {member.id: member.name for member in changed.members}
     moves: Counter[tuple[str, str]] = Counter()
     slots: Counter[str] = Counter()
@@ -85,7 +98,14 @@ def preview(document: Document, added: int, leaving: Iterable[str], weights: Ite
             moves[giver, receiver] += count
         for owner in later:
             slots[names[owner]] += count
-    return Preview(moves, members, slots, (_worst_load(present, before), _worst_load(members, after)))
+    return Preview(
+        moves,
+        members,
+        slots,
+        (_worst_load(present, before), _worst_load(members, after)),
+        (count_sets(document.members, before[:SLOTS]), count_sets(members, after[:SLOTS])),
+        (loss_chance(before[:SLOTS], len(document.members)), loss_chance(after[:SLOTS], len(members))),
+    )
 
 
 def _new_member(document: Document, number: int) -> Member:

@@ -9,13 +9,13 @@ Invariants
 - A node that took such a place is `bootstrapping`, and counts for nothing until it has the data (T4).
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import groupby
 from typing import Any
 
 import msgspec
 
-from ringwise.core.cluster.copies import label_of
+from ringwise.core.cluster.copies import Copies, label_of
 from ringwise.core.cluster.document import (
     FORMAT,
     NODE_ID_BYTES,
@@ -270,14 +270,17 @@ def with_planned_table(document: Document, members: list[Member]) -> Document:
 
 
 def plan_owners(
-    document: Document, members: Sequence[Member], present: Sequence[PreferenceList] | None
+    document: Document,
+    members: Sequence[Member],
+    present: Sequence[PreferenceList] | None,
+    planner: Callable[[Sequence[Member], Copies, Sequence[PreferenceList] | None, int], list[PreferenceList]] = plan,
 ) -> list[PreferenceList]:
     """By slot: the owners that it should have, with these members. `present`: those that have the data, if there are any."""
-    owners = plan(members, document.replicas, present and present[:SLOTS])
+    owners = planner(members, document.replicas, present and present[:SLOTS], SLOTS)
     copies = {own_range(rules.number): rules.n for rules in document.buckets}
     for own, first in enumerate(range(SLOTS, len(document.numbers), OWN_SLOTS)):
         some = document.owners()[first : first + OWN_SLOTS]
-        owners += plan(members, copies.get(own, 1), present and some, OWN_SLOTS)  # 1: the bucket was dropped
+        owners += planner(members, copies.get(own, 1), present and some, OWN_SLOTS)  # 1: the bucket was dropped
     return owners
 
 

@@ -11,7 +11,7 @@ different racks and hosts, and moves few slots.
 
 A cluster that begins with many members plans a few *sets* of owners in this way, and gives each set a run of slots (Cidon et al.,
 "Copysets", 2013). So a node shares its slots with about a dozen others: its frames are fuller, and three nodes that fail are
-rarely the owners of a slot.
+rarely the owners of a slot. One that has grown gets there by regrouping.py.
 
 Invariants
 - The owners of a slot are distinct. Its copies are spread over racks, and in a rack over hosts, as evenly as possible
@@ -42,7 +42,6 @@ Bounds = tuple[list[int], list[int]]  # the least and the greatest load of each 
 
 PARTNERS = 12  # of a node, with which it shares slots; also the donors from which it could get them back
 SETS_FROM_MEMBERS = 16  # with fewer, a node has hardly more partners anyway
-LEFT_SHARE = 0.1  # of the slots, for which the sets may have no room
 
 _GAP = -1  # in a list of owners
 _ROUNDING = 1e-6
@@ -60,7 +59,7 @@ def plan(
         if copies:
             # If a whole data centre was removed, the list may begin with its members.
             is_mixed = previous and (len(datacenters) > 1 or max(map(len, previous)) > copies)
-            kept = _owners_among(previous, local) if previous and is_mixed else previous
+            kept = owners_among(previous, local) if previous and is_mixed else previous
             plans.append(_plan_datacenter(local, copies, kept, slots))
     return plans[0] if len(plans) == 1 else [sum(lists, ()) for lists in zip(*plans, strict=True)]
 
@@ -73,7 +72,8 @@ def by_datacenter(members: Iterable[Member]) -> dict[str, list[Member]]:
     return datacenters
 
 
-def _owners_among(owners: Sequence[tuple[NodeId, ...]], members: Sequence[Member]) -> Owners:
+def owners_among(owners: Sequence[tuple[NodeId, ...]], members: Sequence[Member]) -> Owners:
+    """The lists without all other nodes."""
     ids = {member.id for member in members}
     lists = {nodes: tuple(node for node in nodes if node in ids) for nodes in set(owners)}
     return [lists[nodes] for nodes in owners]
@@ -89,6 +89,10 @@ def _plan_datacenter(
         planner.keep(previous)
         planner.walk(_bounds(planner.shares, 0)[1])
         planned = planner.result()
+    return _with_ids(members, planned)
+
+
+def _with_ids(members: Sequence[Member], planned: Sequence[tuple[int, ...]]) -> Owners:
     lists = {nodes: tuple(members[node].id for node in nodes) for nodes in set(planned)}
     return [lists[nodes] for nodes in planned]
 
@@ -97,12 +101,45 @@ def _plan_datacenter(
 def _first_plan(members: Sequence[Member], copies: int, slots: int) -> list[tuple[int, ...]]:
     planner = _Planner(members, copies, slots)
     most = _rounded(members, planner.shares)
-    if copies > 1 and len(members) >= SETS_FROM_MEMBERS and planner.are_peers_alike():
-        count = ceil(len(members) * PARTNERS / (copies * (copies - 1)))
-        if count < slots // 2:
-            planner.fill_from(_first_plan(members, copies, count), most)
+    if len(members) >= SETS_FROM_MEMBERS and _has_room_for_sets(members, copies, slots):
+        planner.fill_from(_first_plan(members, copies, count_of_sets(members, copies)), most)
     planner.walk(most)
     return planner.result()
+
+
+def plan_in_sets(members: Sequence[Member], copies: int, present: Owners) -> Owners | None:
+    """A table of few sets for one data centre, which are mostly those that have the most slots now. The order of its lists has
+    nothing to do with `present`. None if these members cannot have few sets."""
+    if not _has_room_for_sets(members, copies, len(present)):
+        return None
+    count = count_of_sets(members, copies)
+    largest = [nodes for nodes, _ in Counter(tuple(sorted(nodes)) for nodes in present).most_common(count)]
+    sets = _Planner(members, copies, count)
+    sets.keep(largest + [()] * (count - len(largest)))
+    sets.walk(_bounds(sets.shares, 0)[1])
+    planner = _Planner(members, copies, len(present))
+    most = _rounded(members, planner.shares)
+    planner.fill_from(sets.result(), most)
+    planner.walk(most)
+    return _with_ids(members, planner.result())
+
+
+def count_of_sets(members: Sequence[Member], copies: int) -> int:
+    """So many sets give a member its partners. Even shares take up to one more for each member."""
+    return ceil(len(members) * PARTNERS / (copies * (copies - 1)))
+
+
+def can_have_sets(members: Sequence[Member], copies: int) -> bool:
+    """Whether a node may take any place of another one of its rack, and needs no place of other racks.
+
+    If not, few sets leave too little choice: a change of the members would move a fifth more slots than necessary.
+    """
+    racks, hosts = len(set(_racks(members))), len(set(_hosts(members)))
+    return copies > 1 and (racks == copies or (racks == 1 and hosts in (1, copies, len(members))))
+
+
+def _has_room_for_sets(members: Sequence[Member], copies: int, slots: int) -> bool:
+    return can_have_sets(members, copies) and count_of_sets(members, copies) < slots // 2
 
 
 def fair_shares(members: Sequence[Member], copies: int, slots: int = SLOTS) -> list[float]:
@@ -244,20 +281,9 @@ class _Planner:
             if _GAP in nodes:
                 self.gaps[slot] = [position for position, node in enumerate(nodes) if node == _GAP]
 
-    def are_peers_alike(self) -> bool:
-        """Whether a node may take any place of another one of its rack, and needs no place of other racks.
-
-        If not, few sets leave too little choice: a change of the members would move a fifth more slots than necessary.
-        """
-        racks, hosts = len(set(self.racks)), len(set(self.hosts))
-        return racks == self.copies or (racks == 1 and hosts in (1, self.copies, len(self.members)))
-
     def fill_from(self, sets: Sequence[tuple[int, ...]], most: Sequence[int]) -> None:
-        """Deals empty slots out to the sets, as long as `most` allows it for all their nodes. A few slots are left.
-
-        If more would be left, because the shares are no multiples of one set's, it deals none: evening out would take seconds.
-        """
-        loads, counts, left = self.loads.copy(), [0] * len(sets), self.slots
+        """Deals empty slots out to the sets, as long as `most` allows it for all their nodes. The rest goes to further sets."""
+        loads, counts, left = self.loads, [0] * len(sets), self.slots
         turns = deque(range(len(sets)))
         while turns and left:
             number = turns.popleft()
@@ -267,15 +293,22 @@ class _Planner:
                 counts[number] += 1
                 left -= 1
                 turns.append(number)
-        if left > LEFT_SHARE * self.slots:
-            return
-        self.loads = loads
         dealt: list[list[int]] = []
         for nodes, count in zip(sets, counts, strict=True):
             for at in range(count):
                 first = at * self.copies // count  # each node is first for its part, which leaves little to `order`
                 dealt.append([*nodes[first:], *nodes[:first]])
         self.lists[: len(dealt)] = dealt
+        self._wrap_around(self.lists[len(dealt) :], most)
+
+    def _wrap_around(self, lists: Sequence[list[int]], most: Sequence[int]) -> None:
+        """One node after another takes as many of these empty lists as it has room for: their first positions, then the second
+        ones, and so on (McNaughton 1959). So each node adds one set at most. Where a node does not fit, a gap stays."""
+        places = ((nodes, position) for position in range(self.copies) for nodes in lists)
+        for node in sorted(range(len(self.members)), key=lambda node: (self.racks[node], self.hosts[node], node)):
+            for nodes, position in islice(places, most[node] - self.loads[node]):
+                if self.fits(nodes, position, node):
+                    self.place(nodes, position, node)
 
     def walk(self, most: Sequence[int]) -> None:
         """Fills gaps with the first nodes clockwise that hold fewer slots than `most` allows."""

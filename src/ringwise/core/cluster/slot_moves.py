@@ -33,7 +33,7 @@ The functions are pure, as those of document_changes.py. A member with weight 0 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Container, Hashable, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from functools import partial
 from itertools import cycle
 from typing import Any
@@ -357,21 +357,24 @@ def depart(document: Document, node: NodeId) -> Document | None:
     return draft.document(departed=node)
 
 
-def steps(present: PreferenceList, planned: PreferenceList, host_of: Mapping[NodeId, Hashable]) -> list[PreferenceList]:
+def steps(
+    present: PreferenceList, planned: PreferenceList, host_of: Mapping[NodeId, tuple[str, str]]
+) -> list[PreferenceList]:
     """The lists through which the owners of a slot change, one owner at a time. The last one is `planned`.
 
-    A new owner takes the place of one on its own host, if there is one. So if both `present` and `planned` have their copies on
-    different hosts, the lists between them do, too.
+    `host_of` has the rack and the host of each owner. A new owner takes the place of one on its host, or else in its rack. So
+    if both `present` and `planned` have their copies on different hosts or racks, the lists between them do, too.
     """
     leaving = [owner for owner in present if owner not in planned]
     lists: list[PreferenceList] = []
     owners = list(present)
     for arriving in [owner for owner in planned if owner not in present]:
-        on_its_host = [owner for owner in leaving if host_of[owner] == host_of[arriving]]
+        in_its_rack = [owner for owner in leaving if host_of[owner][0] == host_of[arriving][0]]
+        on_its_host = [owner for owner in in_its_rack if host_of[owner] == host_of[arriving]]
         if not on_its_host and len(owners) < len(planned):
             owners.append(arriving)
         else:
-            replaced = (on_its_host or leaving)[0]
+            replaced = (on_its_host or in_its_rack or leaving)[0]
             leaving.remove(replaced)
             owners[owners.index(replaced)] = arriving
         lists.append(tuple(owners))

@@ -3,7 +3,8 @@
 RW.MEMBERS
 RW.MEMBERS STATUS                                     the slots of each member, and how far a change is
 RW.MEMBERS PLAN [ADD n] [LEAVE name] [WEIGHT name w]  what a change would move; LEAVE and WEIGHT may be repeated
-RW.MEMBERS LEAVE name | REMOVE name | WEIGHT name w | ABORT
+RW.MEMBERS PLAN REGROUP
+RW.MEMBERS LEAVE name | REMOVE name | WEIGHT name w | REGROUP | ABORT
 RW.MEMBERS DATACENTERS
 RW.MEMBERS REMOVE-DATACENTERS name,… [FORCE] [DROP bucket …]
 RW.MEMBERS RECOVER name …                             goes on without the members that are down (T8)
@@ -15,11 +16,12 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
-from ringwise.core.cluster.change_preview import Preview, count_slots, preview, requested_change
+from ringwise.core.cluster.change_preview import Preview, count_slots, preview, preview_regrouping, requested_change
 from ringwise.core.cluster.copies import datacenter_named, label_of
 from ringwise.core.cluster.document import COPYING, SWITCHED, Document
 from ringwise.core.cluster.document_changes import MEMBERS_MAX, ChangeRefused
 from ringwise.core.cluster.losses import needs_recovery
+from ringwise.core.cluster.regrouping import count_sets, is_worth_regrouping
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.errors import Failure, Refused
 from ringwise.server.arguments import integer_of
@@ -41,8 +43,12 @@ def rw_members(call: Call) -> None:
             call.answer([*_addresses(node)])
         case [b"STATUS"], []:
             node.key_counts.update(lambda: call.answer(_status(node)))
+        case [b"PLAN"], [option] if option.upper() == b"REGROUP":
+            _plan(call, preview_regrouping)
         case [b"PLAN"], options:
-            _plan(call, options)
+            _plan(call, _previewed_change(options))
+        case [b"REGROUP"], []:
+            _change(call, node.regroup)
         case [b"LEAVE"], [name]:
             _change(call, partial(node.set_weight, printable(name), 0.0))
         case [b"REMOVE"], [name]:
@@ -127,6 +133,7 @@ def _status(node: Node) -> Value:
         "moves": moves_made(document) + document.moves_left(),
         "moves_left": document.moves_left(),
         **_under_way(node, document),
+        **_sets(document),
         "slot_bytes": _keys_in_slot(node) * node.key_counts.record_bytes,
         "members": members,
         "copying": copying(node),
@@ -145,13 +152,23 @@ def _under_way(node: Node, document: Document) -> dict[bytes | str, Value]:
     return {"arriving": {name.encode(): size for name, size in arriving.items()}, "switched": switched}
 
 
+def _sets(document: Document) -> dict[bytes | str, Value]:
+    """The sets of owners, if no change is under way."""
+    if document.settled:
+        return {}
+    lists = [document.routes[number].lists[0] for number in set(document.numbers[:SLOTS])]
+    return {
+        "owner_sets": count_sets(document.members, lists),
+        "worth_regrouping": int(document.formed and is_worth_regrouping(document.members, document.replicas, lists)),
+    }
+
+
 def moves_made(document: Document) -> int:
     """The moves of slots that have ended since the last plan. 0 if the change has still to be planned."""
     return 0 if document.unplanned or not document.settled else document.planned_moves - document.moves_left()
 
 
-def _plan(call: Call, options: list[bytes]) -> None:
-    """Computes what a change would move, and changes nothing."""
+def _previewed_change(options: list[bytes]) -> Callable[[Document], Preview]:
     added, leaving, weights = 0, list[str](), list[tuple[str, float]]()
     while options:
         match options[0].upper(), options[1:]:
@@ -163,6 +180,11 @@ def _plan(call: Call, options: list[bytes]) -> None:
                 weights.append((printable(name), _weight_of(weight)))
             case _:
                 raise CommandError(SYNTAX)
+    return partial(preview, added=added, leaving=leaving, weights=weights)
+
+
+def _plan(call: Call, change: Callable[[Document], Preview]) -> None:
+    """Computes what a change would move, and changes nothing."""
     node = call.node
     document = document_of(node)
 
@@ -175,7 +197,7 @@ def _plan(call: Call, options: list[bytes]) -> None:
             call.answer(_described(node, document, result))
 
     def compute() -> None:
-        node.compute(lambda: preview(document, added, leaving, weights), call.client.guarded(answer))
+        node.compute(partial(change, document), call.client.guarded(answer))
 
     call.hold_back_others()
     node.key_counts.update(compute)
@@ -215,4 +237,8 @@ def _described(node: Node, document: Document, result: Preview) -> Value:
         "members": members,
         "worst_load": worst_before,
         "worst_load_planned": worst_after,
+        "owner_sets": result.sets[0],
+        "owner_sets_planned": result.sets[1],
+        "loss_chance": result.loss_chance[0],
+        "loss_chance_planned": result.loss_chance[1],
     }

@@ -428,7 +428,7 @@ TABLE = CommandTable((
          "Shows the progress or the result of a backup, a verification or a compaction: id"),
     _row("rw.members", -1, ABOUT, NO_KEYS, members.rw_members,
          "Returns host:port of every member (grouped with DATACENTERS), or changes the members: "
-         "STATUS | PLAN [ADD n] [LEAVE name] [WEIGHT name w] | "
+         "STATUS | PLAN [ADD n] [LEAVE name] [WEIGHT name w] | PLAN REGROUP | REGROUP | "
          "LEAVE name | REMOVE name | REMOVE-DATACENTERS names [FORCE] [DROP bucket …] | RECOVER name … | "
          "WEIGHT name w | PACE keys | ABORT"),
     _row("rw.pfload", 3, "write denyoom", ONE_KEY, hyperloglog.rw_pfload,

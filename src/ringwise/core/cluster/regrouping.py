@@ -1,0 +1,148 @@
+"""Gives a cluster that has grown the few sets of owners of one that was formed (T1, T4).
+
+A member that joins takes slots from all others, so each join adds about one set for each member. A join cannot avoid that if it
+is to move no more than its share. So the operator decides when the cluster *regroups*:
+
+    the sets with the most slots ─▶ placement.py makes an even table of few sets from them ─▶ each slot gets the list of that
+    table that has most of its owners ─▶ slot_moves.py
+
+The result is a document with ordinary moves, so members of the version before take part (T6). The goal is stored only in these
+moves. Whatever cancels them (`abort`, `remove`, `replace`) ends the regrouping, and the next plan evens out what is there.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from itertools import combinations
+
+from msgspec import structs
+
+from ringwise.core.cluster.copies import Copies, copies_in
+from ringwise.core.cluster.document import Document, Member, PreferenceList
+from ringwise.core.cluster.document_changes import ChangeRefused, plan_owners
+from ringwise.core.cluster.placement import (
+    SETS_FROM_MEMBERS,
+    Owners,
+    by_datacenter,
+    can_have_sets,
+    count_of_sets,
+    owners_among,
+    plan_in_sets,
+)
+from ringwise.core.cluster.ring import SLOTS
+from ringwise.core.cluster.slot_moves import plan_moves
+
+SETS_LEFT_MAX = 0.75  # of the present ones. A smaller gain is not worth a move
+NUMBERS_MAX = 2**16  # the table numbers its lists and routes with 16 bits
+
+
+def regroup(document: Document) -> Document:
+    """The next document, with the moves that lead to few sets. Takes about a second. Raises ChangeRefused."""
+    planned = regrouped_owners(document)
+    pairs = list(zip(document.owners(), planned, strict=True))
+    aligned = {pair: _aligned(*pair) for pair in set(pairs)}
+    reordered = plan_moves(document, [aligned[pair] for pair in pairs])
+    settled = [(member.id, member.weight) for member in document.members]
+    return plan_moves(structs.replace(reordered, epoch=document.epoch, settled=settled), planned)
+
+
+def _aligned(present: PreferenceList, planned: PreferenceList) -> PreferenceList:
+    """The present owners in the planned order, which moves no data. Then slots with the same owners and the same goal share a
+    route. Every member works through all routes of each document, and there would be several times as many."""
+    leaving = iter(sorted(set(present) - set(planned)))
+    return tuple(owner if owner in present else next(leaving) for owner in planned)
+
+
+def regrouped_owners(document: Document) -> Owners:
+    """By slot: its owners after a regrouping. Raises ChangeRefused, also if there is nothing to gain."""
+    if not document.formed:
+        raise ChangeRefused("the cluster holds no data yet: start all its nodes together, with --expect")
+    if document.settled or document.lost or document.bootstrapping:
+        raise ChangeRefused("a change of the members is under way: wait for it", again=True)
+    present = document.owners()
+    planned = plan_owners(document, document.members, present, regrouped)
+    if planned != present:
+        _check_size(present, planned)
+        return planned
+    for local in by_datacenter(document.members).values():
+        copies = copies_in(document.replicas, local[0].dc)
+        if 1 < copies < len(local) and not can_have_sets(local, copies):
+            raise ChangeRefused(
+                f"few sets of owners need {copies} racks; or no racks, and 1 or {copies} hosts, or one for each member"
+            )
+    raise ChangeRefused("the cluster has few sets of owners already")
+
+
+def regrouped(
+    members: Sequence[Member], replicas: Copies, present: Sequence[PreferenceList] | None, slots: int = SLOTS
+) -> Owners:
+    """As `placement.plan`, for the members that own the slots now. A data centre with little to gain stays as it is."""
+    assert present is not None and len(present) == slots
+    before, after = list[Owners](), list[Owners]()
+    for datacenter, local in by_datacenter(members).items():
+        owners = owners_among(present, local)
+        before.append(owners)
+        planned = plan_in_sets(local, min(copies_in(replicas, datacenter), len(local)), owners)
+        gains = planned is not None and len(_sets(planned)) <= SETS_LEFT_MAX * len(_sets(owners))
+        after.append(_deal(planned, owners) if planned and gains else owners)
+    return list(present) if after == before else [sum(lists, ()) for lists in zip(*after, strict=True)]
+
+
+def count_sets(members: Sequence[Member], owners: Iterable[PreferenceList]) -> int:
+    """The different sets of owners in these lists. Those of each data centre count by themselves."""
+    lists = list(set(owners))
+    return sum(len(_sets(owners_among(lists, local)) - {frozenset()}) for local in by_datacenter(members).values())
+
+
+def is_worth_regrouping(members: Sequence[Member], replicas: Copies, owners: Iterable[PreferenceList]) -> bool:
+    """Whether a data centre is large, and would lose at least half of its sets. This plans nothing, so it is quick."""
+    lists = list(set(owners))
+    for datacenter, local in by_datacenter(members).items():
+        copies = copies_in(replicas, datacenter)
+        if len(local) >= SETS_FROM_MEMBERS and can_have_sets(local, copies):
+            most = count_of_sets(local, copies) + len(local)
+            if count_sets(local, lists) > 2 * most:
+                return True
+    return False
+
+
+def _check_size(present: Owners, planned: Owners) -> None:
+    """Each document on the way has the lists through which the slots go, and at most a route for each slot."""
+    between = sum(max(0, len(set(new) - set(old)) - 1) for old, new in set(zip(present, planned, strict=True)))
+    needed = len({*present, *planned}) + between + len(present)
+    if needed > NUMBERS_MAX:
+        raise ChangeRefused(f"the moves need up to {needed:,} lists of owners, and a topology holds {NUMBERS_MAX:,}")
+
+
+def _sets(owners: Iterable[PreferenceList]) -> set[frozenset[bytes]]:
+    return set(map(frozenset, set(owners)))
+
+
+def _deal(planned: Owners, present: Owners) -> Owners:
+    """The planned lists in another order, so that many slots keep many of their owners.
+
+    First the slots that can keep all their owners get a list, then those that can keep all but one, and so on. Among these,
+    the slots with the least choice come first.
+    """
+    piles: defaultdict[PreferenceList, Owners] = defaultdict(list)  # by set
+    waiting: defaultdict[PreferenceList, list[int]] = defaultdict(list)  # by set: its slots
+    for slot, (new, old) in enumerate(zip(planned, present, strict=True)):
+        piles[tuple(sorted(new))].append(new)
+        waiting[tuple(sorted(old))].append(slot)
+    dealt = list(present)
+    for kept in range(len(planned[0]), -1, -1):
+        piles_with: defaultdict[PreferenceList, list[Owners]] = defaultdict(list)
+        for nodes, pile in piles.items():
+            for part in combinations(nodes, kept) if pile else ():
+                piles_with[part].append(pile)
+        choices = [
+            ([pile for part in combinations(nodes, kept) for pile in piles_with.get(part, ())], slots)
+            for nodes, slots in waiting.items()
+            if slots
+        ]
+        for choice, slots in sorted(choices, key=lambda each: len(each[0])):
+            while slots and (pile := max(choice, key=len, default=[])):
+                while slots and pile:
+                    dealt[slots.pop()] = pile.pop()
+    return dealt
