@@ -1,6 +1,7 @@
 """What clients notice while a cluster grows, shrinks and replaces a lost disk: real processes, one command, a table.
 
-    python -m checks.grow [--short] [--keys 20000] [--capacity OPERATIONS/S] [--json FILE] [--markdown FILE] [--logs DIRECTORY]
+    python -m checks.grow [--short | --nodes 30] [--keys 20000] [--capacity OPERATIONS/S]
+                          [--json FILE] [--markdown FILE] [--logs DIRECTORY]
 
 The cluster starts with three nodes (`ringwise dev`). Client processes with redis-py (checks.chaos_load, "mixed") use every node
 at `quorum`: 80% GET, the rest SET of 100 bytes, DEL and INCR. The rate is 30% of what the same clients reach without a pause.
@@ -15,6 +16,9 @@ that before and after, whichever is worse. A process that starts takes a whole p
 of that is a figure of its own.
 
 Two more clients (checks/grow_clients.py) are started once and used through all steps. They know one node, which stays.
+
+With `--nodes`, the cluster grows to that size in steps, regroups, and gets one more member. Its sets of owners are measured
+before and after it regroups (checks/grow_sets.py), and at the end those of a cluster that was formed at that size.
 """
 
 from __future__ import annotations
@@ -34,6 +38,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import asdict, dataclass, field
+from itertools import pairwise
 from math import inf
 from pathlib import Path
 from statistics import quantiles
@@ -43,6 +48,7 @@ import redis
 from harness import generator, report, servers
 from harness.ledger import Increments, Key, Operation
 
+from checks import grow_sets
 from checks.chaos import client_of, read_all, read_all_counters
 from checks.chaos_load import Load
 from checks.grow_clients import Story, steady_clients
@@ -55,13 +61,15 @@ WARM_UP_S = 2.0
 UNLIMITED = 1e9  # operations a second
 KEYS = 20_000
 VALUE_BYTES = 100
-STEP_S_MAX = 600.0
+STEP_S_MAX = 1200.0
+NODES_MIN, NODES_MAX = 8, 60  # of --nodes: fewer have nothing to gain by regrouping
+LARGE_CAPACITY = 500.0  # with --nodes, the nodes themselves need most of the machine
 DOWN_S = 2.0  # between a kill and the start
 ENDING_S = 0.5  # between the last answer of a node that leaves and the first error, at most: it answers several clients
 POLL_S = 0.5  # for each answer, a node counts the slots of all members
 READABLE_S = 30.0
 
-Change = Literal["add", "leave", "replace"]
+Change = Literal["add", "leave", "replace", "regroup"]
 
 
 @dataclass(frozen=True)
@@ -83,6 +91,15 @@ SHORT_STEPS = (
     Step("3 → 4 nodes", "add", (4,), ((0.3, 4, "the newcomer"),)),
     Step("4 → 3 nodes", "leave", (2,)),
 )
+
+
+def large_steps(nodes: int) -> list[Step]:
+    sizes = sorted({max(3, round(nodes * share)) for share in (0, 1 / 5, 2 / 5, 2 / 3, 5 / 6, 1)})
+    return [
+        *(Step(f"{few} → {more} nodes", "add", tuple(range(few + 1, more + 1))) for few, more in pairwise(sizes)),
+        Step("regroup", "regroup", (), ((0.3, 2, "a voter that gives and takes"),)),
+        Step(f"{nodes} → {nodes + 1} nodes", "add", (nodes + 1,), ((0.0, 3, "a donor"),)),
+    ]
 
 
 @dataclass
@@ -122,8 +139,8 @@ class Result:
 class Cluster:
     """`ringwise dev`, and when each of its nodes was down."""
 
-    def __init__(self, stack: ExitStack, directory: Path) -> None:
-        self.system = servers.ringwise(stack, directory / "cluster", "quorum")
+    def __init__(self, stack: ExitStack, directory: Path, nodes_max: int = 0) -> None:
+        self.system = servers.ringwise(stack, directory / "cluster", "quorum", nodes_max=nodes_max)
         self.data = directory / "cluster" / "data"
         self.ports = dict(enumerate(self.system.ports, 1))  # of the members
         self.down: dict[int, list[tuple[float, float]]] = {}  # by port
@@ -205,7 +222,7 @@ class Trial:
         self.capacity = 0.0
         self._keys = {generator.key_of(number).decode(): Key(acknowledged="x" * VALUE_BYTES) for number in range(keys)}
         self._counters: dict[str, Increments] = {}
-        self._share = 0.0  # how far the present change is
+        self._share = -1.0  # how far the present change is; below 0 until it is planned
 
     def measure_capacity(self) -> None:
         """Operations a second of clients that do not pause."""
@@ -217,7 +234,7 @@ class Trial:
         self._stop_loads(loads)
 
     def run(self, step: Step) -> Result:
-        result, cluster, self._share = Result(step.title), self._cluster, 0.0
+        result, cluster, self._share = Result(step.title), self._cluster, -1.0
         loads = self._start_loads(step.title.replace(" ", ""), self.capacity * SHARE)
         try:
             time.sleep(self._calm_s)
@@ -225,7 +242,13 @@ class Trial:
             with ThreadPoolExecutor() as pool:
                 killing = pool.submit(self._kill, step, result, stopped := threading.Event())
                 try:
-                    {"add": self._add, "leave": self._leave, "replace": self._replace}[step.change](step, result, loads)
+                    changes = {
+                        "add": self._add,
+                        "leave": self._leave,
+                        "replace": self._replace,
+                        "regroup": self._regroup,
+                    }
+                    changes[step.change](step, result, loads)
                 finally:
                     stopped.set()
                 killing.result()
@@ -356,6 +379,13 @@ class Trial:
             return info.get("filling") == 0
 
         _wait(is_over, "the new disk has all data")
+
+    def _regroup(self, step: Step, result: Result, loads: list[Load]) -> None:
+        at_node = "--port", str(self._cluster.ports[1])
+        planned = subprocess.check_output([_ringwise(), "plan", "--regroup", "--json", *at_node])
+        result.ideal = json.loads(planned)["slots"]
+        subprocess.run([_ringwise(), "regroup", *at_node], check=True, stdout=subprocess.DEVNULL)
+        self._wait_for_moves(result)
 
     def _wait_for_moves(self, result: Result, also: Callable[[], None] = lambda: None) -> None:
         """Until no change is under way. Counts the moves of each plan."""
@@ -493,13 +523,14 @@ def notes(trial_rate: float, capacity: float, results: Sequence[Result], stories
 
 
 def work(given: argparse.Namespace, results: list[Result], stories: list[Story]) -> None:
+    sets: list[grow_sets.Sets] = []
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-grow-")))
-        cluster = Cluster(stack, directory)
+        cluster = Cluster(stack, directory, given.nodes + 1)
         if given.logs:
             stack.callback(lambda: _keep_logs(cluster.data, given.logs))
         generator.preload(cluster.ports[1], given.keys, VALUE_BYTES)
-        trial = Trial(cluster, given.keys, 4.0 if given.short else 15.0, report.say)
+        trial = Trial(cluster, given.keys, 4.0 if given.short or given.nodes else 15.0, report.say)
         if given.capacity:
             trial.capacity = given.capacity
         else:
@@ -507,26 +538,42 @@ def work(given: argparse.Namespace, results: list[Result], stories: list[Story])
         rate = trial.capacity * SHARE
         report.say(f"{given.keys:,} keys, {rate:,.0f} operations a second")
         clients = steady_clients(cluster.ports[1])
-        for step in SHORT_STEPS if given.short else STEPS:
+        for step in large_steps(given.nodes) if given.nodes else SHORT_STEPS if given.short else STEPS:
+            if step.change == "regroup":
+                sets.append(grow_sets.measure_sets("grown", list(cluster.ports.values())))
             report.say(step.title)
             results.append(trial.run(step))
-            report.say(f"  {results[-1].seconds:.0f} s")
+            report.say(f"  {results[-1].seconds:.0f} s" + ", FAILED" * results[-1].failed)
+            if step.change == "regroup":
+                sets.append(grow_sets.measure_sets("regrouped", list(cluster.ports.values())))
         stories += [client.stop() for client in clients]
     machine = report.machine()
     texts = [*notes(rate, trial.capacity, results, stories), report.machine_text(machine)]
     report.show_table("A cluster that changes its members while it serves", HEADINGS, rows(results), 2)
     report.show_table("Clients that are started once", STEADY_HEADINGS, steady_rows(stories), 1)
     report.show_notes(texts)
+    if given.nodes:
+        sets.append(_measure_formed(given.nodes))
+        report.show_table(f"{given.nodes} nodes", grow_sets.HEADINGS, [each.row() for each in sets], 1)
     if given.json:
         told = {"machine": machine, "capacity": trial.capacity, "rate": rate, "steps": [asdict(r) for r in results]}
         told["clients"] = [asdict(story) for story in stories]
+        told["sets"] = [asdict(each) for each in sets]
         given.json.write_text(json.dumps(told, indent=1) + "\n")
     if given.markdown:
         tables = (
             report.markdown_table(HEADINGS, rows(results)),
             report.markdown_table(STEADY_HEADINGS, steady_rows(stories)),
+            *([report.markdown_table(grow_sets.HEADINGS, [each.row() for each in sets])] if sets else []),
         )
         given.markdown.write_text("\n".join([*tables, *texts]) + "\n")
+
+
+def _measure_formed(nodes: int) -> grow_sets.Sets:
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-grow-")))
+        system = servers.ringwise(stack, directory / "cluster", "quorum", nodes=nodes)
+        return grow_sets.measure_sets("formed", system.ports)
 
 
 def _keep_logs(data: Path, kept: Path) -> None:
@@ -537,13 +584,19 @@ def _keep_logs(data: Path, kept: Path) -> None:
 
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m checks.grow", description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--short", action="store_true", help="3 → 4 → 3 nodes with few keys, in about a minute")
+    sizes = parser.add_mutually_exclusive_group()
+    sizes.add_argument("--short", action="store_true", help="3 → 4 → 3 nodes with few keys, in about a minute")
+    sizes.add_argument("--nodes", type=int, default=0, help="grow to so many nodes, regroup, and add one more")
     parser.add_argument("--keys", type=int, help=f"written beforehand (default {KEYS:,}; with --short {KEYS // 2:,})")
     parser.add_argument("--capacity", type=float, help="operations a second, where it was measured before")
     parser.add_argument("--json", type=Path, help="write every figure")
     parser.add_argument("--markdown", type=Path, help="write the table as Markdown")
     parser.add_argument("--logs", type=Path, help="keep the nodes' logs in this directory")
     given = parser.parse_args()
+    if given.nodes:
+        if not NODES_MIN <= given.nodes <= NODES_MAX:
+            parser.error(f"--nodes takes {NODES_MIN} to {NODES_MAX}")
+        given.capacity = given.capacity or LARGE_CAPACITY
     given.keys = given.keys or (KEYS // 2 if given.short else KEYS)
     return given
 

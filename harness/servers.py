@@ -252,12 +252,13 @@ def ringwise(
     nodes: int = NODES,
     more: Sequence[str] = (),
     binary: Path | None = None,
+    nodes_max: int = 0,
 ) -> System:
-    """A cluster as a user would start it, with another default level, and `more` options."""
+    """A cluster as a user would start it, with another default level, and `more` options. It has ports for `nodes_max`."""
     binary = binary or RINGWISE
     if not binary.exists():
         raise BenchmarkError(f"{binary} is missing: run make setup")
-    first = free_base(nodes)
+    first = free_base(max(nodes, nodes_max))
     ports = [first + node for node in range(nodes)]
     directory.mkdir(parents=True)
     options = [
