@@ -282,7 +282,7 @@ def ringwise(
     def start() -> Process:
         process = Process([str(binary), *options], directory / "log")
         current.append(process)
-        wait_until_ready(ready, process, f"ringwise {level}")
+        wait_until_ready(ready, process, f"ringwise {level}", START_SECONDS_MAX * max(1, nodes / 10))
         return process
 
     def stop() -> None:

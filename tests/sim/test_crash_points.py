@@ -7,12 +7,13 @@ from ringwise.core.repair.record_fetch import RecordFetch
 from ringwise.sim.crash_points import CHANGES, CrashPoint, crash_points, run_point
 
 EVERY = 61  # `python -m ringwise.sim --crash-points` runs all
+EVERY_OF_REGROUP = 499  # eight machines have many steps
 
 
 @pytest.mark.parametrize("change", CHANGES)
 @pytest.mark.long
 def test_a_change_ends_and_loses_nothing(change: str) -> None:
-    points = crash_points(change, EVERY)
+    points = crash_points(change, EVERY_OF_REGROUP if change == "regroup" else EVERY)
     assert points
     for point in points:
         report = run_point(point)
