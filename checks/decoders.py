@@ -15,6 +15,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, get_args
 
 import hiredis
@@ -63,10 +64,9 @@ from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.peer_authentication import NotAMember, PasswordAuthenticator
 from ringwise.runtime.settings import StartError
 from ringwise.server.commands.table import TABLE, forwarded_commands
-from ringwise.server.group_step import GroupCommands, Task
+from ringwise.server.group_step import GroupStep, Task
 from ringwise.server.http import login, parse, values
 from ringwise.server.http.message import JSON, Refusal, Request
-from ringwise.server.steps import Commands
 from ringwise.sim.disk import TornDisk
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage import backup, btree, cold_reads, compression, engines, entries, identity
@@ -544,13 +544,13 @@ def chunk() -> Decoder:
     )
 
 
-@covers("server/steps.py")
+@covers("server/key_step.py")
 def forwarded_step() -> Decoder:
     def decode(data: bytes) -> object:
-        return forwarded_commands(None, [data]).parts()
+        return forwarded_commands(SimpleNamespace(bucket=None), [data]).parts()
 
-    steps = [Commands(None, TABLE, 2, 1, [b"INCR", b"k"], others) for others in (None, {b"other": b"record"})]
-    return Decoder([step.arguments()[0] for step in steps], decode, IN_MESSAGE)
+    sent = [msgspec.msgpack.encode((2, 1, [b"INCR", b"k"], others)) for others in (None, {b"other": b"record"})]
+    return Decoder(sent, decode, IN_MESSAGE)
 
 
 @covers("server/group_step.py", "server/group_call.py")
@@ -559,7 +559,7 @@ def forwarded_group_step() -> Decoder:
         return forwarded_commands(None, [data, 0]).parts()
 
     task = Task(b"{k}a", True, 3, 1, [[b"INCR", b"{k}a"], [b"APPEND", b"{k}b", b"more"]], {b"{k}a": b"+watch"}, False)
-    return Decoder([GroupCommands(None, TABLE, task).arguments()[0]], decode, IN_MESSAGE)
+    return Decoder([GroupStep.of(None, TABLE, task).arguments()[0]], decode, IN_MESSAGE)
 
 
 @covers("core/cluster/document.py")

@@ -9,7 +9,7 @@ from tests.server.racing import Grouped, Racing, says
 
 from ringwise.core.coordinator import group_turn, key_counts
 from ringwise.core.peers import messages
-from ringwise.server import steps
+from ringwise.server import key_step
 from ringwise.wire.refusals import reason_in
 
 PAIR = "{k}a {k}b"
@@ -213,7 +213,7 @@ def test_what_is_too_large_for_a_step_runs_in_parts(cluster, monkeypatch):
     assert cluster.ask(f"MSET {{k}}a {'x' * 200} {{k}}b {'y' * 200}; STRLEN {{k}}b") == 200
     assert "may change 300 bytes" in cluster.ask("WATCH {k}a; MULTI; APPEND {k}a x; APPEND {k}b y; EXEC")
     assert cluster.ask("STRLEN {k}a") == 200
-    assert cluster.ask("DEL " + " ".join(f"{{k}}{n}" for n in [*range(steps.ARGUMENTS_MAX), "a", "b"])) == 2
+    assert cluster.ask("DEL " + " ".join(f"{{k}}{n}" for n in [*range(key_step.ARGUMENTS_MAX), "a", "b"])) == 2
 
 
 def test_a_bucket_is_grouped_while_it_is_empty():

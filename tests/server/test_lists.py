@@ -16,14 +16,14 @@ from tests.server.racing import Racing, parsed, says
 from tests.server.redis_client import Client
 
 from ringwise.core.data import list_rows
-from ringwise.core.errors import QuorumNotReached, UnknownOutcome, WrongType, as_unknown
+from ringwise.core.errors import QuorumNotReached, WrongType, as_unknown
 from ringwise.server.commands import lists
 
 
 @pytest.fixture
 def small_parts(monkeypatch):
     monkeypatch.setattr(list_rows, "CHUNK_MAX", 4)
-    for name, small in (("CHANGED_AT_ONCE", 3), ("READ_AT_ONCE", 3), ("_COUNT_DIGITS", 2)):
+    for name, small in (("CHANGED_AT_ONCE", 3), ("READ_AT_ONCE", 3)):
         monkeypatch.setattr(lists, name, small)
 
 
@@ -131,23 +131,23 @@ def test_a_long_range_is_of_one_moment_and_lets_others_in():
     assert len(cluster.finish(turns)) >= 9
 
 
+def pop_whose_second_part_fails(failure):
+    connection = Connection(node := FakeNode())
+    connection.run("RPUSH", "k", *"abcdefg")
+    node.delay = True
+    connection.run("LPOP", "k", "10")
+    node.fail[b"k"] = failure
+    return parsed(connection.finish())[0]
+
+
 @pytest.mark.usefixtures("small_parts")
 def test_a_pop_whose_later_part_fails_replies_with_what_it_has_taken():
-    parts = lists.pop_many(b"k", True, 10)
-    next(parts)
-    parts.send([b"a", b"b", b"c"])
-    with pytest.raises(StopIteration) as end:
-        parts.throw(QuorumNotReached(2, 1))
-    assert parsed(end.value.value.reply()) == [["a", "b", "c"]]
+    assert pop_whose_second_part_fails(QuorumNotReached(2, 1)) == ["a", "b", "c"]
 
 
 @pytest.mark.usefixtures("small_parts")
 def test_a_pop_does_not_hide_that_a_later_part_may_have_taken_elements():
-    parts = lists.pop_many(b"k", True, 10)
-    next(parts)
-    parts.send([b"a", b"b", b"c"])
-    with pytest.raises(UnknownOutcome):
-        parts.throw(as_unknown(QuorumNotReached(2, 1)))
+    assert pop_whose_second_part_fails(as_unknown(QuorumNotReached(2, 1))).startswith("-UNKNOWN")
 
 
 @pytest.mark.parametrize("length", [1_000, pytest.param(100_000, marks=pytest.mark.long)])

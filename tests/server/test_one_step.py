@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from tests.server.racing import Racing, says
 
-from ringwise.server import group_step, steps
+from ringwise.server import group_step, key_step
 
 
 @pytest.fixture
@@ -81,18 +81,18 @@ def test_too_long_replies_undo_all(ask, monkeypatch):
 
 @pytest.mark.usefixtures("kind")
 def test_the_largest_steps_run(ask):
-    assert ask("WATCH k; MULTI;" + "INCR k;" * steps.COMMANDS_MAX + "EXEC")[-1] == steps.COMMANDS_MAX
-    members = range(steps.ARGUMENTS_MAX - 4)
+    assert ask("WATCH k; MULTI;" + "INCR k;" * key_step.COMMANDS_MAX + "EXEC")[-1] == key_step.COMMANDS_MAX
+    members = range(key_step.ARGUMENTS_MAX - 4)
     assert ask(f"WATCH k; MULTI; DEL k; SADD k {' '.join(map(str, members))}; EXEC") == [1, len(members)]
-    value = "x" * (steps.BYTES_MAX // 8 - 10)
+    value = "x" * (key_step.BYTES_MAX // 8 - 10)
     assert ask("WATCH k; MULTI; DEL k;" + f"GETSET k {value};" * 8 + "EXEC") == [1, None, *[value] * 7]
 
 
 @pytest.mark.parametrize(
     "more",
     [
-        "INCR k;" * steps.COMMANDS_MAX,
-        "EXISTS" + " k" * steps.ARGUMENTS_MAX + ";",
+        "INCR k;" * key_step.COMMANDS_MAX,
+        "EXISTS" + " k" * key_step.ARGUMENTS_MAX + ";",
         "INCR j;",
         "RW.AT one GET k;",
         "SELECT 1;",

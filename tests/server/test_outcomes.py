@@ -3,9 +3,10 @@
 import pytest
 
 from ringwise.core.data import versions
-from ringwise.core.errors import NotReady, Overloaded, Relayed, UnknownOutcome, WrittenBeside
+from ringwise.core.errors import NotReady, Overloaded, Relayed, UnknownOutcome
 from ringwise.server import transaction
 from ringwise.server.clients import Clients
+from ringwise.server.errors import FailedAfterWrite
 from ringwise.server.http.message import refusal_of
 
 from .fake import Connection, FakeNode, request
@@ -47,7 +48,7 @@ def test_one_refusal_does_not_ask_for_the_whole_batch_again():
 
 
 def test_every_unknown_outcome_is_504_over_http():
-    assert refusal_of(WrittenBeside()).status == 504
+    assert refusal_of(FailedAfterWrite("1 of 2 keys were written", FULL)).status == 504
 
 
 @pytest.mark.parametrize("line", ["RW.DEL k", "DELEX k"])
@@ -63,7 +64,7 @@ def test_a_deletion_that_finds_nothing_does_what_del_does(line):
         (["GET k"], "reply_batch.value_of"),
         (["TYPE k"], "commands.key_info.type_of"),
         (["KEYS *"], "commands.keyspace.bulk"),
-        (["MULTI", "GET k", "EXEC"], "run.encode"),
+        (["MULTI", "GET k", "EXEC"], "shapes.encode"),
         (["MULTI", "SET k 2", "KEYS *", "EXEC"], "commands.keyspace.matcher_of"),
     ],
 )

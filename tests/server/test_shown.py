@@ -144,7 +144,8 @@ def test_random_reads_and_writes_are_answered_as_if_each_were_alone(monkeypatch:
                 script += [(rng.randrange(4), words) for _ in range(rng.choice((1, 1, 3)))]
             told = in_one_turn(shared, script)
             with monkeypatch.context() as without:
-                without.setattr("ringwise.server.view.View.is_random", True)
+                never = property(lambda _: None, lambda *_: None)
+                without.setattr("ringwise.server.reply_cache.ReplyCache.answered", never, raising=False)
                 without.setattr(
                     "ringwise.server.reply_cache.ReplyCache.value",
                     lambda _, record, view, wall_ms: view(record, wall_ms),

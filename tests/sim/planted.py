@@ -10,6 +10,7 @@ import pytest
 
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import OPERATIONS
+from ringwise.server.key_step import KeyView
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import Report, run
 from ringwise.sim.small_ring import small_ring
@@ -29,6 +30,7 @@ def replace_operation(patch: Patch, name: str, faulty: Callable[..., object]) ->
         return apply(draft, faulty if operation is right else operation, *arguments, **named)
 
     patch.setattr(Draft, "apply", applied)
+    patch.setattr(KeyView, "apply", lambda view, _key, *given, **named: view.draft.apply(*given, **named))
 
 
 def run_short(seed: int, scenario: Scenario) -> Report:

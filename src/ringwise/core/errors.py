@@ -204,16 +204,6 @@ class NotHyperLogLog(WrongType):
     text = "Key is not a valid HyperLogLog string value."
 
 
-class WrittenBeside(Failure):
-    """The write was applied, but another type that was written at the same time is shown (V9). So there is no sum or length."""
-
-    code = "UNKNOWN"
-    text = (
-        "outcome: the write was applied, but a value of another type was written at the same time and is shown; "
-        "RW.GET shows both"
-    )
-
-
 class CollectionTooLarge(Refused):
     def __init__(self, size_bytes: int, limit_bytes: int, noun: str = "set") -> None:
         super().__init__(

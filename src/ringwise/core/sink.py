@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Protocol
 
 from ringwise.core.errors import Failure
 
 
-class Sink(Protocol):
+class Sink:
     """For example the replies of a session, the answer to a forwarding node, or the first phase of an update.
 
     A subclass implements the outcomes of the operations that it starts.

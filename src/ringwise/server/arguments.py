@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TypeAlias
 
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.data.counter import decimal_of
-from ringwise.core.errors import CollectionTooLarge, KeyTooLong, NotANumber, ValueTooLong
+from ringwise.core.errors import CollectionTooLarge, KeyTooLong, ValueTooLong
 from ringwise.server.call import Call
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.view import View
@@ -39,14 +39,16 @@ def slot_in(text: bytes) -> int:
     return integer_of(text, f"ERR a slot is a number from 0 to {SLOTS - 1}", 0, SLOTS - 1)
 
 
-def check_decimal(text: bytes, infinite: str) -> None:
-    """An increment; `infinite` is the error for an infinite one."""
-    if _INFINITY.fullmatch(text):
-        raise CommandError(infinite)
-    try:
+def decimal(infinite: str) -> Callable[[View, bytes], bytes]:
+    """Checks an increment; `infinite` is the error for an infinite one."""
+
+    def check(_view: View, text: bytes) -> bytes:
+        if _INFINITY.fullmatch(text):
+            raise CommandError(infinite)
         decimal_of(text)
-    except NotANumber as error:
-        raise CommandError(error.reply()) from error
+        return text
+
+    return check
 
 
 def can_be(view: View | Call, key: bytes) -> bool:

@@ -10,7 +10,6 @@ If too few owners acknowledge a pop, an error would lose its members. So the cli
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from functools import partial
 from math import inf
 from typing import NamedTuple
@@ -23,10 +22,8 @@ from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.sink import Then
 from ringwise.server.call import Call
 from ringwise.server.errors import CommandError
-from ringwise.server.function import Function
+from ringwise.server.order import Order
 from ringwise.server.reply_batch import ReplyBatch
-from ringwise.server.steps import RecordView
-from ringwise.server.transaction import TransactionBatch
 from ringwise.wire.replies import NULL, NULL_ARRAY
 from ringwise.wire.resp import Request
 
@@ -57,24 +54,8 @@ def timeout_in(text: bytes) -> float:
     return seconds * 1000 or inf
 
 
-def blocking(function: Function, wait_of: Callable[..., Wait]) -> Function:
-    """`wait_of` gets the arguments of the body."""
-
-    def start(variant: Function, call: Call) -> None:
-        if isinstance(call.batch, TransactionBatch):
-            function.start(variant, call)
-        else:
-            view = RecordView(call.node, call.client.protocol, b"")
-            view.arguments = call.arguments
-            Blocked(partial(function.start, variant), call, wait_of(*variant.parse(view)))
-
-    return replace(function, start=start)
-
-
 class _Try(Call):
     """One try of a blocked command."""
-
-    __slots__ = ()
 
     batch: Blocked
 
@@ -136,7 +117,10 @@ class Blocked(ReplyBatch):
             self._try()
 
     def _try(self) -> None:
-        call = _Try(self.client, self._call.table, self._call.command, self._call.arguments, self._call.level, self, 0)
+        first = self._call
+        call = _Try(
+            self.client, self.client.node, first.table, first.command, first.arguments, first.level, self, 0, Order()
+        )
         try:
             self._function(call)
         except Failure as failure:
@@ -146,10 +130,11 @@ class Blocked(ReplyBatch):
 
     def fill(self, index: int, reply: bytes) -> None:
         """A try has ended."""
+        assert self.is_trying
         self.is_trying = False
         if reply not in _NOTHING:
             if self.client.closing and self._undo is not None and reply[:1] != b"-":
-                self._call.table.run(self.client, self._undo(reply), self._call.level, ReplyBatch(self.client, 1), 0)
+                self._call.run_unheard(self._undo(reply))
                 reply = NULL_ARRAY[self.client.protocol]
             self._answer(reply)
         elif self._last_reply is not None:

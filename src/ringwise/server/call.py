@@ -3,70 +3,80 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
+
+from msgspec import Struct
 
 from ringwise.core.consistency import Level
 from ringwise.core.data.versions import has_no_expiry, visible_version
 from ringwise.core.errors import Failure, ValueTooLong
+from ringwise.core.operations.table import Step
 from ringwise.core.sink import Sink
 from ringwise.server.admin_only import GUARDED, NOT_ADMIN, needs_admin
 from ringwise.server.clients import Client
 from ringwise.server.errors import CommandError, wrong_arity
+from ringwise.server.node_interface import Node
+from ringwise.server.order import ALL_KEYS, Order
 from ringwise.server.reply_batch import ReplyBatch
 from ringwise.server.unsupported import unknown_command, unknown_subcommand
-from ringwise.wire.replies import Simple, Value, encode
+from ringwise.wire.replies import OK, Simple, Value, encode, error
 from ringwise.wire.resp import DEFAULT_LIMITS, Oversized, Request
 
 
-class Call(Sink):
+class Call(Struct, Sink, eq=False):
     """One command that came on a connection, and the sink of its step."""
 
-    __slots__ = ("arguments", "batch", "client", "command", "index", "level", "node", "table", "updating")
+    client: Client
+    node: Node
+    table: CommandTable
+    command: Command
+    arguments: Request
+    level: Level
+    batch: ReplyBatch
+    index: int
+    order: Order  # of its connection, or of its MULTI
+    updating: Sequence[bytes] = ()  # its keys in that order, until it is answered
 
-    def __init__(
-        self,
-        client: Client,
-        table: CommandTable,
-        command: Command,
-        arguments: Request,
-        level: Level,
-        batch: ReplyBatch,
-        index: int,
-    ) -> None:
-        self.client = client
-        self.command = command
-        self.node = client.node
-        self.table = table
-        self.arguments = arguments
-        self.level = level
-        self.batch = batch
-        self.index = index
-        self.updating: list[bytes] = []  # keys of a multi-phase operation, until it is answered (B2)
-
-    def begin_update(self, keys: list[bytes]) -> None:
-        """B2: later commands of this connection on these keys wait until this one is answered."""
+    def begin_update(self, keys: Sequence[bytes]) -> None:
+        """B2: later commands on these keys wait until this one is answered."""
         self.updating = [*self.updating, *keys] if self.updating else keys
-        self.client.updating.update(keys)
+        self.order.updating.update(keys)
+
+    def begin_step(self, key: bytes, step: Step, level: Level, sink: Sink) -> None:
+        """For a command that is this one step. HOT"""
+        self.updating = (key,)
+        self.order.updating.add(key)
+        if level is self.client.level:
+            self.client.written.append(key)
+        else:
+            self.client.note_write(self.node, key, level)
+        self.node.run(key, step, level, sink, 0)
 
     def hold_back_others(self) -> None:
-        """B2: all later commands of this connection wait until this one is answered."""
-        self.begin_update([b""])  # which is no key
+        """B2: all later commands wait until this one is answered."""
+        self.begin_update([ALL_KEYS])
+
+    def run_unheard(self, line: Request) -> None:
+        """Runs another command for its client, who gets no reply to it."""
+        self.table.run(self.client, line, self.level, ReplyBatch(self.client, 1), 0, Order())
 
     def answer(self, value: Value) -> None:
         self.reply(encode(value, self.client.protocol))
 
     def reply(self, encoded: bytes) -> None:
-        if self.updating:
-            self.client.updating.difference_update(self.updating)
-        self.batch.fill(self.index, encoded)
+        self.replied(0, encoded)
 
     def fail(self, failure: Failure) -> None:
-        if self.updating:
-            self.client.updating.difference_update(self.updating)
-        self.batch.failed(self.index, failure)
+        self.replied(0, error(failure.reply()))
 
     def replied(self, index: int, reply: bytes) -> None:
-        self.reply(reply)
+        """HOT"""
+        if self.updating:
+            self.order.updating.difference_update(self.updating)
+        self.batch.fill(self.index, reply)
+
+    def stored(self, index: int, record: bytes) -> None:
+        self.replied(0, OK)
 
     def updated(self, index: int, before: bytes, after: bytes) -> None:
         """Of a DEL of one key."""
@@ -75,7 +85,7 @@ class Call(Sink):
         except Exception as mistake:
             self.client.crash(mistake)
         else:
-            self.reply(b":1\r\n" if exists else b":0\r\n")
+            self.replied(0, b":1\r\n" if exists else b":0\r\n")
 
     def failed(self, index: int, error: Failure) -> None:
         self.fail(error)
@@ -84,7 +94,7 @@ class Call(Sink):
 Handler = Callable[[Call], None]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(eq=False)
 class Command:
     """One row of the command table."""
 
@@ -99,18 +109,27 @@ class Command:
     barrier: bool = False  # waits until everything before it on the connection is answered
     # For keys at varying positions:
     find_keys: Callable[[Request], list[bytes]] | None = None
-    subcommands: tuple[Command, ...] = field(default=())
+    subcommands: tuple[Command, ...] = ()
+
+    def __post_init__(self) -> None:
+        self.only_reads = "readonly" in self.flags  # it reads keys, and changes none
+        self.is_script = (
+            self.group == "scripting"
+        )  # or about scripts. One may publish, and use keys that it does not name
+        self.least, self.most = abs(self.arity), self.arity if self.arity > 0 else 2**29  # arguments
+        self.by_name = {each.name.encode(): each for each in self.subcommands}
+        self.start = self.handler.__call__  # type: ignore[operator]  # for an object, this is cheaper than its call
 
     def accepts(self, count: int) -> bool:
         """Whether the command can have so many arguments."""
-        return count == self.arity if self.arity >= 0 else count >= -self.arity
+        return self.least <= count <= self.most
 
     def keys_of(self, arguments: Request) -> list[bytes]:
         if self.find_keys is not None:
             return self.find_keys(arguments)
         if self.subcommands:
-            name = arguments[1].lower() if len(arguments) > 1 else b""
-            return next((each.keys_of(arguments) for each in self.subcommands if each.name.encode() == name), [])
+            inner = self.by_name.get(b"".join(arguments[1:2]).lower())
+            return inner.keys_of(arguments) if inner else []
         first, last, step = self.keys
         if not first:
             return []
@@ -134,21 +153,22 @@ class CommandTable:
         # Both usual spellings need one look-up.
         self._by_bytes = {name.encode(): command for name, command in self.commands.items()}
         self._by_bytes |= {name.upper().encode(): command for name, command in self.commands.items()}
-        self._writes = {name for name, each in self._by_bytes.items() if "write" in each.flags and each.name != "rw.at"}
+        # If nothing is before them, they need no look at the order.
+        self.writes = {name for name, each in self._by_bytes.items() if "write" in each.flags and each.name != "rw.at"}
 
     def find(self, name: bytes) -> Command | None:
         return self._by_bytes.get(name) or self._by_bytes.get(name.lower())
 
-    def run(self, client: Client, arguments: Request, level: Level, batch: ReplyBatch, index: int) -> None:
-        """Runs any command, and answers with its error if it fails at once."""
-        command, count = self._by_bytes.get(arguments[0]) or self.find(arguments[0]), len(arguments)
+    def run(self, client: Client, line: Request, level: Level, batch: ReplyBatch, index: int, order: Order) -> None:
+        """Runs any command, and answers with its error if it fails at once. HOT"""
+        command = self._by_bytes.get(line[0]) or self.find(line[0])
         client.clients.calls["unknown" if command is None else command.name] += 1
-        if command is None or (count != command.arity and not command.accepts(count)):
-            batch.failed(index, misfit(client, command, arguments))
+        if command is None or not command.least <= len(line) <= command.most:
+            batch.failed(index, misfit(client, command, line))
             return
-        call = Call(client, self, command, arguments, level, batch, index)
+        call = Call(client, client.node, self, command, line, level, batch, index, order)
         try:
-            command.handler(call)
+            command.start(call)
         except Failure as failure:
             call.fail(failure)
 
@@ -157,31 +177,14 @@ class CommandTable:
         command = self.find(arguments[0])
         return command.keys_of(arguments) if command is not None else []
 
-    def only_reads(self, arguments: Request) -> bool:
-        """Whether a command line reads keys, and changes none."""
-        if arguments[0] in self._writes:
-            return False
-        command = self.find(arguments[0])
-        if command is not None and command.name == "rw.at" and len(arguments) > 2:
-            command = self.find(arguments[2])
-        return command is not None and "readonly" in command.flags
-
-    def is_script(self, arguments: Request) -> bool:
-        """Whether a command line runs a script, which may publish and use keys that it does not name, or is about scripts."""
-        name = arguments[2] if len(arguments) > 2 and arguments[0].lower() == b"rw.at" else arguments[0]
-        command = self.find(name)
-        return command is not None and command.group == "scripting"
-
-    def is_barrier(self, arguments: Sequence[bytes]) -> bool:
-        """Whether a command line waits until everything before it on the connection is answered."""
-        command = self.find(arguments[0])
-        if command is None or len(arguments) < 2:
-            return command is not None and command.barrier
-        if command.name == "rw.at":
-            inner = arguments[2:]  # another RW.AT in it is refused
-            return bool(inner) and inner[0].lower() != b"rw.at" and self.is_barrier(inner)
-        name = arguments[1].lower()
-        return command.barrier or any(each.barrier for each in command.subcommands if each.name.encode() == name)
+    def innermost(self, line: Request) -> tuple[Command | None, Request]:
+        """The row that says what a line does, with its line: that of the subcommand, or of the command inside RW.AT."""
+        command = self._by_bytes.get(line[0]) or self.find(line[0])
+        if command is not None and command.name == "rw.at" and len(line) > 2:
+            command, line = self.find(line[2]), line[2:]
+        if command is not None and command.subcommands and len(line) > 1:
+            command = command.by_name.get(line[1].lower(), command)
+        return command, line
 
 
 def misfit(client: Client, command: Command | None, arguments: Request) -> Failure:

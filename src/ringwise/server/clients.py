@@ -8,7 +8,6 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol, TypeVar
 
 from ringwise.core.cluster.document import BucketRules, Document
-from ringwise.core.cluster.ring import HASHTAG, tag_of
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure
 from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
@@ -17,6 +16,7 @@ from ringwise.server.command_queue import CommandQueue, Watch
 from ringwise.server.errors import printable
 from ringwise.server.hot_keys import HotKeys
 from ringwise.server.node_interface import Node, default_level
+from ringwise.server.order import Order
 from ringwise.server.reply_cache import ReplyCache
 from ringwise.server.slow_log import SlowLog
 from ringwise.server.statistics import Durations, Errors
@@ -137,7 +137,7 @@ class Client:
         self.gone = False
         # Keys written since the last WAIT (commands/wait.py).
         self.written: deque[bytes] = deque(maxlen=WRITTEN_MAX + 2)
-        self.updating: set[bytes] = set()  # B2: keys whose commands wait for an unfinished one; b"": all commands wait
+        self.order = Order()
         self.library: dict[str, str] = {}
         self.topics: dict[bytes, dict[bytes, None]] = {}  # by kind: the names that it has subscribed to, if any
         self.blocked: BlockedCommand | None = None
@@ -276,17 +276,6 @@ class Client:
             self.wrote_elsewhere = True
         if level is not self.level:
             self._note_level(level)
-
-    def is_updating(self, keys: list[bytes], is_script: bool) -> bool:
-        """Whether a command on these keys has to wait for an unfinished multi-phase operation. A script may use other keys of
-        its group, too (R12), and so may one that is under way on the key with the name of the group."""
-        updating = self.updating
-        if is_script and (not keys or HASHTAG in b"".join([*keys, *updating])):
-            return any(updating)
-        for key in keys:  # noqa: SIM110 - faster than `any`
-            if key and (key in updating or (HASHTAG in key and tag_of(key) in updating)):
-                return True
-        return False
 
     def in_next_turn(self, callback: Callable[[], None]) -> None:
         """Runs a callback after what other connections have to do; not at all once this one is closed."""

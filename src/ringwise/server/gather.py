@@ -9,7 +9,7 @@ from ringwise.core.data.outline import outline
 from ringwise.core.errors import Failure
 from ringwise.core.sink import Collector
 from ringwise.server.call import Call
-from ringwise.server.errors import FailedAfterWrite, is_refusal
+from ringwise.server.errors import is_refusal
 from ringwise.server.view import DONE
 from ringwise.wire.replies import Value
 
@@ -41,10 +41,7 @@ class Gather(Collector):
             else:
                 self.call.fail(self.worst())
         except Failure as failure:
-            if is_refusal(failure) and any(self.after) and self.after != self.records:
-                self.call.fail(FailedAfterWrite("the write was applied, but has no reply", failure))
-            else:
-                self.call.fail(failure)
+            self.call.fail(failure)
         except Exception as error:
             self.call.client.crash(error)
         del self._done, self._failed  # which may keep this object

@@ -4,40 +4,38 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from math import inf
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, Concatenate, NamedTuple, ParamSpec, TypeVar, cast
 
 from msgspec import Struct, msgpack
 from xxhash import xxh3_128_digest
 
 from ringwise.core.data import versions
+from ringwise.core.data.counter import VisibleValue
 from ringwise.core.data.versions import Write
-from ringwise.core.errors import Refused
+from ringwise.core.errors import Failure, Refused
+from ringwise.core.operations.counters import increment
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.group import (
-    Drafts,
-    InRegister,
-    Interrupted,
-    NoStep,
-    OutsideGroup,
-    WideStep,
-)
+from ringwise.core.operations.group import Drafts, Later, NeedsMore, NoStep, WideStep
 from ringwise.core.operations.table import COMMANDS, Arguments, Step
 from ringwise.server.arguments import can_be
 from ringwise.server.call import CommandTable
-from ringwise.server.function import function_of
+from ringwise.server.function import Function, function_of
+from ringwise.server.key_step import KeyStep, reply_to
 from ringwise.server.node_interface import Node
-from ringwise.server.steps import Commands, reply_to
-from ringwise.server.view import Names, View
-from ringwise.wire.replies import Value
+from ringwise.server.view import NO_RECORDS, Plan, View
+from ringwise.wire.replies import Value, error
 from ringwise.wire.resp import Request
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 REPLIES_BYTES_MAX = 32 * 1024 * 1024  # they go to another node in one frame
 ABSENT = b"-"  # begins the fingerprint of a key without a record
-# Among which nodes that of the client has its turn to publish (R13): none, those of its data centre, or all.
-NO_TURN, LOCAL_TURN, GLOBAL_TURN = range(3)
-NEEDS_TURN = b"?"  # begins the outcome of a step that has done nothing, because it needs the turn in the next byte
+# Which nodes that of the client has excluded from publishing (R13): none, those of its data centre, or all.
+NO_EXCLUSION, AMONG_LOCAL, AMONG_ALL = range(3)
+NEEDS_EXCLUSION = (
+    b"?"  # begins the outcome of a step that has done nothing, because it needs the exclusion in the next byte
+)
 
 
 class Task(Struct, array_like=True, gc=False):
@@ -50,7 +48,7 @@ class Task(Struct, array_like=True, gc=False):
     lines: list[Request]
     watched: dict[bytes, bytes]  # the lines run only if the keys have these fingerprints
     is_optional: bool  # the lines can also run one after another
-    turn: int = GLOBAL_TURN  # an older node takes none, and does not know NEEDS_TURN (T6)
+    exclusion: int = AMONG_ALL  # release 0.3.0 sends none, and does not know NEEDS_EXCLUSION (T6)
     publishes: bool = False  # the node of the client has messages of its own to send with it
 
 
@@ -62,6 +60,7 @@ class Result(NamedTuple):
 
 _TASK, _RESULT = msgpack.Decoder(Task), msgpack.Decoder(Result)
 PACKED = msgpack.encode(Result({}, [], []))[0]  # the first byte of a result, and of no reply
+NO_REPLY = PACKED, NEEDS_EXCLUSION[0]  # the first bytes of other outcomes
 
 
 def result_of(outcome: bytes) -> Result:
@@ -79,43 +78,70 @@ class TooSlow(Refused):
     text = "Transaction discarded because its scripts together take longer than one script may"
 
 
-class OutOfTime(Interrupted):
-    """The earlier scripts of a transaction have left too little for this one."""
-
-
 class GroupView(View):
     """Of all keys of a group."""
 
-    is_atomic = True
-    is_conditional = False  # a change rests on a condition that has to hold in a partition, too (R7)
-    scripts_ms, allowance_ms = 0.0, inf  # how long the scripts of the step have taken, and may take
+    table: CommandTable
+    drafts: Drafts
+    later: list[Request]  # commands without keys, which run once the step is stored
+    is_conditional: bool = False  # a change rests on a condition that has to hold in a partition, too (R7)
+    scripts_ms: float = 0.0  # how long the scripts of the step have taken
+    allowance_ms: float = inf  # and may take
     time: Value = None  # that the present script was told
-    pending_bytes = 0  # of its changes and messages
+    counter: VisibleValue | None = None  # that its last INCR or DECR has added to
+    pending_bytes: int = 0  # of its changes and messages
+    _record_bytes: dict[bytes, int] = {}  # noqa: RUF012 - by key, of the records that count in `pending_bytes`
 
-    def __init__(self, node: Node, table: CommandTable, drafts: Drafts, sent_ms: int) -> None:
-        self.node, self.table, self._drafts = node, table, drafts
-        self.bucket, self.wall_ms = drafts.bucket, drafts.wall_ms
-        self.now_ms = drafts.now_ms if drafts.now_ms > sent_ms else sent_ms  # by neither clock does a lock end early
-        self.keys, self.in_register, self.sloppy = drafts.keys, drafts.in_register, drafts.is_sloppy
-        self.is_reserved = drafts.is_reserved
-        self.later: list[Request] = []  # commands without keys, which run once the step is stored
-        self._record_bytes: dict[bytes, int] = {}  # by key, of the records that count in `pending_bytes`
+    @property
+    def sloppy(self) -> bool:
+        return self.drafts.is_sloppy
 
-    def read_all(self, keys: Sequence[bytes], names: Names = None) -> Sequence[bytes]:
-        return [self._drafts.draft(key).record if can_be(self, key) else b"" for key in keys]
+    def run(self, function: Function | None, line: Request, protocol: int) -> bytes:
+        """Returns the reply to a command. HOT"""
+        self.arguments, self.protocol = line, protocol
+        if function is not None and function.chooses_level:
+            try:
+                self.is_conditional |= function.conditional_if(*function.parse(self))
+            except Failure as failure:
+                return error(failure.reply())
+        return reply_to(self, function)
 
-    def change(self, key: bytes, operation: Callable[..., T], arguments: Any, named: Any, conditional: bool) -> T:
-        if self.target is not None and self.target.bucket is not self.bucket:
-            raise OutsideGroup(b"")
-        self.is_conditional |= conditional
-        draft = self._drafts.draft(key, changes=True)
+    def read(self, key: bytes) -> bytes:
+        return self.drafts.draft(key).record if can_be(self, key) else b""
+
+    def fetch(self, keys: Sequence[bytes]) -> Plan[None]:
+        """So one read finds them all, however early the command ends."""
+        yield from ()
+        for key in keys:
+            self.read(key)
+
+    def apply(
+        self, key: bytes, operation: Callable[Concatenate[Draft, P], T], /, *given: P.args, **named: P.kwargs
+    ) -> T:
+        """HOT"""
+        draft = self.drafts.draft(key, True)
         before = draft.written
-        result = draft.apply(operation, *arguments, **named)
+        result = draft.apply(operation, *given, **named)
         if draft.sum is not None:
             self.pending_bytes += sum(map(len, self.arguments))
+            if operation is increment and not named:
+                self.counter = cast("VisibleValue", result)
         elif (after := draft.written) is not before:
-            self._count_change(key, after, arguments)
+            self._count_change(key, after, given)
         return result
+
+    def send(
+        self,
+        key: bytes,
+        operation: Callable[..., object],
+        *given: bytes | int,
+        to: Node | None = None,
+        agreed: bool = False,
+    ) -> Plan[tuple[bytes, bytes]]:
+        if to is not None and to.bucket is not self.bucket:
+            raise NeedsMore(b"")
+        self.is_conditional |= agreed
+        return super().send(key, operation, *given)
 
     def _count_change(self, key: bytes, record: bytes, arguments: Sequence[object]) -> None:
         if type(record) is bytes:
@@ -124,37 +150,40 @@ class GroupView(View):
         else:  # a large collection shares its other members with the state before
             self.pending_bytes += sum([len(each) for each in arguments if isinstance(each, bytes)])
 
-    def number(self, key: bytes) -> bytes:
-        pending = self._drafts.open(key, False).sum
-        return b"%d" % pending.number if pending and isinstance(pending.number, int) else super().number(key)
+    def integer(self, key: bytes) -> int:
+        pending = self.drafts.open(key, False).sum
+        return pending.number if pending is not None and type(pending.number) is int else super().integer(key)
 
-    def write(self, key: bytes, write: Write) -> bytes:
+    def write(self, key: bytes, write: Write) -> Plan[bytes]:
         if write.context is not None and not write.if_current:
             raise Refused("in a script, a write with a CONTEXT needs IFCURRENT")
         return super().write(key, write)
 
     def begin_script(self) -> tuple[int, int]:
         """Returns the mark for `undo`."""
-        self.counter, self.time, self.pending_bytes, self._record_bytes = None, None, 0, {}
-        return self._drafts.mark(), len(self.later)
+        if self.scripts_ms or self.pending_bytes:
+            self.counter, self.time, self.pending_bytes, self._record_bytes = None, None, 0, {}
+        return self.drafts.mark(), len(self.later)
 
     def undo(self, mark: tuple[int, int]) -> None:
         """Drops what was done since the mark."""
-        self._drafts.undo(mark[0])
+        self.drafts.undo(mark[0])
         del self.later[mark[1] :]
 
 
-class GroupCommands(WideStep):
+class GroupStep(WideStep):
     """`result_of` reads its outcome."""
 
-    __slots__ = ("_node", "_table", "task")
+    _node: Node
+    _table: CommandTable
+    task: Task
 
-    def __init__(self, node: Node, table: CommandTable, task: Task) -> None:
-        self.name, self.key, self.is_several = COMMANDS, task.key, task.is_several
-        self._node, self._table, self.task = node, table, task
+    @staticmethod
+    def of(node: Node, table: CommandTable, task: Task) -> GroupStep:
+        return GroupStep(COMMANDS, (), task.key, task.is_several, node, table, task)
 
     def arguments(self) -> Arguments:
-        return msgpack.encode(self.task), 0  # two of them, unlike `Commands`
+        return msgpack.encode(self.task), 0  # two of them, unlike a `KeyStep`
 
     def parts(self) -> Sequence[bytes]:
         parts: list[bytes] = []
@@ -164,14 +193,20 @@ class GroupCommands(WideStep):
 
     def run_in(self, drafts: Drafts) -> bytes:
         task, mark = self.task, drafts.mark()
-        view = GroupView(self._node, self._table, drafts, task.sent_ms)
+        now_ms = (
+            drafts.now_ms if drafts.now_ms > task.sent_ms else task.sent_ms
+        )  # by neither clock does a lock end early
+        view = GroupView(self._node, [], 2, drafts.bucket, drafts.wall_ms, now_ms, NO_RECORDS, self._table, drafts, [])
         fingerprints = {key: _fingerprint(drafts.draft(key)) for key in task.watched} if task.watched else task.watched
         room, replies, later = REPLIES_BYTES_MAX, [], []
         for line in task.lines if fingerprints == task.watched else ():
-            view.protocol, view.later = task.protocol, []
+            view.later = []
             try:
-                replies.append(reply_to(view, function_of(self._table, line), line))
-            except OutOfTime:
+                replies.append(view.run(function_of(self._table, line), line, task.protocol))
+            except Later:
+                if view.allowance_ms < inf:
+                    raise
+                # It had all the time that it can get, and the earlier scripts of the transaction have left too little.
                 raise (NoStep(TooSlow.text) if task.is_optional else TooSlow()) from None
             later.append(view.later)
             room -= len(replies[-1]) + (sum([len(part) for each in view.later for part in each]) if view.later else 0)
@@ -179,11 +214,11 @@ class GroupCommands(WideStep):
                 raise NoStep(TooLong.text) if task.is_optional and len(task.lines) == 1 else TooLong()
         if view.is_conditional and drafts.bucket.rules.conditions == "agreed" and not drafts.in_register:
             self._ask_for_agreement(drafts, mark)
-        if task.turn != GLOBAL_TURN and (any(later) or (task.publishes and replies)):
-            needed = GLOBAL_TURN if drafts.in_register else LOCAL_TURN
-            if task.turn < needed:
+        if task.exclusion != AMONG_ALL and (any(later) or (task.publishes and replies)):
+            needed = AMONG_ALL if drafts.in_register else AMONG_LOCAL
+            if task.exclusion < needed:
                 drafts.undo(mark)
-                return NEEDS_TURN + bytes([needed])
+                return NEEDS_EXCLUSION + bytes([needed])
         return replies[0] if later == [[]] and not fingerprints else msgpack.encode((fingerprints, replies, later))
 
     def _ask_for_agreement(self, drafts: Drafts, mark: int) -> None:
@@ -191,16 +226,16 @@ class GroupCommands(WideStep):
         used = drafts.used(mark)
         if self.is_several or used.keys() != {self.key}:
             if self.task.is_optional:
-                raise InRegister(b"")
+                raise NeedsMore(b"", in_register=True)
         elif drafts.is_sloppy or not drafts.is_reserved or used[self.key][0] is not used[self.key][1]:
-            raise InRegister(self.key)
+            raise NeedsMore(self.key, in_register=True)
 
 
 def forwarded(table: CommandTable, node: Node, arguments: Any) -> Step:
     """The step of commands that another node has sent."""
     if len(arguments) == 1:
-        return Commands.forwarded(table, node, arguments[0])
-    return GroupCommands(node, table, _TASK.decode(arguments[0]))
+        return KeyStep.forwarded(table, node, arguments[0])
+    return GroupStep.of(node, table, _TASK.decode(arguments[0]))
 
 
 def _fingerprint(draft: Draft) -> bytes:

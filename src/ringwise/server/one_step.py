@@ -5,24 +5,26 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from functools import partial
 from itertools import islice
+from typing import TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure
-from ringwise.core.operations.group import Later, no_step
-from ringwise.core.pubsub.publishing_order import Leave
+from ringwise.core.operations.group import Later, NoStep, no_step
 from ringwise.server.arguments import can_be
 from ringwise.server.call import Call, Command
 from ringwise.server.command_queue import Watch
 from ringwise.server.commands import pubsub
 from ringwise.server.errors import CommandError
-from ringwise.server.function import function_of
-from ringwise.server.gather import Gather
-from ringwise.server.group_call import GroupCall, channels_of, enter_turn, finish, is_one_group, turn_for
+from ringwise.server.function import Function, function_of
+from ringwise.server.group_call import channels_of, exclude_publishers, exclusion_for, is_one_group, run_group
 from ringwise.server.group_step import ABSENT, Result
+from ringwise.server.key_step import ARGUMENTS_MAX, BYTES_MAX, COMMANDS_MAX, reply_to
+from ringwise.server.order import Order
+from ringwise.server.plan import ANSWERED, PlanView
 from ringwise.server.reply_batch import ReplyBatch
-from ringwise.server.steps import ARGUMENTS_MAX, BYTES_MAX, COMMANDS_MAX, Probe, RecordView, reply_to
-from ringwise.wire.replies import NULL_ARRAY, OK, error, integer
+from ringwise.server.view import Plan, view_of
+from ringwise.wire.replies import NULL_ARRAY, Value, error, integer
 from ringwise.wire.resp import Request
 
 NOT_ONE_STEP = (
@@ -32,6 +34,8 @@ NOT_ONE_STEP = (
 _CHANGE_THE_MEANING = frozenset(("select", "rw.consistency"))  # of later commands
 _TIME = [b"EVAL_RO", b"return redis.call('time')", b"0"]  # as a line that every owner can run in a step
 
+Done: TypeAlias = Callable[[Mapping[int, Callable[[], bytes]]], None]  # gets the replies so far, by position
+
 
 class OneStep:
     """Collects the commands of a transaction that are on keys. Others, such as PING, run afterwards. TIME is part of the
@@ -40,7 +44,7 @@ class OneStep:
     def __init__(self, call: Call, watch: Watch | None) -> None:
         self._call, self._watch = call, watch
         self._keys = dict.fromkeys(watch.fingerprints if watch else ())
-        self._probed: list[Request] = []  # all but scripts
+        self._on_keys: list[tuple[Function, Request]] = []  # all but scripts
         self._levels: dict[int, Level] = {}
         self._lines: dict[int, Request] = {}  # by position
         self._messages: dict[int, Request] = {}  # likewise, PUBLISH and SPUBLISH
@@ -61,9 +65,7 @@ class OneStep:
             return False
         if function is None:
             return not keys and self._add_without_keys(command, position, line)
-        if (
-            command.group == "scripting" and keys
-        ):  # it may name keys that it does not use. If it uses them, it is no step
+        if command.is_script and keys:  # it may name keys that it does not use. If it uses them, it is no step
             bucket = self._call.node.bucket
             group = bucket.group_of(next(iter(self._keys), keys[0]))
             keys = [key for key in keys if bucket.group_of(key) == group] or ([] if self._watch else keys)
@@ -74,12 +76,12 @@ class OneStep:
         except Failure as failure:
             self._replies[position] = partial(error, failure.reply())
         else:
-            self._probed += [] if command.group == "scripting" else [self._lines[position]]
+            self._on_keys += [] if command.is_script else [(function, line)]
         self._names.append(command.name)
         self._keys.update(dict.fromkeys(keys))
         self._levels[level.code] = level
         self._writes |= "write" in command.flags
-        self._has_script |= command.group == "scripting"
+        self._has_script |= command.is_script
         return is_one_group(self._call.node.bucket, {*keys, *islice(self._keys, 1)}) and len(self._levels) == 1
 
     def refusal(self, watched: Bucket) -> Failure:
@@ -93,96 +95,136 @@ class OneStep:
             self._names.append(command.name)
         elif command.name in ("publish", "spublish"):
             self._messages[position] = line
-        elif self._call.table.is_barrier(line):
+        elif (self._call.table.innermost(line)[0] or command).barrier:
             self._barrier_at = min(self._barrier_at, position)
             return command.name == "wait" or command.group == "pubsub"
         return command.name not in _CHANGE_THE_MEANING
 
-    def _finished(self, result: Result) -> dict[int, Callable[[], bytes]]:
-        """Sends the messages in their order, while the step has its turn to publish. Returns the replies by position."""
-        call = self._call
-        parts = {position: partial(finish, call, result, at) for at, position in enumerate(self._lines)}
-        parts |= {at: partial(_publish, call, line) for at, line in self._messages.items() if at < self._barrier_at}
-        return {at: partial(bytes, part()) if at < self._barrier_at else part for at, part in sorted(parts.items())}
-
-    def _run_alone(self, key: bytes, done: Callable[[Mapping[int, Callable[[], bytes]]], None]) -> None:
-        """One read or blind write with messages. Unlike a step, it may go on to another owner if the first one hangs."""
-        call, (line,), (level,) = self._call, self._lines.values(), self._levels.values()
-
-        def start(leave: Leave) -> None:
-            def replied(reply: bytes) -> None:
-                try:
-                    done(self._finished(Result({}, [reply], [[]])))
-                finally:
-                    leave(channels_of([*self._messages.values()]))
-
-            call.table.run(call.client, line, level, _OneReply(call, replied), 0)
-
-        enter_turn(call, key, turn_for(call, level), start)
-
-    def run(self, done: Callable[[Mapping[int, Callable[[], bytes]]], None]) -> bool:
+    def run(self, done: Done) -> bool:
         """Returns False if they are no step after all. Otherwise `done` gets the replies of those that have run, or EXEC is
         answered here."""
-        call, node, watch, lines = self._call, self._call.node, self._watch, list(self._lines.values())
+        call, node, watch, lines = self._call, self._call.node, self._watch, self._lines
         keys, grouped = [key for key in self._keys if can_be(call, key)], node.bucket.grouped
-        messages = list(self._messages.values())
-        is_plain = not lines or len(lines) + len(messages) < 2
+        is_plain = not lines or len(lines) + len(self._messages) < 2
         if not (keys or grouped) or (watch.bucket is not node.bucket if watch else is_plain):
             return False
-        probe = Probe(node, call.table, self._probed, next(iter(self._levels.values()), call.level))
-        level, watched = probe.level or call.level, watch.fingerprints if watch else {}
-        if probe.conditional and not (watch and len(keys) > 1):  # only one key can be agreed on
+        needs = _Needs(call, self._on_keys, next(iter(self._levels.values()), call.level))
+        level, view = needs.level, PlanView.of(call)
+        if needs.is_conditional and not (watch and len(keys) > 1):  # only one key can be agreed on
             level = node.bucket.conditional(level)
-
-        def count() -> None:
-            for name in self._names:
-                call.client.clients.calls[name] += 1
-
-        def found(gather: Gather) -> None:
-            view = RecordView(node, call.client.protocol, gather.records[0])
-            for position, line in self._lines.items():
-                self._replies[position] = partial(reply_to, view, function_of(call.table, line), line)
-            count()
-            done(self._replies)
-
-        def replied(result: Result) -> None:
-            if result.fingerprints != watched:
-                call.reply(NULL_ARRAY[call.client.protocol])
-                return
-            count()
-            done(self._replies | self._finished(result))
-
-        needs_merge = node.bucket.merge and probe.reads and not watch  # a merge function runs outside the event loop
-        is_apart = probe.target or probe.runs_alone or needs_merge or (len(keys) > 1 and level.linearizable)
-        was_absent = any(each[:1] == ABSENT for each in watched.values())
-        if len(self._keys) == 1 and not (self._writes or self._has_script or messages or watch or grouped):
-            node.get(keys[0], level, Gather(call, 1, found), 0, about=lambda: probe.names)
-        elif is_apart:
+        needs_merge = node.bucket.merge and needs.reads and not watch  # a merge function runs outside the event loop
+        was_absent = watch and any(each[:1] == ABSENT for each in watch.fingerprints.values())
+        if len(self._keys) == 1 and not (self._writes or self._has_script or self._messages or watch or grouped):
+            view.run(self._read(view, keys[0], level, needs.names, done))
+        elif needs.is_apart or needs_merge or (len(keys) > 1 and level.linearizable):
             return False
         elif watch and was_absent and node.now.now_ms - watch.since_ms > node.config.collect_after_ms:
             call.reply(NULL_ARRAY[call.client.protocol])  # it may have come and gone without a trace (V8)
-        elif len(lines) == 1 and (probe.is_blind if self._writes else probe.reads) and not (watch or grouped):
-            self._run_alone(keys[0], done)
+        elif len(lines) == 1 and (needs.is_blind if self._writes else needs.reads) and not (watch or grouped):
+            view.run(self._run_alone(view, keys[0], done))
         else:
-            step = GroupCall(call, keys, lines, level, replied, None if watch else partial(done, {}), watched, messages)
-            if messages:
-                step.begin_in_turn()
-            else:
-                step.begin()
+            view.run(self._run_step(view, keys, level, done))
         return True
+
+    def _read(self, view: PlanView, key: bytes, level: Level, names: set[bytes] | None, done: Done) -> Plan[Value]:
+        records = {key: (yield partial(view.node.get, key, level, about=lambda: names))}
+        for position, line in self._lines.items():
+            at_read = view_of(view.node, line, view.protocol, records)
+            self._replies[position] = partial(reply_to, at_read, function_of(self._call.table, line))
+        self._count_calls()
+        done(self._replies)
+        return ANSWERED
+
+    def _run_step(self, view: PlanView, keys: list[bytes], level: Level, done: Done) -> Plan[Value]:
+        watched = self._watch.fingerprints if self._watch else {}
+
+        def publish(result: Result) -> None:
+            if result.fingerprints == watched:
+                self._count_calls()
+                done(self._replies | self._finished(result))
+
+        try:
+            result = yield from run_group(
+                view,
+                keys,
+                list(self._lines.values()),
+                level=level,
+                writes=self._writes,
+                is_optional=self._watch is None,
+                watched=watched,
+                messages=list(self._messages.values()),
+                publish=publish,
+            )
+        except NoStep:
+            if self._watch is not None:
+                raise
+            done({})
+            return ANSWERED
+        return ANSWERED if result.fingerprints == watched else NULL_ARRAY[view.protocol]
+
+    def _run_alone(self, view: PlanView, key: bytes, done: Done) -> Plan[Value]:
+        """One read or blind write with messages. Unlike a step, it may go on to another owner if the first one hangs."""
+        call, (line,), (level,) = self._call, self._lines.values(), self._levels.values()
+        leave = yield from exclude_publishers(view, key, exclusion_for(call, level))
+        reply = yield lambda _view, index: call.table.run(call.client, line, level, _OneReply(view), index, Order())
+        try:  # it does not wait, so `finally` is safe
+            done(self._finished(Result({}, [reply], [[]])))
+        finally:
+            leave(channels_of([*self._messages.values()]))
+        return ANSWERED
+
+    def _count_calls(self) -> None:
+        for name in self._names:
+            self._call.client.clients.calls[name] += 1
+
+    def _finished(self, result: Result) -> dict[int, Callable[[], bytes]]:
+        """Sends the messages in their order, while other publishers are excluded. Returns the replies by position."""
+        call = self._call
+        parts = {position: partial(_finish, call, result, at) for at, position in enumerate(self._lines)}
+        parts |= {at: partial(_publish, call, line) for at, line in self._messages.items() if at < self._barrier_at}
+        return {at: partial(bytes, part()) if at < self._barrier_at else part for at, part in sorted(parts.items())}
+
+
+class _Needs:
+    """What the commands declare, together."""
+
+    is_conditional = reads = is_blind = is_apart = False
+
+    def __init__(self, call: Call, commands: list[tuple[Function, Request]], level: Level) -> None:
+        self.level = level
+        self.names: set[bytes] | None = set()
+        for function, line in commands:
+            view = view_of(call.node, line, call.client.protocol)
+            try:
+                values = function.parse(view)
+            except Failure:  # which will be its reply
+                continue
+            names = function.members(values)
+            self.names = None if self.names is None or names is None else self.names.union(names)
+            self.is_conditional |= function.conditional_if(*values)
+            self.reads |= function.reads_first(values)
+            self.is_blind |= function.is_blind(values)
+            self.is_apart |= function.is_apart(view, values)
+            try:
+                self.level = function.needs_level(view, values[0], self.level) if function.needs_level else self.level
+            except Failure:
+                self.is_apart = True
 
 
 class _OneReply(ReplyBatch):
-    def __init__(self, call: Call, replied: Callable[[bytes], None]) -> None:
-        super().__init__(call.client, 1)
-        self._replied = call.client.guarded(replied)
+    def __init__(self, view: PlanView) -> None:
+        super().__init__(view.call.client, 1)
+        self._view = view
 
     def fill(self, index: int, reply: bytes) -> None:
-        self.client.updating.add(b"")  # the command may just have ended the hold of its transaction
-        self._replied(reply)
+        self._view.resume(reply)
 
-    def stored(self, index: int, record: bytes) -> None:
-        self.fill(index, OK)
+
+def _finish(call: Call, result: Result, at: int) -> bytes:
+    """Sends the messages of a line of a stored step, and returns the reply to that line."""
+    for line in result.later[at]:
+        call.run_unheard(line)
+    return result.replies[at]
 
 
 def _publish(call: Call, line: Request) -> bytes:

@@ -56,7 +56,6 @@ class ReplyBatch(Sink):
             client.node.dirty.append(client)
 
     def failed(self, index: int, failure: Failure) -> None:
-        """The one place where an error becomes a reply."""
         self.fill(index, error(failure.reply()))
 
     def fill(self, index: int, reply: bytes) -> None:

@@ -12,7 +12,6 @@ from ringwise.server.errors import CommandError, wrong_arity
 from ringwise.server.function import Function, function_of
 from ringwise.server.group_step import GroupView
 from ringwise.server.pages import ScanOptions, cursor_of, matcher_of
-from ringwise.server.steps import reply_to
 from ringwise.server.unsupported import NEVER, unknown_command
 from ringwise.server.view import DONE
 from ringwise.wire.replies import Simple, Value, encode, error
@@ -51,7 +50,7 @@ class ScriptCalls:
         elif first[0].lower() not in (b"get", b"exists"):
             return False
         may_share = self._has_collection or (self._has_written and tag_of(first[1]) != first[1])
-        return view.sloppy or not view.is_reserved or not may_share
+        return view.sloppy or not view.drafts.is_reserved or not may_share
 
     def run(self, line: Request, protocol: int) -> bytes:
         """Returns the encoded reply. HOT"""
@@ -62,7 +61,7 @@ class ScriptCalls:
         if not command.accepts(len(line)):
             return WRONG_ARITY
         function = command.handler if isinstance(command.handler, Function) else function_of(view.table, line)
-        if function is None or command.group == "scripting":
+        if function is None or command.is_script:
             reply = _without_keys(view, command.name, line, protocol)
         else:
             if "write" in command.flags:
@@ -71,8 +70,8 @@ class ScriptCalls:
                 self._has_written = True
                 self._has_collection |= command.group in _COLLECTIONS
             self._has_several = self._first is not None
-            self._first, view.protocol, view.target = self._first or line, protocol, None
-            reply = reply_to(view, function, line)
+            self._first = self._first or line
+            reply = view.run(function, line, protocol)
         if view.pending_bytes > PENDING_BYTES_MIN:
             self._hold(view.pending_bytes)
         return reply
@@ -113,14 +112,14 @@ def _select(view: GroupView, line: Request) -> Value:
 
 
 def _keys(view: GroupView, line: Request) -> Value:
-    matches, keys = matcher_of(line[1]), view.keys()
+    matches, keys = matcher_of(line[1]), view.drafts.keys()
     return [key for key in keys if matches is None or matches(key)]
 
 
 def _scan(view: GroupView, line: Request) -> Value:
     """One page has all keys."""
     cursor, options = cursor_of(line[1]), ScanOptions.of(view, line[2:])
-    keys = () if cursor else filter(options.match, view.keys())
+    keys = () if cursor else filter(options.match, view.drafts.keys())
     return [b"0", [key for key in keys if not options.type or type_of(view.visible(key)) == options.type]]
 
 
@@ -134,6 +133,6 @@ _WITHOUT_KEYS: dict[str, Callable[[GroupView, Request], Value]] = {
     "spublish": _publish,
     "keys": _keys,
     "scan": _scan,
-    "dbsize": lambda view, _line: len(view.keys()),
-    "randomkey": lambda view, _line: view.rng.choice(keys) if (keys := view.keys()) else None,
+    "dbsize": lambda view, _line: len(view.drafts.keys()),
+    "randomkey": lambda view, _line: view.rng.choice(keys) if (keys := view.drafts.keys()) else None,
 }

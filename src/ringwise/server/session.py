@@ -7,11 +7,8 @@
 Results fill the slots in any order, and the replies are written in the order of the requests (B2). The hot path, `GET` and `SET`
 with at most an expiry, creates no object for an operation: the batch is the sink, and the index names the slot.
 
-In four cases a connection waits. What the client sends next then stays in the backlog, and its socket is not read:
-* B1: a write of a key with an unanswered read of this connection, which the write could overtake by way of a third node;
-* B2: a command on a key with an unfinished multi-phase operation (DEL, SET ... GET) of this connection;
-* a barrier: WAIT, PUBLISH and commands that change the form of replies (HELLO, RESET) wait until everything before is answered;
-* the window: it limits how many operations are unanswered at once; and none begins while the client does not read.
+A command waits if it could overtake an earlier one (order.py), if the *window* of unanswered commands is full, or while the
+client does not read. What the client sends next then stays in the backlog, and its socket is not read.
 Each wait ends with a reply, so `flush` resumes the backlog; it does so through `later`, in a turn of its own.
 """
 
@@ -25,6 +22,7 @@ from ringwise.server.clients import Client, Clients
 from ringwise.server.command_queue import CommandQueue
 from ringwise.server.errors import printable
 from ringwise.server.node_interface import Node
+from ringwise.server.order import runs_alone
 from ringwise.server.reply_batch import Pushes, ReplyBatch
 from ringwise.server.transaction import queue_up
 from ringwise.wire.replies import error
@@ -118,7 +116,7 @@ class Session(Client):
         self._resume_reading = resume_reading
         self._batches: deque[ReplyBatch] = deque()
         self._open = 0  # slots in batches
-        self._reading: dict[bytes, ReplyBatch] = {}  # by key: the last batch that reads it. One that was sent is empty
+        self._reading, self._updating = self.order.reading, self.order.updating
         self._backlog: deque[Request] = deque()
         self._client_is_slow = False  # it does not read its replies
         self._is_reading = True
@@ -139,7 +137,7 @@ class Session(Client):
 
     def select(self, node: Node) -> None:
         super().select(node)
-        self._key_max = 0 if self.node.bucket.grouped else node.config.key_bytes_max  # there, they take turns (R12)
+        self._key_max = 0 if self.node.bucket.grouped else node.config.key_bytes_max  # there, they are steps (R12)
 
     def busy(self) -> bool:
         """Whether anything is still unanswered, and does not wait for another client."""
@@ -192,7 +190,7 @@ class Session(Client):
         if self.closing:
             return
         requests = self._parser.feed(data)
-        if self._backlog or self.updating or self._client_is_slow or len(requests) > self._window - self._open:
+        if self._backlog or self._updating or self._client_is_slow or len(requests) > self._window - self._open:
             if not self._batches:
                 self._round_began_ms, self._round_commands = self.node.now.now_ms, 0
             self._backlog.extend(requests)
@@ -279,7 +277,7 @@ class Session(Client):
         if not batches:
             self._reading.clear()
         elif len(parts) > 1 and len(self._reading) > 2 * WINDOW_MAX:
-            self._reading = {key: batch for key, batch in self._reading.items() if batch.replies}
+            self.order.forget_sent()
         return b"".join(parts)
 
     def pause_writing(self) -> None:
@@ -355,18 +353,14 @@ class Session(Client):
 
     def _look_up(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
         """Runs a command by the table, unless it has to wait. Returns whether the next one may run. HOT"""
-        arguments, table = requests[index], self._table
-        is_barrier = (index or self._batches[0] is not batch) and table.is_barrier(arguments)
-        if is_barrier and not self._is_answered_before(requests, batch, index):
+        line, table = requests[index], self._table
+        if (index or self._batches[0] is not batch or line[0] not in table.writes) and not self._admits(
+            requests, batch, index
+        ):
             return self._put_back(requests, batch, index)
-        if table.only_reads(arguments):
-            for key in table.keys_of(arguments):
-                self._reading[key] = batch
-        elif self._reading and self._follows_read(arguments):
-            return self._put_back(requests, batch, index)
-        table.run(self, arguments, self.level, batch, index)
+        table.run(self, line, self.level, batch, index, self.order)
         if index + 1 < len(requests) and (
-            self.updating
+            self._updating
             or self.closing
             or not self.authenticated
             or self.queue is not None
@@ -375,10 +369,16 @@ class Session(Client):
             return self._put_back(requests, batch, index + 1)
         return True
 
+    def _admits(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
+        command, line = self._table.innermost(requests[index])
+        is_first = command is not None and command.barrier and self._is_answered_before(requests, batch, index)
+        return command is None or self.order.admits(command, line, batch, is_first)
+
     def _is_answered_before(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
         """Whether all earlier commands are answered. Within a batch, that is known only behind another barrier."""
         if index:
-            return batch.replies[index - 1] is not None and self._table.is_barrier(requests[index - 1])
+            before, _ = self._table.innermost(requests[index - 1])
+            return batch.replies[index - 1] is not None and before is not None and before.barrier
         return not any(None in each.replies for each in self._batches if each is not batch)
 
     def _run_listening(self, requests: list[Request], batch: ReplyBatch) -> None:
@@ -391,7 +391,7 @@ class Session(Client):
             self.clients.commands_total += 1
             self.last_command, self.last_argument = arguments[0], b""
             if command is None or command.name in _WHILE_LISTENING or not command.accepts(len(arguments)):
-                self._table.run(self, arguments, self.level, batch, index)
+                self._table.run(self, arguments, self.level, batch, index, self.order)
             else:
                 batch.fill(index, _not_while_listening(command, arguments))
             if self.closing or not self.is_listening:
@@ -400,27 +400,21 @@ class Session(Client):
         self.last_active_ms = self.node.now.wall_ms
 
     def _run_queued(self, queue: CommandQueue, requests: list[Request], batch: ReplyBatch) -> None:
-        """Between MULTI and EXEC. A barrier also waits for the commands before MULTI."""
+        """Between MULTI and EXEC."""
         follows_others = not self._is_answered_before(requests, batch, 0)
         for index, arguments in enumerate(requests):
-            if follows_others and (self._table.is_barrier(arguments) or self._table.is_script(arguments)):
+            if follows_others and runs_alone(self._table.innermost(arguments)[0]):
                 self._put_back(requests, batch, index)
                 break
             self.clients.commands_total += 1
             self.last_command = arguments[0]
             self.last_argument = b"".join(arguments[1:2])[:ARGUMENT_SHOWN]
             if not queue_up(self, self._table, queue, arguments, batch, index):
-                self._table.run(self, arguments, self.level, batch, index)
+                self._table.run(self, arguments, self.level, batch, index, self.order)
                 if self.queue is not queue or self.closing:
                     self._put_back(requests, batch, index + 1)
                     break
         self.last_active_ms = self.node.now.wall_ms
-
-    def _follows_read(self, arguments: Request) -> bool:
-        """Whether a key of this command has an unanswered read. MULTI and scripts may be about any key."""
-        is_about_any = arguments[0].lower() == b"multi" or self._table.is_script(arguments)
-        keys = self._reading if is_about_any else self._table.keys_of(arguments)
-        return any(batch.replies for batch in map(self._reading.get, keys) if batch is not None)
 
     def _put_back(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
         """The requests from `index` on have to wait. Returns False."""
@@ -436,16 +430,15 @@ class Session(Client):
         backlog = self._backlog
         while backlog and not self._client_is_slow and not self.closing:
             if not self.authenticated:
-                if self.updating:  # its password is being checked
+                if self._updating:  # its password is being checked
                     return
                 self._run_unauthenticated(backlog.popleft())
                 continue
             room = self._window - self._open
             if room <= 0:
                 return
-            if self.updating:
-                keys, is_script = self._table.keys_of(backlog[0]), self._table.is_script(backlog[0])
-                if b"" in self.updating or self.queue is not None or self.is_updating(keys, is_script):
+            if self._updating:
+                if self.order.follows_update(*self._table.innermost(backlog[0])):
                     return
                 room = 1
             before = len(backlog)
@@ -460,7 +453,7 @@ class Session(Client):
         self.clients.commands_total += 1
         self.last_command = arguments[0]
         if command is not None and "no_auth" in command.flags:
-            self._table.run(self, arguments, self.level, batch, 0)
+            self._table.run(self, arguments, self.level, batch, 0, self.order)
         else:
             batch.fill(0, error(self.turn_away()) if self.clients.admits_all else NOAUTH)
 

@@ -19,11 +19,13 @@ from ringwise.server.call import Call, CommandTable, misfit, subcommand_of
 from ringwise.server.clients import Client
 from ringwise.server.command_queue import CommandQueue, Watch
 from ringwise.server.errors import CommandError
-from ringwise.server.group_call import GroupCall, is_one_group
-from ringwise.server.group_step import Result
+from ringwise.server.group_call import is_one_group, run_group
 from ringwise.server.one_step import OneStep
+from ringwise.server.order import TransactionOrder
+from ringwise.server.plan import PlanView
 from ringwise.server.reply_batch import ReplyBatch
-from ringwise.wire.replies import OK, error
+from ringwise.server.view import DONE, Plan
+from ringwise.wire.replies import OK, Value, error
 from ringwise.wire.resp import Request
 
 # As MGET (commands/strings.py). Replies beyond it are errors; the batch goes on, since its writes cannot be undone.
@@ -132,12 +134,15 @@ def watch(call: Call) -> None:
     if not client.clients.multi:
         raise CommandError(SWITCHED_OFF)
 
-    def note(result: Result) -> None:
-        client.watch = before._replace(fingerprints=result.fingerprints | before.fingerprints)
-        call.reply(OK)
-
     call.hold_back_others()
-    GroupCall(call, keys, [], call.level, note, watched=dict.fromkeys(keys, b"")).begin()
+    view = PlanView.of(call)
+    view.run(_note(view, keys, before))
+
+
+def _note(view: PlanView, keys: list[bytes], before: Watch) -> Plan[Value]:
+    result = yield from run_group(view, keys, [], writes=False, watched=dict.fromkeys(keys, b""))
+    view.call.client.watch = before._replace(fingerprints=result.fingerprints | before.fingerprints)
+    return DONE
 
 
 def unwatch(call: Call) -> None:
@@ -166,19 +171,18 @@ def exec_(call: Call) -> None:
 
 
 class TransactionBatch(ReplyBatch):
-    """The reply slots of a batch. It runs each command when those before it on the same keys are answered (B2)."""
+    """The reply slots of a batch. It runs each command as soon as their order allows it (order.py)."""
 
     def __init__(self, call: Call, commands: list[Request]) -> None:
         super().__init__(call.client, len(commands), commands)
         self._call = call
         self._commands = commands
         self._next = 0
-        self._reads: dict[bytes, list[int]] = {}  # by key: the commands that read it
+        self._order = TransactionOrder()
         self._unanswered = len(commands)
         self._room = REPLY_BYTES_MAX
         self._running = False
         self._resumes = False  # in a coming turn
-        self._last_is_barrier = False
         self._known: Mapping[int, Callable[[], bytes]] = {}
         call.hold_back_others()
 
@@ -200,39 +204,23 @@ class TransactionBatch(ReplyBatch):
                 client.in_next_turn(self._resume)
                 break
             arguments = self._commands[self._next]
-            is_script = table.is_script(arguments)
-            barrier = is_script or table.is_barrier(arguments)
+            command, line = table.innermost(arguments)
+            assert command is not None, "or it would not have been queued"
             under_way = self._next - len(self._commands) + self._unanswered
-            if under_way >= UNDER_WAY_MAX or (under_way and (barrier or self._last_is_barrier)):
+            if under_way >= UNDER_WAY_MAX or not self._order.admits(command, line, self, not under_way):
                 break
-            keys = table.keys_of(arguments)
-            if client.is_updating(keys, is_script):
-                break
-            if table.only_reads(arguments):
-                for key in keys:
-                    self._reads.setdefault(key, []).append(self._next)
-            elif self._reads and any(map(self._is_being_read, keys)):
-                break
-            self._last_is_barrier = barrier
             self._next += 1
             try:
                 if (known := self._known.get(self._next - 1)) is not None:
                     self.fill(self._next - 1, known())
                 else:
-                    table.run(client, arguments, client.level, self, self._next - 1)
+                    table.run(client, arguments, client.level, self, self._next - 1, self._order)
             except Exception as mistake:
                 client.crash(mistake)
                 return  # `_running` stays set, so the rest of the batch is never run
         self._running = False
         if not self._unanswered:
             self._call.reply(b"*%d\r\n" % len(self.replies) + b"".join(self.replies))  # type: ignore[arg-type]
-
-    def _is_being_read(self, key: bytes) -> bool:
-        """B1: a write waits for earlier reads of its key."""
-        reads = self._reads.get(key)
-        while reads and self.replies[reads[-1]] is not None:
-            reads.pop()
-        return bool(reads)
 
     def _resume(self) -> None:
         self._resumes = False
@@ -245,11 +233,8 @@ class TransactionBatch(ReplyBatch):
             if reply.startswith(REPEATS_BATCH) and len(self._commands) > 1:
                 reply = REFUSED_ALONE + reply[1:]
         elif self._room < 0 and len(reply) > len(TOO_LONG):  # errors and short replies are kept: they tell outcomes
-            reply = TOO_LONG if self._call.table.only_reads(self._commands[index]) else TOO_LONG_WRITTEN
+            command, _ = self._call.table.innermost(self._commands[index])
+            reply = TOO_LONG if command is not None and command.only_reads else TOO_LONG_WRITTEN
         self.replies[index] = reply
         self._unanswered -= 1
-        self.client.updating.add(b"")  # a command of the batch that held back all others has just ended that
         self.run_ready()
-
-    def stored(self, index: int, record: bytes) -> None:
-        self.fill(index, OK)

@@ -16,8 +16,11 @@
 | `Encoded`      | unchanged          | unchanged                                 |
 """
 
+from collections.abc import Sequence
 from math import copysign, inf
 from typing import TypeAlias
+
+import hiredis
 
 CRLF = b"\r\n"
 OK = b"+OK\r\n"
@@ -100,6 +103,27 @@ def integer(number: int) -> bytes:
 def push(parts: list[bytes], protocol: int) -> bytes:
     """What a subscriber gets, from its encoded parts."""
     return b"%b%d\r\n%b" % (b">" if protocol == 3 else b"*", len(parts), b"".join(parts))
+
+
+class LongArray:
+    """A reply of very many strings or integers, which are encoded as they come."""
+
+    def __init__(self) -> None:
+        self._pieces: list[bytes] = []
+        self.size = 0
+
+    def add_strings(self, strings: Sequence[bytes]) -> None:
+        if strings:
+            array = hiredis.pack_command(tuple(strings))  # type: ignore[arg-type]  # its stub has one element
+            self._pieces.append(array[array.index(b"\n") + 1 :])
+            self.size += len(strings)
+
+    def add_integers(self, integers: Sequence[int]) -> None:
+        self._pieces.append(b":%d\r\n" * len(integers) % tuple(integers))
+        self.size += len(integers)
+
+    def reply(self) -> Encoded:
+        return Encoded(b"".join([b"*%d\r\n" % self.size, *self._pieces]))
 
 
 def error(text: str) -> bytes:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec import msgpack
 from tests.core.forms import both_forms as both_forms
 from tests.core.nodes import Cluster, Heard
 
@@ -19,7 +20,7 @@ from ringwise.core.data.or_map import score_bytes
 from ringwise.core.data.record import encoded
 from ringwise.core.peers import messages
 from ringwise.server.commands.table import TABLE
-from ringwise.server.steps import Commands
+from ringwise.server.key_step import KeyStep
 
 LIMIT = 1 << 20
 Update = tuple[bytes, str, tuple[bytes | int, ...]]
@@ -221,7 +222,8 @@ def incremented(amounts):
     cluster, heard = Cluster(), Heard()
     node, heard.replied = cluster.nodes[0], heard.outcomes.__setitem__
     for index, amount in enumerate(amounts):
-        node.run(b"n", Commands(node, TABLE, 2, 0, [b"INCRBY", b"n", b"%d" % amount]), QUORUM, heard, index)
+        step = KeyStep.forwarded(TABLE, node, msgpack.encode((2, 0, [b"INCRBY", b"n", b"%d" % amount], None)))
+        node.run(b"n", step, QUORUM, heard, index)
     cluster.run()
     return cluster, heard.outcomes
 

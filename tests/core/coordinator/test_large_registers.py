@@ -76,7 +76,6 @@ def test_a_change_is_sent_and_logged_as_such(scene: Scene) -> None:
         name = node.name.encode()
         assert scene.update(node, "set_add", LIMIT, name) < SMALL
         assert scene.update(node, "set_remove", b"member-%b" % name[1:]) < SMALL
-        assert scene.update(node, "set_pop", 1, 7) < SMALL
     assert all(isinstance(record, LargeRegister) for record in scene.records)
     assert len({encoded(record)[:8] for record in scene.records}) == 1
     assert len({frozenset(scene.members(node)) for node in scene.nodes}) == 1

@@ -4,10 +4,10 @@ import time
 
 import pytest
 
+from ringwise.core.operations.group import Later
 from ringwise.server.errors import CommandError
 from ringwise.server.lua import interpreter as module
 from ringwise.server.lua.interpreter import ScriptLimit, interpreter
-from ringwise.server.view import Suspended
 
 
 def run(text, *arguments, call=lambda _line, _protocol: b"+OK\r\n", protocol=2):
@@ -98,9 +98,9 @@ def test_a_script_cannot_catch_its_stop(catcher):
 @pytest.mark.parametrize("catcher", CATCHERS[:-1])
 def test_nor_a_lack_of_memory_or_what_a_command_raises(catcher):
     def call(_line, _protocol):
-        raise Suspended
+        raise Later
 
-    with pytest.raises(Suspended):
+    with pytest.raises(Later):
         run(f"local function f() redis.pcall('get', 'k') end {catcher}", call=call)
     with pytest.raises(ScriptLimit, match="memory"):
         run(f"local function f() local s = ('x'):rep(1e5) return s{'..s' * 180} end {catcher}")

@@ -21,7 +21,7 @@ from ringwise.core.data import collection_sync
 from ringwise.core.data.record import size_of
 from ringwise.core.errors import Failure, NoSuchBucket, OwnersChanged, TooLate, UnknownOutcome
 from ringwise.core.operations.strings import DELETE_KEY
-from ringwise.core.operations.table import COMMANDS, POPS, Arguments, Step, names_in
+from ringwise.core.operations.table import COMMANDS, Arguments, Step, names_in
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Forward, ForwardedUpdate, ForwardedWrite, ForwardReply, Outcome, encode
@@ -48,7 +48,6 @@ class _Outcomes(Sink):
     _receiver: ForwardReceiver
     link: Link
     id: int
-    pops: set[int] = field(default_factory=set)  # operations whose client needs only what they remove
     _names: dict[int, Collection[bytes]] = field(default_factory=dict)
     outcomes: list[Outcome] = field(default_factory=list)
     size: int = 0  # of these, in bytes
@@ -60,8 +59,6 @@ class _Outcomes(Sink):
         names = names_in(operation.operation, operation.arguments)
         if names is not None:
             self._names[index] = names
-        elif operation.operation in POPS:
-            self.pops.add(index)
 
     def fallback_counted(self, index: int) -> None:
         self._sloppy.add(index)
@@ -79,8 +76,7 @@ class _Outcomes(Sink):
         self._add(Outcome(index, b"", record, "", "", index in self._sloppy), size_of(record))
 
     def updated(self, index: int, before: bytes, after: bytes) -> None:
-        names = collection_sync.changed_names(before, after) if index in self.pops else self._names.get(index)
-        if names is not None:
+        if (names := self._names.get(index)) is not None:
             before, after = collection_sync.select_members(before, names), collection_sync.select_members(after, names)
         outcome = Outcome(index, before, after, "", "", index in self._sloppy, self._promises.pop(index, b""))
         self._add(outcome, size_of(before) + size_of(after))

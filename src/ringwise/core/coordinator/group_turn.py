@@ -1,4 +1,4 @@
-"""A turn on a group of keys (R12), from its reservation to its write.
+"""The hold of a group of keys (R12), from its reservation to its write.
 
     the steps run on this node's copies ─▶ the keys that they have used are read at R owners ─ equal ─▶ one write with all changes
                        ▲                                                                      │
@@ -13,28 +13,17 @@ from functools import partial
 
 from ringwise.core.coordinator.held_keys import HeldKeys
 from ringwise.core.coordinator.scan import Page
-from ringwise.core.coordinator.turn import SECOND_READ, HeldKey, Turn, Turns, Waiting
+from ringwise.core.coordinator.turn import HELD, SECOND_READ, WRITING, HeldKey, Hold, Holds, Waiting
 from ringwise.core.data import collection_sync, versions
 from ringwise.core.data.record import CHECKSUM_BYTES, size_of
 from ringwise.core.data.register import is_register
 from ringwise.core.errors import Busy, Failure, Refused, as_unknown
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.group import (
-    Drafts,
-    InRegister,
-    Interrupted,
-    Later,
-    NoStep,
-    OnOneKey,
-    Outcome,
-    OutsideGroup,
-    WideStep,
-    refusal_of,
-)
-from ringwise.core.operations.table import MISTAKES, failure_of
+from ringwise.core.operations.group import Drafts, Later, NeedsMore, NoStep, Outcome, WideStep
+from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
 from ringwise.core.replica.shared_state import SharedState
 
-# Of one step. A turn takes no further step once it has so many, so its frame has at most twice as many.
+# Of one step. A hold takes no further step once it has so many, so its frame has at most twice as many.
 CHANGES_BYTES_MAX = 16 * 1024 * 1024
 LISTED_MAX, PAGE_NAMES = 10_000, 250  # keys of a bucket that a step can list, deleted ones included
 ROUNDS_SHARE = 0.75  # of the time for which the reservation lasts. Afterwards, no further keys are read
@@ -44,9 +33,9 @@ TOO_SLOW = "the step has not found all its keys while they were reserved, nothin
 class _Key(HeldKey):
     """A key that a step has used."""
 
-    def __init__(self, group: GroupTurn, turn: Turn, key: bytes) -> None:
-        self._group, self.key, self.rkey = group, key, turn.bucket.row_key(key)
-        self.slot, self.bucket, self.level = turn.slot, turn.bucket, turn.level
+    def __init__(self, group: GroupHold, hold: Hold, key: bytes) -> None:
+        self._group, self.key, self.rkey = group, key, hold.bucket.row_key(key)
+        self.slot, self.bucket, self.level = hold.slot, hold.bucket, hold.level
         self.differs, self.all_answered = False, None
         self.is_read = self.has_votes = False
         self.is_target = False  # of an operation that may change it
@@ -79,32 +68,32 @@ class _Key(HeldKey):
             self._group.failed(error)
 
 
-class GroupTurn(Drafts):
-    """Runs the steps of a turn whose group is reserved. `is_read`: the grants were a read of the key with its name."""
+class GroupHold(Drafts):
+    """Runs the steps of a hold whose group is reserved. `is_read`: the grants were a read of the key with its name."""
 
-    def __init__(self, turns: Turns, held: HeldKeys, shared: SharedState, turn: Turn, is_read: bool) -> None:
-        self._turns, self._held, self._shared, self._turn, self._is_name_read = turns, held, shared, turn, is_read
+    def __init__(self, holds: Holds, held: HeldKeys, shared: SharedState, hold: Hold, is_read: bool) -> None:
+        self._holds, self._held, self._shared, self._hold, self._is_name_read = holds, held, shared, hold, is_read
         self._keys: dict[bytes, _Key] = {}
         self._listed: list[bytes] | Failure | None = None
         self._open = 0  # reads, loads or writes
         self._rounds = 0
-        self._is_writing = self._has_changes = False
-        self.is_reserved = bool(turn.owners)
+        self._has_changes = False
+        self.is_reserved = bool(hold.owners)
 
     # -- what the steps see
 
     def open(self, key: bytes, changes: bool) -> Draft:
         draft, held = self._drafts.get(key), self._keys.get(key)
         if held is None:
-            if self.bucket.group_of(key) != self._turn.key:
-                raise OutsideGroup(key)
-            held = self._keys[key] = _Key(self, self._turn, key)
-            held.is_read = self._is_name_read and key == self._turn.key
+            if self.bucket.group_of(key) != self._hold.key:
+                raise NeedsMore(key)
+            held = self._keys[key] = _Key(self, self._hold, key)
+            held.is_read = self._is_name_read and key == self._hold.key
         if draft is None:
             local = held.local = self._shared.store.find(held.slot, held.rkey)
             held.record = versions.merge(local or b"", held.others)
             if held.has_votes or is_register(held.record):
-                raise InRegister(key)
+                raise NeedsMore(key, in_register=True)
             draft = self._drafts[key] = self._held.draft_of(held, held.record, bool(held.others))
         held.is_target |= changes
         self._is_guess |= not held.is_sure
@@ -123,14 +112,15 @@ class GroupTurn(Drafts):
     # -- running
 
     def run(self) -> None:
-        turn, wall_ms = self._turn, self._shared.now.wall_ms
-        Drafts.__init__(self, turn.bucket, wall_ms, wall_ms)
+        hold, wall_ms = self._hold, self._shared.now.wall_ms
+        assert hold.state is HELD
+        Drafts.__init__(self, hold.bucket, wall_ms, wall_ms)
         self._drafts: dict[bytes, Draft] = {}
         self._is_outdated = self._wants_list = False
         self._outcomes: list[Outcome | Failure | None] = []  # None: the step goes to the register of its key
         self._guesses: list[Waiting] = []  # steps that have used what is not read yet
         self._size = 0
-        for waiting in turn.running:
+        for waiting in hold.running:
             self._is_guess = False
             try:
                 self._outcomes.append(self._outcome(waiting))
@@ -141,48 +131,56 @@ class GroupTurn(Drafts):
             if self._size > CHANGES_BYTES_MAX:
                 break
         count = len(self._outcomes)
-        if not count and turn.running and self._rounds and self._held.share_used(turn) < ROUNDS_SHARE:
-            self._turns.rest(self.run)  # a new turn would have to read again, and be put off at the same point
+        if not count and hold.running and self._rounds and self._held.share_used(hold) < ROUNDS_SHARE:
+            self._holds.rest(self.run)  # a new reservation would have to read again, and be put off at the same point
             return
-        turn.running, turn.waiting[:0] = turn.running[:count], turn.running[count:]
+        hold.running, hold.waiting[:0] = hold.running[:count], hold.running[count:]
         if count:
             self._go_on()
         else:
             self._let_go()
-            self._turns.put_off(turn)
+            self._holds.put_off(hold)
 
     def _outcome(self, waiting: Waiting) -> Outcome | Failure | None:
-        mark, step = self.mark(), waiting[0]
-        step = step if isinstance(step, WideStep) else OnOneKey(self._turn.key, step)
+        mark, step = self.mark(), waiting.step
         try:
-            outcome = step.run_in(self)
-            if isinstance(step, OnOneKey):
-                draft, before = self._drafts[step.key], self._keys[step.key].record
-                size = 0 if draft.sum or type(draft.record) is not bytes else size_of_change(before, draft.record)
-            elif (size := sum([size_of_change(*each) for each in self.used(mark).values()])) > CHANGES_BYTES_MAX:
-                raise NoStep(f"a step may change {CHANGES_BYTES_MAX} bytes, and this one would change {size}")
-        except (Failure, Interrupted, *MISTAKES) as error:
+            outcome, size = self._run_wide(step, mark) if isinstance(step, WideStep) else self._run_on_key(waiting)
+        except (Failure, NeedsMore, Later, *MISTAKES) as error:
             self.undo(mark)
             if isinstance(error, Later):
                 raise
-            if isinstance(error, InRegister) and error.key == step.key and not step.is_several:
-                return None
-            if isinstance(error, Interrupted):
-                return refusal_of(self.bucket, error)
+            if isinstance(error, NeedsMore):
+                may_move = error.in_register and error.key == waiting.key and not step.is_several
+                return None if may_move else error.refusal(self.bucket)
             return error if isinstance(error, Failure) else failure_of(error, self._shared.conditions)
         self._size += size
         return outcome
 
+    def _run_wide(self, step: WideStep, mark: int) -> tuple[Outcome, int]:
+        """This and the next one also return the size of the changes."""
+        reply = step.run_in(self)
+        if (size := sum([size_of_change(*each) for each in self.used(mark).values()])) > CHANGES_BYTES_MAX:
+            raise NoStep(f"a step may change {CHANGES_BYTES_MAX} bytes, and this one would change {size}")
+        return reply, size
+
+    def _run_on_key(self, waiting: Waiting) -> tuple[Outcome, int]:
+        """It needs no undo, so successive increments or pushes still become one change (B5)."""
+        draft = self.open(waiting.key, changes=True)
+        before = b"" if waiting.step.name == COMMANDS else draft.record
+        outcome = waiting.step.run(draft) or (before, draft.record)
+        is_counted = not draft.sum and type(draft.record) is bytes
+        return outcome, size_of_change(self._keys[waiting.key].record, draft.record) if is_counted else 0
+
     def _go_on(self) -> None:
         """Nothing is under way."""
-        turn, find = self._turn, self._shared.store.find
+        hold, find = self._hold, self._shared.store.find
         used = [self._keys[key] for key in self._drafts]
         unsure = [each for each in used if not each.is_sure or find(each.slot, each.rkey) is None]
-        if turn.failure is not None:
+        if hold.failure is not None:
             self._end()
-        elif self._held.is_stale(turn):
+        elif self._held.is_stale(hold):
             self._let_go()
-            self._turns.begin_again(turn)
+            self._holds.begin_again(hold)
         elif self._is_outdated or not all(_is_same(find(each.slot, each.rkey), each.local or b"") for each in used):
             self.run()
         elif unsure or self._wants_list:
@@ -193,12 +191,12 @@ class GroupTurn(Drafts):
     # -- reading
 
     def _read(self, unsure: list[_Key]) -> None:
-        turn, self._rounds = self._turn, self._rounds + 1
-        if self._rounds > 2 and self._held.share_used(turn) > ROUNDS_SHARE:
-            late = self._guesses or turn.running
-            turn.running = [each for each in turn.running if each not in late]
-            for _, _, sink, index, _ in late:
-                sink.failed(index, Busy(TOO_SLOW))
+        hold, self._rounds = self._hold, self._rounds + 1
+        if self._rounds > 2 and self._held.share_used(hold) > ROUNDS_SHARE:
+            late = self._guesses or hold.running
+            hold.running = [each for each in hold.running if each not in late]
+            for each in late:
+                each.sink.failed(each.index, Busy(TOO_SLOW))
             self.run()
             return
         self._open = 1 + len(unsure) + self._wants_list
@@ -224,11 +222,11 @@ class GroupTurn(Drafts):
     def note_fallback(self) -> None:
         if not self.is_sloppy:
             self.is_sloppy = self._is_outdated = True
-            self._turn.fallback_counted(0)
+            self._hold.fallback_counted(0)
 
     def _list(self, keys: list[bytes], cursor: int, count: int) -> None:
         done = partial(self._add_page, keys, count + PAGE_NAMES)
-        self._held.scan(cursor, PAGE_NAMES, self._turn.level, done, False, self.bucket)
+        self._held.scan(cursor, PAGE_NAMES, self._hold.level, done, False, self.bucket)
 
     def _add_page(self, keys: list[bytes], count: int, page: Page | Failure) -> None:
         if isinstance(page, Page):
@@ -246,20 +244,20 @@ class GroupTurn(Drafts):
     # -- writing
 
     def _write(self, used: list[_Key]) -> None:
-        turn, keys = self._turn, self._held
+        hold, keys = self._hold, self._held
         afters = {held: keys.with_tombstone(held, self._drafts[held.key].record) for held in used}
         batch, self._open = None, 1
         for held in used:  # each may send the open batches, so all get the last one
             if afters[held] is not held.record and (batch := keys.batch_for(held, self._go_on)) is None:
                 return
-        self._is_writing, self._has_changes = True, batch is not None
+        hold.state, self._has_changes = WRITING, batch is not None
         first = len(batch.rows) if batch else 0
         for held, after in afters.items():
             is_changed, is_large = after is not held.record, type(held.record) is not bytes
             confirms = bool(held.record) and (is_large or not is_changed) and keys.is_on_too_few(held)
             self._open += is_changed + confirms
             if batch is not None and is_changed:
-                turn.written = after[:CHECKSUM_BYTES] if held.key == turn.key else turn.written
+                hold.written = after[:CHECKSUM_BYTES] if held.key == hold.key else hold.written
                 keys.writes.batches.add(batch, held.slot, held.rkey, held.local or b"", after, held, 0)
             if confirms:
                 keys.writes.confirm(held.key, after, held.level, held, 0, held.bucket)
@@ -268,14 +266,17 @@ class GroupTurn(Drafts):
         self.ended()
 
     def failed(self, error: Failure) -> None:
-        self._turn.failure = as_unknown(error) if self._has_changes else error
+        self._hold.failure = as_unknown(error) if self._has_changes else error
         self.ended()
 
     def ended(self) -> None:
         """Counts one read, load or write as ended, and goes on after the last one."""
+        assert self._open > 0
         self._open -= 1
-        if not self._open:
-            (self._end if self._is_writing else self._go_on)()
+        if not self._open and self._hold.state is WRITING:
+            self._end()
+        elif not self._open:
+            self._go_on()
 
     def _let_go(self) -> None:
         self._held.holding.discard(self)
@@ -284,15 +285,17 @@ class GroupTurn(Drafts):
         self._keys = {}  # they refer to this object, which only the garbage collector could free then
 
     def _end(self) -> None:
-        turn = self._turn
+        hold = self._hold
         self._let_go()
-        if turn.failure is None or self._has_changes:
-            pairs = list(zip(turn.running, self._outcomes, strict=True))
-            turn.running = [waiting for waiting, outcome in pairs if outcome is not None]
-            turn.outcomes = [outcome for _, outcome in pairs if outcome is not None]
-            for waiting in [waiting for waiting, outcome in pairs if outcome is None]:
-                self._turns.run_anew(turn, waiting, in_register=True)
-        self._turns.end(turn)
+        if hold.failure is None or self._has_changes:
+            ran, hold.running = hold.running, []
+            for waiting, outcome in zip(ran, self._outcomes, strict=True):
+                if outcome is not None:
+                    waiting.outcome = outcome
+                    hold.running.append(waiting)
+            for waiting in [each for each, outcome in zip(ran, self._outcomes, strict=True) if outcome is None]:
+                self._holds.run_anew(waiting, self.bucket, in_register=True)
+        self._holds.end(hold)
 
 
 def _is_same(record: bytes | None, other: bytes) -> bool:

@@ -9,7 +9,7 @@ from msgspec import structs
 from ringwise.core.consistency import level_named
 from ringwise.core.coordinator.read import ReadCoordinator
 from ringwise.core.coordinator.scan import ScanCoordinator
-from ringwise.core.coordinator.turn import SECOND_READ, HeldKey, Turn
+from ringwise.core.coordinator.turn import SECOND_READ, HeldKey, Hold
 from ringwise.core.coordinator.write import WriteCoordinator
 from ringwise.core.coordinator.write_batch import WriteBatch
 from ringwise.core.data import versions
@@ -22,7 +22,7 @@ from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 
 class HeldKeys(NodeProtocol):
-    """For turns on one key (updates.py), and on a group (group_turn.py)."""
+    """For the holds of one key (updates.py), and of a group (group_turn.py)."""
 
     def __init__(
         self,
@@ -34,11 +34,11 @@ class HeldKeys(NodeProtocol):
     ) -> None:
         super().__init__(shared)
         self._reads, self.writes, self.scan, self._eviction = reads, writes, scans.scan, eviction
-        self.holding: set[object] = set()  # turns that keep records of other owners
+        self.holding: set[object] = set()  # holds that keep records of other owners
 
     @property
     def is_quiescent(self) -> bool:
-        """V8: a turn on a group may keep what it has read through several more reads."""
+        """V8: a hold on a group may keep what it has read through several more reads."""
         return not self.holding
 
     def ask_owners(self, held: HeldKey, again: bool = False) -> None:
@@ -52,13 +52,13 @@ class HeldKeys(NodeProtocol):
             level = level_named(b"r=%d,w=1" % count)
         self._reads.get(held.key, level, held, SECOND_READ * again, held.bucket, held.names, ordered=False, raw=True)
 
-    def is_stale(self, turn: Turn) -> bool:
+    def is_stale(self, hold: Hold) -> bool:
         """Whether it was reserved at other owners than the present ones, or its bucket was emptied."""
-        return self._topology.changed[turn.slot] > turn.epoch or turn.rkey[:BUCKET_BYTES] not in self._live
+        return self._topology.changed[hold.slot] > hold.epoch or hold.rkey[:BUCKET_BYTES] not in self._live
 
-    def share_used(self, turn: Turn) -> float:
+    def share_used(self, hold: Hold) -> float:
         """Of the time for which its reservation lasts."""
-        return (self._now.now_ms - turn.began_ms) / self._timeout_ms
+        return (self._now.now_ms - hold.began_ms) / self._timeout_ms
 
     def draft_of(self, held: HeldKey, record: bytes, is_merged: bool) -> Draft:
         """HOT"""

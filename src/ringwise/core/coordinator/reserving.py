@@ -96,7 +96,7 @@ class Reserving(NodeProtocol):
         self._choices: dict[int, tuple[Sequence[NodeId], bool]] = {}  # by owners and level
         self._chosen_by: object = None  # what was known of the owners
         self._checked_ms, self._checked_epoch = -1.0, 0
-        self.unreserved = 0  # turns without a majority of the owners
+        self.unreserved = 0  # reservations without a majority of the owners
 
     def reserve(self, claim: Claim, level: Level) -> None:
         """Calls `claim.held` or `claim.begin`, now or in a later turn. HOT"""

@@ -22,7 +22,7 @@ from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.collection_excerpts import excerpt, is_excerpt
 from ringwise.core.data.deltas import Revision
-from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed, name_of
+from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, STUB, UNKNOWN, Dot, Record, Sibling
 
 SENT_WHOLE_MAX = 32 * 1024  # bytes: to encode or merge a larger state would stop the event loop for milliseconds
@@ -183,15 +183,6 @@ def select_members(record: bytes, names: Collection[bytes]) -> bytes:
     if state is None:
         return record
     return records.encode(state.with_siblings(sorted(state.versions_of(names), key=records.order)))
-
-
-def changed_names(before: bytes, after: bytes) -> Collection[bytes] | None:
-    """The members in which two successive states of a large collection differ; None if that is not known."""
-    revisions = changes_since(before[:CHECKSUM_BYTES], after)
-    if revisions is None:
-        return None
-    changes = list(map(deltas.decode_delta, revisions))
-    return {name for each in changes for name in (*each.names, *map(name_of, filter(records.is_row, each.siblings)))}
 
 
 def as_sent(base: bytes, record: bytes) -> tuple[bytes, bytes]:

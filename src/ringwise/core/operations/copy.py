@@ -87,13 +87,12 @@ def forget(draft: Draft, context: bytes) -> None:
         draft.write(Write(b"", tombstone=True, context=seen))
 
 
-def move_out(draft: Draft, context: bytes) -> bytes:
-    """As `forget`. But later increments are sums on what was copied, so here they would be lost or count twice. With these, it
-    deletes everything, and returns the record to copy again."""
-    record = draft.record
+def move_out(draft: Draft, context: bytes) -> None:
+    """As `forget`. But after later increments it deletes everything, and the caller copies the record that it has found."""
+    forget(draft, read_context(draft.record) if has_later_increments(draft.record, context) else context)
+
+
+def has_later_increments(record: bytes, context: bytes) -> bool:
+    """They are sums on what was copied, so at the source they would be lost or count twice."""
     later = unseen(records.unpack(record).siblings, DotSet(msgspec.msgpack.decode(context, type=Context)))
-    if any(each.content_type in _INCREMENTS for each in later) and not any(map(is_value, later)):
-        forget(draft, read_context(record))
-        return record
-    forget(draft, context)
-    return b""
+    return any(each.content_type in _INCREMENTS for each in later) and not any(map(is_value, later))

@@ -46,7 +46,7 @@ class Draft(Struct, eq=False):
     clock: HybridClock
     bucket: Bucket
     evicted_stamp: int = 0  # an absent key may have had writes up to this one (S7)
-    in_turn: bool = False  # its steps take a turn on an ordinary key (updates.py). False: it is in a register
+    is_held: bool = False  # an ordinary key, which this node holds (updates.py). False: it is in a register
     is_unbounded: bool = False  # a script or transaction has run on it, so the size of the change has to be checked
     sum: Sum | None = None  # that is not in the record yet
 

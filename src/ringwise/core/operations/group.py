@@ -6,37 +6,35 @@ may use any of them, and need not name them first.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import cast
-
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.errors import Busy, Refused
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.table import COMMANDS, Step
+from ringwise.core.operations.table import Arguments, Step
 
 Outcome = bytes | tuple[bytes, bytes]  # a reply, or the records before and after an operation
 
 NOT_NOW = "other scripts have used up the time of this turn, nothing was done; try again"
 
 
-class Interrupted(BaseException):
-    """Ends a step at once. No command and no script catches it, and the changes of the step are dropped."""
+class NeedsMore(BaseException):
+    """Ends a step that needs a key which it does not hold: one of another group, or a linearizable one.
+
+    This and `Later` are the only exceptions that steer a step. No command or script catches them, and its changes are dropped.
+    """
+
+    def __init__(self, key: bytes, in_register: bool = False) -> None:
+        self.key, self.in_register = key, in_register  # the key is linearizable, or the step would make it so
+
+    def refusal(self, bucket: Bucket) -> Refused:
+        if self.in_register:
+            return no_step(
+                bucket, "a linearizable key, such as one made by SET NX, cannot share a step with other keys"
+            )
+        return no_step(bucket, "the keys of a script or of a watched transaction need the same {hashtag}")
 
 
-class OutsideGroup(Interrupted):
-    def __init__(self, key: bytes) -> None:
-        self.key = key
-
-
-class InRegister(Interrupted):
-    """The key is linearizable, or the step would make it so."""
-
-    def __init__(self, key: bytes) -> None:
-        self.key = key
-
-
-class Later(Interrupted):
-    """The step has to wait until other clients have been served."""
+class Later(BaseException):
+    """Ends a step that has to wait until other clients have been served."""
 
 
 class NoStep(Refused):
@@ -54,12 +52,6 @@ def no_step(bucket: Bucket, reason: str) -> NoStep:
     return NoStep(f"{reason}; {remedy}")
 
 
-def refusal_of(bucket: Bucket, interruption: Interrupted) -> Refused:
-    if isinstance(interruption, InRegister):
-        return no_step(bucket, "a linearizable key, such as one made by SET NX, cannot share a step with other keys")
-    return no_step(bucket, "the keys of a script or of a watched transaction need the same {hashtag}")
-
-
 class Drafts:
     """A subclass implements `open`. All drafts have one time."""
 
@@ -73,8 +65,8 @@ class Drafts:
         self._uses: list[dict[bytes, tuple[Draft, bytes]]] = [{}]
 
     def open(self, key: bytes, changes: bool) -> Draft:
-        """Raises OutsideGroup or InRegister."""
-        raise OutsideGroup(key)
+        """Raises NeedsMore."""
+        raise NeedsMore(key)
 
     def keys(self) -> list[bytes]:
         """All that exist in the bucket. Raises a Failure."""
@@ -113,13 +105,13 @@ class _OneDraft(Drafts):
 
     def open(self, key: bytes, changes: bool) -> Draft:
         if key != self._key:
-            raise OutsideGroup(key)
+            raise NeedsMore(key)
         return self._draft
 
 
 class _Attempt(_OneDraft):
     """Gives a step only its reserved key, which is nearly always enough. It may add to earlier increments or pushes (B5).
-    If that has to be undone, all steps of the turn run again, on the group."""
+    If that has to be undone, all steps of the hold run again, on the group."""
 
     in_register = _has_added = False
 
@@ -133,64 +125,39 @@ class _Attempt(_OneDraft):
 
     def undo(self, mark: int) -> None:
         if self._has_added:
-            raise Interrupted
+            raise NeedsMore(self._key)
         super().undo(mark)
 
     def used(self, mark: int) -> dict[bytes, tuple[bytes, bytes]]:
         if self._has_added:
-            raise Interrupted
+            raise NeedsMore(self._key)
         return super().used(mark)
 
 
 class WideStep(Step):
-    """A step that may use any key of its group."""
+    """A step that may use any key of its group. Its outcome is a reply."""
 
-    __slots__ = ("is_several", "key")
-
+    _arguments: Arguments
     key: bytes  # one of the group
+    is_several: bool  # type: ignore[misc]
 
     def names(self) -> None:
         """It may be about any member."""
 
-    def run_in(self, drafts: Drafts) -> Outcome:
+    def run_in(self, drafts: Drafts) -> bytes:
         """If it raises anything, the caller drops its changes."""
         raise NotImplementedError
 
     def run(self, draft: Draft) -> bytes:
-        """On `key` alone. If it needs more, it raises Interrupted where the key is reserved, and is refused in a register."""
+        """On `key` alone. If that is not enough, it raises NeedsMore or Later on a held key, and is refused in a register."""
         draft.is_unbounded = True
-        drafts = (_Attempt if draft.in_turn else _OneDraft)(self.key, draft)
+        drafts = (_Attempt if draft.is_held else _OneDraft)(self.key, draft)
         try:
-            return cast("bytes", self.run_in(drafts))
+            return self.run_in(drafts)
         except BaseException as error:
             drafts.undo(0)
-            if draft.in_turn or not isinstance(error, Interrupted):
+            if draft.is_held or not isinstance(error, NeedsMore | Later):
                 raise
-            refusal = Busy(NOT_NOW) if isinstance(error, Later) else refusal_of(draft.bucket, InRegister(self.key))
-            raise refusal from None
-
-    def sent(self) -> Step:
-        """As it came."""
-        return self
-
-
-class OnOneKey(WideStep):
-    """A step on one key that is in a group."""
-
-    __slots__ = ("_step",)
-
-    def __init__(self, key: bytes, step: Step) -> None:
-        self.name, self.key, self.is_several, self._step = step.name, key, False, step
-
-    def parts(self) -> Sequence[bytes]:
-        return self._step.parts()
-
-    def run_in(self, drafts: Drafts) -> Outcome:
-        """It needs no undo, so successive increments or pushes still become one change (B5)."""
-        draft = drafts.open(self.key, changes=True)
-        before = b"" if self.name == COMMANDS else draft.record
-        reply = self._step.run(draft)
-        return (before, draft.record) if reply is None else reply
-
-    def sent(self) -> Step:
-        return self._step
+            raise (
+                Busy(NOT_NOW) if isinstance(error, Later) else NeedsMore(self.key, True).refusal(draft.bucket)
+            ) from None

@@ -6,9 +6,9 @@ Nodes forward an operation by the name of its function, with its arguments in th
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from typing import TypeAlias
+from typing import ClassVar, TypeAlias
 
-from msgspec import msgpack
+from msgspec import Struct, msgpack
 
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, Refused
@@ -32,9 +32,8 @@ Arguments: TypeAlias = Sequence[bytes | int]
 
 MISTAKES = ArithmeticError, AttributeError, LookupError, TypeError, ValueError  # in the program
 READ_LATEST = "read"  # changes nothing
-COMMANDS = "commands"  # no operation, but commands of a client (server/steps.py)
+COMMANDS = "commands"  # no operation, but commands of a client (server/key_step.py)
 MERGE_LATE, DROP_REMOVED = "merge_late", "drop_removed"  # of registers, and not from clients (V10)
-POPS = {"set_pop", "score_pop"}  # remove members that they choose themselves
 
 
 def read(_draft: Draft) -> None: ...
@@ -79,19 +78,13 @@ def names_in(operation: str, arguments: Sequence[object]) -> Collection[bytes] |
     return None if at is None else {name for name in arguments[at] if isinstance(name, bytes)}
 
 
-class Step:
+class Step(Struct, eq=False):
     """What runs on a key in one piece. This one is an operation, whose sink gets the records before and after."""
 
-    __slots__ = ("_arguments", "name", "outcome")
+    name: str
+    _arguments: Arguments = ()
 
-    is_several = False  # it names several keys (group.py), so it cannot run in a register
-
-    def __init__(self, name: str, arguments: Arguments = ()) -> None:
-        self.name = name
-        self._arguments = arguments
-        self.outcome: tuple[bytes, object] | None = (
-            None  # if it has run on this node: the record that it left, and its result
-        )
+    is_several: ClassVar[bool] = False  # it names several keys (group.py), so it cannot run in a register
 
     def arguments(self) -> Arguments:
         """For another node."""
@@ -109,14 +102,14 @@ class Step:
         operation = OPERATIONS[self.name]
         is_late = self.name == MERGE_LATE
         result = operation(draft, *self._arguments) if is_late else draft.apply(operation, *self._arguments)
-        if self.name in REPLYING:
-            return msgpack.encode(result)
-        self.outcome = draft.record, result
-        return None
+        return msgpack.encode(result) if self.name in REPLYING else None
+
+
+DELETE = Step("delete")
 
 
 def outcome_of(step: Step, draft: Draft, conditions: Conditions) -> bytes | Failure | None:
-    """Runs a step. A mistake in it must not cost the other steps of the turn, or the link that brought it."""
+    """Runs a step. A mistake in it must not cost the other steps on the key, or the link that brought it."""
     try:
         return step.run(draft)
     except Failure as failure:

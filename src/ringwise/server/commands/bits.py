@@ -7,14 +7,13 @@ from functools import reduce
 from operator import and_, or_, xor
 from typing import Annotated, TypeAlias
 
-from ringwise.core.data import versions
 from ringwise.core.operations import bits, strings
 from ringwise.core.operations.bits import Access
 from ringwise.server.arguments import integer_of
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.parser import Key, Late, Rest, choice, integer
-from ringwise.server.run import command
-from ringwise.server.view import View
+from ringwise.server.shapes import plan, read, step
+from ringwise.server.view import Plan, View
 from ringwise.wire.replies import Value
 
 OFFSET_MAX = 2**32 - 1  # as in Redis. A change is also limited by the size of a value
@@ -28,12 +27,12 @@ _Bit: TypeAlias = Annotated[int, integer("ERR bit is not an integer or out of ra
 _Operator: TypeAlias = Annotated[Callable[[int, int], int] | None, choice(AND=and_, OR=or_, XOR=xor, NOT=None)]
 
 
-@command
+@read
 def getbit(view: View, key: Key, offset: _Offset) -> Value:
     return Access(bits.GET, 0, 1, offset).read(view.string(key) or b"")
 
 
-@command
+@step
 def setbit(view: View, key: Key, offset: _Offset, bit: _Bit) -> Value:
     return _change(view, key, [Access(bits.SET, 0, 1, offset, bit)])[0]
 
@@ -68,16 +67,24 @@ def _offset(text: bytes, unit: int = 1) -> int:
     return integer_of(text, _BAD_OFFSET, 0, OFFSET_MAX // unit) * unit
 
 
-@command
-def bitfield(
-    view: View, key: Key, accesses: Annotated[list[Access], Rest(_accesses)], *, read_only: bool = False
-) -> Value:
-    if all(access.action == bits.GET for access in accesses):
-        value = view.string(key) or b""
-        return [access.read(value) for access in accesses]
-    if read_only:
+_Accesses: TypeAlias = Annotated[list[Access], Rest(_accesses)]
+
+
+def _only_gets(_key: bytes, accesses: Sequence[Access]) -> bool:
+    return all(access.action == bits.GET for access in accesses)
+
+
+@read
+def bitfield_ro(view: View, key: Key, accesses: _Accesses) -> Value:
+    if not _only_gets(key, accesses):
         raise CommandError("ERR BITFIELD_RO only supports the GET subcommand")
-    return list(_change(view, key, accesses))
+    value = view.string(key) or b""
+    return [access.read(value) for access in accesses]
+
+
+@step(read_if=_only_gets)
+def bitfield(view: View, key: Key, accesses: _Accesses) -> Value:
+    return bitfield_ro.body(view, key, accesses) if _only_gets(key, accesses) else list(_change(view, key, accesses))
 
 
 def _counted(view: View, words: Sequence[bytes]) -> tuple[int, int, int] | None:
@@ -88,7 +95,7 @@ def _counted(view: View, words: Sequence[bytes]) -> tuple[int, int, int] | None:
     return None if last < first < 0 else (first, last, _unit(view, words[2]) if words[2:] else 8)
 
 
-@command
+@read
 def bitcount(view: View, key: Key, span: Late[Annotated[tuple[int, int, int] | None, Rest(_counted)]]) -> Value:
     if (value := view.string(key)) is None or (ends := span.get()) is None:
         return 0
@@ -103,7 +110,7 @@ def _searched(view: View, words: Sequence[bytes]) -> tuple[int, int | None, int]
     return first, integer_of(words[1]) if words[1:] else None, unit
 
 
-@command
+@read
 def bitpos(
     view: View, key: Key, bit: int, span: Late[Annotated[tuple[int, int | None, int], Rest(_searched)]]
 ) -> Value:
@@ -131,18 +138,19 @@ def _bits_in(value: bytes, positions: range) -> int:
     return part >> -positions.stop % 8 & (1 << len(positions)) - 1
 
 
-@command
-def bitop(view: View, combine: _Operator, target: Key, *sources: bytes) -> Value:
+@plan(stores=True)
+def bitop(view: View, combine: _Operator, target: Key, *sources: bytes) -> Plan[Value]:
     """Returns the length of the result, which is that of the longest source. The others go on with zeros."""
     if combine is None and len(sources) > 1:
         raise CommandError("ERR BITOP NOT must be called with a single source key.")
-    values = [versions.value_of(record, view.wall_ms) or b"" for record in view.read_all(sources)]
+    yield from view.fetch(sources)
+    values = [view.string(key) or b"" for key in sources]
     size = max(map(len, values))
     if combine is None:  # NOT
         combine, values = xor, [*values, b"\xff" * size]
     if size:
         result = reduce(combine, (int.from_bytes(value, "little") for value in values))
-        view.send(target, strings.set_, result.to_bytes(size, "little"))
+        yield from view.send(target, strings.set_, result.to_bytes(size, "little"))
     else:
-        view.send(target, strings.delete)
+        yield from view.send(target, strings.delete)
     return size

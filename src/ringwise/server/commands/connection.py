@@ -282,7 +282,7 @@ def rw_consistency(call: Call) -> None:
 def rw_at(call: Call) -> None:
     """RW.AT level COMMAND ...: the level of one command, for callers that share the connections of a pool."""
     level, inner = parts_of_at(call.client, call.table, call.arguments)
-    call.table.run(call.client, inner, level, call.batch, call.index)
+    call.table.run(call.client, inner, level, call.batch, call.index, call.order)
 
 
 def rw_dev(call: Call) -> None:

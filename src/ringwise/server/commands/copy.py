@@ -7,21 +7,20 @@ of one source take turns, so only one of them finds it.
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Annotated
 
 from ringwise.core.data import versions
-from ringwise.core.data.record import Sibling
-from ringwise.core.operations.copy import copied_values, move_out, place, read_context
+from ringwise.core.operations.copy import copied_values, has_later_increments, move_out, place, read_context
 from ringwise.server.commands.buckets import numbered_bucket
 from ringwise.server.errors import CommandError
-from ringwise.server.exclusive import in_turn
-from ringwise.server.function import Function, conditional
+from ringwise.server.function import always
 from ringwise.server.node_interface import Node
 from ringwise.server.parser import Key, Options
-from ringwise.server.run import command
-from ringwise.server.view import DONE, View
+from ringwise.server.shapes import plan
+from ringwise.server.view import DONE, Plan, View
 from ringwise.wire.replies import Value
+
+_SAME = "ERR source and destination objects are the same"
 
 
 class _CopyOptions(Options):
@@ -29,55 +28,53 @@ class _CopyOptions(Options):
     replace: bool = False
 
 
-@conditional(lambda _source, _target, options: not options.replace)
-@command
-def copy(view: View, source: Key, target: Key, options: _CopyOptions) -> Value:
-    view.target = options.db
-    if source == target and (view.target is None or view.target.bucket is view.bucket):
-        raise CommandError("ERR source and destination objects are the same")
-    record, version = _source(view, source)
-    return int(version is not None and _write(view, target, options.replace, record, version))
+def _is_elsewhere(view: View, bucket: Node | None) -> bool:
+    return bucket is not None and bucket.bucket is not view.bucket
 
 
-@partial(Function, start=in_turn)
-def rename(view: View, source: Key, target: Key, *, replaces: bool = True) -> Value:
+@plan(reads=True, apart_if=lambda view, _source, _target, options: _is_elsewhere(view, options.db))
+def copy(view: View, source: Key, target: Key, options: _CopyOptions) -> Plan[Value]:
+    if source == target and not _is_elsewhere(view, options.db):
+        raise CommandError(_SAME)
+    yield from view.fetch([source])
+    return int((yield from _place(view, view.read(source), target, options.db, options.replace)))
+
+
+@plan(reads=True, excludes=True)
+def rename(view: View, source: Key, target: Key, *, replaces: bool = True) -> Plan[Value]:
     """In between, both keys exist."""
-    record, version = _source(view, source)
-    if version is None:
+    yield from view.exclude(source)
+    yield from view.fetch([source])
+    if view.visible(source) is None:
         raise CommandError("ERR no such key")
-    if is_moved := source != target and _write(view, target, replaces, record, version):
-        _leave(view, source, target, record)
+    is_moved = source != target and (yield from _move(view, source, target, None, replaces))
     return DONE if replaces else int(is_moved)
 
 
-@conditional()
-@partial(Function, start=in_turn, has_two_buckets=True)
-def move(view: View, key: Key, target: Annotated[Node, numbered_bucket]) -> Value:
+@plan(reads=True, apart_if=always)
+def move(view: View, key: Key, bucket: Annotated[Node, numbered_bucket]) -> Plan[Value]:
     """In between, both buckets have the key."""
-    view.target = target
-    if view.target.bucket is view.bucket:
-        raise CommandError("ERR source and destination objects are the same")
-    record, version = _source(view, key)
-    if is_moved := version is not None and _write(view, key, False, record, version):
-        _leave(view, key, key, record)
-    return int(is_moved)
+    if not _is_elsewhere(view, bucket):
+        raise CommandError(_SAME)
+    yield from view.exclude(key)
+    yield from view.fetch([key])
+    return int((yield from _move(view, key, key, bucket, False)))
 
 
-def _leave(view: View, source: Key, target: Key, record: bytes) -> None:
-    """Removes the source, whose record is in the target."""
-    other_bucket, view.target = view.target, None
-    record = view.apply(source, move_out, read_context(record))
-    if (version := versions.visible_version(record, view.wall_ms)) is not None:
-        view.target = other_bucket
-        _write(view, target, True, record, version)
+def _move(view: View, source: bytes, target: bytes, bucket: Node | None, replaces: bool) -> Plan[bool]:
+    record = view.read(source)
+    if is_moved := (yield from _place(view, record, target, bucket, replaces)):
+        record, _ = yield from view.send(source, move_out, context := read_context(record))
+        if has_later_increments(record, context):
+            yield from _place(view, record, target, bucket, True)
+    return is_moved
 
 
-def _source(view: View, key: Key) -> tuple[bytes, Sibling | None]:
-    record = view.read(key)
-    return record, versions.visible_version(record, view.wall_ms)
-
-
-def _write(view: View, key: Key, replaces: bool, record: bytes, version: Sibling) -> bool:
+def _place(view: View, record: bytes, target: bytes, bucket: Node | None, replaces: bool) -> Plan[bool]:
+    """Returns whether the target has got what the record shows."""
+    if (version := versions.visible_version(record, view.wall_ms)) is None:
+        return False
     limit, values = view.node.config.collection_bytes_max, copied_values(record, version, view.wall_ms)
-    apply = view.apply if replaces else view.apply_if
-    return apply(key, place, replaces, limit, version.expiry_ms, version.flags, version.content_type.encode(), *values)
+    head = replaces, limit, version.expiry_ms, version.flags, version.content_type.encode()
+    before, after = yield from view.send(target, place, *head, *values, to=bucket, agreed=not replaces)
+    return replaces or before != after

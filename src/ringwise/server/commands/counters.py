@@ -8,24 +8,30 @@ from ringwise.core.consistency import EVERYWHERE, LOCAL, LOCAL_QUORUM, LOCAL_STR
 from ringwise.core.data.counter import INTEGER_MAX
 from ringwise.core.data.record import COUNTER_MAX
 from ringwise.core.operations import counters
-from ringwise.server.arguments import check_decimal
+from ringwise.server.arguments import decimal, integer_of
 from ringwise.server.errors import CommandError
 from ringwise.server.parser import Key, choice
-from ringwise.server.run import command, update
+from ringwise.server.shapes import step
 from ringwise.server.view import View
 from ringwise.wire.replies import Value
 
 SESSION_BYTES_MAX = 255
 
 
-@update
+@step
 def incr(view: View, key: Key) -> Value:
-    return _add(view, key, 1)
+    view.apply(key, counters.increment, b"1")
+    return view.integer(key)
 
 
-@update
+@step
 def decr(view: View, key: Key) -> Value:
     return _add(view, key, -1)
+
+
+def _add(view: View, key: Key, amount: int) -> int:
+    view.apply(key, counters.increment, b"%d" % amount)
+    return view.integer(key)
 
 
 def _negated(_view: View, key: Key, amount: int) -> tuple[bytes, int]:
@@ -34,39 +40,27 @@ def _negated(_view: View, key: Key, amount: int) -> tuple[bytes, int]:
     return key, -amount
 
 
-@command
-def incrbyfloat(view: View, key: Key, amount: bytes) -> Value:
-    check_decimal(amount, "ERR increment would produce NaN or Infinity")
-    view.apply(key, counters.increment, amount, is_decimal=True)
-    return view.number(key)
+incrby, decrby = step(_add), step(_add, prepare=_negated)
 
 
-def _add(view: View, key: Key, amount: int) -> int:
-    view.counter = view.change(key, counters.increment, (b"%d" % amount,), {}, False)
-    return int(view.number(key))
-
-
-incrby, decrby = update(_add), update(_add, _negated)
-
-
-@command
-def rw_incr(
-    view: View,
-    key: Key,
-    amount: int,
-    _session: Annotated[None, choice(SESSION=None)],
-    session: bytes,
-    _seq: Annotated[None, choice(SEQ=None)],
-    counter: int,
+@step
+def incrbyfloat(
+    view: View, key: Key, amount: Annotated[bytes, decimal("ERR increment would produce NaN or Infinity")]
 ) -> Value:
-    """However often it is sent, it counts once."""
-    if not 1 <= len(session) <= SESSION_BYTES_MAX:
+    view.apply(key, counters.increment, amount, is_decimal=True)
+    return view.string(key) or b"0"
+
+
+def _session(_view: View, name: bytes) -> bytes:
+    if not 1 <= len(name) <= SESSION_BYTES_MAX:
         raise CommandError(f"ERR a session's name has 1 to {SESSION_BYTES_MAX} bytes")
-    if not 1 <= counter <= COUNTER_MAX:
+    return name
+
+
+def _sequence(_view: View, text: bytes) -> int:
+    if not 1 <= (counter := integer_of(text)) <= COUNTER_MAX:
         raise CommandError(f"ERR SEQ is a number from 1 to {COUNTER_MAX}")
-    view.need(lambda level: _overlapping(view, key, level))
-    again = view.apply(key, counters.increment_once, amount, session, counter)
-    return {"value": int(view.number(key)), "again": int(again)}
+    return counter
 
 
 def _overlapping(view: View, key: Key, level: Level) -> Level:
@@ -83,3 +77,18 @@ def _overlapping(view: View, key: Key, level: Level) -> Level:
             "use quorum or strong"
         )
     return level
+
+
+@step(needs_level=_overlapping)
+def rw_incr(
+    view: View,
+    key: Key,
+    amount: int,
+    _session: Annotated[None, choice(SESSION=None)],
+    session: Annotated[bytes, _session],
+    _seq: Annotated[None, choice(SEQ=None)],
+    counter: Annotated[int, _sequence],
+) -> Value:
+    """However often it is sent, it counts once."""
+    again = view.apply(key, counters.increment_once, amount, session, counter)
+    return {"value": view.integer(key), "again": int(again)}

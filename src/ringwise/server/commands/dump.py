@@ -14,12 +14,12 @@ from ringwise.server.call import Call
 from ringwise.server.commands.key_info import type_of
 from ringwise.server.gather import Gather
 from ringwise.server.parser import Key
-from ringwise.server.run import command
+from ringwise.server.shapes import read
 from ringwise.server.view import View
 from ringwise.wire.replies import Value
 
 
-@command
+@read
 def rw_dump(view: View, key: Key) -> Value:
     """Replies with the context, the visible version if the key exists, and its older siblings.
 

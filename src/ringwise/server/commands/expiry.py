@@ -15,7 +15,7 @@ from ringwise.core.operations.expiry import PLAIN
 from ringwise.server.arguments import EX, EXAT, PX, PXAT, Unit, expiry_of
 from ringwise.server.errors import CommandError
 from ringwise.server.parser import ONCE, AnyOf, Key, OneOf, Options, followed
-from ringwise.server.run import command, update, update_after
+from ringwise.server.shapes import read, step
 from ringwise.server.view import View
 from ringwise.wire.replies import Value
 
@@ -43,16 +43,16 @@ def _lifetime(
     return key, expiry_of(view, unit, time, past=True) - is_relative * view.now_ms, is_relative, conditions
 
 
-@update_after(_lifetime)
+@step(prepare=_lifetime)
 def expire(view: View, key: bytes, time_ms: int, is_relative: bool, conditions: int) -> Value:
     expiry_ms = time_ms + view.now_ms if is_relative else time_ms
     if not 0 < expiry_ms <= INTEGER_MAX:
         expiry_ms = 1 if expiry_ms <= 0 else INTEGER_MAX
-    is_set, _ = view.change(key, expiry.expire, (expiry_ms, conditions), {}, False)
+    is_set, _ = view.apply(key, expiry.expire, expiry_ms, conditions)
     return int(is_set)
 
 
-@update
+@step
 def persist(view: View, key: Key) -> Value:
     is_set, _ = view.apply(key, expiry.expire, expiry_ms=0)
     return int(is_set)
@@ -62,7 +62,7 @@ class _GetOptions(Options):
     lifetime: Annotated[Lifetime | None, OneOf(PERSIST=(), **LIFETIMES), ONCE] = None
 
 
-@command
+@step(read_if=lambda _key, options: options.lifetime is None)
 def getex(view: View, key: Key, options: _GetOptions) -> Value:
     if options.lifetime is None:
         return view.string(key)
@@ -76,7 +76,7 @@ def getex(view: View, key: Key, options: _GetOptions) -> Value:
     return value
 
 
-@command
+@read
 def ttl(view: View, key: Key, *, unit: Unit) -> Value:
     """Seconds are rounded."""
     live, (unit_ms, is_relative) = view.visible(key), unit

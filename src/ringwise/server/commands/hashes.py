@@ -8,13 +8,13 @@ from typing import Annotated
 from ringwise.core.data import versions
 from ringwise.core.operations import maps
 from ringwise.core.operations.conditional import hash_set_new
-from ringwise.server.arguments import check_decimal, distinct, limit_for
+from ringwise.server.arguments import decimal, limit_for
 from ringwise.server.commands.random_members import by_chance, members_reply
 from ringwise.server.errors import CommandError, wrong_arity
-from ringwise.server.function import conditional
+from ringwise.server.function import always
 from ringwise.server.pages import Cursor, PageOptions, page_reply
 from ringwise.server.parser import Data, Key, Late, Member, MemberPairs, NewMember, choice
-from ringwise.server.run import command, update, update_after
+from ringwise.server.shapes import Members, read, step
 from ringwise.server.view import View
 from ringwise.wire.replies import Value
 
@@ -27,85 +27,86 @@ def _pairs(view: View, key: Key, *pairs: Data, reply: Value = None) -> tuple[byt
     return key, limit_for(view, pairs, "hash"), pairs, reply
 
 
-@update_after(_pairs)
+@step(prepare=_pairs, splits=Members(width=2))
 def hset(view: View, key: bytes, limit: int, pairs: MemberPairs, reply: Value) -> Value:
-    return view.change_members(key, maps.hash_set, (limit,), pairs, 2, reply)
+    added = view.apply(key, maps.hash_set, limit, *pairs)
+    return reply or added
 
 
-@conditional()
-@command
+@step(conditional_if=always)
 def hsetnx(view: View, key: Key, field: NewMember, value: Data) -> Value:
-    return int(view.apply_if(key, hash_set_new, limit_for(view, [field, value], "hash"), field, value))
+    return int(view.apply(key, hash_set_new, limit_for(view, [field, value], "hash"), field, value))
 
 
-@update
+@step(splits=Members())
 def hdel(view: View, key: Key, *fields: Member) -> Value:
-    return view.change_members(key, maps.hash_remove, (), distinct(fields))
+    return view.apply(key, maps.hash_remove, *fields)
 
 
-@update
+@step
 def hincrby(view: View, key: Key, field: NewMember, amount: int) -> Value:
     return int(_increment(view, key, field, b"%d" % amount, is_decimal=False))
 
 
-@command
-def hincrbyfloat(view: View, key: Key, field: NewMember, amount: bytes) -> Value:
-    check_decimal(amount, "ERR value is NaN or Infinity")
+@step
+def hincrbyfloat(
+    view: View, key: Key, field: NewMember, amount: Annotated[bytes, decimal("ERR value is NaN or Infinity")]
+) -> Value:
     return _increment(view, key, field, amount, is_decimal=True)
 
 
 def _increment(view: View, key: Key, field: bytes, amount: bytes, is_decimal: bool) -> bytes:
     view.apply(key, maps.hash_increment, view.node.config.collection_bytes_max, field, amount, is_decimal)
-    return view.after(versions.fields, key).get(field, b"0")
+    return view.fields(key).get(field, b"0")
 
 
-@command
+@read
 def hget(view: View, key: Key, field: Member) -> Value:
-    return view.fields(key, [field]).get(field)
+    return view.fields(key).get(field)
 
 
-@command
+@read
 def hmget(view: View, key: Key, *names: Member) -> Value:
-    return members_reply(list(map(view.fields(key, names).get, names)))
+    return members_reply(list(map(view.fields(key).get, names)))
 
 
-@command
+@read
 def hgetall(view: View, key: Key) -> Value:
     return dict[bytes | str, Value](sorted(view.fields(key).items()))
 
 
-@command
+@read
 def hkeys(view: View, key: Key) -> Value:
     return list[Value](sorted(view.fields(key)))
 
 
-@command
+@read
 def hvals(view: View, key: Key) -> Value:
     return [value for _, value in sorted(view.fields(key).items())]
 
 
-@command
+@read
 def hlen(view: View, key: Key) -> Value:
     return len(view.fields(key))
 
 
-@command
+@read
 def hexists(view: View, key: Key, field: Member) -> Value:
-    return int(field in view.fields(key, [field]))
+    return int(field in view.fields(key))
 
 
-@command
+@read
 def hstrlen(view: View, key: Key, field: Member) -> Value:
-    return len(view.fields(key, [field]).get(field, b""))
+    return len(view.fields(key).get(field, b""))
 
 
-@command
+@read
 def hscan(view: View, key: Key, cursor: Cursor, options: Late[PageOptions]) -> Value:
     fields = view.fields(key)
     return page_reply(fields, cursor, options, lambda name: [name, fields[name]])
 
 
-@command
+@read
 def hrandfield(
     view: View, key: Key, count: int | None = None, values: Annotated[bool, choice(WITHVALUES=True)] = False
 ) -> Value:

@@ -10,12 +10,12 @@ from ringwise.core.data.record import Sibling, size_of
 from ringwise.server.call import Call
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.parser import ONCE, Key, Options
-from ringwise.server.run import command
+from ringwise.server.shapes import read
 from ringwise.server.view import View
 from ringwise.wire.replies import Simple, Value
 
 
-@command
+@read
 def type_(view: View, key: Key) -> Value:
     return Simple(type_of(view.visible(key)))
 
@@ -27,12 +27,12 @@ def type_of(live: Sibling | None) -> str:
     return kind.name if kind is not None else "string" if versions.is_plain(live) else "set"
 
 
-@command
+@read
 def object_encoding(view: View, _name: bytes, key: Key) -> Value:
     return None if view.visible(key) is None else "raw"
 
 
-@command
+@read
 def object_refcount(view: View, _name: bytes, key: Key) -> Value:
     return None if view.visible(key) is None else 1
 
@@ -53,7 +53,7 @@ class _UsageOptions(Options):
     samples: Annotated[int, ONCE] = 0
 
 
-@command
+@read
 def memory_usage(view: View, _name: bytes, key: Key, options: _UsageOptions) -> Value:
     """The size of the key's record in the memory of one owner."""
     if options.samples < 0:

@@ -6,11 +6,10 @@ costs a few operations. Of several longest subsequences, the way back through th
 
 from __future__ import annotations
 
-from ringwise.core.data import versions
 from ringwise.core.errors import WrongType
 from ringwise.server.errors import CommandError
 from ringwise.server.parser import Late, Options
-from ringwise.server.run import command
+from ringwise.server.shapes import read
 from ringwise.server.view import View
 from ringwise.wire.replies import Value
 
@@ -24,10 +23,10 @@ class _LcsOptions(Options):
     withmatchlen: bool = False
 
 
-@command
+@read
 def lcs(view: View, first: bytes, second: bytes, late: Late[_LcsOptions]) -> Value:
     try:
-        a, b = (versions.value_of(record, view.wall_ms) or b"" for record in view.read_all((first, second)))
+        a, b = (view.string(key) or b"" for key in (first, second))
     except WrongType:
         raise CommandError("ERR The specified keys must contain string values") from None
     options = late.get()

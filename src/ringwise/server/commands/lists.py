@@ -2,37 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
-from functools import partial
 from itertools import islice
-from typing import Annotated, Any
+from typing import Annotated
 
 from ringwise.core.data.or_list import Elements, elements, span
 from ringwise.core.errors import Failure, UnknownOutcome
 from ringwise.core.operations import lists
 from ringwise.server.arguments import integer_of, limit_for
 from ringwise.server.commands.sets import PopCount
-from ringwise.server.errors import CommandError, FailedAfterWrite
-from ringwise.server.function import Function
+from ringwise.server.errors import CommandError
+from ringwise.server.function import always
+from ringwise.server.key_step import ARGUMENTS_MAX
 from ringwise.server.parser import ENDS_ARITY, Data, Key, Options, choice, integer
-from ringwise.server.parts import (
-    CHANGED_AT_ONCE,
-    READ_AT_ONCE,
-    Change,
-    LongArray,
-    PacedRun,
-    Part,
-    Read,
-    in_parts,
-    paced,
-)
-from ringwise.server.run import MEMBERS_AT_ONCE, command, update, update_after
-from ringwise.server.view import DONE, View
-from ringwise.wire.replies import NULL_ARRAY, Value
-from ringwise.wire.resp import Request
+from ringwise.server.plan import after_writes, split
+from ringwise.server.shapes import Members, plan, read, step
+from ringwise.server.view import DONE, Ending, Plan, View
+from ringwise.wire.replies import NULL_ARRAY, Encoded, LongArray, Value
 
 _LONG_MAX = 2**63 - 1
-_COUNT_DIGITS = len(str(CHANGED_AT_ONCE))
+CHANGED_AT_ONCE, READ_AT_ONCE = 1_000, 5_000  # elements: a few milliseconds of the event loop
 _RANK_0 = (
     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... "
     "or use negative to start from the end of the list"
@@ -49,62 +37,44 @@ def _pushed(
     return key, limit_for(view, values, "list"), left, creates, values
 
 
-@update_after(_pushed)
+@step(prepare=_pushed, splits=Members(whole_max=ARGUMENTS_MAX - 2, adds_up=False))
 def push(view: View, key: bytes, limit: int, left: bool, creates: bool, values: tuple[bytes, ...]) -> Value:
-    """Very many elements go in parts, so that other clients do not wait."""
-    if len(values) <= MEMBERS_AT_ONCE:
-        return view.apply(key, lists.list_push, limit, left, creates, *values)
-    length = 0
-    for at in range(0, len(values), MEMBERS_AT_ONCE):
-        length = view.apply(key, lists.list_push, limit, left, creates, *values[at : at + MEMBERS_AT_ONCE])
-    return length
+    return view.apply(key, lists.list_push, limit, left, creates, *values)
 
 
-def _popped(
-    _view: View, key: Key, count: Annotated[PopCount, ENDS_ARITY] = None, *, left: bool = True
-) -> tuple[bytes, bool, int | None]:
-    return key, left, count
+def are_many(count: int | None) -> bool:
+    return count is not None and count > CHANGED_AT_ONCE
 
 
-def may_have_large_count(line: Request) -> bool:
-    """Whether a line may end with a count above CHANGED_AT_ONCE. HOT"""
-    return len(line) > 2 and len(line[-1]) >= _COUNT_DIGITS
+@plan(step_if=lambda _key, count: not are_many(count), long_if=always)
+def pop(view: View, key: Key, count: Annotated[PopCount, ENDS_ARITY] = None, *, left: bool = True) -> Ending:
+    if count:
+        return pop_many(view, key, left, count)
+    popped = view.apply(key, lists.list_pop, left, 1 if count is None else 0)
+    return (popped[0] if popped else None) if count is None else NULL_ARRAY[view.protocol] if popped is None else []
 
 
-def pop_many(key: bytes, left: bool, count: int) -> Generator[Part, Any, LongArray]:
+def pop_many(view: View, key: bytes, left: bool, count: int) -> Plan[Encoded]:
     """If a later part is refused, the client gets the elements of the earlier ones. If its outcome is unknown, the client gets
     that error and no element, because a reply would hide a loss."""
-    popped, wanted = LongArray(), 0
-    while popped.size == wanted < count:
-        wanted = min(count, wanted + CHANGED_AT_ONCE)
+    popped = LongArray()
+    for part in split(view, count, CHANGED_AT_ONCE):
         try:
-            popped.add_strings((yield key, lists.list_pop, (left, wanted - popped.size)) or ())
+            popped.add_strings((yield from view.ask(key, lists.list_pop, left, len(part))) or ())
         except Failure as failure:
             if not popped.size or failure.code == UnknownOutcome.code:
                 raise
-    return popped
-
-
-def _pop_in_parts(view: View, key: bytes, left: bool, count: int) -> Change:
-    popped = yield from pop_many(key, left, count)
+        if popped.size < part.stop:
+            break
     return popped.reply() if popped.size else NULL_ARRAY[view.protocol]
 
 
-@partial(in_parts, change=_pop_in_parts, may_be_long=may_have_large_count)
-@update_after(_popped)
-def pop(view: View, key: bytes, left: bool, count: int | None) -> Value:
-    popped = view.apply(key, lists.list_pop, left, 1 if count is None else count)
-    if count is None:
-        return popped[0] if popped else None
-    return NULL_ARRAY[view.protocol] if popped is None else list(popped)
-
-
-@command
+@read
 def llen(view: View, key: Key) -> Value:
     return len(_elements(view, key))
 
 
-@command
+@read
 def lindex(view: View, key: Key, index: bytes) -> Value:
     if not (found := _elements(view, key)):
         return None
@@ -112,18 +82,18 @@ def lindex(view: View, key: Key, index: bytes) -> Value:
     return found.between(*span(at, at, len(found)))[0] if -len(found) <= at < len(found) else None
 
 
-@partial(Function, start=PacedRun)
-def lrange(view: View, key: Key, start: int, stop: int) -> Value:
+@read
+def lrange(view: View, key: Key, start: int, stop: int) -> Ending:
     found = _elements(view, key)
     first, end = span(start, stop, len(found))
-    return list(found.between(first, end)) if end - first <= READ_AT_ONCE else paced(view, _range(found, first, end))
+    return list(found.between(first, end)) if end - first <= READ_AT_ONCE else _range(view, found, first, end)
 
 
-def _range(found: Elements, first: int, end: int) -> Read:
+def _range(view: View, found: Elements, first: int, end: int) -> Plan[Value]:
     reply = LongArray()
-    for at in range(first, end, READ_AT_ONCE):
-        yield
-        reply.add_strings(found.between(at, min(end, at + READ_AT_ONCE)))
+    for part in split(view, end - first, READ_AT_ONCE):
+        yield from view.pause()
+        reply.add_strings(found.between(first + part.start, first + part.stop))
     return reply.reply()
 
 
@@ -145,18 +115,15 @@ class _SearchOptions(Options):
     maxlen: Annotated[int, integer("ERR MAXLEN can't be negative", 0)] = 0
 
 
-@partial(Function, start=PacedRun)
-def lpos(view: View, key: Key, element: bytes, options: _SearchOptions) -> Value:
-    return paced(view, _places(_elements(view, key), element, options.rank, options.count, options.maxlen))
-
-
-def _places(found: Elements, element: bytes, rank: int, count: int | None, among: int) -> Read:
+@read
+def lpos(view: View, key: Key, element: bytes, options: _SearchOptions) -> Plan[Value]:
+    found, rank, count = _elements(view, key), options.rank, options.count
     size, skipped, reply = len(found), abs(rank) - 1, LongArray()
-    among, wanted = min(size, among or size), 1 if count is None else count or size
-    for at in range(0, among, READ_AT_ONCE):
-        if at:
-            yield
-        end = min(among, at + READ_AT_ONCE)
+    wanted = 1 if count is None else count or size
+    for part in split(view, min(size, options.maxlen or size), READ_AT_ONCE):
+        if part.start:
+            yield from view.pause()
+        at, end = part.start, part.stop
         matches = found.find(element, size - end, size - at, True) if rank < 0 else found.find(element, at, end)
         places = [place for place, _ in islice(matches, min(size, skipped + wanted - reply.size))]
         places, skipped = places[skipped:], max(0, skipped - len(places))
@@ -168,7 +135,7 @@ def _places(found: Elements, element: bytes, rank: int, count: int | None, among
     return None if count is None else reply.reply()
 
 
-@update
+@step
 def lset(view: View, key: Key, index: bytes, element: Data) -> Value:
     if view.apply(key, lists.list_peek, True) is None:
         raise CommandError("ERR no such key")
@@ -176,48 +143,36 @@ def lset(view: View, key: Key, index: bytes, element: Data) -> Value:
     return DONE
 
 
-@update
+@step
 def linsert(
     view: View, key: Key, before: Annotated[bool, choice(BEFORE=True, AFTER=False)], pivot: bytes, element: Data
 ) -> Value:
     return view.apply(key, lists.list_insert, view.node.config.collection_bytes_max, before, pivot, element)
 
 
-def _remove_many(
-    key: bytes, left: bool, most: int, stretch: lists.Stretch | None, *equal: bytes, total: int = 0
-) -> Generator[Part, Any, int]:
-    """`most`: 0 for all. Returns how many there were, with the `total` so far."""
-    while stretch is not None and (not most or total < most):
-        part = min(CHANGED_AT_ONCE, most - total) if most else CHANGED_AT_ONCE
-        try:
-            count, stretch = yield key, lists.list_remove, (left, part, *stretch, *equal)
-        except Failure as failure:
-            if total:
-                raise FailedAfterWrite(f"{total} elements were removed, of the others", failure) from failure
-            raise
+def _remove(
+    view: View, key: bytes, left: bool, most: int, stretch: lists.Stretch | None, *equal: bytes, total: int = 0
+) -> Plan[int]:
+    """Returns how many there were, with the `total` so far."""
+    for part in split(view, _LONG_MAX, CHANGED_AT_ONCE):
+        if stretch is None or total == most:
+            break
+        with after_writes(total, "elements were removed"):
+            count, stretch = yield from view.ask(
+                key, lists.list_remove, left, min(len(part), most - total), *stretch, *equal
+            )
         total += count
     return total
 
 
-def _remove_in_parts(_view: View, key: bytes, count: int, element: bytes) -> Change:
-    return _remove_many(key, count >= 0, abs(count), lists.WHOLE, element)
+@plan(long_if=always)
+def lrem(view: View, key: Key, count: Annotated[int, _negatable], element: bytes) -> Plan[int]:
+    return _remove(view, key, count >= 0, abs(count) or _LONG_MAX, lists.WHOLE, element)
 
 
-@partial(in_parts, change=_remove_in_parts)
-@update
-def lrem(view: View, key: Key, count: Annotated[int, _negatable], element: bytes) -> Value:
-    return view.apply(key, lists.list_remove, count >= 0, abs(count), *lists.WHOLE, element)[0]
-
-
-def _trim_in_parts(_view: View, key: bytes, start: int, stop: int) -> Change:
-    total = 0
-    for left, stretch in (yield key, lists.list_trim, (start, stop, CHANGED_AT_ONCE)):
-        total = yield from _remove_many(key, left, 0, stretch, total=total)
-    return DONE
-
-
-@partial(in_parts, change=_trim_in_parts)
-@update
-def ltrim(view: View, key: Key, start: int, stop: int) -> Value:
-    view.apply(key, lists.list_trim, start, stop)
+@plan(long_if=always)
+def ltrim(view: View, key: Key, start: int, stop: int) -> Plan[Value]:
+    total, most = 0, len(next(split(view, _LONG_MAX, CHANGED_AT_ONCE)))
+    for left, stretch in (yield from view.ask(key, lists.list_trim, start, stop, most)):
+        total = yield from _remove(view, key, left, _LONG_MAX, stretch, total=total)
     return DONE

@@ -9,20 +9,17 @@ from typing import Annotated, Any, NamedTuple, TypeAlias
 
 import hiredis
 
-from ringwise.core.data import versions
 from ringwise.core.data.or_list import elements
 from ringwise.core.data.or_map import LIST, SORTED, Kind
 from ringwise.core.operations import lists, maps
 from ringwise.server.arguments import check_key, distinct
-from ringwise.server.blocking import Wait, blocking, timeout_in
-from ringwise.server.commands.lists import may_have_large_count, pop_many
+from ringwise.server.blocking import Wait, timeout_in
+from ringwise.server.commands.lists import are_many, pop_many
 from ringwise.server.commands.sets import KEY_COUNT
-from ringwise.server.exclusive import in_step_or_turn
-from ringwise.server.function import Function
 from ringwise.server.parser import ONCE, Counted, Key, Late, Options, Rest, choice, integer
-from ringwise.server.parts import Change, in_parts
-from ringwise.server.run import Run
-from ringwise.server.view import View
+from ringwise.server.plan import after_writes
+from ringwise.server.shapes import PlanFunction
+from ringwise.server.view import Plan, View
 from ringwise.wire.replies import NULL_ARRAY, Double, Value
 from ringwise.wire.resp import Request
 
@@ -61,33 +58,26 @@ def _of_many_until(
     return (_of_many(view, keys, end, options, kind=kind)[0]._replace(timeout_ms=timeout_in(timeout)),)
 
 
-def _pop(view: View, pop: Pop) -> Value:
-    keys = distinct(pop.keys)
+def _pop(view: View, pop: Pop) -> Plan[Value]:
+    keys, nothing = distinct(pop.keys), NULL_ARRAY[view.protocol]
     if len(keys) > 1:
-        keys = [key for key, record in zip(keys, view.read_all(keys), strict=True) if _exists(view, record)]
+        yield from view.fetch(keys)
+        keys = [key for key in keys if view.visible(key) is not None]
     for key in keys:
-        if pop.kind is LIST:
-            if taken := view.apply(key, lists.list_pop, pop.first, pop.most or 1):
-                return [key, list(taken) if pop.most else taken[0]]
-        elif members := view.apply(key, maps.score_take, pop.most or 1, not pop.first):
-            pairs: list[Any] = [[member, Double(score)] for score, member in members]
-            return [key, pairs] if pop.most else [key, *pairs[0]]
-    return NULL_ARRAY[view.protocol]
+        if pop.kind is not LIST:
+            if members := (yield from view.ask(key, maps.score_take, pop.most or 1, not pop.first)):
+                pairs: list[Any] = [[member, Double(score)] for score, member in members]
+                return [key, pairs] if pop.most else [key, *pairs[0]]
+        elif pop.most is None:
+            if taken := (yield from view.ask(key, lists.list_pop, pop.first, 1)):
+                return [key, taken[0]]
+        elif (popped := (yield from pop_many(view, key, pop.first, pop.most))) is not nothing:
+            return [key, popped]
+    return nothing
 
 
-def _may_take_many(line: Request) -> bool:
-    return may_have_large_count(line) and line[-3].upper() in (b"LEFT", b"RIGHT") and line[-2].upper() == b"COUNT"
-
-
-def _pop_in_parts(view: View, pop: Pop) -> Change:
-    for key in distinct(pop.keys):
-        if (popped := (yield from pop_many(key, pop.first, pop.most or 1))).size:
-            return [key, popped.reply()]
-    return NULL_ARRAY[view.protocol]
-
-
-def _exists(view: View, record: bytes) -> bool:
-    return versions.visible_version(record, view.wall_ms) is not None
+def _is_long(pop: Pop) -> bool:
+    return pop.kind is LIST and are_many(pop.most)
 
 
 def _put_back(pop: Pop, reply: bytes) -> Request:
@@ -106,28 +96,37 @@ def _wait_to_pop(pop: Pop) -> Wait:
     return Wait(pop.keys, pop.kind, pop.timeout_ms, partial(_put_back, pop))
 
 
-mpop = in_parts(Function(_pop, Run, prepare=_of_many), _pop_in_parts, _may_take_many)
-blocking_mpop = blocking(replace(mpop, prepare=_of_many_until), _wait_to_pop)
-blocking_pop = blocking(Function(_pop, Run, prepare=_of_one), _wait_to_pop)
+mpop = PlanFunction(
+    _pop,
+    prepare=_of_many,
+    reads=True,
+    long_if=_is_long,
+    step_if=lambda pop: len({*pop.keys}) == 1 and not _is_long(pop),
+)
+blocking_mpop, blocking_pop = (
+    replace(mpop, prepare=each, waits_for=_wait_to_pop) for each in (_of_many_until, _of_one)
+)
 
 
 def _move(
     view: View, source: Key, target: Key, from_left: _IsLeft, to_left: _IsLeft, _timeout_ms: _Timeout = 0
-) -> Value:
+) -> Plan[Value]:
     """Between unrelated keys these are a read and two steps, and the moves from one source take turns. If another command takes
     the element meanwhile, the move takes its copy back and begins again."""
     if source == target:
-        end = view.apply(source, lists.list_peek, from_left)
+        end = yield from view.ask(source, lists.list_peek, from_left)
     else:
-        end = view.decode(elements, view.read_all((source, target))[0]).end(from_left)
+        yield from view.exclude(source)
+        yield from view.fetch((source, target))
+        end = view.decode(elements, view.read(source)).end(from_left)
     while end:
         position, element = end
-        copy = view.apply(target, lists.list_put, view.node.config.collection_bytes_max, to_left, element)
-        if view.apply(source, lists.list_drop, position, element) or not view.apply(
-            target, lists.list_drop, copy, element
-        ):
-            return element
-        end = view.apply(source, lists.list_peek, from_left)
+        copy = yield from view.ask(target, lists.list_put, view.node.config.collection_bytes_max, to_left, element)
+        with after_writes(1, "of 2 keys were written"):
+            is_moved = yield from view.ask(source, lists.list_drop, position, element)
+            if is_moved or not (yield from view.ask(target, lists.list_drop, copy, element)):
+                return element
+        end = yield from view.ask(source, lists.list_peek, from_left)
     return None
 
 
@@ -137,6 +136,8 @@ def _right_to_left(
     return source, target, False, True, timeout_ms
 
 
-move = Function(_move, in_step_or_turn)
-blocking_move = blocking(move, lambda source, _target, _from, _to, timeout_ms: Wait([source], LIST, timeout_ms))
+move = PlanFunction(_move, reads=True, step_if=lambda source, target, *_: source == target)
+blocking_move = replace(
+    move, waits_for=lambda source, _target, _from, _to, timeout_ms: Wait([source], LIST, timeout_ms)
+)
 rpoplpush, brpoplpush = (replace(each, prepare=_right_to_left) for each in (move, blocking_move))

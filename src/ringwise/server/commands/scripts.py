@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from math import inf
 from weakref import WeakKeyDictionary
 
 from ringwise.core.errors import Failure
@@ -13,25 +12,19 @@ from ringwise.core.peers.scripts import Scripts, digest_of
 from ringwise.server.call import Call
 from ringwise.server.clients import Client
 from ringwise.server.errors import CommandError
-from ringwise.server.function import Function
-from ringwise.server.group_call import as_script, in_later_turn
-from ringwise.server.group_step import GroupView, OutOfTime
-from ringwise.server.lua.interpreter import Overtime, ScriptLimit, interpreter
+from ringwise.server.group_step import GroupView
+from ringwise.server.lua.interpreter import ScriptLimit, interpreter
 from ringwise.server.lua.shebang import flags_of
 from ringwise.server.node_interface import Node, document_of
 from ringwise.server.script_calls import ScriptCalls
 from ringwise.server.script_pacing import Pacing
+from ringwise.server.script_start import DIGEST_BYTES, ScriptFunction
 from ringwise.server.view import DONE
 from ringwise.wire.replies import Encoded, Value
 from ringwise.wire.resp import Request
 
 NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL."
-DIGEST_BYTES = 40
 _PACING: WeakKeyDictionary[Scripts, Pacing] = WeakKeyDictionary()  # for each node
-
-
-class _NoScript(CommandError):
-    """This node lacks the text."""
 
 
 def _eval(view: GroupView, text: bytes, key_count: int, *arguments: bytes, read_only: bool = False) -> Value:
@@ -61,18 +54,15 @@ def run_script(
     if view.scripts_ms:  # a transaction is put off as a whole, so its scripts share the time of one
         allowance_ms = min(view.allowance_ms, node.config.script_ms_max) - view.scripts_ms
     else:
-        allowance_ms = view.allowance_ms = pacing.allowance_ms(node, text, view.in_register)
-    no_time = OutOfTime if view.allowance_ms == inf else Later
+        allowance_ms = view.allowance_ms = pacing.allowance_ms(node, text, view.drafts.in_register)
     if allowance_ms <= 0:
-        raise no_time
+        raise Later
     lua, mark = interpreter(), view.begin_script()
     calls, seed = ScriptCalls(view, not is_read_only, lua.hold), node.rng.getrandbits(31)
     try:
         reply = lua.run(
             text, arguments, key_count, calls.run, protocol, seed, allowance_ms, function, node.config.script_ms_max
         )
-    except Overtime:
-        raise no_time from None
     except ScriptLimit:
         view.undo(mark)
         raise
@@ -97,7 +87,7 @@ def _with_text(client: Client, line: Request) -> Request:
     """The node that runs a script gets its text. Raises a Failure."""
     text = client.node.scripts.get(line[1].lower())
     if text is None:
-        raise _NoScript(NO_SCRIPT)
+        raise CommandError(NO_SCRIPT)
     return [line[0], text, *line[2:]]
 
 
@@ -115,25 +105,11 @@ def _compile(node: Node, text: bytes) -> None:
         raise Later
     try:
         lua.check(text, False, allowance_ms, node.config.script_ms_max)
-    except Overtime:
-        raise Later from None
     finally:
         pacing.count(node, text, lua.spent_ms, lua.spent_ms, allowance_ms)
 
 
-def _start(function: Function, call: Call, may_fetch: bool = True) -> None:
-    node, line = call.node, call.arguments
-    try:
-        as_script(function, call)
-    except Later:
-        in_later_turn(call, partial(_start, function, call))
-    except _NoScript:
-        if not may_fetch or len(line[1]) != DIGEST_BYTES:
-            raise
-        node.scripts.fetch([line[1].lower()], _then(call, partial(_start, function, call, may_fetch=False)))
-
-
-eval_, evalsha = Function(_eval, _start, _noted), Function(_eval, _start, _with_text)
+eval_, evalsha = ScriptFunction(_eval, resolve=_noted), ScriptFunction(_eval, resolve=_with_text, by_digest=True)
 
 
 def _fcall(view: GroupView, code: bytes, key_count: int, *rest: bytes, read_only: bool = False) -> Value:
@@ -156,7 +132,7 @@ def _with_code(client: Client, line: Request) -> Request:
     return found[0]
 
 
-fcall = Function(_fcall, as_script, _with_code)
+fcall = ScriptFunction(_fcall, resolve=_with_code)
 
 
 def script_load(call: Call) -> None:

@@ -10,12 +10,11 @@ from typing import Annotated, TypeAlias
 
 from ringwise.core.data import versions
 from ringwise.core.operations import sets
-from ringwise.server.arguments import distinct
 from ringwise.server.commands.random_members import by_chance
 from ringwise.server.pages import Cursor, PageOptions, page_reply
 from ringwise.server.parser import Counted, Key, Late, Member, NewMember, Options, integer
-from ringwise.server.run import command, update
-from ringwise.server.view import View
+from ringwise.server.shapes import Members, plan, read, step
+from ringwise.server.view import Plan, View
 from ringwise.wire.replies import Value
 
 PopCount: TypeAlias = Annotated[int | None, integer("ERR value is out of range, must be positive", 0)]
@@ -23,49 +22,49 @@ KEY_COUNT = integer("ERR numkeys should be greater than 0", 1)
 Combine: TypeAlias = Callable[..., set[bytes]]
 
 
-@update
+@step(splits=Members())
 def sadd(view: View, key: Key, *members: NewMember) -> Value:
-    return view.change_members(key, sets.set_add, (view.node.config.collection_bytes_max,), distinct(members))
+    return view.apply(key, sets.set_add, view.node.config.collection_bytes_max, *members)
 
 
-@update
+@step(splits=Members())
 def srem(view: View, key: Key, *members: Member) -> Value:
-    return view.change_members(key, sets.set_remove, (), distinct(members))
+    return view.apply(key, sets.set_remove, *members)
 
 
-@command
+@step
 def spop(view: View, key: Key, count: PopCount = None) -> Value:
     members = view.apply(key, sets.set_pop, 1 if count is None else count, seed=view.rng.getrandbits(62))
     return set(members) if count is not None else members[0] if members else None
 
 
-@command
+@read
 def smembers(view: View, key: Key) -> Value:
     return set(view.members(key))
 
 
-@command
+@read
 def scard(view: View, key: Key) -> Value:
     return len(view.members(key))
 
 
-@command
+@read
 def sismember(view: View, key: Key, member: Member) -> Value:
-    return int(member in view.members(key, [member]))
+    return int(member in view.members(key))
 
 
-@command
+@read
 def smismember(view: View, key: Key, *names: Member) -> Value:
-    members = view.members(key, names)
+    members = view.members(key)
     return [int(name in members) for name in names]
 
 
-@command
+@read
 def srandmember(view: View, key: bytes, count: int | None = None) -> Value:
     return by_chance(view, versions.members, key, count)
 
 
-@command
+@read
 def sscan(view: View, key: bytes, cursor: Cursor, options: Late[PageOptions]) -> Value:
     return page_reply(view.members(key), cursor, options, lambda member: [member])
 
@@ -78,15 +77,16 @@ def _combined(view: View, how: Combine, keys: Sequence[bytes]) -> set[bytes]:
     return how(set(first), *others)
 
 
-@command
+@read
 def combine(view: View, *keys: bytes, how: Combine) -> Value:
     return _combined(view, how, keys)
 
 
-@command
-def store(view: View, target: Key, *keys: bytes, how: Combine) -> Value:
+@plan(stores=True)
+def store(view: View, target: Key, *keys: bytes, how: Combine) -> Plan[Value]:
+    yield from view.fetch(keys)
     members = sorted(_combined(view, how, keys))
-    view.send(target, sets.set_store, view.node.config.collection_bytes_max, *members)
+    yield from view.send(target, sets.set_store, view.node.config.collection_bytes_max, *members)
     return len(members)
 
 
@@ -97,21 +97,21 @@ class CountOptions(Options):
 _Keys: TypeAlias = Annotated[list[bytes], Counted(KEY_COUNT, "ERR Number of keys can't be greater than number of args")]
 
 
-@command
+@read
 def sintercard(view: View, keys: _Keys, options: CountOptions) -> Value:
     size = len(_combined(view, set.intersection, keys))
     return min(size, options.limit or size)
 
 
-@command
-def smove(view: View, source: Key, target: Key, member: bytes) -> Value:
+@plan(reads=True)
+def smove(view: View, source: Key, target: Key, member: bytes) -> Plan[Value]:
     """Removed from one set, then added to the other; in between it is in neither."""
-    here, there = view.read_all((source, target))
-    present = view.decode(versions.members, here)
-    if present:
-        view.decode(versions.members, there)
+    yield from view.fetch((source, target))
+    if present := view.members(source):
+        view.members(target)  # raises WrongType
     if source == target or member not in present:
         return int(member in present)
-    if removed := view.apply(source, sets.set_remove, member):
-        view.send(target, sets.set_add, view.node.config.collection_bytes_max, member)
-    return removed
+    before, after = yield from view.send(source, sets.set_remove, member)
+    if before != after:
+        yield from view.send(target, sets.set_add, view.node.config.collection_bytes_max, member)
+    return int(before != after)

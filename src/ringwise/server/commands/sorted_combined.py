@@ -18,8 +18,8 @@ from ringwise.server.commands.sets import CountOptions
 from ringwise.server.commands.sorted_sets import Scores, WithScores, in_order, score_in
 from ringwise.server.errors import CommandError
 from ringwise.server.parser import EACH_KEY, Counted, Key, Late, Options, choice
-from ringwise.server.run import command
-from ringwise.server.view import View
+from ringwise.server.shapes import plan, read
+from ringwise.server.view import Plan, View
 from ringwise.wire.replies import Value
 
 
@@ -89,31 +89,33 @@ def _scores_of(record: bytes, wall_ms: int) -> Scores | None:
     return versions.scores(record, wall_ms) if members is None else dict.fromkeys(members, 1.0)
 
 
-@command
+@read
 def combine(view: View, keys: _Keys, options: Late[_CombineOptions], *, how: _Combine) -> Value:
     sets = view.each(_scores_of, keys)
     return in_order(view, options.get().combine(sets, how), scores=options.get().withscores)
 
 
-@command
-def store(view: View, target: Key, keys: _Keys, options: Late[_Weighing], *, how: _Combine) -> Value:
+@plan(stores=True)
+def store(view: View, target: Key, keys: _Keys, options: Late[_Weighing], *, how: _Combine) -> Plan[Value]:
+    yield from view.fetch(keys)
     sets = view.each(_scores_of, keys)
-    return sorted_ranges.store(view, target, options.get().combine(sets, how))
+    return (yield from sorted_ranges.store(view, target, options.get().combine(sets, how)))
 
 
-@command
+@read
 def zdiff(view: View, keys: _Keys, options: Late[WithScores]) -> Value:
     return in_order(view, _difference(view.each(_scores_of, keys)), scores=options.get().withscores)
 
 
-@command
-def zdiffstore(view: View, target: Key, keys: _Keys, no_options: Late[Options]) -> Value:
+@plan(stores=True)
+def zdiffstore(view: View, target: Key, keys: _Keys, no_options: Late[Options]) -> Plan[Value]:
+    yield from view.fetch(keys)
     members = _difference(view.each(_scores_of, keys))
     no_options.get()
-    return sorted_ranges.store(view, target, members)
+    return (yield from sorted_ranges.store(view, target, members))
 
 
-@command
+@read
 def zintercard(view: View, keys: _Keys, options: Late[CountOptions]) -> Value:
     size = len(intersection([(each, 1.0) for each in view.each(_scores_of, keys)], _sum))
     return min(size, options.get().limit or size)

@@ -1,6 +1,6 @@
 """Ranges of sorted sets (core/data/sorted_ranges.py): ZRANGE and similar commands, ranks, counts, and removal by range.
 
-As in Redis, errors in a range are reported before the key is read.
+As in Redis, errors in a range come before those of the key.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from ringwise.server.arguments import limit_for
 from ringwise.server.commands.sorted_sets import WithScores, in_order
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.parser import ENDS_ARITY, ONCE, Key, OneOf, Options, choice, integer
-from ringwise.server.run import command
-from ringwise.server.view import View
+from ringwise.server.shapes import plan, read, step
+from ringwise.server.view import Plan, View
 from ringwise.wire.replies import NULL_ARRAY, Double, Value
 
 
@@ -37,13 +37,13 @@ class _RangeOptions(_Order, WithScores): ...
 class _OlderOptions(_Limit, WithScores): ...
 
 
-@command
+@read
 def zrange(view: View, key: Key, start: bytes, stop: bytes, options: _RangeOptions) -> Value:
     members = _in_range(view, key, Range(options.by, start, stop, options.rev, *options.limit), options.withscores)
     return in_order(view, members, scores=options.withscores)
 
 
-@command
+@read
 def zrange_by(
     view: View, key: Key, start: bytes, stop: bytes, options: _OlderOptions, *, by: bytes, reverse: bool = False
 ) -> Value:
@@ -52,9 +52,11 @@ def zrange_by(
     return in_order(view, members, scores=options.withscores)
 
 
-@command
-def zrangestore(view: View, target: Key, source: Key, start: bytes, stop: bytes, options: _Order) -> Value:
-    return store(view, target, _in_range(view, source, Range(options.by, start, stop, options.rev, *options.limit)))
+@plan(stores=True)
+def zrangestore(view: View, target: Key, source: Key, start: bytes, stop: bytes, options: _Order) -> Plan[Value]:
+    yield from view.fetch([source])
+    members = _in_range(view, source, Range(options.by, start, stop, options.rev, *options.limit))
+    return (yield from store(view, target, members))
 
 
 def _in_range(view: View, key: bytes, range_: Range, scores: bool = False) -> Ranked:
@@ -69,19 +71,19 @@ def _in_range(view: View, key: bytes, range_: Range, scores: bool = False) -> Ra
     return range_.of(ranked(view.scores(key)))
 
 
-def store(view: View, target: Key, members: Ranked) -> int:
+def store(view: View, target: Key, members: Ranked) -> Plan[int]:
     """Replaces what is under the key by a sorted set, and returns the number of its members."""
     limit = limit_for(view, [member for _, member in members], "sorted set")
     flat = [part for score, member in members for part in (member, score_bytes(score))]
     replaces, expiry_ms, flags = True, 0, 0
-    view.send(target, place, replaces, limit, expiry_ms, flags, SORTED.entry.encode(), *flat)
+    yield from view.send(target, place, replaces, limit, expiry_ms, flags, SORTED.entry.encode(), *flat)
     return len(members)
 
 
 _WithScore: TypeAlias = Annotated[bool, choice(WITHSCORE=True), ENDS_ARITY]
 
 
-@command
+@read
 def zrank(view: View, key: Key, member: bytes, with_score: _WithScore = False, *, reverse: bool = False) -> Value:
     scores = view.scores(key)
     score = scores.get(member)
@@ -92,12 +94,12 @@ def zrank(view: View, key: Key, member: bytes, with_score: _WithScore = False, *
     return [rank, Double(score)] if with_score else rank
 
 
-@command
+@read
 def zcount(view: View, key: Key, start: bytes, stop: bytes, *, by: bytes) -> Value:
     return len(_in_range(view, key, Range(by, start, stop)))
 
 
-@command
+@step
 def zremrange(view: View, key: Key, start: bytes, stop: bytes, *, by: bytes) -> Value:
     Range(by, start, stop).check()
     return view.apply(key, maps.score_remove_range, by, start, stop)

@@ -13,13 +13,13 @@ from ringwise.core.data.or_map import score_bytes
 from ringwise.core.data.sorted_ranges import Ranked, score_of
 from ringwise.core.operations import maps
 from ringwise.core.operations.draft import GT, LT, NX, XX
-from ringwise.server.arguments import distinct, limit_for
+from ringwise.server.arguments import limit_for
 from ringwise.server.commands.random_members import by_chance, pairs
 from ringwise.server.commands.sets import PopCount
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.pages import Cursor, PageOptions, page_reply
 from ringwise.server.parser import AnyOf, Data, Key, Late, Member, MemberPairs, Options, choice
-from ringwise.server.run import command, update, update_after
+from ringwise.server.shapes import Members, read, step
 from ringwise.server.view import View
 from ringwise.wire.replies import Double, Value
 
@@ -51,11 +51,11 @@ def _scored(view: View, key: Key, options: _AddOptions, *rest: Data) -> tuple[by
     return key, None if increments else limit_for(view, set(rest[1::2]), "sorted set"), conditions, flat
 
 
-@update_after(_scored)
+@step(prepare=_scored, splits=Members(width=2, first=lambda view, *values: len(view.arguments) - len(values[-1])))
 def zadd(view: View, key: bytes, limit: int | None, conditions: int, flat: MemberPairs) -> Value:
     if limit is None:
         return _increment(view, key, flat[0], flat[1], conditions)
-    return view.change_members(key, maps.score_set, (limit, conditions), flat, 2)
+    return view.apply(key, maps.score_set, limit, conditions, *flat)
 
 
 def score_in(text: bytes, trouble: str = NOT_A_FLOAT) -> float:
@@ -71,18 +71,18 @@ def _amount(_view: View, key: Key, amount: bytes, member: Data) -> tuple[bytes, 
 
 def _increment(view: View, key: bytes, member: Member, amount: bytes, conditions: int) -> Value:
     is_met = view.apply(key, maps.score_increment, view.node.config.collection_bytes_max, conditions, member, amount)
-    return Double(view.after(versions.scores, key).get(member, 0.0)) if is_met else None
+    return Double(view.scores(key).get(member, 0.0)) if is_met else None
 
 
-zincrby = update(_increment, _amount)
+zincrby = step(_increment, prepare=_amount)
 
 
-@update
+@step(splits=Members())
 def zrem(view: View, key: Key, *members: Member) -> Value:
-    return view.change_members(key, maps.score_remove, (), distinct(members))
+    return view.apply(key, maps.score_remove, *members)
 
 
-@command
+@step
 def zpop(view: View, key: Key, count: PopCount = None, *, highest: bool) -> Value:
     members = with_scores(view.apply(key, maps.score_pop, 1 if count is None else count, highest))
     return [part for pair in members for part in pair] if count is None else pairs(view, members)
@@ -97,29 +97,29 @@ def _score(scores: Scores, member: bytes) -> Value:
     return Double(score) if score is not None else None
 
 
-@command
+@read
 def zscore(view: View, key: Key, member: Member) -> Value:
-    return _score(view.scores(key, [member]), member)
+    return _score(view.scores(key), member)
 
 
-@command
+@read
 def zmscore(view: View, key: Key, *members: Member) -> Value:
-    scores = view.scores(key, members)
+    scores = view.scores(key)
     return [_score(scores, member) for member in members]
 
 
-@command
+@read
 def zcard(view: View, key: Key) -> Value:
     return len(view.scores(key))
 
 
-@command
+@read
 def zscan(view: View, key: Key, cursor: Cursor, options: Late[PageOptions]) -> Value:
     scores = view.scores(key)
     return page_reply(scores, cursor, options, lambda member: [member, Double(scores[member]).text])
 
 
-@command
+@read
 def zrandmember(
     view: View, key: Key, count: int | None = None, scores: Annotated[bool, choice(WITHSCORES=True)] = False
 ) -> Value:

@@ -2,32 +2,39 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from ringwise.core.operations import strings
+from ringwise.server.arguments import integer_of
 from ringwise.server.errors import CommandError
 from ringwise.server.parser import Data, Key
-from ringwise.server.run import command, update
+from ringwise.server.shapes import read, step
 from ringwise.server.view import View
 from ringwise.wire.replies import Value
 
 
-@update
+@step
 def append(view: View, key: Key, suffix: Data) -> Value:
     return view.apply(key, strings.append, suffix, view.node.config.value_bytes_max)
 
 
-@command
-def setrange(view: View, key: Key, offset: int, part: Data) -> Value:
-    if offset < 0:
+def _offset(_view: View, text: bytes) -> int:
+    if (offset := integer_of(text)) < 0:
         raise CommandError("ERR offset is out of range")
+    return offset
+
+
+@step
+def setrange(view: View, key: Key, offset: Annotated[int, _offset], part: Data) -> Value:
     return view.apply(key, strings.set_range, offset, part, view.node.config.value_bytes_max)
 
 
-@command
+@read
 def strlen(view: View, key: Key) -> Value:
     return len(view.string(key) or b"")
 
 
-@command
+@read
 def getrange(view: View, key: Key, first: int, last: int) -> Value:
     """From the first to the last byte, both included; negative positions count from the end."""
     value = view.string(key) or b""

@@ -7,6 +7,7 @@ spellings, and with keys and values beyond a limit.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Annotated, TypeAlias
 
 from ringwise.core.data import versions
@@ -18,10 +19,10 @@ from ringwise.core.operations.group import no_step
 from ringwise.server.arguments import Unit, can_be, check_key, check_value, distinct, expiry_of
 from ringwise.server.commands.expiry import LIFETIMES, Lifetime
 from ringwise.server.errors import CommandError, wrong_arity
-from ringwise.server.function import conditional
+from ringwise.server.function import always
 from ringwise.server.parser import ONCE, Data, Key, OneOf, Options, Rest, followed
-from ringwise.server.run import command, deletion, update
-from ringwise.server.view import DONE, View
+from ringwise.server.shapes import Deletion, plan, read, step
+from ringwise.server.view import DONE, Ending, Plan, View
 from ringwise.wire.replies import Value
 
 Condition: TypeAlias = tuple[int, bytes]  # with the expected value
@@ -33,17 +34,16 @@ _KEEP_TTL = ()
 REPLY_BYTES_MAX = 64 * 1024 * 1024
 
 
-@command
+@read
 def get(view: View, key: Key) -> Value:
     return view.string(key)
 
 
-@command
+@read(outlines=True)
 def mget(view: View, *keys: bytes) -> Value:
-    view.needs_members = False
     values: list[Value] = []
     size = 0
-    for record in view.read_all(keys):
+    for record in map(view.read, keys):
         live = versions.visible_version(record, view.wall_ms)
         value = live.value if live is not None and versions.is_plain(live) else None
         size += len(value or b"")
@@ -57,10 +57,9 @@ def check_reply_size(size: int) -> None:
         raise CommandError(f"ERR the reply has more than {REPLY_BYTES_MAX} bytes; ask for fewer at once")
 
 
-@command
+@read(outlines=True)
 def exists(view: View, *keys: bytes) -> Value:
-    view.needs_members = False
-    return sum(versions.visible_version(record, view.wall_ms) is not None for record in view.read_all(keys))
+    return sum(versions.visible_version(record, view.wall_ms) is not None for record in map(view.read, keys))
 
 
 class _SetOptions(Options):
@@ -69,43 +68,52 @@ class _SetOptions(Options):
     get: bool = False
 
 
-@conditional(lambda _key, _value, options: options.condition is not None)
-@command
-def set_(view: View, key: Key, value: Data, options: _SetOptions) -> Value:
+def _checked(view: View, key: Key, value: Data, options: _SetOptions) -> tuple[bytes, bytes, _SetOptions]:
+    """A wrong time must not make the key linearizable."""
+    if options.condition and options.lifetime:
+        expiry_of(view, *options.lifetime)
+    return key, value, options
+
+
+@plan(
+    prepare=_checked,
+    step_if=lambda _key, _value, options: bool(options.condition or options.get or options.lifetime is _KEEP_TTL),
+    conditional_if=lambda _key, _value, options: options.condition is not None,
+    blind_if=always,
+)
+def set_(view: View, key: bytes, value: bytes, options: _SetOptions) -> Ending:
     expiry_ms = expiry_of(view, *options.lifetime) if options.lifetime else 0
     keeps_expiry, returns_old = options.lifetime is _KEEP_TTL, options.get
     is_met, old = True, None
     if options.condition:
-        is_met, old = view.apply_if(
+        is_met, old = view.apply(
             key, conditions.set_if, *options.condition, value, expiry_ms, keeps_expiry, returns_old
         )
     elif keeps_expiry or returns_old:
         old = view.apply(key, strings.set_, value, expiry_ms, keeps_expiry, returns_old)
     else:
-        view.put(key, value, expiry_ms)
+        return view.put({key: value}, expiry_ms)
     return old if returns_old else DONE if is_met else None
 
 
-@update
+@step
 def getset(view: View, key: Key, value: Data) -> Value:
     return view.apply(key, strings.set_, value, returns_old=True)
 
 
-@update
+@step
 def getdel(view: View, key: Key) -> Value:
     return view.apply(key, strings.take)
 
 
-@command
-def setex(view: View, key: Key, lifetime: bytes, value: Data, *, unit: Unit) -> Value:
-    view.put(key, value, expiry_of(view, unit, lifetime))
-    return DONE
+@plan(blind_if=always)
+def setex(view: View, key: Key, lifetime: bytes, value: Data, *, unit: Unit) -> Ending:
+    return view.put({key: value}, expiry_of(view, unit, lifetime))
 
 
-@conditional()
-@command
+@step(conditional_if=always)
 def set_new(view: View, key: Key, value: Data) -> Value:
-    is_met, _ = view.apply_if(key, conditions.set_if, NX, expected=b"", value=value)
+    is_met, _ = view.apply(key, conditions.set_if, NX, expected=b"", value=value)
     return int(is_met)
 
 
@@ -119,18 +127,21 @@ def _pairs_in(view: View, pairs: Sequence[bytes]) -> dict[bytes, bytes]:
 _Values: TypeAlias = Annotated[dict[bytes, bytes], Rest(_pairs_in)]
 
 
-@conditional(lambda values: len(values) == 1)
-@command
+def _is_one(values: dict[bytes, bytes]) -> bool:
+    return len(values) == 1
+
+
+@plan(step_if=_is_one, conditional_if=_is_one)
 def set_all_new(view: View, values: _Values) -> Value:
     """MSETNX."""
     if len(values) == 1:
-        return set_new.body(view, *values, *values.values())
+        ((key, value),) = values.items()
+        return int(view.apply(key, conditions.set_if, NX, b"", value)[0])
     if not view.is_atomic:
         raise no_step(view.bucket, "MSETNX needs keys with the same {hashtag} that are not linearizable")
     if any(map(view.visible, values)):
         return 0
-    for key, value in values.items():
-        view.put(key, value)
+    view.put(values)
     return 1
 
 
@@ -138,29 +149,24 @@ class _DeleteOptions(Options):
     condition: Annotated[Condition | None, OneOf(**_COMPARISONS), ONCE] = None
 
 
-@conditional()
-@command
+@step(conditional_if=always)
 def delex(view: View, key: Key, options: _DeleteOptions) -> Value:
     if options.condition is None:
-        return int(view.apply_if(key, strings.delete))
-    return int(view.apply_if(key, conditions.delete_if, *options.condition))
+        return int(view.apply(key, strings.delete))
+    return int(view.apply(key, conditions.delete_if, *options.condition))
 
 
-@conditional()
-@command
+@step(conditional_if=always)
 def delifeq(view: View, key: Key, expected: bytes) -> Value:
-    return int(view.apply_if(key, conditions.delete_if, EQUAL, expected))
+    return int(view.apply(key, conditions.delete_if, EQUAL, expected))
 
 
-@command
-def mset(view: View, values: _Values) -> Value:
-    for key, value in values.items():
-        view.put(key, value)
-    return DONE
+@plan(blind_if=always)
+def mset(view: View, values: _Values) -> Ending:
+    return view.put(values)
 
 
-@deletion
-def delete(view: View, *names: bytes) -> Value:
+@partial(Deletion, blind_if=always)
+def delete(view: View, *names: bytes) -> Plan[int]:
     """A key that is named twice counts once, and one that cannot exist does not count."""
-    keys = [key for key in distinct(names) if can_be(view, key)]
-    return view.delete(keys) if keys else 0
+    return view.delete([key for key in distinct(names) if can_be(view, key)])

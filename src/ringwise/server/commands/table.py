@@ -53,7 +53,6 @@ from ringwise.server.commands import (
     versions,
     wait,
 )
-from ringwise.server.function import conditional
 from ringwise.server.redis_commands import GROUPS
 from ringwise.server.view import DONE
 from ringwise.wire.replies import Value
@@ -235,7 +234,7 @@ TABLE = CommandTable((
     _row("bitfield", -2, "write denyoom", ONE_KEY, bits.bitfield,
          "Reads and changes numbers of 1 to 64 bits in a value: key [GET type offset] [OVERFLOW WRAP | SAT | FAIL] "
          "[SET type offset n] [INCRBY type offset n] …"),
-    _row("bitfield_ro", -2, "readonly fast", ONE_KEY, bits.bitfield.variant(read_only=True),
+    _row("bitfield_ro", -2, "readonly fast", ONE_KEY, bits.bitfield_ro,
          "Does what BITFIELD does, with GET alone"),
     _row("bitop", -4, "write denyoom", (2, -1, 1), bits.bitop,
          "Combines values bit by bit, and stores the result: AND | OR | XOR | NOT destination key …"),
@@ -384,7 +383,7 @@ TABLE = CommandTable((
     _row("readwrite", 1, FREE, NO_KEYS, partial(connection.readonly, reads_replicas=False), "Ends READONLY"),
     _row("rename", 3, "write", (1, 2, 1), copy.rename,
          "Renames a key. Unless both keys are in one group, both exist for a moment"),
-    _row("renamenx", 3, "write fast", (1, 2, 1), conditional()(copy.rename.variant(replaces=False)),
+    _row("renamenx", 3, "write fast", (1, 2, 1), copy.rename.variant(replaces=False),
          "Does what RENAME does, unless the destination exists"),
     _row("reset", 1, HANDSHAKE, NO_KEYS, connection.reset, "Makes this connection as good as new", barrier=True),
     _row("role", 1, FREE, NO_KEYS, sentinel.role, "Returns master, but slave to a client that has come for a replica"),

@@ -10,9 +10,11 @@ from typing import Annotated
 
 from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
+from ringwise.core.data.counter import INTEGER_MAX
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.versions import Write, version_name
 from ringwise.core.operations.conditional import SAME_VERSION, set_if
+from ringwise.core.operations.strings import delete
 from ringwise.server.arguments import (
     CONTENT_TYPE_BYTES_MAX,
     EX,
@@ -24,14 +26,14 @@ from ringwise.server.arguments import (
 from ringwise.server.clock_text import clock_of
 from ringwise.server.commands.expiry import Lifetime
 from ringwise.server.errors import CommandError
-from ringwise.server.function import conditional
+from ringwise.server.function import always
 from ringwise.server.parser import ONCE, Data, Key, OneOf, Options, followed
-from ringwise.server.run import command
-from ringwise.server.view import View
+from ringwise.server.shapes import plan, read, step
+from ringwise.server.view import Plan, View
 from ringwise.wire.replies import Value
 
 
-@command
+@read
 def rw_get(view: View, key: Key) -> Value:
     record, bucket = view.read(key), view.bucket
     siblings = [_sibling(each, view.now_ms) for each in bucket.visible_siblings(record, view.wall_ms)]
@@ -77,28 +79,39 @@ class _PutOptions(Options):
     lifetime: Annotated[Lifetime, OneOf(EX=followed(EX), PX=followed(PX), PXAT=followed(PXAT)), ONCE] = ()
 
 
-@command
-def rw_put(view: View, key: Key, value: Data, options: _PutOptions) -> Value:
+def _to_put(view: View, key: Key, value: Data, options: _PutOptions) -> tuple[bytes, Write]:
     context = None if options.context is None else Context.parse(options.context, view.bucket.context_key(key))
     if not 0 <= options.flags <= FLAGS_MAX:
         raise CommandError(f"ERR flags are a number from 0 to {FLAGS_MAX}")
     expiry_ms = expiry_of(view, *options.lifetime) if options.lifetime else 0
     if options.ifcurrent and context is None:
         raise CommandError("ERR IFCURRENT needs the CONTEXT of a read: RW.GET gives it")
-    write = Write(value, options.type, options.flags, expiry_ms, context=context, if_current=options.ifcurrent)
-    return _outcome(view, key, view.write(key, write), context)
+    return key, Write(value, options.type, options.flags, expiry_ms, context=context, if_current=options.ifcurrent)
+
+
+def _makes_siblings(_view: View, _key: bytes, write: Write | None) -> bool:
+    return write is not None and write.context is not None and not write.if_current
+
+
+@plan(prepare=_to_put, blind_if=lambda _key, write: not write.if_current, apart_if=_makes_siblings)
+def rw_put(view: View, key: bytes, write: Write) -> Plan[Value]:
+    return _outcome(view, key, (yield from view.write(key, write)), write.context)
 
 
 class _CasOptions(Options):
     lifetime: Annotated[Lifetime, OneOf(EX=followed(EX), PX=followed(PX)), ONCE] = ()
 
 
-@conditional()
-@command
-def rw_cas(view: View, key: Key, version: bytes, value: Data, options: _CasOptions) -> Value:
+def _swapped(
+    view: View, key: Key, version: bytes, value: Data, options: _CasOptions
+) -> tuple[bytes, bytes, bytes, int]:
+    return key, version, value, expiry_of(view, *options.lifetime) - view.now_ms if options.lifetime else 0
+
+
+@step(prepare=_swapped, conditional_if=always)
+def rw_cas(view: View, key: bytes, version: bytes, value: bytes, ttl_ms: int) -> Value:
     """Returns the new version, or nothing if the key had another one. An empty version is that of a key that does not exist."""
-    expiry_ms = expiry_of(view, *options.lifetime) if options.lifetime else 0
-    is_met, _ = view.apply_if(key, set_if, SAME_VERSION, version, value, expiry_ms)
+    is_met, _ = view.apply(key, set_if, SAME_VERSION, version, value, ttl_ms and min(view.now_ms + ttl_ms, INTEGER_MAX))
     written = versions.newest(view.read(key)) if is_met else None
     return version_name(written) if written is not None else None
 
@@ -129,11 +142,15 @@ class _DeleteOptions(Options):
     context: Annotated[bytes | None, ONCE] = None
 
 
-@command
-def rw_del(view: View, key: Key, options: _DeleteOptions) -> Value:
-    """Without a context it deletes as DEL does, including siblings that a plain GET hides."""
+def _to_delete(view: View, key: Key, options: _DeleteOptions) -> tuple[bytes, Write | None]:
     if options.context is None:
-        view.delete([key])
-        return _outcome(view, key, view.read(key))
-    context = Context.parse(options.context, view.bucket.context_key(key))
-    return _outcome(view, key, view.write(key, Write(value=b"", tombstone=True, context=context)))
+        return key, None
+    return key, Write(b"", tombstone=True, context=Context.parse(options.context, view.bucket.context_key(key)))
+
+
+@plan(prepare=_to_delete, blind_if=always, apart_if=_makes_siblings)
+def rw_del(view: View, key: bytes, write: Write | None) -> Plan[Value]:
+    """Without a context it deletes as DEL does, including siblings that a plain GET hides."""
+    if write is None:
+        return _outcome(view, key, (yield from view.send(key, delete))[1])
+    return _outcome(view, key, (yield from view.write(key, write)))

@@ -20,6 +20,7 @@ from typing import Any, TypeAlias
 
 from lupa.lua51 import LuaRuntime  # type: ignore[import-untyped]
 
+from ringwise.core.operations.group import Later
 from ringwise.core.peers.scripts import digest_of
 from ringwise.server.errors import CommandError
 from ringwise.server.lua.ticker import Ticker
@@ -49,10 +50,6 @@ class ScriptLimit(CommandError):
     def __init__(self, limit: bytes, time_ms_max: int = 0) -> None:
         reason = _LIMITS[limit].format(time_ms_max)
         super().__init__(f"ERR the script was stopped at a limit and has changed nothing: {reason}")
-
-
-class Overtime(Exception):
-    """A script is stopped within its limits, because the caller has no more time for it now."""
 
 
 class Interpreter:
@@ -86,7 +83,7 @@ class Interpreter:
 
         `arguments`: KEYS, then ARGV. `seed`: of `math.random`. Without `call`, the script is only compiled.
         With `function`, the text is a library, and this function of it runs.
-        Raises ScriptLimit, Overtime after `allowance_ms`, or what `call` raises.
+        Raises ScriptLimit, Later after `allowance_ms`, or what `call` raises.
         """
         assert not self._ticker.running, "a script runs no script"
         if len(text) + sum(map(len, arguments)) > MEMORY_BYTES_MAX:
@@ -118,7 +115,7 @@ class Interpreter:
             return reply
         raised, self._raised = self._raised, None
         if limit == b"time" and allowance_ms < time_ms_max:
-            raised = raised or Overtime()
+            raised = raised or Later()
         try:
             raise raised or ScriptLimit(limit, time_ms_max)
         finally:
@@ -133,7 +130,7 @@ class Interpreter:
     def check(
         self, text: bytes, is_library: bool = False, allowance_ms: float = inf, time_ms_max: int | None = None
     ) -> bytes:
-        """Raises CommandError if it cannot be compiled, or Overtime. Returns the functions of a library, as an encoded reply."""
+        """Raises CommandError if it cannot be compiled, or Later. Returns the functions of a library, as an encoded reply."""
         reply = self.run(text, (), 0, None, 2, 0, allowance_ms, b"" if is_library else None, time_ms_max)
         if reply[:1] == b"-":
             raise CommandError(reply[1:-2].decode("utf-8", "backslashreplace"))

@@ -1,0 +1,122 @@
+"""Each command on keys declares its shape, so its function runs once."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from itertools import product
+
+import pytest
+from tests.server.fake import Connection, FakeNode
+from tests.server.race_cases import CASES
+from tests.server.racing import Racing, encoded
+
+from ringwise.core.operations.group import Later, NeedsMore
+from ringwise.server.commands.table import TABLE
+from ringwise.server.function import Function
+from ringwise.server.shapes import ReadFunction
+
+ROWS = {
+    f"{parent.name} {row.name}" if row is not parent else row.name: row
+    for parent in TABLE.commands.values()
+    for row in (parent, *parent.subcommands)
+    if isinstance(row.handler, Function)
+}
+MORE_LINES = {
+    "del": ["DEL k a"],
+    "eval_ro": ["EVAL_RO return%201 1 k"],
+    "evalsha_ro": ["SCRIPT LOAD return%201; EVALSHA_RO e0e1f9fabfc9d4800c877a703b823ac0578ff8db 1 k"],
+    "fcall_ro": [f"{CASES['fcall'][0][0]}; FCALL_RO swap 1 k 1"],
+    "get": ["Get k"],  # the session serves the usual spellings itself
+    "rw.del": ["RW.DEL k"],
+    "rw.put": ["RW.PUT k v"],
+    "unlink": ["UNLINK k a"],
+}
+
+
+@pytest.fixture
+def runs(monkeypatch):
+    """How often each function has run, by its line."""
+    counted = Counter()
+
+    def counting(body):
+        def run(view, *values):
+            counted[b" ".join(view.arguments).upper()] += 1
+            return body(view, *values)
+
+        return run
+
+    for function in {row.handler for row in ROWS.values()}:
+        monkeypatch.setattr(function, "body", counting(function.body))
+    return counted
+
+
+def lines_of(name):
+    """Each with what prepares its keys."""
+    for prepare, *lines in CASES.get(name, ()):
+        for line in lines:
+            yield tuple(re.sub(r"\$\{?[ij]\}?", "1", each).replace("$", "") for each in (prepare, line))
+    for line in MORE_LINES.get(name, ()):
+        yield "PING", line
+    if name not in CASES:
+        for words in product(("k", "1"), repeat=max(1, abs(ROWS[name].arity) - len(name.split()))):
+            yield "SET 1 v", " ".join((name, *words))
+
+
+def test_no_function_in_the_table_runs_twice(runs):
+    have_run = set()
+    for name in ROWS:
+        for prepare, line in lines_of(name):
+            connection = Connection(FakeNode(delay=True))
+            connection.send(encoded(prepare))
+            connection.finish()
+            runs.clear()
+            connection.send(encoded(line))
+            connection.finish()
+            assert set(runs.values()) <= {1}, line
+            have_run |= {name for each in runs if each.startswith(name.upper().encode() + b" ")}
+    assert have_run == set(ROWS)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "INCR k",
+        "HGET k f",
+        "SET k 1 NX",
+        "SUNIONSTORE k k a",
+        "RENAME a k",
+        "RENAME {k}a {k}b",
+        "MULTI; HSET k f 1; HGET k f; SET k 1 GET; EXEC",
+        "MULTI; HLEN k; HGET k f; EXEC",
+    ],
+)
+def test_it_runs_once_in_the_whole_cluster_if_another_node_owns_its_key(runs, line):
+    cluster = Racing(5)
+    ask = cluster.client(next(node for node in cluster.nodes if node not in cluster.owners))
+    ask("SADD a m; SADD {k}a m")
+    cluster.run()
+    runs.clear()
+    ask(line)
+    assert set(runs.values()) == {1}
+
+
+def test_the_commands_that_only_read_are_reads_or_scripts():
+    for name, row in ROWS.items():
+        assert isinstance(row.handler, ReadFunction) == (row.only_reads and not row.is_script), name
+
+
+def test_two_exceptions_steer_a_step():
+    ours = {
+        each
+        for each in BaseException.__subclasses__()
+        if each.__module__.startswith(("ringwise.core", "ringwise.server"))
+    }
+    assert ours == {NeedsMore, Later}
+
+
+def test_a_wrong_time_does_not_reach_the_register():
+    node = FakeNode()
+    for line in ("SET k v NX EX 0", "RW.CAS k 1 v PX 0"):
+        assert Connection(node).send(encoded(line)).startswith(b"-ERR invalid expire time")
+    assert node.log == []
