@@ -49,6 +49,15 @@ class WitnessedDots(DotSource):
         self._witness.dots_issued(self._name, self._node_id, old, after, context, len(new))
         return after
 
+    def replace_one(
+        self, old: bytes, role: str, value: bytes, replaced: Collection[Sibling] | None, *rest: Any, **named: Any
+    ) -> bytes:
+        after = super().replace_one(old, role, value, replaced, *rest, **named)
+        self._witness.dots_issued(
+            self._name, self._node_id, old, after, None if replaced is None else covering(replaced)
+        )
+        return after
+
     def write_each(
         self, old: bytes, new: Sequence[tuple[str, bytes]], context: Context | None, *rest: Any, **named: Any
     ) -> bytes:

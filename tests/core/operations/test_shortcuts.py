@@ -23,6 +23,9 @@ class GeneralDots(DotSource):
     def replace(self, old, new, replaced, *rest):
         return self.write_each(old, new, None if replaced is None else covering(replaced), *rest)
 
+    def replace_one(self, old, role, value, *rest):
+        return self.replace(old, [(role, value)], *rest)
+
 
 def draw(rng, kind, wall_ms):
     one, other = rng.choices([b"", b"a", b"ab", b"b", b"c"], k=2)

@@ -10,8 +10,8 @@ begins a new key epoch if
 
 **The caller stores each record before it asks for the next dot of the same key.**
 
-The hot functions `put` and `replace` give exactly the bytes that `write_each` would give: tests/core/data/test_versions.py and
-tests/core/operations/test_shortcuts.py compare them.
+The hot functions `put`, `replace` and `replace_one` give exactly the bytes that `write_each` would give:
+tests/core/data/test_versions.py and tests/core/operations/test_shortcuts.py compare them.
 """
 
 import struct
@@ -172,10 +172,50 @@ class DotSource:
 
     def write(self, old: bytes, write: Write, stamp: int) -> bytes:
         """The record after a write of one version, which replaces the versions that `write.context` has seen (None: all)."""
+        if write.tombstone and write.context is None and not write.derived:
+            return self.replace_one(
+                old, write.content_type, write.value, None, stamp, write.flags, write.expiry_ms, True
+            )
         new, flags, expiry_ms = [(write.content_type, write.value)], write.flags, write.expiry_ms
         if write.context is None and not write.derived:
             return self.replace(old, new, None, stamp, flags, expiry_ms, write.tombstone)
         return self.write_each(old, new, write.context, stamp, flags, expiry_ms, write.tombstone, write.derived)
+
+    def replace_one(
+        self,
+        old: bytes,
+        role: str,
+        value: bytes,
+        replaced: Collection[Sibling] | None,
+        stamp: int,
+        flags: int,
+        expiry_ms: int = 0,
+        tombstone: bool = False,
+    ) -> bytes:
+        """`replace` by one tombstone, contribution or expiry. Mostly, the record is no collection. HOT"""
+        if not old and stamp:
+            actor = self._new_actor()
+            first = actor, 1, stamp, expiry_ms, flags, role, tombstone, value
+            body = b"\x02" + records.pack((((actor, 1),), (), (first,), 0, 0))
+            return xxh3_64_digest(body) + body
+        state = records.unpack(old) if old and old[FORM_AT] < ROWS else records.NOTHING
+        vector, siblings = state.vector, state.siblings
+        actor, last = dot = self._last_dot(vector)
+        if not last or state.cloud or not siblings or siblings[-1].actor > actor:
+            return self.replace(old, [(role, value)], replaced, stamp, flags, expiry_ms, tombstone)
+        kept: list[object] = []
+        greatest = 0
+        for each in siblings:
+            if each.stamp > greatest:
+                greatest = each.stamp
+            if replaced is not None and each not in replaced:
+                kept.append(each)
+        stamp = stamp if stamp > greatest else stamp_above(greatest, stamp)
+        kept.append((actor, last + 1, stamp, expiry_ms, flags, role, tombstone, value))
+        vector = vector.copy()
+        vector[vector.index(dot)] = actor, last + 1
+        body = b"\x02" + records.pack((vector, (), kept, state.world, state.partial))
+        return xxh3_64_digest(body) + body
 
     def replace(
         self,
@@ -256,7 +296,7 @@ class DotSource:
 
     def last_actor(self, record: bytes) -> bytes:
         """The actor of the next dot of this key; b"" if that will be a new one."""
-        state = as_indexed(record) or records.unpack(record)
+        state = (record and record[FORM_AT] >= ROWS and as_indexed(record)) or records.unpack(record)
         if isinstance(state, Record) and not state.cloud:
             return self._last_dot(state.vector)[0]
         return self._last_dot(DotSet(state).last_counters(self.prefix).items())[0]

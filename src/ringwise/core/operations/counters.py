@@ -23,7 +23,7 @@ from ringwise.core.data.counter import (
     session_actor,
 )
 from ringwise.core.data.indexed_collection import as_indexed
-from ringwise.core.data.record import Sibling
+from ringwise.core.data.record import FORM_AT, GENERAL, Sibling
 from ringwise.core.errors import SequenceGap, TooManySessions, WrongType
 from ringwise.core.hybrid_clock import stamp_above
 from ringwise.core.operations.draft import Draft
@@ -48,8 +48,7 @@ class _Sum(Struct, gc=False):
                 is_whole_sum = value.base is None and len(value.contributions) == 1 and type(self.number) is int
                 total = self.number if is_whole_sum else add(total, number_of(amount_in(each.value)))
                 replaced.append(each)
-        new = [(CONTRIBUTION, value.tag + amount_text(total))]
-        draft.write_each(new, replaced, origin=draft.origin(actor, value.base, value.contributions))
+        draft.contribute(value.tag + amount_text(total), replaced, draft.origin(actor, value.base, value.contributions))
 
 
 def increment(draft: Draft, amount: bytes, is_decimal: bool = False) -> VisibleValue:
@@ -91,7 +90,7 @@ def increment_once(draft: Draft, amount: int, session: bytes, counter: int) -> b
 def _number(draft: Draft) -> tuple[list[Sibling], VisibleValue]:
     """The versions of the key, and the value to add to. Raises WrongType."""
     record = draft.record
-    if as_indexed(record) is not None:
+    if record and record[FORM_AT] > GENERAL and as_indexed(record) is not None:
         draft.string()  # before all its members are listed
     siblings = records.unpack(record).siblings
     value = VisibleValue(siblings, draft.wall_ms)

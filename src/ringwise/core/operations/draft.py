@@ -14,7 +14,7 @@ from msgspec import Struct
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.data import record as records
 from ringwise.core.data import versions
-from ringwise.core.data.counter import EXPIRY, Number, has_expired
+from ringwise.core.data.counter import CONTRIBUTION, EXPIRY, Number, has_expired
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.versions import Write
@@ -110,6 +110,10 @@ class Draft(Struct, eq=False):
             raise CollectionTooLarge(size, bytes_max, noun)
         self._record = record
 
+    def contribute(self, amount: bytes, replaced: Collection[Sibling], origin: int) -> None:
+        """A contribution to a counter, in the place of some versions (V9)."""
+        self._record = self.dots.replace_one(self._record, CONTRIBUTION, amount, replaced, self.clock.issue(), origin)
+
     def origin(self, actor: bytes, base: Sibling | None, counted: Sequence[Sibling]) -> int:
         """Of an actor's next contribution to a counter (V9): that of its last one, or the latest of the others."""
         if base is not None and not base.tombstone:
@@ -122,8 +126,8 @@ class Draft(Struct, eq=False):
     def expire(self, expiry_ms: int) -> None:
         """A new expiry in the place of the others (V7). 0: never."""
         record = self.record
-        replaced = versions.registers(record)
-        ahead = [each for each in replaced if not has_expired(each.expiry_ms, self.wall_ms)]
-        if len(ahead) < len(replaced) and (shown := self.visible()) is not None and not versions.is_plain(shown):
-            replaced = ahead  # without a register that has passed, its members would be back
-        self._record = self.dots.replace(record, [(EXPIRY, b"")], replaced, self.clock.issue(), 0, expiry_ms)
+        if replaced := versions.registers(record):
+            ahead = [each for each in replaced if not has_expired(each.expiry_ms, self.wall_ms)]
+            if len(ahead) < len(replaced) and (shown := self.visible()) is not None and not versions.is_plain(shown):
+                replaced = ahead  # without a register that has passed, its members would be back
+        self._record = self.dots.replace_one(record, EXPIRY, b"", replaced, self.clock.issue(), 0, expiry_ms)
