@@ -267,7 +267,7 @@ def test_a_renewed_lock_lasts_when_a_fast_clock_is_set_right():
     a, _, c = cluster.owners
     cluster.set_clocks(20_000, [c])
     cluster.lock(a, b"first")
-    cluster.do(a.update, KEY, "expire_if", (b"first", 10_000, 0), LINEARIZABLE)
+    cluster.do(a.update, KEY, "expire", (a.wall_ms + 10_000,), LINEARIZABLE)
     cluster.set_clocks(0, [c])
     assert cluster.lock(a, b"second") == b"first"
 

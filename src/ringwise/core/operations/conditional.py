@@ -1,4 +1,4 @@
-"""Changes with a condition on the present value: SET with NX, XX or IFEQ, DELEX, HSETNX, and what lock libraries do.
+"""Changes with a condition on the present value: SET with NX, XX or IFEQ, DELEX and HSETNX.
 
 Each returns whether its condition was met. If not, it writes nothing. The rule `conditions` of a bucket says whether they run in
 the register of the key (R7), or reserve it as other updates do (R11).
@@ -7,14 +7,11 @@ the register of the key (R7), or reserve it as other updates do (R11).
 from __future__ import annotations
 
 from ringwise.core.data import versions
-from ringwise.core.operations.counters import increment
 from ringwise.core.operations.draft import NX, XX, Draft
 from ringwise.core.operations.maps import hash_set
 from ringwise.core.operations.strings import delete, set_
 
 EQUAL, DIFFERENT, SAME_VERSION = 16, 32, 64  # conditions beside NX and XX
-ADDS = 1  # `expire_if` adds to the time that is left
-EXPIRING = 2  # `expire_if` changes only a key that expires
 
 
 def _meets(draft: Draft, condition: int, expected: bytes) -> bool:
@@ -46,21 +43,6 @@ def delete_if(draft: Draft, condition: int, expected: bytes) -> bool:
     return _meets(draft, condition, expected) and draft.visible() is not None and delete(draft)
 
 
-def expire_if(draft: Draft, expected: bytes, ttl_ms: int, options: int = 0) -> bool:
-    """Extends a lock."""
-    value = draft.string()
-    if value is None or value.value != expected or (options & EXPIRING and not value.expiry_ms):
-        return False
-    draft.expire(min(max(1, (value.expiry_ms if options & ADDS else draft.now_ms) + ttl_ms), 2**63 - 1))
-    return True
-
-
 def hash_set_new(draft: Draft, bytes_max: int, field: bytes, value: bytes) -> bool:
     is_new = field not in (versions.fields(draft.record, draft.wall_ms) or ())
     return is_new and bool(hash_set(draft, bytes_max, field, value))
-
-
-def increment_present(draft: Draft, amount: bytes, is_decimal: bool = False) -> bool:
-    if exists := draft.visible() is not None:
-        increment(draft, amount, is_decimal)
-    return exists
