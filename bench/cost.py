@@ -44,10 +44,10 @@ from ringwise.core.peers.scripts import digest_of
 from ringwise.runtime import turn
 from ringwise.runtime.memory import tune_garbage_collector
 from ringwise.runtime.turn import Turn
-from ringwise.server.clients import Clients
 from ringwise.server.commands.table import TABLE, forwarded_commands
-from ringwise.server.lua import interpreter, ticker
-from ringwise.server.session import Session
+from ringwise.server.connection.clients import Clients
+from ringwise.server.connection.session import Session
+from ringwise.server.scripting.lua import interpreter, ticker
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage import lsm, page_cache
 from ringwise.storage.disk import OsDisk

@@ -23,9 +23,9 @@ from harness.servers import BenchmarkError
 from bench.cost import Cluster, Machine, encoded
 from ringwise.core.cluster.ring import slot_of
 from ringwise.runtime.memory import tune_garbage_collector
-from ringwise.server.clients import Clients
 from ringwise.server.commands.table import TABLE
-from ringwise.server.session import Session
+from ringwise.server.connection.clients import Clients
+from ringwise.server.connection.session import Session
 
 SIZES = 3, 6, 12, 30
 CLIENTS, KEYS = 64, 300  # of each node

@@ -64,7 +64,7 @@ from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.peer_authentication import NotAMember, PasswordAuthenticator
 from ringwise.runtime.settings import StartError
 from ringwise.server.commands.table import TABLE, forwarded_commands
-from ringwise.server.group_step import GroupStep, Task
+from ringwise.server.execute.group_step import GroupStep, Task
 from ringwise.server.http import login, parse, values
 from ringwise.server.http.message import JSON, Refusal, Request
 from ringwise.sim.disk import TornDisk
@@ -544,7 +544,7 @@ def chunk() -> Decoder:
     )
 
 
-@covers("server/key_step.py")
+@covers("server/execute/key_step.py")
 def forwarded_step() -> Decoder:
     def decode(data: bytes) -> object:
         return forwarded_commands(SimpleNamespace(bucket=None), [data]).parts()
@@ -553,7 +553,7 @@ def forwarded_step() -> Decoder:
     return Decoder(sent, decode, IN_MESSAGE)
 
 
-@covers("server/group_step.py", "server/group_call.py")
+@covers("server/execute/group_step.py", "server/execute/group_call.py")
 def forwarded_group_step() -> Decoder:
     def decode(data: bytes) -> object:
         return forwarded_commands(None, [data, 0]).parts()

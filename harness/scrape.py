@@ -11,7 +11,7 @@ from ringwise.client.commands import pack
 from ringwise.runtime.files import divide_files
 from ringwise.runtime.serve import Process
 from ringwise.runtime.settings import Settings
-from ringwise.server.hot_keys import Use
+from ringwise.server.monitoring.hot_keys import Use
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.identity import open_identity
 

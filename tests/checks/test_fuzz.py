@@ -20,7 +20,7 @@ NOT_FUZZED = {
     "server/commands/functions.py": "reads a reply that the interpreter has made",
     "server/commands/pops.py": "reads a reply that a node has made",
     "server/commands/backup.py": "has one typed decoder, and refuses all its errors",
-    "server/plan.py": "reads the reply that a step has packed, from a frame with a checksum",
+    "server/execute/plan.py": "reads the reply that a step has packed, from a frame with a checksum",
     "runtime/merging.py": "reads the pipe from its own child process",
     "runtime/merge_subprocess.py": "reads the pipe from its parent process",
     "admin/supervision/supervisor.py": "reads the private socket of `ringwise dev`",

@@ -8,7 +8,7 @@ from tests.server.fake import Connection
 from tests.server.racing import encoded, parsed
 
 from ringwise.cli import cli
-from ringwise.server.clients import Clients
+from ringwise.server.connection.clients import Clients
 
 TICKS_MAX = 1_000  # for a reply
 

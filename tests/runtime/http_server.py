@@ -18,7 +18,7 @@ from ringwise.core.coordinator.read_batch import About
 from ringwise.core.sink import Sink
 from ringwise.runtime.http import LIMITS, HttpServer, Limits
 from ringwise.runtime.turn import Turn
-from ringwise.server.clients import Passwords
+from ringwise.server.connection.clients import Passwords
 
 
 class Node(FakeNode, IdleNode):

@@ -20,7 +20,7 @@ from ringwise.core.turn_clock import TurnClock
 from ringwise.runtime import server as server_module
 from ringwise.runtime.server import READ_BYTES_MIN, ClientServer
 from ringwise.runtime.turn import Turn
-from ringwise.server.clients import Clients
+from ringwise.server.connection.clients import Clients
 
 
 class FakeNode(IdleNode):

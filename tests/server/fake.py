@@ -45,9 +45,9 @@ from ringwise.core.sink import Sink
 from ringwise.core.status_conditions import Conditions
 from ringwise.core.topology_requests import LostMember
 from ringwise.core.turn_clock import TurnClock
-from ringwise.server.clients import Clients
 from ringwise.server.commands.table import TABLE
-from ringwise.server.session import Session
+from ringwise.server.connection.clients import Clients
+from ringwise.server.connection.session import Session
 
 MEMBERS = [
     Member(f"n{i}", bytes([i]) * 6, "127.0.0.1", 9379 + i, 7379 + i, 8379 + i, cluster_port=10379 + i) for i in range(3)

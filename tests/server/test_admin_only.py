@@ -5,9 +5,9 @@ import re
 import pytest
 from tests.server.fake import Connection, FakeNode
 
-from ringwise.server.admin_only import GUARDED
-from ringwise.server.clients import Clients
 from ringwise.server.commands.table import TABLE
+from ringwise.server.connection.admin_only import GUARDED
+from ringwise.server.connection.clients import Clients
 
 CHANGES = [
     "RW.MEMBERS REMOVE n1",

@@ -8,9 +8,9 @@ import pytest
 from msgspec import structs
 
 from ringwise.core.cluster.ring import slot_of
-from ringwise.server.clients import Clients
-from ringwise.server.cluster_session import CONNECTION_PAUSE_MS, SLOT_PAUSE_MS, ClusterSession
-from ringwise.server.session import Session
+from ringwise.server.connection.clients import Clients
+from ringwise.server.connection.cluster_session import CONNECTION_PAUSE_MS, SLOT_PAUSE_MS, ClusterSession
+from ringwise.server.connection.session import Session
 
 from .fake import FOURTH, MEMBERS, Connection, FakeNode, formed_topology, request
 

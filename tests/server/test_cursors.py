@@ -6,7 +6,7 @@ import pytest
 from tests.server.http_client import Http, told
 from tests.server.redis_client import Client
 
-from ringwise.server.pages import PAGES_MAX
+from ringwise.server.commands.pages import PAGES_MAX
 
 MEMBERS = [b"member:%d" % n for n in range(300)]
 SAFE_MAX = 2**53 - 1  # Number.MAX_SAFE_INTEGER

@@ -25,7 +25,7 @@ from ringwise.core.data.dots import DotSource
 from ringwise.core.data.or_map import HASH
 from ringwise.core.data.versions import Write
 from ringwise.core.operations import lists
-from ringwise.server.clock_text import Names
+from ringwise.server.commands.clock_text import Names
 
 A, B, C = (member.id for member in MEMBERS)
 RED = DotSource(A, b"0000").put(b"", b"Red", 1 << 16)

@@ -9,7 +9,7 @@ from tests.server.racing import Grouped, Racing, says
 
 from ringwise.core.coordinator import group_turn, key_counts
 from ringwise.core.peers import messages
-from ringwise.server import key_step
+from ringwise.server.execute import key_step
 from ringwise.wire.refusals import reason_in
 
 PAIR = "{k}a {k}b"

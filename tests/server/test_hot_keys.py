@@ -1,4 +1,4 @@
-"""The keys that clients use most, by a sample (server/hot_keys.py)."""
+"""The keys that clients use most, by a sample (server/monitoring/hot_keys.py)."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ringwise.server import hot_keys
-from ringwise.server.hot_keys import KEYS_MAX, WINDOW_MS, HotKeys, Use
+from ringwise.server.monitoring import hot_keys
+from ringwise.server.monitoring.hot_keys import KEYS_MAX, WINDOW_MS, HotKeys, Use
 
 
 def use(number: int) -> Use:

@@ -7,8 +7,8 @@ from collections.abc import Callable
 import pytest
 from tests.server.fake import Connection, FakeNode, request
 
-from ringwise.server.clients import Clients
-from ringwise.server.session import UNAUTHENTICATED_BYTES_MAX
+from ringwise.server.connection.clients import Clients
+from ringwise.server.connection.session import UNAUTHENTICATED_BYTES_MAX
 
 NOAUTH = b"-NOAUTH Authentication required.\r\n"
 WRONG = "WRONGPASS invalid username-password pair or user is disabled."

@@ -1,4 +1,4 @@
-"""Commands that name very many members are done in parts (server/shapes.py)."""
+"""Commands that name very many members are done in parts (server/execute/shapes.py)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 from tests.server.fake import Connection, FakeNode
 
 from ringwise.core.errors import UnknownOutcome
-from ringwise.server.shapes import MEMBERS_AT_ONCE
+from ringwise.server.execute.shapes import MEMBERS_AT_ONCE
 
 COUNT = 2 * MEMBERS_AT_ONCE + 100
 NAMES = [b"m%d" % number for number in range(COUNT)]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from tests.server.racing import Racing, says
 
-from ringwise.server import group_step, key_step
+from ringwise.server.execute import group_step, key_step
 
 
 @pytest.fixture

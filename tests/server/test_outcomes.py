@@ -4,9 +4,9 @@ import pytest
 
 from ringwise.core.data import versions
 from ringwise.core.errors import NotReady, Overloaded, Relayed, UnknownOutcome
-from ringwise.server import transaction
-from ringwise.server.clients import Clients
+from ringwise.server.connection.clients import Clients
 from ringwise.server.errors import FailedAfterWrite
+from ringwise.server.execute import transaction
 from ringwise.server.http.message import refusal_of
 
 from .fake import Connection, FakeNode, request
@@ -61,10 +61,10 @@ def test_a_deletion_that_finds_nothing_does_what_del_does(line):
 @pytest.mark.parametrize(
     ("lines", "broken"),
     [
-        (["GET k"], "reply_batch.value_of"),
+        (["GET k"], "connection.reply_batch.value_of"),
         (["TYPE k"], "commands.key_info.type_of"),
         (["KEYS *"], "commands.keyspace.bulk"),
-        (["MULTI", "GET k", "EXEC"], "shapes.encode"),
+        (["MULTI", "GET k", "EXEC"], "execute.shapes.encode"),
         (["MULTI", "SET k 2", "KEYS *", "EXEC"], "commands.keyspace.matcher_of"),
     ],
 )

@@ -14,8 +14,8 @@ from tests.server.fake import FakeNode
 
 from ringwise.core.errors import Failure
 from ringwise.server.commands.table import TABLE
-from ringwise.server.function import Function
-from ringwise.server.parser import (
+from ringwise.server.execute.function import Function
+from ringwise.server.execute.parser import (
     EACH_KEY,
     ONCE,
     AnyOf,

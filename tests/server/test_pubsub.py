@@ -10,10 +10,10 @@ from tests.server.differential import redis as redis_fixture
 from tests.server.fake import Connection, FakeNode, request
 from tests.server.racing import Racing
 
-from ringwise.server.clients import Clients
-from ringwise.server.cluster_session import ClusterSession
 from ringwise.server.commands import pubsub
-from ringwise.server.session import UNREAD_BYTES_MAX
+from ringwise.server.connection.clients import Clients
+from ringwise.server.connection.cluster_session import ClusterSession
+from ringwise.server.connection.session import UNREAD_BYTES_MAX
 
 redis = redis_fixture
 CHANNELS = ["a", "ab", "b", ""]

@@ -10,10 +10,10 @@ from tests.server.compare_replies import Peer
 from tests.server.differential import redis as redis_fixture
 from tests.server.fake import Connection, FakeNode
 
+from ringwise.server.commands.redis_commands import REDIS_COMMANDS
 from ringwise.server.commands.table import TABLE
-from ringwise.server.redis_commands import REDIS_COMMANDS
+from ringwise.server.commands.unsupported import NEVER, SUBCOMMANDS
 from ringwise.server.reference import GROUPS, reference
-from ringwise.server.unsupported import NEVER, SUBCOMMANDS
 
 redis = redis_fixture
 DOCUMENT = Path(__file__).parents[2] / "docs" / "reference" / "commands.md"

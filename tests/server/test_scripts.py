@@ -1,4 +1,4 @@
-"""EVAL and SCRIPT on a cluster. tests/server/lua has the interpreter."""
+"""EVAL and SCRIPT on a cluster. tests/server/scripting/lua has the interpreter."""
 
 import tracemalloc
 from dataclasses import replace
@@ -15,8 +15,8 @@ from ringwise.core.coordinator import group_turn, updates
 from ringwise.core.data.record import unpack
 from ringwise.core.data.register import is_register
 from ringwise.core.peers import scripts
-from ringwise.server import script_pacing
-from ringwise.server.lua import interpreter
+from ringwise.server.scripting import pacing as script_pacing
+from ringwise.server.scripting.lua import interpreter
 
 LIMIT = "local n = redis.call('incr', KEYS[1]) if n == 1 then redis.call('expire', KEYS[1], 60) end return n"
 TRANSFER = "return redis.call('decrby', KEYS[1], ARGV[1]) + redis.call('incrby', KEYS[2], ARGV[1])"

@@ -11,10 +11,10 @@ import pytest
 from tests.server.fake import Connection, FakeNode, request
 from tests.server.redis_client import Client
 
-from ringwise.server.clients import Clients, Usage
+from ringwise.server.commands.redis_commands import GROUPS
 from ringwise.server.commands.server_info import KEYSPACE_MS
 from ringwise.server.commands.table import TABLE
-from ringwise.server.redis_commands import GROUPS
+from ringwise.server.connection.clients import Clients, Usage
 
 
 def parsed(data: bytes) -> Any:

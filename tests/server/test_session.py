@@ -11,7 +11,7 @@ from tests.server.fake import Connection, FakeNode, request
 
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Overloaded, QuorumNotReached, UnknownOutcome
-from ringwise.server.session import FLUSH_BYTES_HIGH, WINDOW_MAX, WINDOW_MIN
+from ringwise.server.connection.session import FLUSH_BYTES_HIGH, WINDOW_MAX, WINDOW_MIN
 from ringwise.wire.replies import bulk
 
 BIG = b"x" * 20_000

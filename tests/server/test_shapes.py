@@ -13,8 +13,8 @@ from tests.server.racing import Racing, encoded
 
 from ringwise.core.operations.group import Later, NeedsMore
 from ringwise.server.commands.table import TABLE
-from ringwise.server.function import Function
-from ringwise.server.shapes import ReadFunction
+from ringwise.server.execute.function import Function
+from ringwise.server.execute.shapes import ReadFunction
 
 ROWS = {
     f"{parent.name} {row.name}" if row is not parent else row.name: row

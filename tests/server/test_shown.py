@@ -1,4 +1,4 @@
-"""One reply for all who ask the same in one turn (server/reply_cache.py)."""
+"""One reply for all who ask the same in one turn (server/execute/reply_cache.py)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from tests.server.fake import Connection, FakeNode, request
 
 from ringwise.core.data import sorted_ranges as ranges
-from ringwise.server.clients import Clients
+from ringwise.server.connection.clients import Clients
 
 READS = (
     "HGET h f1", "HGET h f2", "HGETALL h", "HKEYS h", "HVALS h", "HLEN h", "HEXISTS h f1", "HSTRLEN h f1",
@@ -145,9 +145,9 @@ def test_random_reads_and_writes_are_answered_as_if_each_were_alone(monkeypatch:
             told = in_one_turn(shared, script)
             with monkeypatch.context() as without:
                 never = property(lambda _: None, lambda *_: None)
-                without.setattr("ringwise.server.reply_cache.ReplyCache.answered", never, raising=False)
+                without.setattr("ringwise.server.execute.reply_cache.ReplyCache.answered", never, raising=False)
                 without.setattr(
-                    "ringwise.server.reply_cache.ReplyCache.value",
+                    "ringwise.server.execute.reply_cache.ReplyCache.value",
                     lambda _, record, view, wall_ms: view(record, wall_ms),
                 )
                 assert in_one_turn(alone, script) == told, (seed, turn)

@@ -3,9 +3,9 @@
 import pytest
 from tests.server.fake import Connection, FakeNode
 
-from ringwise.server.clients import Clients
-from ringwise.server.cluster_session import ClusterSession
-from ringwise.server.session import Session
+from ringwise.server.connection.clients import Clients
+from ringwise.server.connection.cluster_session import ClusterSession
+from ringwise.server.connection.session import Session
 
 
 def connect(standalone, kind=Session):

@@ -5,10 +5,10 @@ import pytest
 from tests.core.tombstones.deletions import cluster_of, until
 from tests.server.fake import Connection, request
 
-from ringwise.server.clients import Clients
 from ringwise.server.commands.table import TABLE
-from ringwise.server.slow_log import ENTRIES_A_TURN, SlowLog
-from ringwise.server.statistics import CODES_MAX, NAMES_MAX, Errors
+from ringwise.server.connection.clients import Clients
+from ringwise.server.monitoring.slow_log import ENTRIES_A_TURN, SlowLog
+from ringwise.server.monitoring.statistics import CODES_MAX, NAMES_MAX, Errors
 
 
 class Watched:

@@ -6,7 +6,7 @@ import pytest
 from msgspec import Struct, msgpack
 from tests.server.racing import Grouped, parsed, says
 
-from ringwise.server import group_step
+from ringwise.server.execute import group_step
 
 
 def reply_to_late_step(cluster, key, line, before="PING"):

@@ -8,9 +8,9 @@ import pytest
 from tests.server.fake import Connection, FakeNode, request
 
 from ringwise.core.cluster.ring import slot_of
-from ringwise.server.clients import Clients
-from ringwise.server.command_queue import BYTES_MAX
-from ringwise.server.transaction import REPLY_BYTES_MAX, UNDER_WAY_MAX
+from ringwise.server.connection.clients import Clients
+from ringwise.server.connection.command_queue import BYTES_MAX
+from ringwise.server.execute.transaction import REPLY_BYTES_MAX, UNDER_WAY_MAX
 
 
 def test_the_replies_of_a_batch_are_bounded_together() -> None:

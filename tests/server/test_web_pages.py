@@ -3,8 +3,8 @@
 import pytest
 from tests.server.fake import Connection, FakeNode
 
-from ringwise.server.cluster_session import ClusterSession
-from ringwise.server.session import Session
+from ringwise.server.connection.cluster_session import ClusterSession
+from ringwise.server.connection.session import Session
 
 HEADS = [
     b"POST / HTTP/1.1\r\nHost: localhost:7379\r\nContent-Type: text/plain\r\n\r\n",

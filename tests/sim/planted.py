@@ -10,7 +10,7 @@ import pytest
 
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import OPERATIONS
-from ringwise.server.key_step import KeyView
+from ringwise.server.execute.key_step import KeyView
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import Report, run
 from ringwise.sim.small_ring import small_ring

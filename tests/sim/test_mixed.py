@@ -11,7 +11,7 @@ from ringwise.core.operations.strings import delete
 from ringwise.core.repair.anti_entropy import PeerRepair
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.late_writes import LateWrites
-from ringwise.server.one_step import OneStep
+from ringwise.server.execute.one_step import OneStep
 from ringwise.sim import __main__ as command
 from ringwise.sim.mixed import MixedSimulation, run_mixed
 from ringwise.storage import backup

@@ -116,7 +116,7 @@ class Node:
     ) -> None:
         """`save_topology` writes its argument to the disk, or raises OSError. `saved_topology` is what it has last written,
         before a restart, and goes into `topology`, which is empty. `started_ms` is the time by the wall clock. `commands` makes
-        the step of commands that another node has forwarded (server/key_step.py).
+        the step of commands that another node has forwarded (server/execute/key_step.py).
         """
         self.member = member
         self.id: NodeId = member.id

@@ -27,7 +27,7 @@ from ringwise.runtime import log
 from ringwise.runtime.histogram import Histogram
 from ringwise.runtime.sockets import address_text
 from ringwise.runtime.turn import Turn
-from ringwise.server.clients import Passwords
+from ringwise.server.connection.clients import Passwords
 from ringwise.server.http.app import App, body_too_large
 from ringwise.server.http.live import Overview
 from ringwise.server.http.login import OPEN_PATHS, credentials_of, unauthorized

@@ -21,7 +21,7 @@ from ringwise.core.errors import Busy, Failure, Refused
 from ringwise.core.node import Node
 from ringwise.runtime import log
 from ringwise.runtime.worker import ThreadWorker
-from ringwise.server.clients import Job
+from ringwise.server.connection.clients import Job
 from ringwise.storage.backup import (
     Manifest,
     begin_snapshot,
@@ -50,7 +50,7 @@ PAGE_PAUSE_S = 0.004  # while a backup is verified: at most 64,000 records a sec
 
 
 class NodeJobs:
-    """`Jobs` of server/clients.py."""
+    """`Jobs` of server/connection/clients.py."""
 
     def __init__(
         self,

@@ -9,7 +9,7 @@ import resource
 import sys
 from pathlib import Path
 
-from ringwise.server.clients import Usage
+from ringwise.server.connection.clients import Usage
 
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 _MACHINE_BYTES = PAGE_BYTES * os.sysconf("SC_PHYS_PAGES")

@@ -33,8 +33,8 @@ from ringwise.runtime.turn import Turn
 from ringwise.server.commands.members import moves_made
 from ringwise.server.commands.replace import under_replicated
 from ringwise.server.commands.table import TABLE
-from ringwise.server.hot_keys import NAMED_MAX
-from ringwise.server.statistics import OTHER
+from ringwise.server.monitoring.hot_keys import NAMED_MAX
+from ringwise.server.monitoring.statistics import OTHER
 from ringwise.storage.engines import Engines
 from ringwise.storage.store import Store
 

@@ -1,7 +1,8 @@
 """Checks the passwords of clients (P3).
 
 Each line of `--password-file` is a valid password, or its argon2 hash (`ringwise password` makes one). So clients can change to a
-new password one by one. The same holds for `--admin-password-file`, whose passwords may do more (server/admin_only.py).
+new password one by one. The same holds for `--admin-password-file`, whose passwords may do more
+(server/connection/admin_only.py).
 
 A password that was right is remembered as a digest, under a key that only this process has. Later
 connections and HTTP requests with it cost microseconds.
@@ -28,7 +29,7 @@ from argon2.low_level import hash_secret_raw
 from ringwise.runtime import log
 from ringwise.runtime.settings import HASH_PREFIX, PASSWORD_BYTES_MAX, StartError
 from ringwise.runtime.worker import ThreadWorker
-from ringwise.server.clients import ADMIN_USER, DEFAULT_USER
+from ringwise.server.connection.clients import ADMIN_USER, DEFAULT_USER
 
 CHECKS_MAX = 32  # that wait for the thread; the last of them waits for some seconds
 CHECKS_OF_ADDRESS_MAX = 4

@@ -61,12 +61,12 @@ from ringwise.runtime.server import ClientServer
 from ringwise.runtime.settings import MEBIBYTE, Settings, StartError, block_cache_mb
 from ringwise.runtime.turn import Turn, elapsed_ms
 from ringwise.runtime.worker import ThreadWorker
-from ringwise.server.clients import Clients, Usage
-from ringwise.server.cluster_session import ClusterSession
 from ringwise.server.commands.table import forwarded_commands
+from ringwise.server.connection.clients import Clients, Usage
+from ringwise.server.connection.cluster_session import ClusterSession
+from ringwise.server.connection.sentinel_session import SentinelSession
 from ringwise.server.http.sites import Sites
-from ringwise.server.sentinel_session import SentinelSession
-from ringwise.server.slow_log import SlowLog
+from ringwise.server.monitoring.slow_log import SlowLog
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines import Engines
 from ringwise.storage.errors import DataLost, StorageError

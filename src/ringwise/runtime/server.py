@@ -33,13 +33,13 @@ from ringwise.runtime.histogram import Histogram
 from ringwise.runtime.sockets import address_text, keep_alive, send_at_once
 from ringwise.runtime.tls import reason_of
 from ringwise.runtime.turn import Turn
-from ringwise.server.call import Command
-from ringwise.server.clients import TOO_MANY_CLIENTS, Clients
 from ringwise.server.commands.table import TABLE
-from ringwise.server.hot_keys import Use
+from ringwise.server.connection.clients import TOO_MANY_CLIENTS, Clients
+from ringwise.server.connection.session import Session
+from ringwise.server.execute.call import Command
+from ringwise.server.monitoring.hot_keys import Use
+from ringwise.server.monitoring.statistics import Durations
 from ringwise.server.node_interface import Node
-from ringwise.server.session import Session
-from ringwise.server.statistics import Durations
 
 WRITE_BUFFER_BYTES_MAX = 4 * 1024 * 1024  # with more unsent bytes, a connection is not read; a few large values fit
 SEND_BYTES = 1024 * 1024  # of unsent bytes are joined for one send: a subscriber may be far behind

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from ringwise.server.call import Command
+from ringwise.server.commands.redis_commands import GROUPS
 from ringwise.server.commands.table import TABLE
-from ringwise.server.redis_commands import GROUPS
-from ringwise.server.unsupported import NEVER, SUBCOMMANDS
+from ringwise.server.commands.unsupported import NEVER, SUBCOMMANDS
+from ringwise.server.execute.call import Command
 
 REFUSED = "Refused: it "  # so begin the summaries of commands that the command table has, but refuses
 _HEAD = """# Commands

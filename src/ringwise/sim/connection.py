@@ -6,9 +6,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from ringwise.server.clients import Clients
 from ringwise.server.commands.table import TABLE
-from ringwise.server.session import Session
+from ringwise.server.connection.clients import Clients
+from ringwise.server.connection.session import Session
 from ringwise.sim.history import Operation
 from ringwise.sim.scheduler import Scheduler
 from ringwise.sim.witnessed_node import WitnessedNode

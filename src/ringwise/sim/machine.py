@@ -23,8 +23,8 @@ from ringwise.core.data.keys import key_of
 from ringwise.core.gossip.packets import State
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.peers.messages import Hello, Message, NodeId, encode
-from ringwise.server.clients import Clients
 from ringwise.server.commands.table import forwarded_commands
+from ringwise.server.connection.clients import Clients
 from ringwise.sim.checks.bucket_rules import FAILURES, FUNCTION, union
 from ringwise.sim.connection import Client, ClientConnection
 from ringwise.sim.disk import Crash, PowerFailure, TornDisk

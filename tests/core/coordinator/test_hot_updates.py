@@ -20,7 +20,7 @@ from ringwise.core.data.or_map import score_bytes
 from ringwise.core.data.record import encoded
 from ringwise.core.peers import messages
 from ringwise.server.commands.table import TABLE
-from ringwise.server.key_step import KeyStep
+from ringwise.server.execute.key_step import KeyStep
 
 LIMIT = 1 << 20
 Update = tuple[bytes, str, tuple[bytes | int, ...]]

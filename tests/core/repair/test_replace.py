@@ -26,7 +26,7 @@ from ringwise.core.peers import messages
 from ringwise.core.peers.messages import decode
 from ringwise.core.repair.pauses import Pauses
 from ringwise.core.topology_requests import LostMember
-from ringwise.server.cluster_map import ClusterMap
+from ringwise.server.connection.cluster_map import ClusterMap
 from ringwise.wire.frame import FrameReader
 
 

@@ -32,7 +32,7 @@ Arguments: TypeAlias = Sequence[bytes | int]
 
 MISTAKES = ArithmeticError, AttributeError, LookupError, TypeError, ValueError  # in the program
 READ_LATEST = "read"  # changes nothing
-COMMANDS = "commands"  # no operation, but commands of a client (server/key_step.py)
+COMMANDS = "commands"  # no operation, but commands of a client (server/execute/key_step.py)
 MERGE_LATE, DROP_REMOVED = "merge_late", "drop_removed"  # of registers, and not from clients (V10)
 
 

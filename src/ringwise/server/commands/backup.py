@@ -10,11 +10,11 @@ import msgspec
 from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore
 from ringwise.core.errors import Busy, Failure, Refused
-from ringwise.server.arguments import integer_of
-from ringwise.server.call import Call
-from ringwise.server.clients import Jobs
+from ringwise.server.connection.clients import Jobs
 from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.gather import when_done
+from ringwise.server.execute.arguments import integer_of
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.gather import when_done
 from ringwise.server.node_interface import document_of
 from ringwise.wire.replies import OK
 

@@ -9,11 +9,11 @@ from typing import Annotated, TypeAlias
 
 from ringwise.core.operations import bits, strings
 from ringwise.core.operations.bits import Access
-from ringwise.server.arguments import integer_of
 from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.parser import Key, Late, Rest, choice, integer
-from ringwise.server.shapes import plan, read, step
-from ringwise.server.view import Plan, View
+from ringwise.server.execute.arguments import integer_of
+from ringwise.server.execute.parser import Key, Late, Rest, choice, integer
+from ringwise.server.execute.shapes import plan, read, step
+from ringwise.server.execute.view import Plan, View
 from ringwise.wire.replies import Value
 
 OFFSET_MAX = 2**32 - 1  # as in Redis. A change is also limited by the size of a value

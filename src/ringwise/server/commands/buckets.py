@@ -16,13 +16,13 @@ from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.ring import is_grouped
 from ringwise.core.consistency import ALL
 from ringwise.core.errors import Failure, NoSuchBucket, Refused
-from ringwise.server.arguments import integer_of, option_pairs
-from ringwise.server.call import Call
 from ringwise.server.commands.keyspace import if_empty
 from ringwise.server.errors import SYNTAX, CommandError, printable
-from ringwise.server.gather import when_done
+from ringwise.server.execute.arguments import integer_of, option_pairs
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.gather import when_done
+from ringwise.server.execute.view import DONE, View
 from ringwise.server.node_interface import Node, document_of
-from ringwise.server.view import DONE, View
 from ringwise.wire.replies import OK, Value
 
 INT_MAX = 2**31 - 1  # Redis's own limit, which its error names

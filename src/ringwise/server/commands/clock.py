@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringwise.server.call import Call
+from ringwise.server.execute.call import Call
 from ringwise.server.node_interface import Node
 from ringwise.wire.replies import Value
 

@@ -1,6 +1,6 @@
 """The topology as Redis Cluster describes it, so that cluster clients send each key straight to an owner.
 
-server/cluster_map.py chooses the node that stands in the place of each slot's primary.
+server/connection/cluster_map.py chooses the node that stands in the place of each slot's primary.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from ringwise.core.cluster.document import Member, NodeId
 from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.consistency import LOCAL
 from ringwise.core.gossip.packets import State
-from ringwise.server.call import Call
-from ringwise.server.cluster_map import ClusterMap, cluster_port
+from ringwise.server.connection.cluster_map import ClusterMap, cluster_port
 from ringwise.server.errors import CommandError, printable
+from ringwise.server.execute.call import Call
 from ringwise.server.node_interface import Node, is_up
 from ringwise.wire.replies import Encoded, Value, encode
 

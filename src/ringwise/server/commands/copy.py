@@ -13,11 +13,11 @@ from ringwise.core.data import versions
 from ringwise.core.operations.copy import copied_values, has_later_increments, move_out, place, read_context
 from ringwise.server.commands.buckets import numbered_bucket
 from ringwise.server.errors import CommandError
-from ringwise.server.function import always
+from ringwise.server.execute.function import always
+from ringwise.server.execute.parser import Key, Options
+from ringwise.server.execute.shapes import plan
+from ringwise.server.execute.view import DONE, Plan, View
 from ringwise.server.node_interface import Node
-from ringwise.server.parser import Key, Options
-from ringwise.server.shapes import plan
-from ringwise.server.view import DONE, Plan, View
 from ringwise.wire.replies import Value
 
 _SAME = "ERR source and destination objects are the same"

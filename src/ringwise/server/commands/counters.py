@@ -8,11 +8,11 @@ from ringwise.core.consistency import EVERYWHERE, LOCAL, LOCAL_QUORUM, LOCAL_STR
 from ringwise.core.data.counter import INTEGER_MAX
 from ringwise.core.data.record import COUNTER_MAX
 from ringwise.core.operations import counters
-from ringwise.server.arguments import decimal, integer_of
 from ringwise.server.errors import CommandError
-from ringwise.server.parser import Key, choice
-from ringwise.server.shapes import step
-from ringwise.server.view import View
+from ringwise.server.execute.arguments import decimal, integer_of
+from ringwise.server.execute.parser import Key, choice
+from ringwise.server.execute.shapes import step
+from ringwise.server.execute.view import View
 from ringwise.wire.replies import Value
 
 SESSION_BYTES_MAX = 255

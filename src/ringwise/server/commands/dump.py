@@ -9,13 +9,13 @@ from ringwise.core.data.indexed_collection import as_indexed
 from ringwise.core.data.or_list import elements
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.register import decode
-from ringwise.server.arguments import check_key
-from ringwise.server.call import Call
 from ringwise.server.commands.key_info import type_of
-from ringwise.server.gather import Gather
-from ringwise.server.parser import Key
-from ringwise.server.shapes import read
-from ringwise.server.view import View
+from ringwise.server.execute.arguments import check_key
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.gather import Gather
+from ringwise.server.execute.parser import Key
+from ringwise.server.execute.shapes import read
+from ringwise.server.execute.view import View
 from ringwise.wire.replies import Value
 
 

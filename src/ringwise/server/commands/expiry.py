@@ -12,11 +12,11 @@ from ringwise.core.data.counter import INTEGER_MAX
 from ringwise.core.operations import expiry
 from ringwise.core.operations.draft import GT, LT, NX, XX
 from ringwise.core.operations.expiry import PLAIN
-from ringwise.server.arguments import EX, EXAT, PX, PXAT, Unit, expiry_of
 from ringwise.server.errors import CommandError
-from ringwise.server.parser import ONCE, AnyOf, Key, OneOf, Options, followed
-from ringwise.server.shapes import read, step
-from ringwise.server.view import View
+from ringwise.server.execute.arguments import EX, EXAT, PX, PXAT, Unit, expiry_of
+from ringwise.server.execute.parser import ONCE, AnyOf, Key, OneOf, Options, followed
+from ringwise.server.execute.shapes import read, step
+from ringwise.server.execute.view import View
 from ringwise.wire.replies import Value
 
 Lifetime: TypeAlias = tuple[Unit, bytes] | tuple[()]  # for `expiry_of`; empty if the option names no time

@@ -24,10 +24,10 @@ from ringwise.core.data.list_rows import position_of
 from ringwise.core.data.or_map import KINDS, LIST, as_text
 from ringwise.core.data.or_set import MARK, MEMBER
 from ringwise.core.data.record import Sibling
-from ringwise.server.arguments import check_key
-from ringwise.server.call import Call
-from ringwise.server.clock_text import Names
-from ringwise.server.gather import when_done
+from ringwise.server.commands.clock_text import Names
+from ringwise.server.execute.arguments import check_key
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.gather import when_done
 from ringwise.wire.replies import Value
 
 LEVELS = (ONE, QUORUM, STRONG, ALL)

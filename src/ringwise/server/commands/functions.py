@@ -11,15 +11,15 @@ import hiredis
 from ringwise.core.cluster.document import Document, Library
 from ringwise.core.cluster.document_changes import ChangeRefused, check_libraries
 from ringwise.core.errors import Refused
-from ringwise.server.call import Call
-from ringwise.server.cluster_map import cluster_port
+from ringwise.server.commands.pages import Pattern
+from ringwise.server.connection.cluster_map import cluster_port
 from ringwise.server.errors import CommandError, printable
-from ringwise.server.gather import when_done
-from ringwise.server.lua.interpreter import interpreter
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.gather import when_done
+from ringwise.server.execute.parser import Options
+from ringwise.server.execute.view import DONE
 from ringwise.server.node_interface import document_of
-from ringwise.server.pages import Pattern
-from ringwise.server.parser import Options
-from ringwise.server.view import DONE
+from ringwise.server.scripting.lua.interpreter import interpreter
 from ringwise.wire.replies import Value
 
 _FIRST_LINE = re.compile(rb"#!(?i:lua) +(?i:name)=(\w+)[ \r]*\n")

@@ -8,14 +8,14 @@ from typing import Annotated
 from ringwise.core.data import versions
 from ringwise.core.operations import maps
 from ringwise.core.operations.conditional import hash_set_new
-from ringwise.server.arguments import decimal, limit_for
+from ringwise.server.commands.pages import Cursor, PageOptions, page_reply
 from ringwise.server.commands.random_members import by_chance, members_reply
 from ringwise.server.errors import CommandError, wrong_arity
-from ringwise.server.function import always
-from ringwise.server.pages import Cursor, PageOptions, page_reply
-from ringwise.server.parser import Data, Key, Late, Member, MemberPairs, NewMember, choice
-from ringwise.server.shapes import Members, read, step
-from ringwise.server.view import View
+from ringwise.server.execute.arguments import decimal, limit_for
+from ringwise.server.execute.function import always
+from ringwise.server.execute.parser import Data, Key, Late, Member, MemberPairs, NewMember, choice
+from ringwise.server.execute.shapes import Members, read, step
+from ringwise.server.execute.view import View
 from ringwise.wire.replies import Value
 
 

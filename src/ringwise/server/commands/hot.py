@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ringwise.server.arguments import integer_of
-from ringwise.server.call import Call
+from ringwise.server.execute.arguments import integer_of
+from ringwise.server.execute.call import Call
 from ringwise.wire.replies import Double, Value
 
 SHOWN = 10

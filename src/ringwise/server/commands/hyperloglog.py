@@ -5,9 +5,9 @@ from __future__ import annotations
 from ringwise.core.data import hyperloglog, versions
 from ringwise.core.operations import hyperloglogs
 from ringwise.server.errors import CommandError
-from ringwise.server.parser import Data, Key
-from ringwise.server.shapes import plan, read, step
-from ringwise.server.view import DONE, Plan, View
+from ringwise.server.execute.parser import Data, Key
+from ringwise.server.execute.shapes import plan, read, step
+from ringwise.server.execute.view import DONE, Plan, View
 from ringwise.wire.replies import Value
 
 

@@ -7,11 +7,11 @@ from typing import Annotated
 from ringwise.core.data import versions
 from ringwise.core.data.or_map import KINDS
 from ringwise.core.data.record import Sibling, size_of
-from ringwise.server.call import Call
 from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.parser import ONCE, Key, Options
-from ringwise.server.shapes import read
-from ringwise.server.view import View
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.parser import ONCE, Key, Options
+from ringwise.server.execute.shapes import read
+from ringwise.server.execute.view import View
 from ringwise.wire.replies import Simple, Value
 
 

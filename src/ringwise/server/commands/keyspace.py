@@ -24,11 +24,11 @@ from ringwise.core.data import versions
 from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.errors import Failure
 from ringwise.core.replica.counts import Counts
-from ringwise.server.arguments import integer_of
-from ringwise.server.call import Call, Handler
 from ringwise.server.commands.key_info import type_of
+from ringwise.server.commands.pages import ScanOptions, cursor_of, matcher_of
 from ringwise.server.errors import CommandError
-from ringwise.server.pages import ScanOptions, cursor_of, matcher_of
+from ringwise.server.execute.arguments import integer_of
+from ringwise.server.execute.call import Call, Handler
 from ringwise.wire.replies import Encoded, Value, bulk
 
 PAGE_NAMES = 256  # of the other commands: about two milliseconds of a turn

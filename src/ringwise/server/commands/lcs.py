@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from ringwise.core.errors import WrongType
 from ringwise.server.errors import CommandError
-from ringwise.server.parser import Late, Options
-from ringwise.server.shapes import read
-from ringwise.server.view import View
+from ringwise.server.execute.parser import Late, Options
+from ringwise.server.execute.shapes import read
+from ringwise.server.execute.view import View
 from ringwise.wire.replies import Value
 
 BYTES_MAX = 4096  # of both values together: a few milliseconds of the event loop

@@ -1,10 +1,10 @@
-"""SCAN, KEYS and DBSIZE on the cluster port: one node of a client's map lists all keys, and the others none (cluster_map.py)."""
+"""SCAN, KEYS and DBSIZE on the cluster port: one node of a client's map lists all keys (connection/cluster_map.py)."""
 
 from __future__ import annotations
 
-from ringwise.server.call import Call
 from ringwise.server.commands import keyspace
-from ringwise.server.pages import ScanOptions, cursor_of
+from ringwise.server.commands.pages import ScanOptions, cursor_of
+from ringwise.server.execute.call import Call
 
 
 def scan(call: Call) -> None:

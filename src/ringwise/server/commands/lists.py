@@ -8,15 +8,15 @@ from typing import Annotated
 from ringwise.core.data.or_list import Elements, elements, span
 from ringwise.core.errors import Failure, UnknownOutcome
 from ringwise.core.operations import lists
-from ringwise.server.arguments import integer_of, limit_for
 from ringwise.server.commands.sets import PopCount
 from ringwise.server.errors import CommandError
-from ringwise.server.function import always
-from ringwise.server.key_step import ARGUMENTS_MAX
-from ringwise.server.parser import ENDS_ARITY, Data, Key, Options, choice, integer
-from ringwise.server.plan import after_writes, split
-from ringwise.server.shapes import Members, plan, read, step
-from ringwise.server.view import DONE, Ending, Plan, View
+from ringwise.server.execute.arguments import integer_of, limit_for
+from ringwise.server.execute.function import always
+from ringwise.server.execute.key_step import ARGUMENTS_MAX
+from ringwise.server.execute.parser import ENDS_ARITY, Data, Key, Options, choice, integer
+from ringwise.server.execute.plan import after_writes, split
+from ringwise.server.execute.shapes import Members, plan, read, step
+from ringwise.server.execute.view import DONE, Ending, Plan, View
 from ringwise.wire.replies import NULL_ARRAY, Encoded, LongArray, Value
 
 _LONG_MAX = 2**63 - 1

@@ -24,11 +24,11 @@ from ringwise.core.cluster.losses import needs_recovery
 from ringwise.core.cluster.regrouping import count_sets, is_worth_regrouping
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.errors import Failure, Refused
-from ringwise.server.arguments import integer_of
-from ringwise.server.call import Call
 from ringwise.server.commands.replace import copying
 from ringwise.server.errors import SYNTAX, CommandError, printable
-from ringwise.server.gather import when_done
+from ringwise.server.execute.arguments import integer_of
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.gather import when_done
 from ringwise.server.node_interface import Node, document_of, is_up
 from ringwise.wire.replies import Value
 

@@ -1,4 +1,4 @@
-"""Pops from the first of several lists or sorted sets, LMOVE, and their blocking forms (server/blocking.py)."""
+"""Pops from the first of several lists or sorted sets, LMOVE, and their blocking forms (server/execute/blocking.py)."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ import hiredis
 from ringwise.core.data.or_list import elements
 from ringwise.core.data.or_map import LIST, SORTED, Kind
 from ringwise.core.operations import lists, maps
-from ringwise.server.arguments import check_key, distinct
-from ringwise.server.blocking import Wait, timeout_in
 from ringwise.server.commands.lists import are_many, pop_many
 from ringwise.server.commands.sets import KEY_COUNT
-from ringwise.server.parser import ONCE, Counted, Key, Late, Options, Rest, choice, integer
-from ringwise.server.plan import after_writes
-from ringwise.server.shapes import PlanFunction
-from ringwise.server.view import Plan, View
+from ringwise.server.execute.arguments import check_key, distinct
+from ringwise.server.execute.blocking import Wait, timeout_in
+from ringwise.server.execute.parser import ONCE, Counted, Key, Late, Options, Rest, choice, integer
+from ringwise.server.execute.plan import after_writes
+from ringwise.server.execute.shapes import PlanFunction
+from ringwise.server.execute.view import Plan, View
 from ringwise.wire.replies import NULL_ARRAY, Double, Value
 from ringwise.wire.resp import Request
 

@@ -9,9 +9,9 @@ from ringwise.core.config import NodeConfig
 from ringwise.core.errors import NotReady, ValueTooLong
 from ringwise.core.glob import PATTERN_BYTES_MAX, matcher
 from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
-from ringwise.server.call import Call
-from ringwise.server.clients import Client
+from ringwise.server.connection.clients import Client
 from ringwise.server.errors import CommandError, printable
+from ringwise.server.execute.call import Call
 from ringwise.wire.replies import Value, bulk, integer, push
 from ringwise.wire.resp import Request
 

@@ -7,8 +7,8 @@ from typing import TypeVar
 
 from ringwise.server.commands.strings import check_reply_size
 from ringwise.server.errors import CommandError
-from ringwise.server.reply_cache import Decoder
-from ringwise.server.view import View
+from ringwise.server.execute.reply_cache import Decoder
+from ringwise.server.execute.view import View
 from ringwise.wire.replies import Value
 
 RANDOM_MAX = 1_000_000  # members of a reply, some of them several times

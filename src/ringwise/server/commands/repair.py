@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ringwise.server.arguments import slot_in
-from ringwise.server.call import Call
 from ringwise.server.errors import SYNTAX, CommandError
+from ringwise.server.execute.arguments import slot_in
+from ringwise.server.execute.call import Call
 from ringwise.wire.replies import OK, Value
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.topology_requests import LostMember
-from ringwise.server.call import Call
 from ringwise.server.errors import SYNTAX, CommandError, printable
-from ringwise.server.gather import when_done
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.gather import when_done
 from ringwise.server.node_interface import Node, members_up
 from ringwise.wire.replies import Value
 

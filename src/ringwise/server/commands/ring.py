@@ -9,9 +9,9 @@ from ringwise.core.cluster.loss_chance import loss_chance
 from ringwise.core.cluster.placement import by_datacenter
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.topology import Topology
-from ringwise.server.arguments import slot_in
-from ringwise.server.call import Call
 from ringwise.server.errors import SYNTAX, CommandError
+from ringwise.server.execute.arguments import slot_in
+from ringwise.server.execute.call import Call
 from ringwise.server.node_interface import document_of
 from ringwise.wire.replies import Value
 

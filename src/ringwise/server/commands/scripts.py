@@ -1,4 +1,4 @@
-"""EVAL, FCALL and SCRIPT. A script is a step on a group of keys (R12): server/lua runs it, and script_calls.py its commands."""
+"""EVAL, FCALL and SCRIPT. A script is a step on a group of keys (R12), which server/scripting/ starts and runs."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ from weakref import WeakKeyDictionary
 from ringwise.core.errors import Failure
 from ringwise.core.operations.group import Later
 from ringwise.core.peers.scripts import Scripts, digest_of
-from ringwise.server.call import Call
-from ringwise.server.clients import Client
+from ringwise.server.connection.clients import Client
 from ringwise.server.errors import CommandError
-from ringwise.server.group_step import GroupView
-from ringwise.server.lua.interpreter import ScriptLimit, interpreter
-from ringwise.server.lua.shebang import flags_of
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.group_step import GroupView
+from ringwise.server.execute.view import DONE
 from ringwise.server.node_interface import Node, document_of
-from ringwise.server.script_calls import ScriptCalls
-from ringwise.server.script_pacing import Pacing
-from ringwise.server.script_start import DIGEST_BYTES, ScriptFunction
-from ringwise.server.view import DONE
+from ringwise.server.scripting.calls import ScriptCalls
+from ringwise.server.scripting.lua.interpreter import ScriptLimit, interpreter
+from ringwise.server.scripting.lua.shebang import flags_of
+from ringwise.server.scripting.pacing import Pacing
+from ringwise.server.scripting.start import DIGEST_BYTES, ScriptFunction
 from ringwise.wire.replies import Encoded, Value
 from ringwise.wire.resp import Request
 

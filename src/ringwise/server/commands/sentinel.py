@@ -8,11 +8,11 @@ from ringwise.core.cluster.document import Member
 from ringwise.core.gossip.readiness import PROBES_MISSED_MAX
 from ringwise.core.gossip.ready_probes import PROBE_INTERVAL_MS
 from ringwise.core.pubsub.sentinel import SERVICE_NAMES
-from ringwise.server.call import Call
-from ringwise.server.clients import Client
-from ringwise.server.cluster_map import cluster_port
 from ringwise.server.commands.cluster import member_name
+from ringwise.server.connection.clients import Client
+from ringwise.server.connection.cluster_map import cluster_port
 from ringwise.server.errors import CommandError
+from ringwise.server.execute.call import Call
 from ringwise.wire.replies import NULL_ARRAY, Simple, Value
 
 NO_SUCH_MASTER = "ERR No such master with that name"  # Redis's words

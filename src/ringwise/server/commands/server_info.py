@@ -16,15 +16,15 @@ from ringwise.core.data.record import alarms
 from ringwise.core.errors import Failure
 from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from ringwise.core.replica.store_interface import Backlog
-from ringwise.server.arguments import integer_of
-from ringwise.server.call import Call, Command
 from ringwise.server.commands import statistics
 from ringwise.server.commands.connection import REDIS_VERSION
 from ringwise.server.commands.members import moves_made
 from ringwise.server.commands.pubsub import count_in_use
 from ringwise.server.commands.replace import under_replicated
 from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity
-from ringwise.server.hot_keys import NAMED_MAX
+from ringwise.server.execute.arguments import integer_of
+from ringwise.server.execute.call import Call, Command
+from ringwise.server.monitoring.hot_keys import NAMED_MAX
 from ringwise.server.node_interface import default_level, members_up
 from ringwise.wire.replies import OK, Simple, Value, Verbatim
 

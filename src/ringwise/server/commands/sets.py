@@ -10,11 +10,11 @@ from typing import Annotated, TypeAlias
 
 from ringwise.core.data import versions
 from ringwise.core.operations import sets
+from ringwise.server.commands.pages import Cursor, PageOptions, page_reply
 from ringwise.server.commands.random_members import by_chance
-from ringwise.server.pages import Cursor, PageOptions, page_reply
-from ringwise.server.parser import Counted, Key, Late, Member, NewMember, Options, integer
-from ringwise.server.shapes import Members, plan, read, step
-from ringwise.server.view import Plan, View
+from ringwise.server.execute.parser import Counted, Key, Late, Member, NewMember, Options, integer
+from ringwise.server.execute.shapes import Members, plan, read, step
+from ringwise.server.execute.view import Plan, View
 from ringwise.wire.replies import Value
 
 PopCount: TypeAlias = Annotated[int | None, integer("ERR value is out of range, must be positive", 0)]

@@ -12,14 +12,14 @@ from typing import Annotated, TypeAlias
 
 from ringwise.core.data import versions
 from ringwise.core.data.sorted_ranges import Ranked, ranked
-from ringwise.server.arguments import integer_of
 from ringwise.server.commands import sorted_ranges
 from ringwise.server.commands.sets import CountOptions
 from ringwise.server.commands.sorted_sets import Scores, WithScores, in_order, score_in
 from ringwise.server.errors import CommandError
-from ringwise.server.parser import EACH_KEY, Counted, Key, Late, Options, choice
-from ringwise.server.shapes import plan, read
-from ringwise.server.view import Plan, View
+from ringwise.server.execute.arguments import integer_of
+from ringwise.server.execute.parser import EACH_KEY, Counted, Key, Late, Options, choice
+from ringwise.server.execute.shapes import plan, read
+from ringwise.server.execute.view import Plan, View
 from ringwise.wire.replies import Value
 
 

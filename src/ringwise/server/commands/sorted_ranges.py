@@ -13,12 +13,12 @@ from ringwise.core.data.or_map import SORTED, score_bytes
 from ringwise.core.data.sorted_ranges import LEX, RANK, SCORE, Range, Ranked, rank_of, ranked
 from ringwise.core.operations import maps
 from ringwise.core.operations.copy import place
-from ringwise.server.arguments import limit_for
 from ringwise.server.commands.sorted_sets import WithScores, in_order
 from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.parser import ENDS_ARITY, ONCE, Key, OneOf, Options, choice, integer
-from ringwise.server.shapes import plan, read, step
-from ringwise.server.view import Plan, View
+from ringwise.server.execute.arguments import limit_for
+from ringwise.server.execute.parser import ENDS_ARITY, ONCE, Key, OneOf, Options, choice, integer
+from ringwise.server.execute.shapes import plan, read, step
+from ringwise.server.execute.view import Plan, View
 from ringwise.wire.replies import NULL_ARRAY, Double, Value
 
 

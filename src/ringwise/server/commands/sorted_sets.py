@@ -13,14 +13,14 @@ from ringwise.core.data.or_map import score_bytes
 from ringwise.core.data.sorted_ranges import Ranked, score_of
 from ringwise.core.operations import maps
 from ringwise.core.operations.draft import GT, LT, NX, XX
-from ringwise.server.arguments import limit_for
+from ringwise.server.commands.pages import Cursor, PageOptions, page_reply
 from ringwise.server.commands.random_members import by_chance, pairs
 from ringwise.server.commands.sets import PopCount
 from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.pages import Cursor, PageOptions, page_reply
-from ringwise.server.parser import AnyOf, Data, Key, Late, Member, MemberPairs, Options, choice
-from ringwise.server.shapes import Members, read, step
-from ringwise.server.view import View
+from ringwise.server.execute.arguments import limit_for
+from ringwise.server.execute.parser import AnyOf, Data, Key, Late, Member, MemberPairs, Options, choice
+from ringwise.server.execute.shapes import Members, read, step
+from ringwise.server.execute.view import View
 from ringwise.wire.replies import Double, Value
 
 NOT_A_FLOAT = "ERR value is not a valid float"

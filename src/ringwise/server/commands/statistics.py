@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from itertools import accumulate, islice
 
-from ringwise.server.arguments import integer_of
-from ringwise.server.call import Call
 from ringwise.server.errors import SYNTAX, CommandError
+from ringwise.server.execute.arguments import integer_of
+from ringwise.server.execute.call import Call
 from ringwise.wire.refusals import REASONS, field_of
 from ringwise.wire.replies import OK, Value
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Annotated
 
 from ringwise.core.operations import strings
-from ringwise.server.arguments import integer_of
 from ringwise.server.errors import CommandError
-from ringwise.server.parser import Data, Key
-from ringwise.server.shapes import read, step
-from ringwise.server.view import View
+from ringwise.server.execute.arguments import integer_of
+from ringwise.server.execute.parser import Data, Key
+from ringwise.server.execute.shapes import read, step
+from ringwise.server.execute.view import View
 from ringwise.wire.replies import Value
 
 

@@ -16,13 +16,13 @@ from ringwise.core.operations import strings
 from ringwise.core.operations.conditional import DIFFERENT, EQUAL
 from ringwise.core.operations.draft import NX, XX
 from ringwise.core.operations.group import no_step
-from ringwise.server.arguments import Unit, can_be, check_key, check_value, distinct, expiry_of
 from ringwise.server.commands.expiry import LIFETIMES, Lifetime
 from ringwise.server.errors import CommandError, wrong_arity
-from ringwise.server.function import always
-from ringwise.server.parser import ONCE, Data, Key, OneOf, Options, Rest, followed
-from ringwise.server.shapes import Deletion, plan, read, step
-from ringwise.server.view import DONE, Ending, Plan, View
+from ringwise.server.execute.arguments import Unit, can_be, check_key, check_value, distinct, expiry_of
+from ringwise.server.execute.function import always
+from ringwise.server.execute.parser import ONCE, Data, Key, OneOf, Options, Rest, followed
+from ringwise.server.execute.shapes import Deletion, plan, read, step
+from ringwise.server.execute.view import DONE, Ending, Plan, View
 from ringwise.wire.replies import Value
 
 Condition: TypeAlias = tuple[int, bytes]  # with the expected value

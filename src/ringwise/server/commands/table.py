@@ -10,9 +10,6 @@ from typing import Any
 from ringwise.core.data.or_map import LIST, SORTED
 from ringwise.core.data.sorted_ranges import LEX, RANK, SCORE
 from ringwise.core.pubsub.subscriptions import PATTERN, SHARD_CHANNEL
-from ringwise.server import group_step, transaction
-from ringwise.server.arguments import EX, EXAT, PX, PXAT
-from ringwise.server.call import Command, CommandTable, Handler, with_subcommands
 from ringwise.server.commands import (
     backup,
     bits,
@@ -53,8 +50,11 @@ from ringwise.server.commands import (
     versions,
     wait,
 )
-from ringwise.server.redis_commands import GROUPS
-from ringwise.server.view import DONE
+from ringwise.server.commands.redis_commands import GROUPS
+from ringwise.server.execute import group_step, transaction
+from ringwise.server.execute.arguments import EX, EXAT, PX, PXAT
+from ringwise.server.execute.call import Command, CommandTable, Handler, with_subcommands
+from ringwise.server.execute.view import DONE
 from ringwise.wire.replies import Value
 
 Positions = tuple[int, int, int]

@@ -15,7 +15,10 @@ from ringwise.core.data.record import Sibling
 from ringwise.core.data.versions import Write, version_name
 from ringwise.core.operations.conditional import SAME_VERSION, set_if
 from ringwise.core.operations.strings import delete
-from ringwise.server.arguments import (
+from ringwise.server.commands.clock_text import clock_of
+from ringwise.server.commands.expiry import Lifetime
+from ringwise.server.errors import CommandError
+from ringwise.server.execute.arguments import (
     CONTENT_TYPE_BYTES_MAX,
     EX,
     FLAGS_MAX,
@@ -23,13 +26,10 @@ from ringwise.server.arguments import (
     PXAT,
     expiry_of,
 )
-from ringwise.server.clock_text import clock_of
-from ringwise.server.commands.expiry import Lifetime
-from ringwise.server.errors import CommandError
-from ringwise.server.function import always
-from ringwise.server.parser import ONCE, Data, Key, OneOf, Options, followed
-from ringwise.server.shapes import plan, read, step
-from ringwise.server.view import Plan, View
+from ringwise.server.execute.function import always
+from ringwise.server.execute.parser import ONCE, Data, Key, OneOf, Options, followed
+from ringwise.server.execute.shapes import plan, read, step
+from ringwise.server.execute.view import Plan, View
 from ringwise.wire.replies import Value
 
 

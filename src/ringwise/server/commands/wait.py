@@ -18,10 +18,10 @@ from functools import partial
 
 from ringwise.core.consistency import MAJORITY, Level
 from ringwise.core.errors import QuorumNotReached
-from ringwise.server.arguments import integer_of
-from ringwise.server.call import Call
 from ringwise.server.errors import CommandError
-from ringwise.server.gather import Gather
+from ringwise.server.execute.arguments import integer_of
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.gather import Gather
 from ringwise.server.node_interface import members_up
 
 

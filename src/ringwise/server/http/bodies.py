@@ -9,7 +9,7 @@ from typing import Annotated, Any, Literal, TypedDict
 
 from msgspec import UNSET, Meta, Raw, Struct, UnsetType
 
-from ringwise.server.arguments import CONTENT_TYPE_BYTES_MAX, FLAGS_MAX
+from ringwise.server.execute.arguments import CONTENT_TYPE_BYTES_MAX, FLAGS_MAX
 
 BATCH_ITEMS_MAX = 256  # one turn handles so many without delaying other clients
 TOKEN_PATTERN = "^[A-Za-z0-9_-]{20,}$"

@@ -17,7 +17,7 @@ from ringwise.core.data.collection_json import COLLECTION_TYPES
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.versions import Write, version_name
 from ringwise.core.operations.strings import DELETE
-from ringwise.server.clock_text import clock_of
+from ringwise.server.commands.clock_text import clock_of
 from ringwise.server.commands.versions import was_overtaken
 from ringwise.server.http.bodies import (
     CURSOR_MAX,

@@ -10,7 +10,7 @@ from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ONE, Level
 from ringwise.core.data.causal_context import Context
 from ringwise.core.errors import Failure
-from ringwise.server.arguments import CONTENT_TYPE_BYTES_MAX
+from ringwise.server.execute.arguments import CONTENT_TYPE_BYTES_MAX
 from ringwise.server.http.bodies import TOKEN_PATTERN, TTL_S_MAX
 from ringwise.server.http.message import Refusal, Request, refusal_of
 from ringwise.server.node_interface import Node, default_level

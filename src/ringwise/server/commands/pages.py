@@ -1,0 +1,89 @@
+"""The pages that SSCAN, HSCAN and ZSCAN return.
+
+They go by the hashes of names, so a cursor means the same on every node and after any change. A scan returns everything that is
+there throughout.
+
+A cursor is below 2^53, as those of SCAN are (core/data/keys.py). Each page looks at all names, so a large collection comes in
+about `PAGES_MAX` pages whatever COUNT says: with ten of 100,000 members a page, a scan would look at a billion.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import Annotated, TypeAlias
+
+from xxhash import xxh3_64_intdigest
+
+from ringwise.core.glob import PATTERN_BYTES_MAX, Matches, matcher
+from ringwise.server.errors import SYNTAX, CommandError
+from ringwise.server.execute.arguments import integer_of
+from ringwise.server.execute.parser import Late, Options
+from ringwise.wire.replies import Value
+
+SCAN_COUNT = 10
+PAGES_MAX = 64
+CURSORS = 2**53
+_CURSOR_MAX = 2**64 - 1  # that a command may have, as in Redis
+_CUT_BITS = 64 - 53  # of a hash, that are not in a cursor
+
+
+def cursor_of(text: bytes) -> int:
+    if not text.isdigit() or len(text) > 20 or int(text) > _CURSOR_MAX:
+        raise CommandError("ERR invalid cursor")
+    return int(text)
+
+
+def matcher_of(pattern: bytes) -> Matches | None:
+    """None if every name matches."""
+    if len(pattern) > PATTERN_BYTES_MAX:
+        raise CommandError(f"ERR the pattern has {len(pattern)} bytes, the limit is {PATTERN_BYTES_MAX}")
+    return None if pattern == b"*" else matcher(pattern)
+
+
+def _count(_view: object, text: bytes) -> int:
+    if (count := integer_of(text)) < 1:
+        raise CommandError(SYNTAX)
+    return count
+
+
+Cursor: TypeAlias = Annotated[int, lambda _view, text: cursor_of(text)]
+Pattern: TypeAlias = Annotated[Matches | None, lambda _view, text: matcher_of(text)]
+
+
+class PageOptions(Options):
+    count: Annotated[int, _count] = SCAN_COUNT
+    match: Pattern = None
+
+
+class ScanOptions(PageOptions):
+    type: Annotated[str, lambda _view, text: text.lower().decode("ascii", "replace")] = ""
+
+
+def page_reply(
+    names: Collection[bytes], cursor: int, options: Late[PageOptions], parts: Callable[[bytes], Sequence[Value]]
+) -> Value:
+    """The next cursor, and for each name of the page its parts."""
+    if not names:
+        return [b"0", []]
+    following, page = page_of(names, cursor, options.get().count, options.get().match)
+    return [following, [part for name in page for part in parts(name)]]
+
+
+def page_of(names: Collection[bytes], cursor: int, count: int, matches: Matches | None) -> tuple[bytes, list[bytes]]:
+    """The next cursor, and the names of the page."""
+    count = max(count, len(names) // PAGES_MAX)
+    width = 2 * (count + SCAN_COUNT) * CURSORS // max(1, len(names))  # contains about twice as many names as are wanted
+    behind = _between(names, cursor, cursor + width)
+    while len(behind) <= count and cursor + width < CURSORS:
+        width *= 4
+        behind = _between(names, cursor, cursor + width)
+    page = behind[:count]
+    while len(page) < len(behind) and behind[len(page)][0] == page[-1][0]:  # a cursor cannot separate these
+        page.append(behind[len(page)])
+    following = behind[len(page)][0] if len(page) < len(behind) else 0
+    return b"%d" % following, [name for _, name in page if matches is None or matches(name)]
+
+
+def _between(names: Iterable[bytes], start: int, end: int) -> list[tuple[int, bytes]]:
+    """The names whose cursors lie there, in order; no cursor is 0."""
+    return sorted((place, name) for name in names if start <= (place := xxh3_64_intdigest(name) >> _CUT_BITS | 1) < end)

@@ -1,0 +1,83 @@
+"""The commands of Redis that are not served, with the reasons. Error replies contain them."""
+
+from __future__ import annotations
+
+from ringwise.server.commands.redis_commands import GROUPS
+from ringwise.server.errors import printable
+from ringwise.wire.resp import Request
+
+_ORDER = "needs one order of all changes; Ringwise keeps such an order only for linearizable keys (docs/use/locks.md)"
+_SORT = "sorts in the node; read the members, and sort them in the client"
+_REPLICATION = (
+    "belongs to replication from a primary; here every node is a replica and `ringwise status` shows the cluster"
+)
+_FORMAT = "uses Redis's own format for values; read the value, and write it with an ordinary command"
+_DISK = "is not needed: each node syncs its commit log as `--sync` says, and `ringwise backup` saves the data"
+_GEO = "searches by place, which Ringwise does not do"
+
+
+def _groups(reason: str, *groups: str) -> dict[str, str]:
+    return {name: reason for name, group in GROUPS.items() if group in groups}
+
+
+NEVER: dict[str, str] = {
+    "acl": "manages users, and there are only passwords for applications and for admins (docs/operate/security.md)",
+    **_groups(_ORDER, "stream"),
+    "monitor": "shows the commands of all clients, which no single node sees",
+    **dict.fromkeys(("sort", "sort_ro"), _SORT),
+    **dict.fromkeys(("pfdebug", "pfselftest"), "tests the HyperLogLogs of Redis itself"),
+    **_groups(_GEO, "geo"),
+    **dict.fromkeys(("failover", "psync", "replconf", "replicaof", "slaveof", "sync"), _REPLICATION),
+    **dict.fromkeys(("dump", "migrate", "restore", "restore-asking"), _FORMAT),
+    "swapdb": "needs one order of all changes to two buckets",
+    **dict.fromkeys(("bgrewriteaof", "bgsave", "lastsave"), _DISK),
+    "waitaof": "waits for a file of Redis; with `--sync batch`, a node confirms a write only when it is on its disk",
+    "module": "loads compiled code into the node, which Ringwise does not do",
+    "shutdown": "would let any client stop a node; send SIGTERM to its process, or `ringwise dev stop N`",
+}  # fmt: skip
+
+_AGREED = "would change the owners of slots, which the members decide among themselves; see `ringwise ring`"
+
+SUBCOMMANDS: dict[str, dict[str, str]] = {
+    "client": {
+        "caching": "belongs to tracking, and nothing is tracked",
+        "pause": "would stop only the clients of one node",
+    },
+    "cluster": dict.fromkeys(
+        ("addslots", "addslotsrange", "bumpepoch", "delslots", "delslotsrange", "failover", "flushslots", "forget", "meet",
+         "replicate", "reset", "saveconfig", "set-config-epoch", "setslot"),
+        _AGREED,
+    ),
+    "command": {"getkeysandflags": "tells how keys are locked, and nothing is locked"},
+    "latency": dict.fromkeys(("doctor", "graph"), "needs the latency monitor, which is off; see SLOWLOG"),
+    "function": {
+        **dict.fromkeys(("dump", "restore"), "uses Redis's own format; use FUNCTION LIST WITHCODE, and FUNCTION LOAD"),
+        "stats": "shows the function that runs, and a node answers no command meanwhile; see FUNCTION LIST",
+    },
+    "memory": dict.fromkeys(
+        ("doctor", "malloc-stats", "purge", "stats"), "is about an allocator of Redis's; INFO memory shows what this node uses"
+    ),
+    "script": {"debug": "needs the Lua debugger of Redis, which Ringwise does not have"},
+}  # fmt: skip
+
+
+def unknown_subcommand(name: str, subcommand: bytes) -> str:
+    """The error for a subcommand that is not served, with the reason if Redis has the subcommand."""
+    reason = SUBCOMMANDS.get(name, {}).get(subcommand.lower().decode("ascii", "replace"))
+    if reason is not None:
+        return f"ERR {name.upper()} {subcommand.decode().upper()} is not served: it {reason}"
+    return f"ERR unknown subcommand '{printable(subcommand)}'. Try {name.upper()} HELP."
+
+
+def unknown_command(arguments: Request) -> str:
+    """The error for a command that is not served: with the reason if Redis has the command, else in Redis's words."""
+    name = arguments[0][:128].decode("utf-8", "backslashreplace")
+    known = name.lower()
+    if known in NEVER:
+        return f"ERR {name.upper()} is not served: it {NEVER[known]}"
+    beginning = ""
+    for argument in arguments[1:]:
+        if len(beginning) >= 128:
+            break
+        beginning += f"'{argument[: 128 - len(beginning)].decode('utf-8', 'backslashreplace')}' "
+    return f"ERR unknown command '{name}', with args beginning with: {beginning}"

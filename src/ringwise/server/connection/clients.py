@@ -1,0 +1,439 @@
+"""The client connections of one node: what commands see of each, and what all of them share."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple, Protocol, TypeVar
+
+from ringwise.core.cluster.document import BucketRules, Document
+from ringwise.core.consistency import Level
+from ringwise.core.errors import Failure
+from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
+from ringwise.server.connection.cluster_map import ClusterMap, view_of
+from ringwise.server.connection.command_queue import CommandQueue, Watch
+from ringwise.server.connection.order import Order
+from ringwise.server.errors import printable
+from ringwise.server.execute.reply_cache import ReplyCache
+from ringwise.server.monitoring.hot_keys import HotKeys
+from ringwise.server.monitoring.slow_log import SlowLog
+from ringwise.server.monitoring.statistics import Durations, Errors
+from ringwise.server.node_interface import Node, default_level
+from ringwise.wire.replies import NULL, Value
+
+T = TypeVar("T")
+
+# Writes that WAIT can account for; a connection that has sent more between two WAITs gets the lower bound.
+WRITTEN_MAX = 64
+
+ADMIN_USER = b"admin"  # may be named with the admin password, as may the default user
+DEFAULT_USER = b"default"  # the only one so far
+# With an admin password, so many connections beyond the limit may try to log in with it. Their files are among the node's own.
+ADMIN_PLACES = 8
+TOO_MANY_CLIENTS = "ERR max number of clients reached"
+
+
+class Passwords(Protocol):
+    """Checks the logins of clients (runtime/passwords.py)."""
+
+    def check(self, user: bytes, password: bytes, address: str, done: Callable[[str], None]) -> None:
+        """Calls `done`, now or in a later turn, with the error reply, or "" if user and password are right."""
+        ...
+
+
+@dataclass
+class Job:
+    """The state of a long job, for RW.JOB."""
+
+    id: str
+    kind: str
+    running: bool = True
+    slot: int = 0  # those before it are done
+    error: str = ""
+    result: dict[bytes | str, Value] = field(default_factory=dict)
+
+
+class Jobs(Protocol):
+    """Starts long jobs on the files of the node (runtime/jobs.py). Each method raises Busy while a job runs."""
+
+    last: Job | None
+
+    def hold(self, backup: str, document: Document) -> None:
+        """The node deletes no record until its snapshot for this backup (S8)."""
+
+    def back_up(self, backup: str, directory: str, *, finish: bool = True) -> Job:
+        """Saves a snapshot, and verifies it. With `finish`, it counts at once. Raises Refused if the hold has ended."""
+
+    def stage(self, backup: str) -> Job:
+        """As `back_up`, but the node keeps the snapshot only for a while, for `read`. The result lists its files."""
+
+    def read(self, backup: str, name: str, offset: int, done: Callable[[bytes | Failure], None]) -> None:
+        """Reads a piece of a file of that snapshot. Without a name, it only makes the node keep it longer. Raises Refused."""
+
+    def end_backup(self, backup: str, *, keep: bool) -> Job:
+        """Makes the last snapshot count, or removes it. Raises Refused if it is not of this backup."""
+
+    def verify(self, document: Document) -> Job:
+        """Flushes the memtable, and computes the root of the Merkle tree from the disk."""
+
+    def compact(self) -> Job:
+        """Gives back the space of overwritten and removed records."""
+
+
+class Usage(NamedTuple):
+    """Resources of the process: resident memory, now and at its peak, the machine's memory, processor time and disk."""
+
+    memory_bytes: int = 0
+    memory_peak_bytes: int = 0
+    machine_bytes: int = 0
+    user_s: float = 0.0
+    system_s: float = 0.0
+    disk_bytes: int = 0  # of the commit log and the engines
+    evicted_keys: int = 0
+    memory_buckets: Sequence[tuple[BucketRules, int, int]] = ()  # with their keys and bytes on this node
+    # By kind of command: for each upper bound in seconds, the number of commands that took no longer.
+    durations: Mapping[str, Sequence[tuple[str, float]]] = {}
+
+
+class BlockedCommand(Protocol):
+    """A command that may have to wait for another client (execute/blocking.py)."""
+
+    is_waiting: bool
+    is_trying: bool
+    read_bytes: int
+
+    def end(self, reply: bytes = b"") -> None: ...
+
+
+class Client:
+    """One connection. `Session` (session.py) adds how requests are read and replies written.
+
+    `later` runs a callback as an input of a coming turn, `abort` closes the connection without sending what is left.
+    """
+
+    on_cluster_port = came_for_replica = False
+
+    def __init__(
+        self,
+        node: Node,
+        clients: Clients,
+        address: str,
+        local_address: str,
+        later: Callable[[Callable[[], None]], object],
+        abort: Callable[[], None],
+    ) -> None:
+        self.node = self._home = node  # with the bucket that is selected
+        self.now = node.now
+        self.clients = clients
+        self.address = address
+        self.local_address = local_address  # the address of this node that the client has connected to
+        self.id = clients.add(self)
+        self.connected_ms = self.last_active_ms = node.now.wall_ms
+        self.last_command = b""
+        self.last_argument = b""  # the first one of that command, which is mostly its key
+        self.is_dirty = False  # in node.dirty
+        self.closing = False  # closes once everything is answered
+        self.gone = False
+        # Keys written since the last WAIT (commands/wait.py).
+        self.written: deque[bytes] = deque(maxlen=WRITTEN_MAX + 2)
+        self.order = Order()
+        self.library: dict[str, str] = {}
+        self.topics: dict[bytes, dict[bytes, None]] = {}  # by kind: the names that it has subscribed to, if any
+        self.blocked: BlockedCommand | None = None
+        self._later = later
+        self._abort = abort
+        self.logs_in = False  # its password is being checked
+        self.was_admin = False  # it has logged in with the admin password at some time
+        if clients.is_admin_password is not None and clients.logged_in > clients.connections_max:
+            clients.unauthenticated[self.id] = self  # it has one of the `ADMIN_PLACES`
+        self.reset()
+
+    def reset(self) -> None:
+        """As a new connection: undoes AUTH, HELLO, SELECT, CLIENT SETNAME, SUBSCRIBE and RW.CONSISTENCY."""
+        self.unsubscribe_all()
+        is_admitted = self.clients.admits_all and self.id not in self.clients.unauthenticated
+        self.authenticated = self.clients.passwords is None or is_admitted
+        self.is_admin = self.clients.is_admin_password is None
+        if not self.authenticated:
+            self.clients.unauthenticated[self.id] = self
+        self.node.bucket.watchers.discard(self._update_level)
+        self._home.bucket.watchers.add(self._update_level)
+        self.node = self._home
+        self.set_protocol(2)
+        self.name = b""
+        self.reads_replicas = False  # since READONLY
+        self.queue: CommandQueue | None = None  # since MULTI
+        self.watch: Watch | None = None
+        self._own_level: Level | None = None  # by RW.CONSISTENCY
+        self.wrote_elsewhere = False  # some of the writes since the last WAIT are in other buckets
+        self.level = self.node.bucket.level or default_level(self.node)
+        self.write_levels = [self.level]  # of the writes that WAIT has to account for
+
+    @property
+    def library_name(self) -> str:
+        """As CLIENT SETINFO gave it; empty if the client has not said."""
+        return self.library.get("lib-name", "")
+
+    @property
+    def mode(self) -> str:
+        """What HELLO and INFO say. Some libraries choose their own mode by it."""
+        return "standalone" if self.clients.standalone and not self.on_cluster_port else "cluster"
+
+    @property
+    def is_blocked(self) -> bool:
+        return self.blocked is not None and self.blocked.is_waiting
+
+    @property
+    def may_be_admin(self) -> bool:
+        """Whether it is an admin's, or has not yet shown whose it is."""
+        return self.is_admin or self.logs_in or not self.authenticated or not self.last_command
+
+    def visible_clients(self) -> dict[int, Client]:
+        """The connections that this one may list, unblock and kill, by their numbers (P3)."""
+        sessions = self.clients.sessions
+        if self.is_admin:
+            return sessions
+        return {number: each for number, each in sessions.items() if each is self or not each.may_be_admin}
+
+    def turn_away(self) -> str:
+        """For an application in one of the `ADMIN_PLACES`. Returns the error, after which the connection closes."""
+        self.clients.note_refusal(self.node)
+        self.closing = True
+        return TOO_MANY_CLIENTS
+
+    def flush(self) -> None:
+        raise NotImplementedError
+
+    def after_earlier(self, batch: object, index: int, answer: Callable[[], None]) -> None:
+        raise NotImplementedError
+
+    def push(self, message: bytes) -> None:
+        raise NotImplementedError
+
+    def subscribe(self, kind: bytes, name: bytes) -> None:
+        if not self.gone and name not in self.topics.get(kind, ()):  # a MULTI may outlive its connection
+            self.topics.setdefault(kind, {})[name] = None
+            self.is_listening = self.protocol == 2
+            self.node.pubsub.subscribe(self, kind + name)
+
+    def unsubscribe(self, kind: bytes, name: bytes) -> None:
+        if name in self.topics.get(kind, ()):
+            del self.topics[kind][name]
+            if not self.topics[kind]:
+                del self.topics[kind]
+            self.is_listening = self.protocol == 2 and bool(self.topics)
+            self.node.pubsub.unsubscribe(self, kind + name)
+
+    def unsubscribe_all(self) -> None:
+        for kind, names in list(self.topics.items()):
+            for name in list(names):
+                self.unsubscribe(kind, name)
+
+    def subscriptions_of(self, kind: bytes) -> int:
+        return len(self.topics.get(kind, ()))
+
+    def authenticate(self) -> None:
+        """The client has sent the right password."""
+        self.authenticated = True
+        self.clients.unauthenticated.pop(self.id, None)
+
+    def set_protocol(self, protocol: int) -> None:
+        self.protocol = protocol
+        self.null = NULL[protocol]
+        self.is_listening = protocol == 2 and bool(self.topics)  # then it may send only a few commands
+
+    def set_level(self, level: Level) -> None:
+        self._own_level = level
+        self._update_level()
+
+    def _update_level(self) -> None:
+        """R2: the level of the connection, else that of the bucket, else that of the node."""
+        if self.node.bucket.dropped:  # it may only have got other slots
+            self.select(self.node.select(self.node.bucket.label) or self.node)
+        self.level = self._own_level or self.node.bucket.level or default_level(self.node)
+        self._note_level(self.level)
+
+    def _note_level(self, level: Level) -> None:
+        if level is not self.write_levels[-1] and level not in self.write_levels:
+            self.write_levels.append(level)
+
+    def select(self, node: Node) -> None:
+        """Goes on with another bucket. WAIT accounts for writes to the one before by their own replies."""
+        if node is not self.node:
+            self.node.bucket.watchers.discard(self._update_level)
+            node.bucket.watchers.add(self._update_level)
+            self.node = node
+            self.wrote_elsewhere = self.wrote_elsewhere or bool(self.written)
+            self.written.clear()
+            self._update_level()
+
+    def note_write(self, node: Node, key: bytes, level: Level) -> None:
+        """For WAIT, which accounts for a write to another bucket than the selected one by its own reply."""
+        if node.bucket is self.node.bucket:
+            self.written.append(key)
+        else:
+            self.wrote_elsewhere = True
+        if level is not self.level:
+            self._note_level(level)
+
+    def in_next_turn(self, callback: Callable[[], None]) -> None:
+        """Runs a callback after what other connections have to do; not at all once this one is closed."""
+        self._later(lambda: None if self.gone else callback())
+
+    def kill(self) -> None:
+        """Ends the connection, whether its client reads or not: CLIENT KILL."""
+        self.closing = True
+        self.in_next_turn(self._abort)
+
+    def crash(self, error: Exception) -> None:
+        """A mistake of the program in a command ends this connection alone. It gets no reply, since the outcome is unknown."""
+        self.clients.report(error, self.address)
+        self.kill()
+
+    def guarded(self, callback: Callable[[T], None]) -> Callable[[T], None]:
+        """For a callback that the node runs later: amid a peer's frame, an exception would cost the link, or the node."""
+
+        def run(result: T) -> None:
+            try:
+                callback(result)
+            except Exception as error:
+                self.crash(error)
+
+        return run
+
+    def describe(self) -> str:
+        """The connection in one line, as CLIENT LIST shows it."""
+        now_ms = self.now.wall_ms
+        fields: dict[str, object] = {
+            "id": self.id,
+            "addr": self.address,
+            "laddr": self.local_address,
+            "fd": -1,
+            "name": self.name.decode("ascii", "replace"),
+            "age": max(0, now_ms - self.connected_ms) // 1000,
+            "idle": max(0, now_ms - self.last_active_ms) // 1000,
+            "flags": ("P" if self.topics else "") + ("b" if self.is_blocked else "") or "N",
+            "db": self.node.bucket.label if self.node.bucket.rules.is_numbered else self.node.bucket.number,
+            "sub": self.subscriptions_of(CHANNEL),
+            "psub": self.subscriptions_of(PATTERN),
+            "ssub": self.subscriptions_of(SHARD_CHANNEL),
+            "multi": -1 if self.queue is None else len(self.queue.commands),
+            "cmd": printable(self.last_command.lower()) or "NULL",
+            "user": "default",
+            "resp": self.protocol,
+            "lib-name": self.library_name,
+            "lib-ver": self.library.get("lib-ver", ""),
+            "level": self.level.name,
+        }
+        return " ".join(f"{name}={value}" for name, value in fields.items()) + "\n"
+
+
+def _raise(error: Exception, _address: str) -> None:
+    raise error
+
+
+@dataclass(slots=True)
+class Clients:
+    """Shared by all connections of a node."""
+
+    port: int = 0
+    process_id: int = 0
+    started_ms: int = 0  # wall clock
+    sync: str = "periodic"  # when the log reaches the disk, for CONFIG GET
+    usage: Callable[[], Usage] = Usage  # of the process, measured when it is called
+    partition: Callable[[str], None] | None = None  # for RW.DEV, if it is served: "both", "in", "out", or ""
+    cut_off: str = ""  # the direction that RW.DEV has cut off
+    # Flushes the memtable, and calls back with None or the error.
+    save: Callable[[Callable[[BaseException | None], None]], None] = lambda done: done(OSError("it has no files"))
+    report: Callable[[Exception, str], None] = _raise  # logs a mistake of the program, with the address of the client
+    warn_of_protocol: Callable[..., None] = lambda **_: (
+        None
+    )  # logs the `client` that speaks another one, and the `reason`
+    multi: bool = True  # whether MULTI is served
+    encodings: dict[str, str] = field(default_factory=dict)  # that CONFIG SET has accepted
+    standalone: bool = False  # whether the ordinary port says that it is a single server
+    debug: bool = False  # whether DEBUG is served
+    passwords: Passwords | None = None  # None: clients need none
+    admits_all: bool = False  # `passwords` are only for admins
+    is_admin_password: Callable[[bytes], bool] | None = None  # of a right one. None: every client is an admin
+    jobs: Jobs | None = None  # None in the simulator
+    unauthenticated: dict[int, Client] = field(default_factory=dict)  # by connection number, the oldest first
+    connections_max: int = (
+        10_000  # further clients are refused; it follows from the node's limit of files (runtime/files.py)
+    )
+    counted_from: Mapping[str, Counter[str]] = field(default_factory=dict)  # the counters at CONFIG RESETSTAT
+    connections_refused: int = 0
+    received_bytes: int = 0
+    sent_bytes: int = 0
+    connections_total: int = 0
+    commands_total: int = 0
+    slow_subscribers: int = 0  # that were disconnected (session.py)
+    plain_sets: int = 0  # of them, those that did not go through the command table
+    plain_hits: int = 0  # plain GETs are counted with their replies, and so only once
+    plain_misses: int = 0
+    calls: defaultdict[str, int] = field(default_factory=lambda: defaultdict(int))  # that the table has run, by name
+    hits: int = 0  # keys that other reading commands have found
+    misses: int = 0
+    errors: Errors = field(default_factory=Errors)
+    durations: Durations = field(default_factory=Durations)
+    slow_log: SlowLog = field(default_factory=SlowLog)
+    # CLUSTER SLOTS and similar replies, encoded, while the epoch and the states of the members stay the same: with 30 nodes one
+    # takes 20 ms and more, and after a failure every cluster client asks at once.
+    cluster_map: ClusterMap | None = None
+    topology_replies: dict[tuple[str, int], bytes] = field(default_factory=dict)
+    # For MOVED (cluster_session.py): when the next command is looked at, and until when each slot is not redirected again.
+    next_sample_ms: float = 0.0
+    slots_paused: dict[int, float] = field(default_factory=dict)
+    # For ROLE (commands/sentinel.py): until when each host is expected to come for a replica, the earliest first.
+    replica_seekers: dict[str, float] = field(default_factory=dict)
+    replies: ReplyCache = field(default_factory=ReplyCache)
+    hot_keys: HotKeys = field(default_factory=HotKeys)
+    sessions: dict[int, Client] = field(default_factory=dict)  # by connection number, in order of arrival
+
+    def map_of(self, node: Node) -> ClusterMap:
+        """The present map for clients in cluster mode; raises NotReady."""
+        if self.cluster_map is None or self.cluster_map.view != view_of(node):
+            self.cluster_map = ClusterMap(node)
+            self.topology_replies.clear()
+        return self.cluster_map
+
+    def commands_by_name(self) -> Counter[str]:
+        """Commands run since the start; "unknown": names that are not in the table."""
+        return Counter(self.calls) + Counter(get=self.plain_hits + self.plain_misses, set=self.plain_sets)
+
+    def add(self, client: Client) -> int:
+        """Returns the number of the new connection, which is never used again."""
+        self.connections_total += 1
+        self.sessions[self.connections_total] = client
+        return self.connections_total
+
+    def remove(self, client: Client) -> None:
+        self.sessions.pop(client.id, None)
+        self.unauthenticated.pop(client.id, None)
+
+    @property
+    def logged_in(self) -> int:
+        return len(self.sessions) - len(self.unauthenticated)
+
+    @property
+    def sockets_max(self) -> int:
+        return self.connections_max + (ADMIN_PLACES if self.is_admin_password is not None else 0)
+
+    def note_refusal(self, node: Node) -> None:
+        """A client is refused for want of room."""
+        self.connections_refused += 1
+        node.conditions.set(
+            "clients_refused",
+            f"{self.connections_max} clients are connected, which is the limit, and others are refused",
+            "let clients close idle connections or share them, or start the node with a higher 'ulimit -n'",
+        )
+
+    def make_room(self) -> bool:
+        """Ends the oldest connection that has not sent its password; False if there is none."""
+        oldest = next(iter(self.unauthenticated), 0)
+        if oldest:
+            client = self.sessions[oldest]
+            self.remove(client)  # at once, or it would count as logged in
+            client.kill()
+        return bool(oldest)

@@ -1,0 +1,149 @@
+"""A connection to the cluster port: now and then, it answers MOVED to a client whose map is old.
+
+Any node can serve any key. But most client libraries read the map again only after a MOVED. So MOVED is a hint: the node looks at
+a sample of the commands, and serves all others.
+
+Invariants
+* A command that got MOVED was not run.
+* No loops: within `SLOT_PAUSE_MS`, a node redirects a slot on one connection only, and serves each command that comes back.
+* B2: meanwhile, the connection's later commands for that slot get MOVED too, so that they do not overtake it.
+* Nothing between MULTI and EXEC is redirected.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ringwise.core.cluster.document import NodeId
+from ringwise.core.cluster.ring import slot_of
+from ringwise.server.connection.cluster_map import ClusterMap, cluster_port
+from ringwise.server.connection.session import Session
+from ringwise.wire.replies import error
+from ringwise.wire.resp import Request
+
+SAMPLE_MS = 2.0  # a node looks at one command in this time
+# Most libraries read the whole map after each MOVED. A new connection begins with this pause, too.
+CONNECTION_PAUSE_MS = 50.0
+SLOT_PAUSE_MS = 2000.0
+PIPELINE_MS = 60_000.0  # the longest pipeline of redis-py that stays in order
+AWAITED_MAX = 1024
+# Jedis and ioredis hand a MOVED in a pipeline to the program. Such libraries are redirected when they send a command alone.
+FOLLOW_IN_PIPELINES = ("redis-py", "node-redis", "Lettuce")
+
+
+class _Redirect(NamedTuple):
+    reply: bytes
+    end_ms: float
+    awaited: set[int]  # hashes of the commands that got the reply, and have not come back
+
+
+class ClusterSession(Session):
+    """The ordinary port has a plain `Session`, and pays nothing for this."""
+
+    on_cluster_port = True  # until ROLE shows that the client has come for a replica (commands/sentinel.py)
+
+    def reset(self) -> None:
+        super().reset()
+        self._paused_until_ms = self.now.now_ms + CONNECTION_PAUSE_MS
+        self._primaries: set[NodeId] = self.clients.map_of(self.node).primaries if self.node.topology.epoch else set()
+        self._redirects: dict[int | None, _Redirect] = {}  # by slot, the oldest first
+
+    def _run(self, requests: list[Request]) -> None:
+        if self._redirects or (self.now.now_ms >= self.clients.next_sample_ms and self.on_cluster_port):
+            self._run_or_redirect(requests)
+        else:
+            Session._run(self, requests)
+
+    def _run_or_redirect(self, requests: list[Request]) -> None:
+        """A command gets MOVED only after those before it were run, since they may begin a MULTI or select a bucket."""
+        is_alone = len(requests) == 1 and self._is_reading and not self.busy()
+        # redis-py sends a whole pipeline before it reads a reply, and then repeats the redirected commands one by one.
+        may_repeat = is_alone or not self.library_name.startswith("redis-py")
+        self._end_redirects(self.now.now_ms - (0 if may_repeat else PIPELINE_MS))
+        slots = map(self._slot_of, requests) if self._redirects else ()
+        index = next((at for at, slot in enumerate(slots) if slot in self._redirects), None)
+        if index is None and self._sample(requests, is_alone):
+            index = len(requests) - 1
+        if index is None:
+            Session._run(self, requests)
+        elif index:
+            self._backlog.extendleft(reversed(requests[index:]))
+            Session._run(self, requests[:index])
+        else:
+            self._backlog.extendleft(reversed(requests[1:]))
+            self._redirect(requests[0], may_repeat)
+
+    def _end_redirects(self, before_ms: float) -> None:
+        while self._redirects and self._redirects[oldest := next(iter(self._redirects))].end_ms <= before_ms:
+            del self._redirects[oldest]
+
+    def _redirect(self, arguments: Request, may_repeat: bool) -> None:
+        """Answers MOVED, unless the command comes back after one."""
+        slot, command = self._slot_of(arguments), hash(tuple(arguments))
+        reply, _, awaited = self._redirects[slot]
+        is_full = len(awaited) == AWAITED_MAX
+        if may_repeat and (command in awaited or is_full):
+            awaited.discard(command)
+            if is_full or not awaited:
+                del self._redirects[slot]
+            Session._run(self, [arguments])
+            return
+        if may_repeat and not is_full:  # redis-py learns nothing in a pipeline, so its first repetition gets MOVED too
+            awaited.add(command)
+        self._new_batch().fill(0, reply)
+
+    def _slot_of(self, arguments: Request) -> int | None:
+        """None if the command is never redirected. Libraries do not know where the keys of RW.* commands are."""
+        command = self._table.find(arguments[0])
+        if command is None or not command.accepts(len(arguments)) or command.name.startswith("rw."):
+            return None
+        keys = command.keys_of(arguments) if self.queue is None and self.node.bucket is self._home.bucket else []
+        return slot_of(keys[0]) if keys else None
+
+    def _sample(self, requests: list[Request], is_alone: bool) -> bool:
+        """Whether the last command is to get MOVED. If it is the only one, this begins a redirect."""
+        now_ms, clients = self.now.now_ms, self.clients
+        if now_ms < max(self._paused_until_ms, clients.next_sample_ms) or not self.node.topology.epoch:
+            return False
+        slot = self._slot_of(requests[-1]) if is_alone or self.library_name.startswith(FOLLOW_IN_PIPELINES) else None
+        if slot is not None and now_ms >= clients.slots_paused.get(slot, now_ms):
+            cluster = clients.map_of(self.node)
+            if self._has_old_map(cluster, slot, requests[-1]):
+                if len(requests) == 1:
+                    self._begin_redirect(cluster, slot)
+                return True
+        clients.next_sample_ms = now_ms + SAMPLE_MS
+        return False
+
+    def _has_old_map(self, cluster: ClusterMap, slot: int, arguments: Request) -> bool:
+        if self.node.id not in cluster.members:
+            return False
+        if self.library_name.startswith("node-redis"):  # it would dial a lost node for ever
+            if not self._primaries <= cluster.primaries:
+                return True
+            self._primaries = cluster.primaries
+        if self.reads_replicas and self.node.id in self.node.topology.local[slot]:
+            command = self._table.find(arguments[0])
+            if command is not None and "readonly" in command.flags:
+                return False
+        return cluster.primary(slot) != self.node.id
+
+    def _begin_redirect(self, cluster: ClusterMap, slot: int) -> None:
+        now_ms = self.now.now_ms
+        end_ms = self.clients.slots_paused[slot] = now_ms + SLOT_PAUSE_MS
+        self._redirects[slot] = _Redirect(self._reply(cluster, slot), end_ms, set())
+        self._primaries = cluster.primaries
+        self._paused_until_ms = now_ms + CONNECTION_PAUSE_MS
+
+    def _reply(self, cluster: ClusterMap, slot: int) -> bytes:
+        target, library = cluster.members[cluster.primary(slot)], self.library_name
+        port = cluster.port(target.id)
+        if library.startswith("Lettuce"):
+            # From version 7 on, any MOVED makes it read the map. Earlier ones fail the command if they do not know the address.
+            target = cluster.members[self.node.id]
+            port = cluster_port(target)
+        elif ("-py" in library or not library) and (self.reads_replicas or not cluster.listers_before(self.node.id)):
+            # If the target was a replica of the slot, redis-py takes the former primary for a replica, and does not scan it.
+            # That must not happen to the lister. Slot 0 has no replicas in any map (commands/cluster.py).
+            slot = 0
+        return error(f"MOVED {slot} {target.public_host}:{port}")

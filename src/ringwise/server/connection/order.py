@@ -1,0 +1,91 @@
+"""The order of the commands of a connection: they begin as they came, and run side by side.
+
+A command waits only if it could overtake an earlier one:
+
+* B1: it writes a key with an unanswered read, which it could pass by way of a third node.
+* B2: one of its keys has an unfinished step or plan, or an earlier command holds back all others.
+* It is a *barrier*, such as WAIT or PUBLISH, and waits until everything before it is answered.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from ringwise.core.cluster.ring import HASHTAG, tag_of
+from ringwise.wire.resp import Request
+
+ALL_KEYS = b""  # in `Order.updating`. No key is empty
+
+
+class Batch(Protocol):
+    replies: list[bytes | None]  # empty once they are sent
+
+
+class Row(Protocol):
+    """Of a command in the table (execute/call.py)."""
+
+    name: str
+    barrier: bool
+    only_reads: bool
+    is_script: bool
+
+    def keys_of(self, arguments: Request) -> list[bytes]: ...
+
+
+class Order:
+    """The plain GET and SET of a session use `reading` directly."""
+
+    def __init__(self) -> None:
+        self.reading: dict[bytes, Batch] = {}  # by key: the last batch that reads it
+        self.updating: set[bytes] = set()  # keys of unfinished steps and plans
+
+    def admits(self, command: Row, line: Request, batch: Batch, is_first: bool) -> bool:
+        """Whether a command that follows no update may begin, in this batch. `is_first`: all earlier ones are answered."""
+        if command.barrier and not is_first:
+            return False
+        if command.only_reads:
+            for key in command.keys_of(line):
+                self.reading[key] = batch
+            return True
+        return not (self.reading and self._follows_read(command, line))
+
+    def _follows_read(self, command: Row, line: Request) -> bool:
+        """MULTI and scripts may be about any key."""
+        keys = self.reading if command.is_script or command.name == "multi" else command.keys_of(line)
+        return any(batch.replies for batch in map(self.reading.get, keys) if batch is not None)
+
+    def follows_update(self, command: Row | None, line: Request) -> bool:
+        """A script may use other keys of its group, too (R12), and so may one that is under way on the name of the group."""
+        updating = self.updating
+        if command is None or ALL_KEYS in updating or not updating:
+            return ALL_KEYS in updating
+        keys = command.keys_of(line)
+        if command.name == "multi" or (command.is_script and (not keys or HASHTAG in b"".join([*keys, *updating]))):
+            return True
+        for key in keys:  # noqa: SIM110 - faster than `any`
+            if key in updating or (HASHTAG in key and tag_of(key) in updating):
+                return True
+        return False
+
+    def forget_sent(self) -> None:
+        for key in [key for key, batch in self.reading.items() if not batch.replies]:
+            del self.reading[key]
+
+
+def runs_alone(command: Row | None) -> bool:
+    """In a MULTI, it waits for all earlier commands, those before the MULTI included, and all later ones wait for it."""
+    return command is not None and (command.barrier or command.is_script)
+
+
+class TransactionOrder(Order):
+    """Of the commands of a MULTI that is no step."""
+
+    _last_runs_alone = False
+
+    def admits(self, command: Row, line: Request, batch: Batch, is_first: bool) -> bool:
+        if is_first:
+            self.reading.clear()
+        elif self._last_runs_alone or runs_alone(command) or self.follows_update(command, line):
+            return False
+        self._last_runs_alone = runs_alone(command)
+        return super().admits(command, line, batch, is_first)

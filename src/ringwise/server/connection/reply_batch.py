@@ -1,0 +1,80 @@
+"""The reply slots of one batch of requests, and the sink of its plain reads and writes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ringwise.core.data.versions import value_of
+from ringwise.core.errors import Failure
+from ringwise.core.sink import Sink
+from ringwise.server.connection.clients import Client
+from ringwise.wire.replies import BULK_HEADERS, CRLF, OK, bulk, error
+from ringwise.wire.resp import Request
+
+_HEADERS_READY = len(BULK_HEADERS)
+
+
+class ReplyBatch(Sink):
+    """One slot for each request; the client's `flush` at the end of the turn sends those that are filled in."""
+
+    __slots__ = ("began_ms", "client", "replies", "requests")
+    is_asked_for = True
+
+    def __init__(self, client: Client, count: int, requests: Sequence[Request] = ()) -> None:
+        """`Session._run` does the same in place."""
+        self.client = client
+        self.requests = requests
+        self.began_ms = client.now.now_ms
+        self.replies: list[bytes | None] = [None] * count
+
+    def stored(self, index: int, record: bytes) -> None:
+        self.replies[index] = OK
+        client = self.client
+        if not client.is_dirty:
+            client.is_dirty = True
+            client.node.dirty.append(client)
+
+    def found(self, index: int, record: bytes) -> None:
+        client = self.client
+        try:
+            value = value_of(record, client.now.wall_ms) if record else None
+        except Failure as failure:
+            self.failed(index, failure)
+            return
+        except Exception as mistake:
+            client.crash(mistake)
+            return
+        if value is None:
+            self.replies[index] = client.null
+            client.clients.plain_misses += 1
+        else:
+            client.clients.plain_hits += 1
+            length = len(value)
+            self.replies[index] = BULK_HEADERS[length] + value + CRLF if length < _HEADERS_READY else bulk(value)
+        if not client.is_dirty:
+            client.is_dirty = True
+            client.node.dirty.append(client)
+
+    def failed(self, index: int, failure: Failure) -> None:
+        self.fill(index, error(failure.reply()))
+
+    def fill(self, index: int, reply: bytes) -> None:
+        self.replies[index] = reply
+        client = self.client
+        if reply[:1] == b"-":
+            client.clients.errors.note(reply, self.requests[index] if self.requests else ())
+        if not client.is_dirty:
+            client.is_dirty = True
+            client.node.dirty.append(client)
+
+
+class Pushes(ReplyBatch):
+    """Messages for a subscriber, at their place among its replies."""
+
+    __slots__ = ("bytes", "room")
+    is_asked_for = False
+
+    def __init__(self, client: Client, room: int) -> None:
+        super().__init__(client, 0)
+        self.bytes = 0
+        self.room = room  # the bytes that it may have

@@ -1,0 +1,502 @@
+"""A client connection without its socket: bytes in, commands to the node, replies out in the order of the requests.
+
+    receive(data) -> parser -> [ SET  GET  DEL  GET ] -> node.put / get / update  (one ReplyBatch: a slot for each request)
+                                  +OK  ...  ...  $1   <- stored / found / updated, in any order, in this turn or later
+    flush()       -> write(+OK)  the replies that are ready, one write a turn; the others follow in later turns
+
+Results fill the slots in any order, and the replies are written in the order of the requests (B2). The hot path, `GET` and `SET`
+with at most an expiry, creates no object for an operation: the batch is the sink, and the index names the slot.
+
+A command waits if it could overtake an earlier one (order.py), if the *window* of unanswered commands is full, or while the
+client does not read. What the client sends next then stays in the backlog, and its socket is not read.
+Each wait ends with a reply, so `flush` resumes the backlog; it does so through `later`, in a turn of its own.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+
+from ringwise.server.connection.clients import Client, Clients
+from ringwise.server.connection.command_queue import CommandQueue
+from ringwise.server.connection.order import runs_alone
+from ringwise.server.connection.reply_batch import Pushes, ReplyBatch
+from ringwise.server.errors import printable
+from ringwise.server.execute.call import Command, CommandTable
+from ringwise.server.execute.transaction import queue_up
+from ringwise.server.node_interface import Node
+from ringwise.wire.replies import error
+from ringwise.wire.resp import NOT_HTTP, NOT_TLS, Limits, Request, RequestParser
+
+# An argument that is longer than a value by more than this is skipped, not kept.
+VALUE_SLACK_BYTES = 1024 * 1024
+# Unanswered operations of a connection: as many as keep a pipeline busy, but few until its replies have proved small,
+# since 1,000 requests of 20 bytes may ask for 1,000 values of a megabyte.
+WINDOW_MIN = 32
+WINDOW_MAX = 1024
+FLUSH_BYTES_HIGH = 1024 * 1024
+# Of the request timeout. If answers take longer, the window shrinks: a pipeline waits in the backlog, where no deadline runs.
+ROUND_SHARE_HIGH = 0.25
+# Before AUTH a connection runs no batch: every request goes through `_drain`, one by one. So the check costs the others nothing.
+WINDOW_UNAUTHENTICATED = -1
+# Before AUTH a client may use no more of the node's memory. Its first bytes contain AUTH, and it is not read while that is
+# checked.
+UNAUTHENTICATED_BYTES_MAX = 64 * 1024
+BLOCKED_BYTES_MAX = 64 * 1024  # are read behind a blocked command, so that the node notices if its client leaves
+ARGUMENT_SHOWN = 256  # bytes, of the first argument of the last command: longer ones would fill the memory
+NOAUTH = error("NOAUTH Authentication required.")
+# Of messages that a subscriber has not read; then it is disconnected. Redis has the same limit.
+UNREAD_BYTES_MAX = 32 * 1024 * 1024
+# In RESP2, a subscriber could not tell the replies of other commands from messages.
+_WHILE_LISTENING = frozenset(
+    ("subscribe", "psubscribe", "ssubscribe", "unsubscribe", "punsubscribe", "sunsubscribe", "ping", "quit", "reset")
+)
+_new = object.__new__
+_GET, _SET = frozenset((b"GET", b"get")), frozenset((b"SET", b"set"))
+_OPTION_UNITS_MS = {b"EX": 1000, b"ex": 1000, b"PX": 1, b"px": 1}
+_COMMAND_UNITS_MS = {b"SETEX": 1000, b"setex": 1000, b"PSETEX": 1, b"psetex": 1}
+
+
+def _expiring_set(arguments: Request, wall_ms: int) -> tuple[bytes, bytes, bytes, int]:
+    """Name, key, value and expiry of `SET key value EX time` and its kin. The expiry is -1 for anything else. HOT"""
+    if len(arguments) == 5:
+        name, key, value, option, time = arguments
+        unit_ms = name in _SET and _OPTION_UNITS_MS.get(option)
+    else:
+        name, key, time, value = arguments
+        unit_ms = _COMMAND_UNITS_MS.get(name)
+    if unit_ms and time.isdigit() and len(time) < 13 and time >= b"1":  # no zero, and none in front
+        return name, key, value, wall_ms + int(time) * unit_ms
+    return name, key, value, -1
+
+
+def _not_while_listening(command: Command, arguments: Request) -> bytes:
+    name = (
+        f"{command.name}|{printable(arguments[1].lower())}" if command.subcommands and arguments[1:] else command.name
+    )
+    allowed = "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET"
+    return error(f"ERR Can't execute '{name}': only {allowed} are allowed in this context")
+
+
+class Session(Client):
+    """One client connection.
+
+    `write` and `close` act on the connection: close after everything written is sent, `abort` at once. `later` runs a callback as
+    an input of a coming turn, which tells the node the time before and ends afterwards. The shell calls `receive`, `flush`
+    (through the node's `dirty`), `pause_writing` and `resume_writing` as the client reads too slowly and catches up, and
+    `closed`. `unsent_bytes` tells how much of what was written still waits for the client.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        table: CommandTable,
+        write: Callable[[bytes], None],
+        close: Callable[[], None],
+        *,
+        later: Callable[[Callable[[], None]], object],
+        pause_reading: Callable[[], None],
+        resume_reading: Callable[[], None],
+        clients: Clients,
+        address: str = "",
+        local_address: str = "",
+        abort: Callable[[], None] | None = None,
+        unsent_bytes: Callable[[], int] = lambda: 0,
+    ) -> None:
+        super().__init__(node, clients, address, local_address, later, abort or close)
+        config = node.config
+        self._table = table
+        self._value_max = config.value_bytes_max
+        self._parser = RequestParser(Limits(bulk_bytes_max=config.value_bytes_max + VALUE_SLACK_BYTES))
+        self._write = write
+        self._close = close
+        self._unsent_bytes = unsent_bytes
+        self._deferred: dict[tuple[object, int], Callable[[], None]] = {}  # by batch and index
+        self._pause_reading = pause_reading
+        self._resume_reading = resume_reading
+        self._batches: deque[ReplyBatch] = deque()
+        self._open = 0  # slots in batches
+        self._reading, self._updating = self.order.reading, self.order.updating
+        self._backlog: deque[Request] = deque()
+        self._client_is_slow = False  # it does not read its replies
+        self._is_reading = True
+        self._resumes = False  # in a coming turn
+        # A round lasts until a command is answered that has left the backlog in it.
+        self._round_began_ms, self._round_commands = 0.0, 0
+
+    def reset(self) -> None:
+        super().reset()
+        self._key_max = self.node.config.key_bytes_max  # of GET and SET on the hot path
+        self._unauthenticated_bytes = 0
+        self._window = WINDOW_MIN if self.authenticated else WINDOW_UNAUTHENTICATED
+
+    def authenticate(self) -> None:
+        if not self.authenticated:
+            super().authenticate()
+            self._window = WINDOW_MIN
+
+    def select(self, node: Node) -> None:
+        super().select(node)
+        self._key_max = 0 if self.node.bucket.grouped else node.config.key_bytes_max  # there, they are steps (R12)
+
+    def busy(self) -> bool:
+        """Whether anything is still unanswered, and does not wait for another client."""
+        return bool(self._batches or self._backlog) and (self.blocked is None or self.blocked.is_trying)
+
+    def newest_replies(self) -> list[bytes | None]:
+        """The reply slots of the last batch, None for what is unanswered; empty if there is nothing to answer."""
+        return self._batches[-1].replies if self._batches else []
+
+    def push(self, message: bytes) -> None:
+        """A message follows the replies to all commands that have begun, such as the confirmation of its subscription.
+        But it passes a blocked command."""
+        if self.closing:
+            return
+        batches = self._batches
+        at = len(batches) - (self.blocked is not None and not any(batches[-1].replies))
+        pushes = batches[at - 1] if at else None
+        if not isinstance(pushes, Pushes):
+            waiting = sum(each.bytes for each in batches if isinstance(each, Pushes)) if batches else 0
+            pushes = Pushes(self, UNREAD_BYTES_MAX - self._unsent_bytes() - waiting)
+            batches.insert(at, pushes)
+            if not self.is_dirty:
+                self.is_dirty = True
+                self.node.dirty.append(self)
+        pushes.replies.append(message)
+        pushes.bytes += len(message)
+        if pushes.bytes > pushes.room:
+            pushes.replies.clear()
+            self.clients.slow_subscribers += 1
+            self.kill()
+
+    def after_earlier(self, batch: object, index: int, answer: Callable[[], None]) -> None:
+        """Calls `answer`, which fills that slot, when all earlier commands are answered, or the connection ends."""
+        if batch in self._batches and self._first_unanswered() != (batch, index):
+            self._deferred[batch, index] = answer
+        else:
+            answer()
+
+    def _first_unanswered(self) -> tuple[object, int]:
+        return next(((each, each.replies.index(None)) for each in self._batches if None in each.replies), (None, 0))
+
+    def _run_deferred(self) -> None:
+        while answer := self._deferred.pop(self._first_unanswered(), None):
+            answer()
+
+    # What the shell calls.
+
+    def receive(self, data: bytes) -> None:
+        """Bytes from the client."""
+        if self.closing:
+            return
+        requests = self._parser.feed(data)
+        if self._backlog or self._updating or self._client_is_slow or len(requests) > self._window - self._open:
+            if not self._batches:
+                self._round_began_ms, self._round_commands = self.node.now.now_ms, 0
+            self._backlog.extend(requests)
+            if self.blocked is not None:
+                self.blocked.read_bytes += len(data)
+            if not self.authenticated:
+                self._unauthenticated_bytes += len(data)
+                if self._unauthenticated_bytes > UNAUTHENTICATED_BYTES_MAX:
+                    self._parser.error = f"more than {UNAUTHENTICATED_BYTES_MAX} bytes without AUTH"
+            self._drain()
+        elif requests:
+            self._run(requests)
+            if not (self._backlog or self._parser.error):
+                return
+            if self.queue is not None or self.is_listening:
+                self._drain()
+        if self._parser.error or self._backlog:
+            self._update_reading()
+
+    def flush(self) -> None:
+        """Writes the replies that are ready and have nothing unanswered before them."""
+        if self.gone:
+            return
+        self.is_dirty = False
+        batches = self._batches
+        if len(batches) == 1 and None not in batches[0].replies:
+            batch = batches.pop()
+            if batch.began_ms <= self.clients.slow_log.before_ms:
+                self._note_if_slow(batch)
+            self._reading.clear()
+            self._open = 0
+            data = b"".join(batch.replies)  # type: ignore[arg-type]
+        else:
+            data = self._ready_prefix()
+            if self._deferred:
+                self.in_next_turn(self._run_deferred)
+        if data:
+            self._write(data)
+        if self._backlog:
+            self._widen(len(data))
+            self._resume_later()
+        elif self.closing and not batches:
+            self._close()
+
+    def _note_if_slow(self, batch: ReplyBatch) -> None:
+        """Of a pipeline, the first command without a written reply is the one that the others have waited for."""
+        log = self.clients.slow_log
+        if not log.is_slow(batch.began_ms) or not batch.requests:
+            return
+        index = next((at for at, reply in enumerate(batch.replies) if reply != b""), None)
+        if index is None or batch.replies[index] is None:
+            return
+        arguments = batch.requests[index]
+        command = self._table.find(arguments[0])
+        if command is None or "blocking" in command.flags or command.name == "wait":
+            return
+        inner = self._table.find(arguments[2]) if command.name == "rw.at" and arguments[2:] else command
+        shown = [arguments[0], b"(redacted)"] if inner is None or "no_auth" in inner.flags else arguments
+        try:
+            keys = command.keys_of(arguments) if command.accepts(len(arguments)) else []
+            is_private = self.clients.is_admin_password is not None and (self.was_admin or self.may_be_admin)
+            log.add(self.node, shown, keys, batch.began_ms, self.address, self.name, is_private=is_private)
+        except Exception as mistake:  # at the end of a turn, it would stop the node
+            self.crash(mistake)
+
+    def _ready_prefix(self) -> bytes:
+        batches = self._batches
+        if batches and batches[0].began_ms <= self.clients.slow_log.before_ms:
+            self._note_if_slow(batches[0])
+        parts: list[bytes] = []
+        while batches:
+            batch = batches[0]
+            replies = batch.replies
+            if None in replies:
+                ready = replies.index(None)
+                parts.append(b"".join(replies[:ready]))  # type: ignore[arg-type]
+                replies[:ready] = [b""] * ready
+                break
+            parts.append(b"".join(replies))  # type: ignore[arg-type]
+            batches.popleft()
+            if batch.is_asked_for:
+                self._open -= len(replies)
+            batch.replies, batch.requests = [], ()  # for `_reading`
+        if not batches:
+            self._reading.clear()
+        elif len(parts) > 1 and len(self._reading) > 2 * WINDOW_MAX:
+            self.order.forget_sent()
+        return b"".join(parts)
+
+    def pause_writing(self) -> None:
+        self._client_is_slow = True
+
+    def resume_writing(self) -> None:
+        self._client_is_slow = False
+        if self._backlog:
+            self._resume_later()
+
+    def closed(self) -> None:
+        """The connection is closed. The node finishes the operations that are under way, without a reply."""
+        self.clients.remove(self)
+        self.unsubscribe_all()
+        for batch in self._batches if self._deferred else ():
+            for index in range(len(batch.replies)):
+                if answer := self._deferred.pop((batch, index), None):
+                    answer()
+        self.node.bucket.watchers.discard(self._update_level)
+        self._batches.clear()
+        self._backlog.clear()
+        self.closing = self.gone = True
+        self.is_dirty = True  # never again in node.dirty
+        if self.blocked is not None:
+            self.blocked.end()
+
+    # The path of a batch.
+
+    def _run(self, requests: list[Request]) -> None:
+        """Hands commands to the node, in order, until one has to wait; the rest goes (back) to the backlog."""
+        count = len(requests)
+        batch = _new(ReplyBatch)  # HOT: without the call of its `__init__`
+        batch.client, batch.requests = self, requests
+        batch.began_ms, batch.replies = self.now.now_ms, [None] * count
+        self._batches.append(batch)
+        self._open += count
+        if self.queue is not None:
+            self._run_queued(self.queue, requests, batch)
+            return
+        if self.is_listening:
+            self._run_listening(requests, batch)
+            return
+        index = 0
+        for arguments in requests:
+            count = len(arguments)
+            if count == 2:
+                name, key = arguments
+                if name in _GET and key and len(key) <= self._key_max:
+                    self._reading[key] = batch
+                    self.node.get(key, self.level, batch, index)
+                    index += 1
+                    continue
+            elif 2 < count < 6:
+                if count == 3:
+                    name, key, value = arguments
+                    expiry_ms = 0 if name in _SET else -1
+                else:
+                    name, key, value, expiry_ms = _expiring_set(arguments, self.now.wall_ms)
+                fits = expiry_ms >= 0 and key and len(key) <= self._key_max and len(value) <= self._value_max
+                if fits and key not in self._reading:
+                    self.written.append(key)
+                    self.clients.plain_sets += 1
+                    self.node.put(key, value, self.level, batch, index, expiry_ms)
+                    index += 1
+                    continue
+            name, key = arguments[0], arguments[1][:ARGUMENT_SHOWN] if count > 1 else b""
+            if not self._look_up(requests, batch, index):
+                index = len(batch.replies)
+                break
+            index += 1
+        self.clients.commands_total += index
+        self.last_active_ms, self.last_command, self.last_argument = self.now.wall_ms, name, key
+
+    def _look_up(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
+        """Runs a command by the table, unless it has to wait. Returns whether the next one may run. HOT"""
+        line, table = requests[index], self._table
+        if (index or self._batches[0] is not batch or line[0] not in table.writes) and not self._admits(
+            requests, batch, index
+        ):
+            return self._put_back(requests, batch, index)
+        table.run(self, line, self.level, batch, index, self.order)
+        if index + 1 < len(requests) and (
+            self._updating
+            or self.closing
+            or not self.authenticated
+            or self.queue is not None
+            or (self.topics and (self.is_listening or self._batches[-1] is not batch))  # it has got its own message
+        ):
+            return self._put_back(requests, batch, index + 1)
+        return True
+
+    def _admits(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
+        command, line = self._table.innermost(requests[index])
+        is_first = command is not None and command.barrier and self._is_answered_before(requests, batch, index)
+        return command is None or self.order.admits(command, line, batch, is_first)
+
+    def _is_answered_before(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
+        """Whether all earlier commands are answered. Within a batch, that is known only behind another barrier."""
+        if index:
+            before, _ = self._table.innermost(requests[index - 1])
+            return batch.replies[index - 1] is not None and before is not None and before.barrier
+        return not any(None in each.replies for each in self._batches if each is not batch)
+
+    def _run_listening(self, requests: list[Request], batch: ReplyBatch) -> None:
+        """For a subscriber in RESP2."""
+        for index, arguments in enumerate(requests):
+            command = self._table.find(arguments[0])
+            if command is not None and command.name == "reset" and not self._is_answered_before(requests, batch, index):
+                self._put_back(requests, batch, index)
+                break
+            self.clients.commands_total += 1
+            self.last_command, self.last_argument = arguments[0], b""
+            if command is None or command.name in _WHILE_LISTENING or not command.accepts(len(arguments)):
+                self._table.run(self, arguments, self.level, batch, index, self.order)
+            else:
+                batch.fill(index, _not_while_listening(command, arguments))
+            if self.closing or not self.is_listening:
+                self._put_back(requests, batch, index + 1)
+                break
+        self.last_active_ms = self.node.now.wall_ms
+
+    def _run_queued(self, queue: CommandQueue, requests: list[Request], batch: ReplyBatch) -> None:
+        """Between MULTI and EXEC."""
+        follows_others = not self._is_answered_before(requests, batch, 0)
+        for index, arguments in enumerate(requests):
+            if follows_others and runs_alone(self._table.innermost(arguments)[0]):
+                self._put_back(requests, batch, index)
+                break
+            self.clients.commands_total += 1
+            self.last_command = arguments[0]
+            self.last_argument = b"".join(arguments[1:2])[:ARGUMENT_SHOWN]
+            if not queue_up(self, self._table, queue, arguments, batch, index):
+                self._table.run(self, arguments, self.level, batch, index, self.order)
+                if self.queue is not queue or self.closing:
+                    self._put_back(requests, batch, index + 1)
+                    break
+        self.last_active_ms = self.node.now.wall_ms
+
+    def _put_back(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
+        """The requests from `index` on have to wait. Returns False."""
+        self._backlog.extendleft(reversed(requests[index:]))
+        self._open -= len(requests) - index
+        del batch.replies[index:]
+        if not batch.replies:
+            self._batches.pop()
+        return False
+
+    def _drain(self) -> None:
+        """Runs the backlog until a command has to wait."""
+        backlog = self._backlog
+        while backlog and not self._client_is_slow and not self.closing:
+            if not self.authenticated:
+                if self._updating:  # its password is being checked
+                    return
+                self._run_unauthenticated(backlog.popleft())
+                continue
+            room = self._window - self._open
+            if room <= 0:
+                return
+            if self._updating:
+                if self.order.follows_update(*self._table.innermost(backlog[0])):
+                    return
+                room = 1
+            before = len(backlog)
+            self._run([backlog.popleft() for _ in range(min(room, before))])
+            if len(backlog) == before:
+                return
+            self._round_commands += before - len(backlog)
+
+    def _run_unauthenticated(self, arguments: Request) -> None:
+        command = self._table.find(arguments[0])
+        batch = self._new_batch()
+        self.clients.commands_total += 1
+        self.last_command = arguments[0]
+        if command is not None and "no_auth" in command.flags:
+            self._table.run(self, arguments, self.level, batch, 0, self.order)
+        else:
+            batch.fill(0, error(self.turn_away()) if self.clients.admits_all else NOAUTH)
+
+    def _new_batch(self) -> ReplyBatch:
+        """For one reply."""
+        batch = ReplyBatch(self, 1)
+        self._batches.append(batch)
+        self._open += 1
+        return batch
+
+    def _update_reading(self) -> None:
+        """After input: refuses what cannot be parsed, and reads the socket only while the backlog is empty."""
+        if self.closing:
+            self._backlog.clear()
+        elif self._parser.error and not self._backlog:
+            self.closing = True
+            self._new_batch().fill(0, error(f"ERR {self._parser.error}"))
+            if self._parser.error in (NOT_HTTP, NOT_TLS):
+                self.clients.warn_of_protocol(client=self.address, reason=self._parser.error)
+        reads = not self._backlog or (self.blocked is not None and self.blocked.read_bytes < BLOCKED_BYTES_MAX)
+        if self._is_reading != reads:
+            self._is_reading = reads
+            (self._resume_reading if self._is_reading else self._pause_reading)()
+
+    def _resume_later(self) -> None:
+        if not self._resumes:
+            self._resumes = True
+            self._later(self._resume)
+
+    def _resume(self) -> None:
+        self._resumes = False
+        self._drain()
+        self._update_reading()
+
+    def _widen(self, flushed_bytes: int) -> None:
+        """Fits the window to the size of the replies, and once in a round to the time that they take."""
+        if flushed_bytes > FLUSH_BYTES_HIGH:
+            self._window = max(WINDOW_MIN, self._window // 4)
+        elif self._window > 0 and self._open < self._round_commands:
+            now_ms = self.node.now.now_ms
+            share = (now_ms - self._round_began_ms) / self.node.config.request_timeout_ms
+            self._round_began_ms, self._round_commands = now_ms, 0
+            if share > ROUND_SHARE_HIGH:
+                self._window = max(WINDOW_MIN, self._window // 2)
+            elif 2 * share < ROUND_SHARE_HIGH:
+                self._window = min(WINDOW_MAX, 2 * self._window)

@@ -1,0 +1,1 @@
+"""How a command runs: its row, its arguments, its shape, and transactions."""

@@ -1,0 +1,170 @@
+"""Lets a command wait until it finds something (R14). Inside MULTI or a script, it is tried once.
+
+try ─▶ a reply ─▶ the client gets it; if it has gone meanwhile, the members are put back
+  ▲ └▶ null ─▶ in line (core/coordinator/waiters.py) ─▶ the timeout ─▶ null
+  └────────────── woken ◀─┘
+
+If too few owners acknowledge a pop, an error would lose its members. So the client waits until enough owners have the change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from math import inf
+from typing import NamedTuple
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.data.or_map import Kind
+from ringwise.core.data.sorted_ranges import score_of
+from ringwise.core.errors import Busy, Failure, QuorumNotReached, UnknownOutcome, as_unknown
+from ringwise.core.operations.table import READ_LATEST, Step
+from ringwise.core.sink import Then
+from ringwise.server.connection.order import Order
+from ringwise.server.connection.reply_batch import ReplyBatch
+from ringwise.server.errors import CommandError
+from ringwise.server.execute.call import Call
+from ringwise.wire.replies import NULL, NULL_ARRAY
+from ringwise.wire.resp import Request
+
+TIMER_MS_MAX = 1_000  # timers cannot be cancelled, so longer ones would keep the commands that were answered
+CONFIRM_PAUSE_MS = 100
+_NOTHING = {NULL[2], NULL[3], NULL_ARRAY[2]}
+_PASSING = {Busy.code, QuorumNotReached.code, UnknownOutcome.code}
+
+
+class Wait(NamedTuple):
+    """What a command waits for."""
+
+    keys: Sequence[bytes]
+    kind: Kind
+    timeout_ms: float
+    undo: Callable[[bytes], Request] | None = None  # the command that puts back what a reply has
+
+
+def timeout_in(text: bytes) -> float:
+    """In milliseconds."""
+    seconds = score_of(text)
+    if seconds is None:
+        raise CommandError("ERR timeout is not a float or out of range")
+    if seconds < 0:
+        raise CommandError("ERR timeout is negative")
+    if seconds * 1000 >= 2**63:
+        raise CommandError("ERR timeout is out of range")
+    return seconds * 1000 or inf
+
+
+class _Try(Call):
+    """One try of a blocked command."""
+
+    batch: Blocked
+
+    def holds_on(self, index: int, deliver: Callable[[], None]) -> bool:
+        """Only at levels at which both sides of a partition may pop one element, since the other side may do so meanwhile."""
+        if is_held := self.batch.takes and self.level.sloppy:
+            self._confirm([key for key in self.batch.keys if self._is_owner(key)], deliver)
+        return is_held
+
+    def _is_owner(self, key: bytes) -> bool:
+        return self.node.id in self.node.topology.serving[self.node.bucket.slot_of(key)]
+
+    def _confirm(self, keys: list[bytes], deliver: Callable[[], None]) -> None:
+        """A step that changes nothing brings what it finds to as many owners as a write needs (R11)."""
+
+        def failed(failure: Failure) -> None:
+            if self.client.closing or failure.code not in _PASSING:
+                self.fail(as_unknown(failure))
+            else:
+                self.node.after(CONFIRM_PAUSE_MS, partial(self._confirm, keys, deliver))
+
+        if keys:
+            self.node.run(
+                keys[0], Step(READ_LATEST), self.level, Then(lambda _: self._confirm(keys[1:], deliver), failed), 0
+            )
+        else:
+            deliver()
+
+
+class Blocked(ReplyBatch):
+    """A command that may have to wait, and the place for the replies of its tries."""
+
+    def __init__(self, function: Callable[[Call], object], call: Call, wait: Wait) -> None:
+        super().__init__(call.client, 1)
+        self._function, self._call, self._undo = function, call, wait.undo
+        self.keys, self.kind, self.takes = list(wait.keys), wait.kind, wait.undo is not None
+        self._end_ms = call.node.now.now_ms + wait.timeout_ms
+        self.is_waiting = self.is_trying = False
+        self._is_woken = False  # during a try, which may have looked too early
+        self._last_reply: bytes | None = None  # for the client, unless the try finds something
+        self.read_bytes = 0  # of later commands (server/connection/session.py)
+        call.hold_back_others()
+        self.client.blocked = self
+        if call.node.waiters.is_late(self):
+            self._wait()
+        else:
+            self.wake()
+
+    @property
+    def bucket(self) -> Bucket:
+        return self.client.node.bucket
+
+    def wake(self) -> None:
+        self._is_woken = self.is_trying
+        if self.client.closing:
+            self.end()
+        elif not self.is_trying:
+            self.is_trying = True
+            self._try()
+
+    def _try(self) -> None:
+        first = self._call
+        call = _Try(
+            self.client, self.client.node, first.table, first.command, first.arguments, first.level, self, 0, Order()
+        )
+        try:
+            self._function(call)
+        except Failure as failure:
+            call.fail(failure)
+        except Exception as mistake:
+            self.client.crash(mistake)
+
+    def fill(self, index: int, reply: bytes) -> None:
+        """A try has ended."""
+        assert self.is_trying
+        self.is_trying = False
+        if reply not in _NOTHING:
+            if self.client.closing and self._undo is not None and reply[:1] != b"-":
+                self._call.run_unheard(self._undo(reply))
+                reply = NULL_ARRAY[self.client.protocol]
+            self._answer(reply)
+        elif self._last_reply is not None:
+            self._answer(self._last_reply)
+        elif not self.is_waiting:
+            self._wait()
+        elif self._is_woken:
+            self.wake()
+
+    def _wait(self) -> None:
+        self.is_waiting = True
+        self._call.node.waiters.add(self)
+        if self._end_ms != inf:
+            self._check_time()
+
+    def _check_time(self) -> None:
+        node = self._call.node
+        if self.is_waiting and (left_ms := self._end_ms - node.now.now_ms) > 0:
+            node.after(min(left_ms, TIMER_MS_MAX), self._check_time)
+        elif self.is_waiting:
+            self.end()
+
+    def end(self, reply: bytes = b"") -> None:
+        """Ends the wait with this reply, or as a timeout does."""
+        self._last_reply = reply or NULL_ARRAY[self.client.protocol]
+        if not self.is_trying:
+            self._answer(self._last_reply)
+
+    def _answer(self, reply: bytes) -> None:
+        if self.is_waiting:
+            self._call.node.waiters.remove(self)
+        self.is_waiting, self.client.blocked = False, None
+        self._call.reply(reply)

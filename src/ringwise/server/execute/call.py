@@ -1,0 +1,238 @@
+"""A command: its row in the table (server/commands/table.py), and a call of it, which knows the place of its reply."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
+
+from msgspec import Struct
+
+from ringwise.core.consistency import Level
+from ringwise.core.data.versions import has_no_expiry, visible_version
+from ringwise.core.errors import Failure, ValueTooLong
+from ringwise.core.operations.table import Step
+from ringwise.core.sink import Sink
+from ringwise.server.commands.unsupported import unknown_command, unknown_subcommand
+from ringwise.server.connection.admin_only import GUARDED, NOT_ADMIN, needs_admin
+from ringwise.server.connection.clients import Client
+from ringwise.server.connection.order import ALL_KEYS, Order
+from ringwise.server.connection.reply_batch import ReplyBatch
+from ringwise.server.errors import CommandError, wrong_arity
+from ringwise.server.node_interface import Node
+from ringwise.wire.replies import OK, Simple, Value, encode, error
+from ringwise.wire.resp import DEFAULT_LIMITS, Oversized, Request
+
+
+class Call(Struct, Sink, eq=False):
+    """One command that came on a connection, and the sink of its step."""
+
+    client: Client
+    node: Node
+    table: CommandTable
+    command: Command
+    arguments: Request
+    level: Level
+    batch: ReplyBatch
+    index: int
+    order: Order  # of its connection, or of its MULTI
+    updating: Sequence[bytes] = ()  # its keys in that order, until it is answered
+
+    def begin_update(self, keys: Sequence[bytes]) -> None:
+        """B2: later commands on these keys wait until this one is answered."""
+        self.updating = [*self.updating, *keys] if self.updating else keys
+        self.order.updating.update(keys)
+
+    def begin_step(self, key: bytes, step: Step, level: Level, sink: Sink) -> None:
+        """For a command that is this one step. HOT"""
+        self.updating = (key,)
+        self.order.updating.add(key)
+        if level is self.client.level:
+            self.client.written.append(key)
+        else:
+            self.client.note_write(self.node, key, level)
+        self.node.run(key, step, level, sink, 0)
+
+    def hold_back_others(self) -> None:
+        """B2: all later commands wait until this one is answered."""
+        self.begin_update([ALL_KEYS])
+
+    def run_unheard(self, line: Request) -> None:
+        """Runs another command for its client, who gets no reply to it."""
+        self.table.run(self.client, line, self.level, ReplyBatch(self.client, 1), 0, Order())
+
+    def answer(self, value: Value) -> None:
+        self.reply(encode(value, self.client.protocol))
+
+    def reply(self, encoded: bytes) -> None:
+        self.replied(0, encoded)
+
+    def fail(self, failure: Failure) -> None:
+        self.replied(0, error(failure.reply()))
+
+    def replied(self, index: int, reply: bytes) -> None:
+        """HOT"""
+        if self.updating:
+            self.order.updating.difference_update(self.updating)
+        self.batch.fill(self.index, reply)
+
+    def stored(self, index: int, record: bytes) -> None:
+        self.replied(0, OK)
+
+    def updated(self, index: int, before: bytes, after: bytes) -> None:
+        """Of a DEL of one key."""
+        try:
+            exists = before if has_no_expiry(before) else visible_version(before, self.node.now.wall_ms)
+        except Exception as mistake:
+            self.client.crash(mistake)
+        else:
+            self.replied(0, b":1\r\n" if exists else b":0\r\n")
+
+    def failed(self, index: int, error: Failure) -> None:
+        self.fail(error)
+
+
+Handler = Callable[[Call], None]
+
+
+@dataclass(eq=False)
+class Command:
+    """One row of the command table."""
+
+    name: str
+    arity: int  # number of arguments, the name included; -n: at least n
+    flags: str
+    keys: tuple[int, int, int]  # position of the first key, of the last (-1: the last argument), and step
+    handler: Handler
+    group: str
+    summary: str
+    all_keys: bool = False  # concerns the whole keyspace, though it names no key
+    barrier: bool = False  # waits until everything before it on the connection is answered
+    # For keys at varying positions:
+    find_keys: Callable[[Request], list[bytes]] | None = None
+    subcommands: tuple[Command, ...] = ()
+
+    def __post_init__(self) -> None:
+        self.only_reads = "readonly" in self.flags  # it reads keys, and changes none
+        self.is_script = (
+            self.group == "scripting"
+        )  # or about scripts. One may publish, and use keys that it does not name
+        self.least, self.most = abs(self.arity), self.arity if self.arity > 0 else 2**29  # arguments
+        self.by_name = {each.name.encode(): each for each in self.subcommands}
+        self.start = self.handler.__call__  # type: ignore[operator]  # for an object, this is cheaper than its call
+
+    def accepts(self, count: int) -> bool:
+        """Whether the command can have so many arguments."""
+        return self.least <= count <= self.most
+
+    def keys_of(self, arguments: Request) -> list[bytes]:
+        if self.find_keys is not None:
+            return self.find_keys(arguments)
+        if self.subcommands:
+            inner = self.by_name.get(b"".join(arguments[1:2]).lower())
+            return inner.keys_of(arguments) if inner else []
+        first, last, step = self.keys
+        if not first:
+            return []
+        return arguments[first : len(arguments) + last + 1 if last < 0 else last + 1 : step]
+
+
+def _guarded(command: Command) -> Command:
+    def handler(call: Call) -> None:
+        if not call.client.is_admin and needs_admin(command.name, call.arguments):
+            raise CommandError(NOT_ADMIN)
+        command.handler(call)
+
+    return replace(command, handler=handler)
+
+
+class CommandTable:
+    """Commands by name, in any letter case."""
+
+    def __init__(self, commands: Iterable[Command]) -> None:
+        self.commands = {each.name: _guarded(each) if each.name in GUARDED else each for each in commands}
+        # Both usual spellings need one look-up.
+        self._by_bytes = {name.encode(): command for name, command in self.commands.items()}
+        self._by_bytes |= {name.upper().encode(): command for name, command in self.commands.items()}
+        # If nothing is before them, they need no look at the order.
+        self.writes = {name for name, each in self._by_bytes.items() if "write" in each.flags and each.name != "rw.at"}
+
+    def find(self, name: bytes) -> Command | None:
+        return self._by_bytes.get(name) or self._by_bytes.get(name.lower())
+
+    def run(self, client: Client, line: Request, level: Level, batch: ReplyBatch, index: int, order: Order) -> None:
+        """Runs any command, and answers with its error if it fails at once. HOT"""
+        command = self._by_bytes.get(line[0]) or self.find(line[0])
+        client.clients.calls["unknown" if command is None else command.name] += 1
+        if command is None or not command.least <= len(line) <= command.most:
+            batch.failed(index, misfit(client, command, line))
+            return
+        call = Call(client, client.node, self, command, line, level, batch, index, order)
+        try:
+            command.start(call)
+        except Failure as failure:
+            call.fail(failure)
+
+    def keys_of(self, arguments: Request) -> list[bytes]:
+        """The keys that a command line names; none if the command is unknown or the line makes no sense."""
+        command = self.find(arguments[0])
+        return command.keys_of(arguments) if command is not None else []
+
+    def innermost(self, line: Request) -> tuple[Command | None, Request]:
+        """The row that says what a line does, with its line: that of the subcommand, or of the command inside RW.AT."""
+        command = self._by_bytes.get(line[0]) or self.find(line[0])
+        if command is not None and command.name == "rw.at" and len(line) > 2:
+            command, line = self.find(line[2]), line[2:]
+        if command is not None and command.subcommands and len(line) > 1:
+            command = command.by_name.get(line[1].lower(), command)
+        return command, line
+
+
+def misfit(client: Client, command: Command | None, arguments: Request) -> Failure:
+    """The error for an unknown command, one that was too large to read, or a wrong number of arguments."""
+    if command is None:
+        if not isinstance(arguments, Oversized):
+            return CommandError(unknown_command(arguments))
+        if arguments.argument_bytes:
+            return ValueTooLong(arguments.argument_bytes, client.node.config.value_bytes_max)
+        limit = DEFAULT_LIMITS.request_bytes_max
+        return CommandError(f"ERR a request has at most {limit} bytes; send it in several")
+    if command.name == "exec":  # ends the batch that is being queued; other commands spoil it
+        client.queue = client.watch = None
+        return CommandError("EXECABORT Transaction discarded because of: " + wrong_arity("exec").removeprefix("ERR "))
+    if client.queue is not None:
+        client.queue.failed = True
+    return CommandError(wrong_arity(command.name))
+
+
+def with_subcommands(name: str, subcommands: tuple[Command, ...]) -> Handler:
+    """A handler that passes the call on to the subcommand that its second argument names."""
+    table = CommandTable(subcommands)
+
+    def run(call: Call) -> None:
+        subcommand_of(name, table, call.arguments).handler(call)
+
+    return run
+
+
+def subcommand_of(name: str, table: CommandTable, arguments: Request) -> Command:
+    """The subcommand that a command line names; raises CommandError if there is none, or its number of arguments is wrong."""
+    if arguments[1].lower() == b"help" and len(arguments) == 2:
+        return _help(name, table)
+    subcommand = table.find(arguments[1])
+    if subcommand is None:
+        raise CommandError(unknown_subcommand(name, arguments[1]))
+    if not subcommand.accepts(len(arguments)):
+        raise CommandError(wrong_arity(f"{name}|{subcommand.name}"))
+    return subcommand
+
+
+def _help(name: str, table: CommandTable) -> Command:
+    """HELP, as Redis lays it out: a line for each subcommand, and its summary, indented."""
+    lines = [f"{name.upper()} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
+    for subcommand in table.commands.values():
+        lines += [subcommand.name.upper(), f"    {subcommand.summary}."]
+    lines += ["HELP", "    Print this help."]
+    text = [Simple(line) for line in lines]
+    return Command(
+        "help", 2, "loading stale", (0, 0, 0), lambda call: call.answer(list(text)), "server", "Print this help"
+    )

@@ -1,0 +1,75 @@
+"""A command on keys as the table has it: its function, and what is known of it before it runs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any, TypeAlias
+
+from ringwise.core.consistency import Level
+from ringwise.server.connection.clients import Client
+from ringwise.server.execute.call import Call, CommandTable
+from ringwise.server.execute.parser import Parser
+from ringwise.server.execute.view import Ending, View
+from ringwise.wire.resp import Request
+
+When: TypeAlias = Callable[..., bool]  # gets the parsed arguments of a command
+
+
+def never(*_values: object) -> bool:
+    return False
+
+
+def always(*_values: object) -> bool:
+    return True
+
+
+@dataclass(eq=False)
+class Function:
+    """A command on keys (view.py), and its handler in the table. A subclass is a shape (shapes.py)."""
+
+    body: Callable[..., Ending]
+    prepare: Callable[..., Sequence[Any]] | None = None  # takes the arguments of the line, and returns those of `body`
+    # Rewrites a command line that depends on the connection or its node, so that it means the same on every node.
+    resolve: Callable[[Client, Request], Request] | None = None
+    conditional_if: When = never  # its change rests on a condition that has to hold in a partition too (R7)
+    needs_level: Callable[[View, bytes, Level], Level] | None = None  # raises the level for its key, or refuses it
+
+    def __post_init__(self) -> None:
+        parser = Parser(self.body, self.prepare)
+        self.parse, self.members = parser.parse, parser.members
+        self.chooses_level = self.conditional_if is not never or self.needs_level is not None
+
+    def __call__(self, call: Call) -> None:
+        """Begins the command for a connection. Raises a Failure."""
+        raise NotImplementedError
+
+    def level_for(self, view: View, level: Level, values: Sequence[Any]) -> Level:
+        level = self.needs_level(view, values[0], level) if self.needs_level else level
+        return view.bucket.conditional(level) if self.conditional_if(*values) else level
+
+    # -- what a transaction has to know
+
+    def reads_first(self, values: Sequence[Any]) -> bool:
+        return False
+
+    def is_blind(self, values: Sequence[Any]) -> bool:
+        return False
+
+    def is_apart(self, view: View, values: Sequence[Any]) -> bool:
+        return False
+
+    def variant(self, **keywords: object) -> Function:
+        """The command with values for its keyword-only parameters: LPUSH is `push.variant(left=True)`."""
+        if self.prepare is not None:
+            return replace(self, prepare=partial(self.prepare, **keywords))
+        return replace(self, body=partial(self.body, **keywords))
+
+
+def function_of(table: CommandTable, line: Request) -> Function | None:
+    """None if the command is about the connection, the node or a whole bucket."""
+    command = table.find(line[0])
+    if command is not None and command.subcommands:
+        command = table.innermost(line)[0]
+    return command.handler if command is not None and isinstance(command.handler, Function) else None

@@ -1,0 +1,75 @@
+"""Reads and writes of a command that is more than one plain GET or SET: their results are collected, then it answers once."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+from ringwise.core.data.outline import outline
+from ringwise.core.errors import Failure
+from ringwise.core.sink import Collector
+from ringwise.server.errors import is_refusal
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.view import DONE
+from ringwise.wire.replies import Value
+
+T = TypeVar("T")
+
+
+class Gather(Collector):
+    """Calls `done`; the command is answered with any Failure that this raises. If an operation has failed it calls `failed`
+    instead, which answers with an error."""
+
+    def __init__(
+        self,
+        call: Call,
+        count: int,
+        done: Callable[[Gather], None],
+        failed: Callable[[Gather], None] | None = None,
+    ) -> None:
+        self.call = call
+        super().__init__(count)
+        self._done = done
+        self._failed = failed
+
+    def complete(self) -> None:
+        try:
+            if not self.failures:
+                self._done(self)
+            elif self._failed is not None:
+                self._failed(self)
+            else:
+                self.call.fail(self.worst())
+        except Failure as failure:
+            self.call.fail(failure)
+        except Exception as error:
+            self.call.client.crash(error)
+        del self._done, self._failed  # which may keep this object
+
+    def holds_on(self, index: int, deliver: Callable[[], None]) -> bool:
+        return self.call.holds_on(index, deliver)
+
+    def worst(self) -> Failure:
+        """One of unknown outcome, if there is one."""
+        return min(self.failures.values(), key=is_refusal)
+
+
+class Outlines(Gather):
+    """For a command that needs no members of collections, and may name hundreds of large ones."""
+
+    def found(self, index: int, record: bytes) -> None:
+        super().found(index, record if type(record) is bytes else outline(record, self.call.node.now.wall_ms))
+
+
+def when_done(call: Call, reply_of: Callable[[T], Value] = lambda _: DONE) -> Callable[[T | Failure], None]:
+    """The callback for a request to the node. It answers with the failure, or with what `reply_of` returns or raises."""
+
+    def done(result: T | Failure) -> None:
+        try:
+            if isinstance(result, Failure):
+                raise result
+            call.answer(reply_of(result))
+        except Failure as failure:
+            call.fail(failure)
+
+    return call.client.guarded(done)

@@ -1,0 +1,245 @@
+"""Commands as a step on a group of keys (R12): a command on several keys, a transaction, or a script."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from math import inf
+from typing import Any, Concatenate, NamedTuple, ParamSpec, TypeVar, cast
+
+from msgspec import Struct, msgpack
+from xxhash import xxh3_128_digest
+
+from ringwise.core.data import versions
+from ringwise.core.data.counter import VisibleValue
+from ringwise.core.data.versions import Write
+from ringwise.core.errors import Failure, Refused
+from ringwise.core.operations.counters import increment
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.group import Drafts, Later, NeedsMore, NoStep, WideStep
+from ringwise.core.operations.table import COMMANDS, Arguments, Step
+from ringwise.server.execute.arguments import can_be
+from ringwise.server.execute.call import CommandTable
+from ringwise.server.execute.function import Function, function_of
+from ringwise.server.execute.key_step import KeyStep, reply_to
+from ringwise.server.execute.view import NO_RECORDS, Plan, View
+from ringwise.server.node_interface import Node
+from ringwise.wire.replies import Value, error
+from ringwise.wire.resp import Request
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+REPLIES_BYTES_MAX = 32 * 1024 * 1024  # they go to another node in one frame
+ABSENT = b"-"  # begins the fingerprint of a key without a record
+# Which nodes that of the client has excluded from publishing (R13): none, those of its data centre, or all.
+NO_EXCLUSION, AMONG_LOCAL, AMONG_ALL = range(3)
+NEEDS_EXCLUSION = (
+    b"?"  # begins the outcome of a step that has done nothing, because it needs the exclusion in the next byte
+)
+
+
+class Task(Struct, array_like=True, gc=False):
+    """What a step is to do."""
+
+    key: bytes
+    is_several: bool
+    protocol: int
+    sent_ms: int
+    lines: list[Request]
+    watched: dict[bytes, bytes]  # the lines run only if the keys have these fingerprints
+    is_optional: bool  # the lines can also run one after another
+    exclusion: int = AMONG_ALL  # release 0.3.0 sends none, and does not know NEEDS_EXCLUSION (T6)
+    publishes: bool = False  # the node of the client has messages of its own to send with it
+
+
+class Result(NamedTuple):
+    fingerprints: dict[bytes, bytes]  # of the watched keys
+    replies: list[bytes]
+    later: list[list[Request]]  # by line: commands for the node of the client to run
+
+
+_TASK, _RESULT = msgpack.Decoder(Task), msgpack.Decoder(Result)
+PACKED = msgpack.encode(Result({}, [], []))[0]  # the first byte of a result, and of no reply
+NO_REPLY = PACKED, NEEDS_EXCLUSION[0]  # the first bytes of other outcomes
+
+
+def result_of(outcome: bytes) -> Result:
+    """A step of one line that leaves nothing else has only its reply."""
+    return _RESULT.decode(outcome) if outcome[0] == PACKED else Result({}, [outcome], [[]])
+
+
+class TooLong(Refused):
+    code = "EXECABORT"
+    text = f"Transaction discarded because its replies and messages have more than {REPLIES_BYTES_MAX} bytes"
+
+
+class TooSlow(Refused):
+    code = "EXECABORT"
+    text = "Transaction discarded because its scripts together take longer than one script may"
+
+
+class GroupView(View):
+    """Of all keys of a group."""
+
+    table: CommandTable
+    drafts: Drafts
+    later: list[Request]  # commands without keys, which run once the step is stored
+    is_conditional: bool = False  # a change rests on a condition that has to hold in a partition, too (R7)
+    scripts_ms: float = 0.0  # how long the scripts of the step have taken
+    allowance_ms: float = inf  # and may take
+    time: Value = None  # that the present script was told
+    counter: VisibleValue | None = None  # that its last INCR or DECR has added to
+    pending_bytes: int = 0  # of its changes and messages
+    _record_bytes: dict[bytes, int] = {}  # noqa: RUF012 - by key, of the records that count in `pending_bytes`
+
+    @property
+    def sloppy(self) -> bool:
+        return self.drafts.is_sloppy
+
+    def run(self, function: Function | None, line: Request, protocol: int) -> bytes:
+        """Returns the reply to a command. HOT"""
+        self.arguments, self.protocol = line, protocol
+        if function is not None and function.chooses_level:
+            try:
+                self.is_conditional |= function.conditional_if(*function.parse(self))
+            except Failure as failure:
+                return error(failure.reply())
+        return reply_to(self, function)
+
+    def read(self, key: bytes) -> bytes:
+        return self.drafts.draft(key).record if can_be(self, key) else b""
+
+    def fetch(self, keys: Sequence[bytes]) -> Plan[None]:
+        """So one read finds them all, however early the command ends."""
+        yield from ()
+        for key in keys:
+            self.read(key)
+
+    def apply(
+        self, key: bytes, operation: Callable[Concatenate[Draft, P], T], /, *given: P.args, **named: P.kwargs
+    ) -> T:
+        """HOT"""
+        draft = self.drafts.draft(key, True)
+        before = draft.written
+        result = draft.apply(operation, *given, **named)
+        if draft.sum is not None:
+            self.pending_bytes += sum(map(len, self.arguments))
+            if operation is increment and not named:
+                self.counter = cast("VisibleValue", result)
+        elif (after := draft.written) is not before:
+            self._count_change(key, after, given)
+        return result
+
+    def send(
+        self,
+        key: bytes,
+        operation: Callable[..., object],
+        *given: bytes | int,
+        to: Node | None = None,
+        agreed: bool = False,
+    ) -> Plan[tuple[bytes, bytes]]:
+        if to is not None and to.bucket is not self.bucket:
+            raise NeedsMore(b"")
+        self.is_conditional |= agreed
+        return super().send(key, operation, *given)
+
+    def _count_change(self, key: bytes, record: bytes, arguments: Sequence[object]) -> None:
+        if type(record) is bytes:
+            self.pending_bytes += len(record) - self._record_bytes.get(key, 0)
+            self._record_bytes[key] = len(record)
+        else:  # a large collection shares its other members with the state before
+            self.pending_bytes += sum([len(each) for each in arguments if isinstance(each, bytes)])
+
+    def integer(self, key: bytes) -> int:
+        pending = self.drafts.open(key, False).sum
+        return pending.number if pending is not None and type(pending.number) is int else super().integer(key)
+
+    def write(self, key: bytes, write: Write) -> Plan[bytes]:
+        if write.context is not None and not write.if_current:
+            raise Refused("in a script, a write with a CONTEXT needs IFCURRENT")
+        return super().write(key, write)
+
+    def begin_script(self) -> tuple[int, int]:
+        """Returns the mark for `undo`."""
+        if self.scripts_ms or self.pending_bytes:
+            self.counter, self.time, self.pending_bytes, self._record_bytes = None, None, 0, {}
+        return self.drafts.mark(), len(self.later)
+
+    def undo(self, mark: tuple[int, int]) -> None:
+        """Drops what was done since the mark."""
+        self.drafts.undo(mark[0])
+        del self.later[mark[1] :]
+
+
+class GroupStep(WideStep):
+    """`result_of` reads its outcome."""
+
+    _node: Node
+    _table: CommandTable
+    task: Task
+
+    @staticmethod
+    def of(node: Node, table: CommandTable, task: Task) -> GroupStep:
+        return GroupStep(COMMANDS, (), task.key, task.is_several, node, table, task)
+
+    def arguments(self) -> Arguments:
+        return msgpack.encode(self.task), 0  # two of them, unlike a `KeyStep`
+
+    def parts(self) -> Sequence[bytes]:
+        parts: list[bytes] = []
+        for line in self.task.lines:
+            parts += line[1:]
+        return parts
+
+    def run_in(self, drafts: Drafts) -> bytes:
+        task, mark = self.task, drafts.mark()
+        now_ms = (
+            drafts.now_ms if drafts.now_ms > task.sent_ms else task.sent_ms
+        )  # by neither clock does a lock end early
+        view = GroupView(self._node, [], 2, drafts.bucket, drafts.wall_ms, now_ms, NO_RECORDS, self._table, drafts, [])
+        fingerprints = {key: _fingerprint(drafts.draft(key)) for key in task.watched} if task.watched else task.watched
+        room, replies, later = REPLIES_BYTES_MAX, [], []
+        for line in task.lines if fingerprints == task.watched else ():
+            view.later = []
+            try:
+                replies.append(view.run(function_of(self._table, line), line, task.protocol))
+            except Later:
+                if view.allowance_ms < inf:
+                    raise
+                # It had all the time that it can get, and the earlier scripts of the transaction have left too little.
+                raise (NoStep(TooSlow.text) if task.is_optional else TooSlow()) from None
+            later.append(view.later)
+            room -= len(replies[-1]) + (sum([len(part) for each in view.later for part in each]) if view.later else 0)
+            if room < 0:
+                raise NoStep(TooLong.text) if task.is_optional and len(task.lines) == 1 else TooLong()
+        if view.is_conditional and drafts.bucket.rules.conditions == "agreed" and not drafts.in_register:
+            self._ask_for_agreement(drafts, mark)
+        if task.exclusion != AMONG_ALL and (any(later) or (task.publishes and replies)):
+            needed = AMONG_ALL if drafts.in_register else AMONG_LOCAL
+            if task.exclusion < needed:
+                drafts.undo(mark)
+                return NEEDS_EXCLUSION + bytes([needed])
+        return replies[0] if later == [[]] and not fingerprints else msgpack.encode((fingerprints, replies, later))
+
+    def _ask_for_agreement(self, drafts: Drafts, mark: int) -> None:
+        """Only one key can be agreed on. Conditions on several are ordered, unless their commands can do without a step."""
+        used = drafts.used(mark)
+        if self.is_several or used.keys() != {self.key}:
+            if self.task.is_optional:
+                raise NeedsMore(b"", in_register=True)
+        elif drafts.is_sloppy or not drafts.is_reserved or used[self.key][0] is not used[self.key][1]:
+            raise NeedsMore(self.key, in_register=True)
+
+
+def forwarded(table: CommandTable, node: Node, arguments: Any) -> Step:
+    """The step of commands that another node has sent."""
+    if len(arguments) == 1:
+        return KeyStep.forwarded(table, node, arguments[0])
+    return GroupStep.of(node, table, _TASK.decode(arguments[0]))
+
+
+def _fingerprint(draft: Draft) -> bytes:
+    """It changes with each write of the key, at its expiry, and when its bucket is emptied."""
+    if not draft.record:
+        return ABSENT + draft.bucket.row_key(b"")
+    return b"+" + xxh3_128_digest(msgpack.encode((versions.seen_dots(draft.record).lists(), draft.visible() is None)))

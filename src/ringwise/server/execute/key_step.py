@@ -1,0 +1,113 @@
+"""A command on one key as a step (R11): it runs where its key is reserved, or in its register, and that node makes the reply.
+
+This is the usual case of a step on a group (group_step.py). It has a path of its own, because that is a third cheaper.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from types import GeneratorType
+from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+
+from msgspec import msgpack
+
+from ringwise.core.data.record import encoded
+from ringwise.core.errors import Failure
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.table import COMMANDS, Arguments, Step
+from ringwise.server.commands.unsupported import unknown_command
+from ringwise.server.execute.call import CommandTable
+from ringwise.server.execute.function import Function, function_of
+from ringwise.server.execute.view import NO_RECORDS, Names, Plan, View
+from ringwise.server.node_interface import Node
+from ringwise.wire.replies import Encoded, Value, encode, error
+from ringwise.wire.resp import Request
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+# A step holds the event loop until it ends. It goes to another node in one frame, and so do its replies.
+COMMANDS_MAX, ARGUMENTS_MAX, BYTES_MAX = 256, 2_000, 8 * 1024 * 1024
+_FORWARDED = msgpack.Decoder(tuple[int, int, list[bytes], dict[bytes, bytes] | None])
+
+
+class KeyView(View):
+    """Of one key that a step changes. `records` has other keys, which were read before."""
+
+    draft: Draft
+
+    def read(self, key: bytes) -> bytes:
+        return self.records[key] if key in self.records else self.draft.record  # noqa: SIM401 - `record` ends a sum
+
+    def apply(
+        self, key: bytes, operation: Callable[Concatenate[Draft, P], T], /, *given: P.args, **named: P.kwargs
+    ) -> T:
+        """HOT"""
+        if self.bucket.rules.ttl_s:
+            return self.draft.apply(operation, *given, **named)
+        return operation(self.draft, *given, **named)
+
+    def integer(self, key: bytes) -> int:
+        pending = self.draft.sum
+        return pending.number if pending is not None and type(pending.number) is int else super().integer(key)
+
+
+def reply_to(view: View, function: Function | None, values: Sequence[Any] | None = None) -> bytes:
+    """Runs the command of the view at once, whatever its shape. `values`: its arguments, if they are parsed already. HOT"""
+    if function is None:  # it comes from a later version
+        return error(unknown_command(view.arguments))
+    try:
+        reply = function.body(view, *(values or function.parse(view)))
+        if type(reply) is int:
+            return b":%d\r\n" % reply
+        if type(reply) is Encoded:
+            return bytes(reply)
+        return encode(_at_once(reply) if isinstance(reply, GeneratorType) else cast("Value", reply), view.protocol)
+    except Failure as failure:
+        return error(failure.reply())
+
+
+def _at_once(plan: Plan[Value]) -> Value:
+    try:
+        next(plan)
+    except StopIteration as end:
+        return cast("Value", end.value)
+    raise AssertionError("in a step, a plan waits for nothing")
+
+
+class KeyStep(Step):
+    """Its outcome is the reply."""
+
+    _arguments: Request
+    sent: View  # as the node of the client saw it
+    function: Function | None
+    values: Sequence[Any] | None  # if this node has parsed the command already
+
+    def arguments(self) -> Arguments:
+        sent = self.sent
+        others = {key: encoded(record) for key, record in sent.records.items()}
+        return (msgpack.encode((sent.protocol, sent.now_ms, self._arguments, others or None)),)
+
+    @staticmethod
+    def forwarded(table: CommandTable, node: Node, data: bytes) -> Step:
+        protocol, sent_ms, line, others = _FORWARDED.decode(data)
+        sent = View(node, line, protocol, node.bucket, sent_ms, sent_ms, others or NO_RECORDS)
+        return KeyStep(COMMANDS, line, sent, function_of(table, line), None)
+
+    def names(self) -> Names:
+        try:
+            return self.function.members(self.values or self.function.parse(self.sent)) if self.function else None
+        except Failure:  # which `run` will reply with
+            return None
+
+    def parts(self) -> Sequence[bytes]:
+        return self._arguments[1:]
+
+    def run(self, draft: Draft) -> bytes:
+        """HOT"""
+        sent = self.sent
+        now_ms = draft.now_ms if draft.now_ms > sent.now_ms else sent.now_ms  # by neither clock does a lock end early
+        view = KeyView(
+            sent.node, self._arguments, sent.protocol, draft.bucket, draft.wall_ms, now_ms, sent.records, draft
+        )
+        return reply_to(view, self.function, self.values)

@@ -1,0 +1,235 @@
+"""A transaction on one group of keys (R12): isolated, all or nothing, and at one time. If it only reads a key, it is one read."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from itertools import islice
+from typing import TypeAlias
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consistency import Level
+from ringwise.core.errors import Failure
+from ringwise.core.operations.group import Later, NoStep, no_step
+from ringwise.server.commands import pubsub
+from ringwise.server.connection.command_queue import Watch
+from ringwise.server.connection.order import Order
+from ringwise.server.connection.reply_batch import ReplyBatch
+from ringwise.server.errors import CommandError
+from ringwise.server.execute.arguments import can_be
+from ringwise.server.execute.call import Call, Command
+from ringwise.server.execute.function import Function, function_of
+from ringwise.server.execute.group_call import channels_of, exclude_publishers, exclusion_for, is_one_group, run_group
+from ringwise.server.execute.group_step import ABSENT, Result
+from ringwise.server.execute.key_step import ARGUMENTS_MAX, BYTES_MAX, COMMANDS_MAX, reply_to
+from ringwise.server.execute.plan import ANSWERED, PlanView
+from ringwise.server.execute.view import Plan, view_of
+from ringwise.wire.replies import NULL_ARRAY, Value, error, integer
+from ringwise.wire.resp import Request
+
+NOT_ONE_STEP = (
+    f"Transaction discarded because after WATCH it must be one step: at most {COMMANDS_MAX} commands with {ARGUMENTS_MAX} "
+    f"arguments and {BYTES_MAX} bytes, at one level, none with a CONTEXT but without IFCURRENT, and all keys with one {{hashtag}}"
+)
+_CHANGE_THE_MEANING = frozenset(("select", "rw.consistency"))  # of later commands
+_TIME = [b"EVAL_RO", b"return redis.call('time')", b"0"]  # as a line that every owner can run in a step
+
+Done: TypeAlias = Callable[[Mapping[int, Callable[[], bytes]]], None]  # gets the replies so far, by position
+
+
+class OneStep:
+    """Collects the commands of a transaction that are on keys. Others, such as PING, run afterwards. TIME is part of the
+    step, and messages leave as soon as it is stored."""
+
+    def __init__(self, call: Call, watch: Watch | None) -> None:
+        self._call, self._watch = call, watch
+        self._keys = dict.fromkeys(watch.fingerprints if watch else ())
+        self._on_keys: list[tuple[Function, Request]] = []  # all but scripts
+        self._levels: dict[int, Level] = {}
+        self._lines: dict[int, Request] = {}  # by position
+        self._messages: dict[int, Request] = {}  # likewise, PUBLISH and SPUBLISH
+        self._barrier_at = COMMANDS_MAX  # the first SUBSCRIBE, WAIT or the like, which later messages must not overtake
+        self._replies: dict[int, Callable[[], bytes]] = {}
+        self._names: list[str] = []
+        self._count = self._arguments = self._bytes = 0
+        self._writes = self._has_script = False
+
+    def add(self, level: Level, line: Request) -> bool:
+        """Takes the next command. Returns whether they can still be one step."""
+        table, position = self._call.table, self._count
+        command, function, keys = table.find(line[0]), function_of(table, line), table.keys_of(line)
+        assert command is not None, "or it would not have been queued"
+        self._count, self._arguments = position + 1, self._arguments + len(line)
+        self._bytes += sum(map(len, line))
+        if self._count > COMMANDS_MAX or self._arguments > ARGUMENTS_MAX or self._bytes > BYTES_MAX:
+            return False
+        if function is None:
+            return not keys and self._add_without_keys(command, position, line)
+        if command.is_script and keys:  # it may name keys that it does not use. If it uses them, it is no step
+            bucket = self._call.node.bucket
+            group = bucket.group_of(next(iter(self._keys), keys[0]))
+            keys = [key for key in keys if bucket.group_of(key) == group] or ([] if self._watch else keys)
+        try:
+            self._lines[position] = function.resolve(self._call.client, line) if function.resolve else line
+        except Later:  # the text of a script was not checked, and so is not kept
+            self._lines[position] = line
+        except Failure as failure:
+            self._replies[position] = partial(error, failure.reply())
+        else:
+            self._on_keys += [] if command.is_script else [(function, line)]
+        self._names.append(command.name)
+        self._keys.update(dict.fromkeys(keys))
+        self._levels[level.code] = level
+        self._writes |= "write" in command.flags
+        self._has_script |= command.is_script
+        return is_one_group(self._call.node.bucket, {*keys, *islice(self._keys, 1)}) and len(self._levels) == 1
+
+    def refusal(self, watched: Bucket) -> Failure:
+        """For watched commands that are no step. A grouped bucket helps only if their groups differ."""
+        is_across_groups = watched is self._call.node.bucket and not is_one_group(watched, self._keys)
+        return CommandError(f"EXECABORT {no_step(watched, NOT_ONE_STEP) if is_across_groups else NOT_ONE_STEP}")
+
+    def _add_without_keys(self, command: Command, position: int, line: Request) -> bool:
+        if command.name == "time":
+            self._lines[position], self._has_script = _TIME, True
+            self._names.append(command.name)
+        elif command.name in ("publish", "spublish"):
+            self._messages[position] = line
+        elif (self._call.table.innermost(line)[0] or command).barrier:
+            self._barrier_at = min(self._barrier_at, position)
+            return command.name == "wait" or command.group == "pubsub"
+        return command.name not in _CHANGE_THE_MEANING
+
+    def run(self, done: Done) -> bool:
+        """Returns False if they are no step after all. Otherwise `done` gets the replies of those that have run, or EXEC is
+        answered here."""
+        call, node, watch, lines = self._call, self._call.node, self._watch, self._lines
+        keys, grouped = [key for key in self._keys if can_be(call, key)], node.bucket.grouped
+        is_plain = not lines or len(lines) + len(self._messages) < 2
+        if not (keys or grouped) or (watch.bucket is not node.bucket if watch else is_plain):
+            return False
+        needs = _Needs(call, self._on_keys, next(iter(self._levels.values()), call.level))
+        level, view = needs.level, PlanView.of(call)
+        if needs.is_conditional and not (watch and len(keys) > 1):  # only one key can be agreed on
+            level = node.bucket.conditional(level)
+        needs_merge = node.bucket.merge and needs.reads and not watch  # a merge function runs outside the event loop
+        was_absent = watch and any(each[:1] == ABSENT for each in watch.fingerprints.values())
+        if len(self._keys) == 1 and not (self._writes or self._has_script or self._messages or watch or grouped):
+            view.run(self._read(view, keys[0], level, needs.names, done))
+        elif needs.is_apart or needs_merge or (len(keys) > 1 and level.linearizable):
+            return False
+        elif watch and was_absent and node.now.now_ms - watch.since_ms > node.config.collect_after_ms:
+            call.reply(NULL_ARRAY[call.client.protocol])  # it may have come and gone without a trace (V8)
+        elif len(lines) == 1 and (needs.is_blind if self._writes else needs.reads) and not (watch or grouped):
+            view.run(self._run_alone(view, keys[0], done))
+        else:
+            view.run(self._run_step(view, keys, level, done))
+        return True
+
+    def _read(self, view: PlanView, key: bytes, level: Level, names: set[bytes] | None, done: Done) -> Plan[Value]:
+        records = {key: (yield partial(view.node.get, key, level, about=lambda: names))}
+        for position, line in self._lines.items():
+            at_read = view_of(view.node, line, view.protocol, records)
+            self._replies[position] = partial(reply_to, at_read, function_of(self._call.table, line))
+        self._count_calls()
+        done(self._replies)
+        return ANSWERED
+
+    def _run_step(self, view: PlanView, keys: list[bytes], level: Level, done: Done) -> Plan[Value]:
+        watched = self._watch.fingerprints if self._watch else {}
+
+        def publish(result: Result) -> None:
+            if result.fingerprints == watched:
+                self._count_calls()
+                done(self._replies | self._finished(result))
+
+        try:
+            result = yield from run_group(
+                view,
+                keys,
+                list(self._lines.values()),
+                level=level,
+                writes=self._writes,
+                is_optional=self._watch is None,
+                watched=watched,
+                messages=list(self._messages.values()),
+                publish=publish,
+            )
+        except NoStep:
+            if self._watch is not None:
+                raise
+            done({})
+            return ANSWERED
+        return ANSWERED if result.fingerprints == watched else NULL_ARRAY[view.protocol]
+
+    def _run_alone(self, view: PlanView, key: bytes, done: Done) -> Plan[Value]:
+        """One read or blind write with messages. Unlike a step, it may go on to another owner if the first one hangs."""
+        call, (line,), (level,) = self._call, self._lines.values(), self._levels.values()
+        leave = yield from exclude_publishers(view, key, exclusion_for(call, level))
+        reply = yield lambda _view, index: call.table.run(call.client, line, level, _OneReply(view), index, Order())
+        try:  # it does not wait, so `finally` is safe
+            done(self._finished(Result({}, [reply], [[]])))
+        finally:
+            leave(channels_of([*self._messages.values()]))
+        return ANSWERED
+
+    def _count_calls(self) -> None:
+        for name in self._names:
+            self._call.client.clients.calls[name] += 1
+
+    def _finished(self, result: Result) -> dict[int, Callable[[], bytes]]:
+        """Sends the messages in their order, while other publishers are excluded. Returns the replies by position."""
+        call = self._call
+        parts = {position: partial(_finish, call, result, at) for at, position in enumerate(self._lines)}
+        parts |= {at: partial(_publish, call, line) for at, line in self._messages.items() if at < self._barrier_at}
+        return {at: partial(bytes, part()) if at < self._barrier_at else part for at, part in sorted(parts.items())}
+
+
+class _Needs:
+    """What the commands declare, together."""
+
+    is_conditional = reads = is_blind = is_apart = False
+
+    def __init__(self, call: Call, commands: list[tuple[Function, Request]], level: Level) -> None:
+        self.level = level
+        self.names: set[bytes] | None = set()
+        for function, line in commands:
+            view = view_of(call.node, line, call.client.protocol)
+            try:
+                values = function.parse(view)
+            except Failure:  # which will be its reply
+                continue
+            names = function.members(values)
+            self.names = None if self.names is None or names is None else self.names.union(names)
+            self.is_conditional |= function.conditional_if(*values)
+            self.reads |= function.reads_first(values)
+            self.is_blind |= function.is_blind(values)
+            self.is_apart |= function.is_apart(view, values)
+            try:
+                self.level = function.needs_level(view, values[0], self.level) if function.needs_level else self.level
+            except Failure:
+                self.is_apart = True
+
+
+class _OneReply(ReplyBatch):
+    def __init__(self, view: PlanView) -> None:
+        super().__init__(view.call.client, 1)
+        self._view = view
+
+    def fill(self, index: int, reply: bytes) -> None:
+        self._view.resume(reply)
+
+
+def _finish(call: Call, result: Result, at: int) -> bytes:
+    """Sends the messages of a line of a stored step, and returns the reply to that line."""
+    for line in result.later[at]:
+        call.run_unheard(line)
+    return result.replies[at]
+
+
+def _publish(call: Call, line: Request) -> bytes:
+    call.client.clients.calls[line[0].decode().lower()] += 1
+    try:
+        return integer(call.node.pubsub.publish(*pubsub.checked(call.node.config, line)))
+    except Failure as failure:
+        return error(failure.reply())

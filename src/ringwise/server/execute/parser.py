@@ -1,0 +1,278 @@
+"""Turns the words of a command line into typed arguments. The signature of a command's function is its grammar:
+
+    def lpos(view: View, key: Key, element: bytes, options: SearchOptions) -> Value: ...
+
+| parameter                      | takes                                                                |
+| `bytes`, `int`, `Key`, `Data`  | one word; with a default, the word may be missing                    |
+| `Annotated[T, convert]`        | the same, and `convert(view, word)` makes the T or raises a Failure  |
+| `*members: Data`               | all other words, each converted                                      |
+| a subclass of `Options`        | named options in any order                                           |
+| `Annotated[T, Counted(…)]`     | a number, and so many words                                          |
+| `Annotated[T, Rest(…)]`        | all other words together                                             |
+| `Late[T]`                      | what T takes, but the command decides when an error counts           |
+| keyword-only                   | nothing: the command table gives it (`Function.variant`)             |
+
+Words are read from left to right, and the first error is the reply, as in Redis.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from inspect import Parameter, get_annotations, signature
+from typing import Annotated, Any, ClassVar, Generic, Self, TypeAlias, TypeVar, get_args, get_origin
+
+from ringwise.core.errors import Failure
+from ringwise.server.errors import SYNTAX, CommandError, wrong_arity
+from ringwise.server.execute.arguments import check_key, check_value, integer_of
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.view import Names, View
+
+T = TypeVar("T")
+Convert: TypeAlias = Callable[[Any, bytes], Any]  # gets the view or the call, and a word
+# Gets the view, the line and a position, and replaces the words that it takes there by their one value.
+Reader: TypeAlias = Callable[[Any, list[Any], int], None]
+
+# Marks for `Annotated`.
+ONCE = "an option that may not be repeated"
+EACH_KEY = "an option with a word for each of the keys before the options"
+ENDS_ARITY = "words behind this one are a wrong number of arguments, and no syntax error"
+MEMBER = "a member or field: the command is about no others"
+MEMBER_PAIRS = "such members, each followed by its value"
+
+Key: TypeAlias = Annotated[bytes, check_key]  # within the limits of a key
+Data: TypeAlias = Annotated[bytes, check_value]  # within those of a value
+Member: TypeAlias = Annotated[bytes, MEMBER]
+NewMember: TypeAlias = Annotated[Data, MEMBER]  # that the command may store
+MemberPairs: TypeAlias = Annotated[Sequence[bytes], MEMBER_PAIRS]
+
+
+def integer(*trouble_and_limits: Any) -> Convert:
+    """With the arguments of `integer_of`."""
+    return lambda _view, text: integer_of(text, *trouble_and_limits)
+
+
+def choice(trouble: str = SYNTAX, /, **meanings: object) -> Convert:
+    """One of these words, in any letter case."""
+    by_word = {word.encode(): meaning for word, meaning in meanings.items()}
+
+    def convert(_view: View, word: bytes) -> object:
+        if word.upper() not in by_word:
+            raise CommandError(trouble)
+        return by_word[word.upper()]
+
+    return convert
+
+
+@dataclass(frozen=True)
+class Counted:
+    count: Convert
+    too_few: str = SYNTAX  # the error if fewer words follow
+
+    def read(self, view: View, values: list[Any], at: int) -> None:
+        if (end := at + 1 + self.count(view, values[at])) > len(values):
+            raise CommandError(self.too_few)
+        values[at:end] = [values[at + 1 : end]]
+
+
+@dataclass(frozen=True)
+class Rest:
+    convert: Callable[[View, list[bytes]], object]
+    but: int = 0  # words at the end, which are for later parameters
+
+    def read(self, view: View, values: list[Any], at: int) -> None:
+        end = len(values) - self.but
+        values[at:end] = [self.convert(view, values[at:end])]
+
+
+@dataclass(frozen=True)
+class Late(Generic[T]):
+    """The end of a line that Redis checks only after it has looked at the key: HSCAN of an absent key accepts any options."""
+
+    _outcome: T | Failure
+
+    def get(self) -> T:
+        if isinstance(self._outcome, Failure):
+            raise self._outcome
+        return self._outcome
+
+
+class OneOf:
+    """Marks a field of `Options` that has several words, which exclude each other. A function converts the next word."""
+
+    def __init__(self, **meanings: object) -> None:
+        self.meanings = meanings
+
+
+class AnyOf(OneOf):
+    """The same for words that may be combined. Their meanings are bits."""
+
+
+def followed(meaning: object) -> Convert:
+    """For `OneOf`: the field gets this meaning together with the next word."""
+    return lambda _view, word: (meaning, word)
+
+
+class Options:
+    """Each field of a subclass is an option, and its name is the word. A `bool` stands alone, a tuple takes as many words as its
+    default has, and any other type takes one. Of a repeated option, the last one counts."""
+
+    # By word: the field, how many words follow, the meaning or their converter, and the marks.
+    _words: ClassVar[dict[bytes, tuple[str, int, Any, Sequence[Any]]]] = {}
+
+    def __init_subclass__(cls) -> None:
+        cls._words = {word: each for base in cls.__bases__ for word, each in vars(base)["_words"].items()}
+        for name, hint in get_annotations(cls, locals={}, eval_str=True).items():
+            kind, marks = _unwrapped(hint)
+            if words := next((each for each in marks if isinstance(each, OneOf)), None):
+                for word, meaning in words.meanings.items():
+                    cls._words[word.encode()] = name, int(callable(meaning)), meaning, (*marks, type(words))
+            else:
+                width = 0 if kind is bool else len(getattr(cls, name)) if get_origin(kind) is tuple else 1
+                meaning = kind is bool or _converter(hint) or (lambda _view, word: word)
+                cls._words[name.upper().encode()] = name, -1 if EACH_KEY in marks else width, meaning, marks
+
+    @staticmethod
+    def refusal(_word: bytes) -> str:
+        """The error for a word that is unknown, is not allowed here, or lacks its arguments."""
+        return SYNTAX
+
+    @classmethod
+    def of(cls, view: View | Call, words: Sequence[bytes]) -> Self:
+        """For a command that is no function of a view. Raises a Failure."""
+        values: list[Any] = list(words)
+        cls.read(view, values, 0)
+        options: Self = values[0]
+        return options
+
+    @classmethod
+    def read(cls, view: View | Call, values: list[Any], at: int, is_last: bool = True) -> None:
+        """Unless they are last, the options end before the first unknown word. HOT"""
+        options, end, size = cls(), at, len(values)
+        said: dict[str, bytes] = {}
+        while end < size and (word := values[end].upper()) in cls._words:
+            name, width, meaning, marks = cls._words[word]
+            following = len(values[at - 1]) if width < 0 else width
+            if end + following >= size or (name in said and (ONCE in marks or (said[name] != word and OneOf in marks))):
+                raise CommandError(cls.refusal(values[end]))
+            if width == 1:
+                meaning = meaning(view, values[end + 1])
+            elif width:
+                meaning = tuple([meaning(view, each) for each in values[end + 1 : end + 1 + following]])
+            elif AnyOf in marks:
+                meaning |= getattr(options, name)
+            setattr(options, name, meaning)
+            said[name], end = word, end + 1 + following
+        if is_last and end < size:
+            raise CommandError(cls.refusal(values[end]))
+        values[at:end] = (options,)
+
+
+class Parser:
+    """Of the command line for `body`. If there is a `prepare`, the line is for that, and it returns the arguments of `body`."""
+
+    def __init__(self, body: Callable[..., object], prepare: Callable[..., Sequence[Any]] | None) -> None:
+        self._prepare, parameters = prepare, _parameters(prepare or body)
+        self._members = list(enumerate(_parameters(body) if prepare else parameters))
+        rest = parameters.pop() if parameters[-1].kind is Parameter.VAR_POSITIONAL else None
+        self._count, self._rest = len(parameters), _converter(rest.annotation) if rest else None
+        # The table has checked that the words are there up to the first parameter that needs a reader.
+        self._plain = next((at for at, each in enumerate(parameters) if not _is_plain(each)), self._count)
+        plain, others = parameters[: self._plain], parameters[self._plain :]
+        self._converters = [(at, convert) for at, each in enumerate(plain) if (convert := _converter(each.annotation))]
+        self._readers = [
+            (at, _reader(each.annotation, each.default, at == self._count - 1 and not rest))
+            for at, each in enumerate(others, self._plain)
+        ]
+        defaults = [each.annotation() if _is_options(each.annotation) else each.default for each in others]
+        self._defaults = None if Parameter.empty in defaults else defaults
+
+    def parse(self, view: View) -> Sequence[Any]:
+        """Raises a Failure. The table has checked the number of arguments. HOT"""
+        values: list[Any] = view.arguments[1:]
+        for at, convert in self._converters:
+            values[at] = convert(view, values[at])
+        if self._readers:
+            if self._defaults and len(values) == self._plain:
+                values += self._defaults
+            else:
+                for at, read in self._readers:
+                    read(view, values, at)
+        if self._rest is not None:
+            for at in range(self._count, len(values)):
+                values[at] = self._rest(view, values[at])
+        return values if self._prepare is None else self._prepare(view, *values)
+
+    def members(self, values: Sequence[Any]) -> Names:
+        """The members or fields among parsed arguments; None if the command may be about others."""
+        for at, each in self._members:
+            if MEMBER in (marks := _unwrapped(each.annotation)[1]):
+                return list(values[at:]) if each.kind is Parameter.VAR_POSITIONAL else [values[at]]
+            if MEMBER_PAIRS in marks:
+                return list(values[at][::2])
+        return None
+
+
+def _parameters(function: Callable[..., object]) -> list[Parameter]:
+    _view, *parameters = signature(function, eval_str=True).parameters.values()
+    return [each for each in parameters if each.kind is not Parameter.KEYWORD_ONLY]
+
+
+def _unwrapped(hint: Any) -> tuple[Any, Sequence[Any]]:
+    """The type without `| None`, and its marks."""
+    if get_origin(hint) is Annotated:
+        kind, marks = _unwrapped(hint.__origin__)
+        return kind, (*marks, *hint.__metadata__)
+    return _unwrapped(get_args(hint)[0]) if type(None) in get_args(hint) else (hint, ())
+
+
+def _converter(hint: Any) -> Convert | None:
+    """None if the word stays as it is."""
+    kind, marks = _unwrapped(hint)
+    return next(filter(callable, marks), None) or {bytes: None, int: lambda _view, text: integer_of(text)}[kind]
+
+
+def _is_options(hint: Any) -> bool:
+    return isinstance(hint, type) and issubclass(hint, Options)
+
+
+def _several(hint: Any) -> Counted | Rest | None:
+    return next((each for each in _unwrapped(hint)[1] if isinstance(each, Counted | Rest)), None)
+
+
+def _is_plain(parameter: Parameter) -> bool:
+    hint = parameter.annotation
+    return parameter.default is Parameter.empty and not (
+        _is_options(hint) or _several(hint) or get_origin(hint) is Late
+    )
+
+
+def _reader(hint: Any, default: object, is_last: bool) -> Reader:
+    if get_origin(hint) is Late:
+        return partial(_read_late, _reader(get_args(hint)[0], default, is_last))
+    if _is_options(hint):
+        read: Reader = hint.read
+        return read if is_last else lambda view, values, at: hint.read(view, values, at, False)
+    if several := _several(hint):
+        return several.read
+    convert, ends_arity = _converter(hint), ENDS_ARITY in _unwrapped(hint)[1]
+
+    def read_word(view: View, values: list[Any], at: int) -> None:
+        if (at == len(values) and default is Parameter.empty) or (is_last and at + 1 < len(values)):
+            raise CommandError(wrong_arity(view.name) if ends_arity else SYNTAX)
+        if at == len(values):
+            values.append(default)
+        elif convert is not None:
+            values[at] = convert(view, values[at])
+
+    return read_word
+
+
+def _read_late(read: Reader, view: View, values: list[Any], at: int) -> None:
+    try:
+        read(view, values, at)
+    except Failure as failure:
+        values[at:] = [Late(failure)]
+    else:
+        values[at] = Late(values[at])

@@ -1,0 +1,251 @@
+"""The three shapes of a command on keys. Each command declares its own, and its function runs once.
+
+| shape   | its function               | runs                                                                    |
+| `@read` | reads its keys             | at the node of the client, when the records are there                   |
+| `@step` | reads and changes its key  | at an owner that has reserved the key, and returns the reply (R11)      |
+| `@plan` | yields reads and steps     | at the node of the client: unrelated keys, very many elements, blocking |
+
+If the keys of a read or a plan are in one group, all of it is one step on that group (R12), as it is in a MULTI or a script.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from types import GeneratorType
+from typing import Any, NamedTuple, cast, overload
+
+from ringwise.core.data import versions
+from ringwise.core.data.record import EXCERPT, FORM_AT, GENERAL, PLAIN, size_of
+from ringwise.core.operations.table import COMMANDS, DELETE
+from ringwise.server.errors import CommandError
+from ringwise.server.execute.arguments import can_be
+from ringwise.server.execute.blocking import Blocked, Wait
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.function import Function, When, never
+from ringwise.server.execute.gather import Gather, Outlines
+from ringwise.server.execute.group_call import as_one_step, keys_of_step, run_group
+from ringwise.server.execute.key_step import ARGUMENTS_MAX, BYTES_MAX, KeyStep
+from ringwise.server.execute.plan import ANSWERED, PlanView, after_writes, finished, split
+from ringwise.server.execute.view import NO_RECORDS, Ending, Plan, View
+from ringwise.wire.replies import Encoded, Value, encode
+
+MEMBERS_AT_ONCE = 500  # a few milliseconds of the event loop
+_OF_ABSENT_KEYS = tuple(each + b"\r\n" for each in b"$-1 _ *-1 *0 %0 ~0 :0 :-2 +none".split())  # replies
+
+
+# -- reads
+
+
+@dataclass(eq=False)
+class ReadFunction(Function):
+    """A long one may return a plan that only pauses. Its reply is still of one moment."""
+
+    outlines: bool = False  # it needs no members of collections (core/data/outline.py)
+
+    def __call__(self, call: Call) -> None:
+        view = PlanView.of(call)
+        view.run(_read(self, view, self.parse(view), Outlines if self.outlines else Gather))
+
+    def reads_first(self, values: Sequence[Any]) -> bool:
+        return True
+
+
+def _read(function: Function, view: PlanView, values: Sequence[Any], kind: type[Gather] = Gather) -> Plan[Value]:
+    """Equal reads of one key in one turn share their reply (B5)."""
+    call, clients = view.call, view.call.client.clients
+    if (keys := keys_of_step(call)) and (reply := (yield from as_one_step(view, keys))) is not None:
+        return reply
+    keys, cache = call.command.keys_of(call.arguments), clients.replies
+    yield from view.fetch(keys, function.members(values), kind)
+    if not cache.in_use:
+        cache.in_use = True
+        view.node.dirty.append(cache)
+    shared = view.read(keys[0]) if len(keys) == 1 and not view.sloppy else b""
+    question = view.arguments, view.protocol, view.wall_ms
+    if shared and cache.answered is shared and cache.question == question:
+        encoded = cache.reply
+    elif isinstance(result := function.body(view, *values), GeneratorType):
+        encoded = encode((yield from result), view.protocol)
+    else:
+        encoded = encode(cast("Value", result), view.protocol)
+        if shared and not view.is_random:
+            cache.answered, cache.question, cache.reply = shared, question, encoded
+    for key in keys if call.command.only_reads else ():
+        if _is_hit(view.read(key), encoded, view.wall_ms):
+            clients.hits += 1
+        else:
+            clients.misses += 1
+    call.reply(encoded)
+    return ANSWERED
+
+
+def _is_hit(record: bytes, reply: bytes, wall_ms: int) -> bool:
+    """To find out whether a collection has a member would cost as much as the command, so mostly the reply tells."""
+    if record and (
+        record[FORM_AT] in (PLAIN, EXCERPT) or (record[FORM_AT] != GENERAL and reply not in _OF_ABSENT_KEYS)
+    ):
+        return True
+    return versions.visible_version(record, wall_ms) is not None
+
+
+# -- steps
+
+
+class Members(NamedTuple):
+    """Declares that a command ends with any number of members. With very many, it is several commands with some of them."""
+
+    width: int = 1  # words of each
+    first: Callable[..., int] = lambda _view, *_values: 2  # the position of the first one
+    whole_max: int = MEMBERS_AT_ONCE
+    adds_up: bool = True  # False: the reply is that of the last part
+
+
+@dataclass(eq=False)
+class StepFunction(Function):
+    """Its key is its first argument. It runs only when that is reserved, so its parser should refuse a wrong line."""
+
+    read_if: When | None = None  # with these arguments it changes nothing, and runs as a read
+    splits: Members | None = None
+
+    def __call__(self, call: Call) -> None:
+        """HOT"""
+        node, line = call.node, call.arguments
+        wall_ms = node.now.wall_ms
+        view = View(node, line, call.client.protocol, node.bucket, wall_ms, wall_ms, NO_RECORDS)
+        values = self.parse(view)
+        if self.read_if and self.read_if(*values):
+            view = PlanView.of(call)
+            view.run(_read(self, view, values))
+        elif len(line) > MEMBERS_AT_ONCE and self.splits and self._is_long(self.splits, call, view, values):
+            view = PlanView.of(call)
+            view.run(self._in_parts(self.splits, view, self.splits.first(view, *values)))
+        else:
+            level = self.level_for(view, call.level, values) if self.chooses_level else call.level
+            call.begin_step(line[1], KeyStep(COMMANDS, line, view, self, values), level, call)
+
+    def reads_first(self, values: Sequence[Any]) -> bool:
+        return self.read_if is not None and self.read_if(*values)
+
+    def _is_long(self, members: Members, call: Call, view: View, values: Sequence[Any]) -> bool:
+        count = (len(call.arguments) - members.first(view, *values)) // members.width
+        return count > members.whole_max and not keys_of_step(call)
+
+    def _in_parts(self, members: Members, view: PlanView, first: int) -> Plan[Value]:
+        """A hundred thousand members in one step would hold the event loop for a second. Each part has a deadline of its own, and
+        other clients may see the first members before the last ones are there."""
+        line, width, total, was_evicted = view.arguments, members.width, 0, False
+        key, count = line[1], (len(line) - first) // width
+        for part in split(view, count, MEMBERS_AT_ONCE):
+            shorter = line[:first] + line[first + part.start * width : first + part.stop * width]
+            with after_writes(part.start, f"of {count} members were written"):
+                if part.start and view.bucket.rules.evicts:
+                    exists, reply = (yield from run_group(view, [key], [[b"EXISTS", key], shorter])).replies
+                    was_evicted |= exists == b":0\r\n"
+                else:
+                    sent = View(view.node, shorter, view.protocol, view.bucket, view.wall_ms, view.now_ms, NO_RECORDS)
+                    reply = yield view.step(key, KeyStep(COMMANDS, shorter, sent, self, None))
+                if reply[:1] == b"-":
+                    raise CommandError(reply[1:-2].decode())
+            total += int(reply[1:]) if reply[:1] == b":" else 0
+        if was_evicted:  # S7: the last parts would look like the whole collection
+            with after_writes(count, f"of {count} members were written"):
+                yield from view.delete([key])
+        return total if members.adds_up and reply[:1] == b":" else Encoded(reply)
+
+
+# -- plans
+
+
+@dataclass(eq=False)
+class PlanFunction(Function):
+    """It uses the methods of the view that are for plans. The conditions get its parsed arguments."""
+
+    step_if: When = never  # all of it is one step on its first key
+    long_if: When = never  # it goes in parts even if its keys are in one group
+    blind_if: When = never  # it sets or deletes without a look, so a second owner may repeat it (R1)
+    apart_if: When = (
+        never  # it cannot be part of a step: it uses another bucket, or makes siblings. This gets the view, too
+    )
+    reads: bool = False  # it begins with a read of its keys
+    stores: bool = False  # it reads its other keys, and then changes the first one
+    excludes: bool = (
+        False  # as one step on a hash tag, too, it excludes the others that move something out of its first key
+    )
+    waits_for: Callable[..., Wait] | None = None  # it blocks while it finds nothing (R14)
+
+    def __call__(self, call: Call) -> None:
+        view = PlanView.of(call)
+        values = self.parse(view)
+        if self.waits_for is not None and call.order is call.client.order:  # in a MULTI, it is tried once
+            Blocked(lambda attempt: self._begin(PlanView.of(attempt), values), call, self.waits_for(*values))
+        else:
+            self._begin(view, values)
+
+    def _begin(self, view: PlanView, values: Sequence[Any]) -> None:
+        call, command = view.call, view.call.command
+        if self.step_if(*values):
+            step = KeyStep(COMMANDS, call.arguments, view, self, values)
+            call.begin_step(command.keys_of(call.arguments)[0], step, self.level_for(view, call.level, values), call)
+        elif not (keys := keys_of_step(call)) or self.long_if(*values) or self.apart_if(view, *values):
+            view.run(self._apart(view, values))
+        elif command.keys[1] == 1:
+            call.begin_step(keys[0], KeyStep(COMMANDS, call.arguments, view, self, values), call.level, call)
+        else:
+            view.run(self._in_group(view, keys, values))
+
+    def _in_group(self, view: PlanView, keys: list[bytes], values: Sequence[Any]) -> Plan[Value]:
+        """The step is refused if a key is linearizable, or would become so."""
+        if self.excludes and not view.bucket.grouped:
+            yield from view.exclude(keys[0])
+        reply = yield from as_one_step(view, keys)
+        return (yield from finished(self._apart(view, values))) if reply is None else reply
+
+    def _apart(self, view: PlanView, values: Sequence[Any]) -> Ending:
+        if self.stores and (keys := view.call.command.keys_of(view.arguments)).count(keys[0]) > 1:
+            return self._store_in_source(view, keys[0], [key for key in keys if key != keys[0]], values)
+        return self.body(view, *values)
+
+    def _store_in_source(self, view: PlanView, key: bytes, others: list[bytes], values: Sequence[Any]) -> Plan[Value]:
+        """SUNIONSTORE k k other is a step on `k`, or it would lose the changes between its read and its write."""
+        yield from view.fetch(others)
+        if sum(map(size_of, view.records.values())) > BYTES_MAX or len(view.arguments) > ARGUMENTS_MAX:
+            return (yield from finished(self.body(view, *values)))
+        return Encoded((yield view.step(key, KeyStep(COMMANDS, view.arguments, view, self, values))))
+
+    def reads_first(self, values: Sequence[Any]) -> bool:
+        return (self.reads or self.stores) and not self.step_if(*values)
+
+    def is_blind(self, values: Sequence[Any]) -> bool:
+        return self.blind_if(*values) and not self.step_if(*values)
+
+    def is_apart(self, view: View, values: Sequence[Any]) -> bool:
+        return self.apart_if(view, *values)
+
+
+class Deletion(PlanFunction):
+    """DEL of one key needs no plan: its call is the sink of the operation. HOT"""
+
+    def __call__(self, call: Call) -> None:
+        if len(call.arguments) == 2 and can_be(call, call.arguments[1]):
+            call.begin_step(call.arguments[1], DELETE, call.level, call)
+        else:
+            super().__call__(call)
+
+
+class _Declaration:
+    """The decorator for a shape. It may be given fields of that."""
+
+    def __init__(self, shape: type[Function]) -> None:
+        self._shape = shape
+
+    @overload
+    def __call__(self, body: Callable[..., Any], /, **fields: Any) -> Function: ...
+    @overload
+    def __call__(self, /, **fields: Any) -> Callable[[Callable[..., Any]], Function]: ...
+    def __call__(self, body: Any = None, /, **fields: Any) -> Any:
+        return partial(self._shape, **fields) if body is None else self._shape(body, **fields)
+
+
+read, step, plan = _Declaration(ReadFunction), _Declaration(StepFunction), _Declaration(PlanFunction)

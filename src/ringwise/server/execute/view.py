@@ -1,0 +1,168 @@
+"""What a command sees of the keys (R11).
+
+    @read
+    def hstrlen(view: View, key: Key, field: Member) -> Value:
+        return len(view.fields(key).get(field, b""))
+
+A command is a function of a view and its arguments, and returns its reply. It knows nothing of quorums or other nodes. It may run
+on another node, and a step may be tried again, so it has no effect but through the view. shapes.py says which methods each shape
+of command may use.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Generator, Mapping, Sequence
+from random import Random
+from typing import Any, ClassVar, Concatenate, ParamSpec, TypeAlias, TypeVar
+
+from msgspec import Struct
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.data import versions
+from ringwise.core.data.record import Sibling
+from ringwise.core.data.versions import Write
+from ringwise.core.errors import WrongType
+from ringwise.core.operations import strings
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.table import OPERATIONS, step_of
+from ringwise.server.execute.reply_cache import Decoder
+from ringwise.server.node_interface import Node
+from ringwise.wire.replies import OK, Encoded, Value
+from ringwise.wire.resp import Request
+
+P = ParamSpec("P")
+T = TypeVar("T")
+Names = Collection[bytes] | None  # the members or fields that matter; None: all. Owners send only these of a large key
+Begin: TypeAlias = Callable[[Any, int], None]  # a read or a step of the node. It gets the sink and its index
+Plan: TypeAlias = Generator[
+    Begin, Any, T
+]  # it yields what it waits for, and gets the outcome, or a Failure is raised in it
+Ending: TypeAlias = "Value | Plan[Value]"  # of a command: its reply, or the plan that returns it
+
+DONE = Encoded(OK)
+NO_RECORDS: Mapping[bytes, bytes] = {}
+
+
+class View(Struct, eq=False):
+    """Of records that were read. The views of steps add `apply`."""
+
+    node: Node
+    arguments: Request  # of the command, as they came
+    protocol: int
+    bucket: Bucket
+    wall_ms: int  # values have expired up to this time
+    now_ms: int  # a time to live counts from here
+    records: Mapping[bytes, bytes]
+
+    is_atomic: ClassVar[bool] = True  # nothing comes between its uses
+
+    @property
+    def name(self) -> str:
+        return self.arguments[0].decode("ascii", "replace").lower()
+
+    @property
+    def rng(self) -> Random:
+        return self.node.rng
+
+    @property
+    def sloppy(self) -> bool:
+        """Whether a fallback node has counted (R2)."""
+        return False
+
+    # -- reads
+
+    def read(self, key: bytes) -> bytes:
+        """The record. A key that is empty or too long is absent, as it would be in Redis."""
+        return self.records[key]
+
+    def visible(self, key: bytes) -> Sibling | None:
+        """What the key shows, of any type."""
+        return versions.visible_version(self.read(key), self.wall_ms)
+
+    def string(self, key: bytes) -> bytes | None:
+        """This and the following raise WrongType."""
+        return versions.value_of(self.read(key), self.wall_ms)
+
+    def members(self, key: bytes) -> Collection[bytes]:
+        return self.decode(versions.members, self.read(key))
+
+    def fields(self, key: bytes) -> Mapping[bytes, bytes]:
+        return self.decode(versions.fields, self.read(key))
+
+    def scores(self, key: bytes) -> Mapping[bytes, float]:
+        return self.decode(versions.scores, self.read(key))
+
+    def each(self, decoder: Decoder[T], keys: Sequence[bytes]) -> list[T]:
+        return [self.decode(decoder, self.read(key)) for key in keys]
+
+    def decode(self, decoder: Decoder[T], record: bytes) -> T:
+        if (value := decoder(record, self.wall_ms)) is None:
+            raise WrongType
+        return value
+
+    # -- only in a step
+
+    def apply(
+        self, key: bytes, operation: Callable[Concatenate[Draft, P], T], /, *given: P.args, **named: P.kwargs
+    ) -> T:
+        """Changes a key by a function of core/operations."""
+        raise AssertionError("only a step changes a key at once")
+
+    def integer(self, key: bytes) -> int:
+        """What an increment has left."""
+        return int(self.string(key) or b"0")
+
+    # -- for plans. Here is what they do in a step, where nothing waits. plan.py has them for the node of the client
+
+    def fetch(self, keys: Sequence[bytes]) -> Plan[None]:
+        """Afterwards, these keys can be read."""
+        yield from ()
+
+    def pause(self) -> Plan[None]:
+        """Lets other clients be served."""
+        yield from ()
+
+    def exclude(self, key: bytes) -> Plan[None]:
+        """Until this command ends, it keeps away the others that exclude each other on this key."""
+        yield from ()
+
+    def ask(self, key: bytes, operation: Callable[..., T], *given: bytes | int) -> Plan[T]:
+        """A step of one operation that replies (core/operations/table.py)."""
+        yield from ()
+        return self.apply(key, operation, *given)
+
+    def send(
+        self,
+        key: bytes,
+        operation: Callable[..., object],
+        *given: bytes | int,
+        to: Node | None = None,
+        agreed: bool = False,
+    ) -> Plan[tuple[bytes, bytes]]:
+        """A step of any other operation. Returns the records before and after it. `to` has another bucket. `agreed`: it rests on
+        a condition that has to hold in a partition too (R7)."""
+        yield from ()
+        before = self.read(key)
+        self.apply(key, operation, *given)
+        return before, self.read(key)
+
+    def write(self, key: bytes, write: Write) -> Plan[bytes]:
+        """Returns the record that it leaves."""
+        step = step_of(write)
+        return (yield from self.send(key, OPERATIONS[step.name], *step.arguments()))[1]
+
+    def delete(self, keys: Sequence[bytes]) -> Plan[int]:
+        """Returns how many there were."""
+        yield from ()
+        return sum([self.apply(key, strings.delete) for key in keys])
+
+    def put(self, values: Mapping[bytes, bytes], expiry_ms: int = 0) -> Ending:
+        """Ends a command with OK. Plain values need no read."""
+        for key, value in values.items():
+            self.apply(key, strings.set_, value, expiry_ms)
+        return DONE
+
+
+def view_of(node: Node, line: Request, protocol: int, records: Mapping[bytes, bytes] = NO_RECORDS) -> View:
+    wall_ms = node.now.wall_ms
+    return View(node, line, protocol, node.bucket, wall_ms, wall_ms, records)

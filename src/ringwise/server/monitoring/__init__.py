@@ -1,0 +1,1 @@
+"""What a node counts of its commands, for INFO, SLOWLOG and RW.HOT."""

@@ -1,0 +1,1 @@
+"""Scripts and functions: how they start, the commands that they call, and Lua."""

@@ -1,0 +1,138 @@
+"""The commands that a script runs (`redis.call`), on the view of its step."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from ringwise.core.cluster.ring import tag_of
+from ringwise.core.errors import Failure
+from ringwise.server.commands import clock, pubsub
+from ringwise.server.commands.key_info import type_of
+from ringwise.server.commands.pages import ScanOptions, cursor_of, matcher_of
+from ringwise.server.commands.unsupported import NEVER, unknown_command
+from ringwise.server.errors import CommandError, wrong_arity
+from ringwise.server.execute.function import Function, function_of
+from ringwise.server.execute.group_step import GroupView
+from ringwise.server.execute.view import DONE
+from ringwise.wire.replies import Simple, Value, encode, error
+from ringwise.wire.resp import Request
+
+UNKNOWN = error("ERR Unknown Redis command called from script")
+WRONG_ARITY = error("ERR Wrong number of args calling Redis command from script")
+NOT_ALLOWED = error("ERR This Redis command is not allowed from script")
+READ_ONLY = error("ERR Write commands are not allowed from read-only scripts.")
+PENDING_BYTES_MIN = 4096  # fewer are not worth a look at Lua's memory
+_COLLECTIONS = frozenset(("hash", "list", "set", "sorted-set"))
+
+
+class ScriptCalls:
+    """Of one run of a script. `hold` gets the bytes of its changes and messages."""
+
+    def __init__(self, view: GroupView, may_write: bool, hold: Callable[[int], None]) -> None:
+        self._view, self._may_write, self._hold = view, may_write, hold
+        self._first: Request | None = None  # of the commands on keys
+        self._has_written = self._has_several = self._has_collection = False
+
+    @property
+    def is_conditional(self) -> bool:
+        """Whether it began by looking at a value, as those of locks and compare-and-set do, or only drew a number (R7).
+
+        A counter that began at zero and expires is the window of a rate limiter, whose script mostly does nothing but count, too.
+        A linearizable key shares no step with others. So a collection, or a key with a hash tag, asks for agreement only if no
+        majority holds it.
+        """
+        first, view, counter = self._first, self._view, self._view.counter
+        if first is None or not self._may_write:
+            return False
+        if counter is not None and not self._has_several:
+            if counter.expiry_ms and (counter.base is None or counter.base.tombstone):
+                return False
+        elif first[0].lower() not in (b"get", b"exists"):
+            return False
+        may_share = self._has_collection or (self._has_written and tag_of(first[1]) != first[1])
+        return view.sloppy or not view.drafts.is_reserved or not may_share
+
+    def run(self, line: Request, protocol: int) -> bytes:
+        """Returns the encoded reply. HOT"""
+        view = self._view
+        command = view.table.find(line[0])
+        if command is None:
+            return error(unknown_command(line)) if line[0].lower().decode("latin-1") in NEVER else UNKNOWN
+        if not command.accepts(len(line)):
+            return WRONG_ARITY
+        function = command.handler if isinstance(command.handler, Function) else function_of(view.table, line)
+        if function is None or command.is_script:
+            reply = _without_keys(view, command.name, line, protocol)
+        else:
+            if "write" in command.flags:
+                if not self._may_write:
+                    return READ_ONLY
+                self._has_written = True
+                self._has_collection |= command.group in _COLLECTIONS
+            self._has_several = self._first is not None
+            self._first = self._first or line
+            reply = view.run(function, line, protocol)
+        if view.pending_bytes > PENDING_BYTES_MIN:
+            self._hold(view.pending_bytes)
+        return reply
+
+
+def _without_keys(view: GroupView, name: str, line: Request, protocol: int) -> bytes:
+    if name not in _WITHOUT_KEYS:
+        return NOT_ALLOWED
+    try:
+        return encode(_WITHOUT_KEYS[name](view, line), protocol)
+    except Failure as failure:
+        return error(failure.reply())
+
+
+def _ping(_view: GroupView, line: Request) -> Value:
+    if len(line) > 2:
+        raise CommandError(wrong_arity("ping"))
+    return line[1] if len(line) == 2 else Simple("PONG")
+
+
+def _publish(view: GroupView, line: Request) -> Value:
+    channel, message, sharded = pubsub.checked(view.node.config, line)
+    view.later.append(line)
+    view.pending_bytes += len(channel) + len(message)
+    return view.node.receivers(channel, sharded)
+
+
+def _time(view: GroupView, _line: Request) -> Value:
+    """It stands still during a script, as in Redis."""
+    view.time = view.time or clock.time_of(view.node)
+    return view.time
+
+
+def _select(view: GroupView, line: Request) -> Value:
+    if line[1].decode("latin-1") not in (view.bucket.label, str(view.bucket.number)):
+        raise CommandError("ERR a script can use only the bucket in which it was started")
+    return DONE
+
+
+def _keys(view: GroupView, line: Request) -> Value:
+    matches, keys = matcher_of(line[1]), view.drafts.keys()
+    return [key for key in keys if matches is None or matches(key)]
+
+
+def _scan(view: GroupView, line: Request) -> Value:
+    """One page has all keys."""
+    cursor, options = cursor_of(line[1]), ScanOptions.of(view, line[2:])
+    keys = () if cursor else filter(options.match, view.drafts.keys())
+    return [b"0", [key for key in keys if not options.type or type_of(view.visible(key)) == options.type]]
+
+
+_WITHOUT_KEYS: dict[str, Callable[[GroupView, Request], Value]] = {
+    "ping": _ping,
+    "echo": lambda _view, line: line[1],
+    "time": _time,
+    "wait": lambda _view, _line: 0,  # nothing is stored before the script ends
+    "select": _select,
+    "publish": _publish,
+    "spublish": _publish,
+    "keys": _keys,
+    "scan": _scan,
+    "dbsize": lambda view, _line: len(view.drafts.keys()),
+    "randomkey": lambda view, _line: view.rng.choice(keys) if (keys := view.drafts.keys()) else None,
+}

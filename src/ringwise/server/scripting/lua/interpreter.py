@@ -1,0 +1,223 @@
+"""Runs scripts, one at a time, within limits of time, memory and reply depth.
+
+    run ─▶ main.lua ─▶ the script, with the globals of globals.lua ─▶ redis.lua ─▶ `call`
+    ticker.py ─▶ the hook of guard.lua ─▶ `_is_late`
+
+Only strings, numbers and booleans pass between Python and Lua: replies go both ways in the Redis protocol (resp.lua). No
+exception enters Lua, and Lua's memory has no limit while Python pushes a string, since lupa survives no refused allocation.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+from collections.abc import Callable, Sequence
+from functools import cache
+from importlib import resources
+from math import inf
+from time import thread_time
+from typing import Any, TypeAlias
+
+from lupa.lua51 import LuaRuntime  # type: ignore[import-untyped]
+
+from ringwise.core.operations.group import Later
+from ringwise.core.peers.scripts import digest_of
+from ringwise.server.errors import CommandError
+from ringwise.server.scripting.lua.ticker import Ticker
+from ringwise.wire.replies import Double
+from ringwise.wire.resp import Request
+
+# Runs a command line, and returns its encoded reply in this version of the protocol. An exception ends the script.
+RunCommand: TypeAlias = Callable[[Request, int], bytes]
+
+# A script holds the event loop. It is stopped after one more instruction, which takes longer the larger its strings are.
+TIME_MS_MAX = 100  # of the processor, so that a busy machine fails no script. A node has its own (core/config.py)
+MEMORY_BYTES_MAX = 16 * 1024 * 1024
+REPLY_DEPTH_MAX = 128  # clients decode replies by recursion
+_KEPT_BYTES_MAX = 8 * 1024 * 1024  # between scripts: compiled ones, and garbage
+_SLICE = 64  # of arguments: Python must not push more strings than that without a look at the clock
+
+_LIMITS = {
+    b"time": "it ran for more than {} ms (--script-ms-max)",
+    b"memory": f"it needs more than {MEMORY_BYTES_MAX // 2**20} MiB of memory",
+    b"depth": f"its reply is nested more than {REPLY_DEPTH_MAX} deep",
+}
+
+
+class ScriptLimit(CommandError):
+    """The caller has to drop what the script has changed."""
+
+    def __init__(self, limit: bytes, time_ms_max: int = 0) -> None:
+        reason = _LIMITS[limit].format(time_ms_max)
+        super().__init__(f"ERR the script was stopped at a limit and has changed nothing: {reason}")
+
+
+class Interpreter:
+    """A script leaves nothing in it but its compiled form, so the nodes of a process share one."""
+
+    def __init__(self) -> None:
+        self._ticker = Ticker()
+        self._text, self._digest = b"", digest_of(b"")  # of the last script
+        self._arguments: Sequence[bytes] = ()
+        self._call: RunCommand | None = None
+        self._raised: BaseException | None = None  # by `_call`
+        self._line: Request = []
+        self._began_s = self._time_ms_max = 0.0
+        self.spent_ms = 0.0  # by the last script
+        self._bytes_max = self._held_bytes = 0
+        self._open()
+
+    def run(
+        self,
+        text: bytes,
+        arguments: Sequence[bytes],
+        key_count: int,
+        call: RunCommand | None,
+        protocol: int,
+        seed: int,
+        allowance_ms: float = inf,
+        function: bytes | None = None,
+        time_ms_max: int | None = None,
+    ) -> bytes:
+        """Returns the encoded reply, which is an error if the script has one. HOT
+
+        `arguments`: KEYS, then ARGV. `seed`: of `math.random`. Without `call`, the script is only compiled.
+        With `function`, the text is a library, and this function of it runs.
+        Raises ScriptLimit, Later after `allowance_ms`, or what `call` raises.
+        """
+        assert not self._ticker.running, "a script runs no script"
+        if len(text) + sum(map(len, arguments)) > MEMORY_BYTES_MAX:
+            raise ScriptLimit(b"memory")
+        if text != self._text:
+            self._text, self._digest = text, digest_of(text)
+        self._arguments, self._call = arguments, call
+        self._bytes_max, self._held_bytes = self._lua.get_memory_used() + MEMORY_BYTES_MAX, 0
+        collects = gc.isenabled()
+        gc.disable()  # or a script could be stopped for the time of Python's garbage collector
+        time_ms_max = time_ms_max or TIME_MS_MAX
+        self._began_s, self._time_ms_max = thread_time(), min(allowance_ms, time_ms_max)
+        self._ticker.start()
+        try:
+            reply: bytes | None
+            first = arguments[:_SLICE]
+            reply, limit = self._enter(
+                self._digest, call is not None, function, protocol, seed, key_count, len(arguments), *first
+            )
+        finally:
+            self._ticker.running = False
+            self.spent_ms = 1000 * (thread_time() - self._began_s)
+            if collects:
+                gc.enable()
+            self._arguments, self._call, self._line = (), None, []
+        if self._lua.get_memory_used() > _KEPT_BYTES_MAX:
+            self._collect()
+        if reply is not None:
+            return reply
+        raised, self._raised = self._raised, None
+        if limit == b"time" and allowance_ms < time_ms_max:
+            raised = raised or Later()
+        try:
+            raise raised or ScriptLimit(limit, time_ms_max)
+        finally:
+            del raised  # or it would form a circle with its traceback
+
+    def hold(self, size: int) -> None:
+        """For `call`: the caller keeps so many bytes for the script, which count towards its memory. Raises ScriptLimit."""
+        self._bytes_max, self._held_bytes = self._bytes_max + self._held_bytes - size, size
+        if self._lua.get_memory_used() > self._bytes_max:
+            raise ScriptLimit(b"memory")
+
+    def check(
+        self, text: bytes, is_library: bool = False, allowance_ms: float = inf, time_ms_max: int | None = None
+    ) -> bytes:
+        """Raises CommandError if it cannot be compiled, or Later. Returns the functions of a library, as an encoded reply."""
+        reply = self.run(text, (), 0, None, 2, 0, allowance_ms, b"" if is_library else None, time_ms_max)
+        if reply[:1] == b"-":
+            raise CommandError(reply[1:-2].decode("utf-8", "backslashreplace"))
+        return reply
+
+    @property
+    def memory_bytes(self) -> int:
+        return self._lua.get_memory_used(total=True) or 0
+
+    def _open(self) -> None:
+        lua: Any = LuaRuntime(
+            encoding=None, register_eval=False, register_builtins=False, unpack_returned_tuples=True, max_memory=0
+        )
+        host = {
+            b"command": self._command,
+            b"begin_command": self._begin_command,
+            b"text": self._get_text,
+            b"arguments": self._get_arguments,
+            b"sha1": self._sha1,
+            b"double": self._double,
+            b"limit_memory": self._limit_memory,
+            b"lift_limit": self._lift_limit,
+            b"is_late": self._is_late,
+            b"MEMORY_BYTES_MAX": MEMORY_BYTES_MAX,
+            b"REPLY_DEPTH_MAX": REPLY_DEPTH_MAX,
+            b"SLICE": _SLICE,
+        }
+        package = lua.globals()[b"package"]
+        package[b"loaded"][b"host"] = lua.table_from(host)
+        for file in resources.files(__package__).iterdir():
+            if file.name.endswith(".lua"):
+                package[b"preload"][file.name[:-4].encode()] = lua.compile(file.read_bytes(), name=b"=ringwise")
+        enter, thread = lua.execute(b"local main = require 'main' return main.enter, main.thread")
+        self._ticker.watch(int(thread, 16))
+        self._lua, self._enter = lua, enter
+
+    def _collect(self) -> None:
+        self._lua.execute(b"collectgarbage()")
+        if self._lua.get_memory_used() > _KEPT_BYTES_MAX // 2:
+            self._open()
+
+    # -- what Lua calls. After a function that returns strings, it calls `_limit_memory`
+
+    def _limit_memory(self) -> None:
+        self._lua.set_max_memory(self._bytes_max)
+
+    def _lift_limit(self) -> None:
+        self._lua.set_max_memory(0)
+
+    def _is_late(self) -> bool:
+        self._ticker.turn_hook_off()
+        return 1000 * (thread_time() - self._began_s) > self._time_ms_max
+
+    def _command(self, protocol: int, *line: bytes) -> bytes | None:
+        """None stops the script. HOT"""
+        self._lua.set_max_memory(0)
+        try:
+            assert self._call is not None
+            whole, self._line = [*self._line, *line], []
+            reply = self._call(whole, protocol)
+            if len(reply) > MEMORY_BYTES_MAX:
+                raise ScriptLimit(b"memory")
+        except BaseException as error:  # `run` raises it
+            self._raised = error
+            return None
+        return reply
+
+    def _begin_command(self, *parts: bytes) -> None:
+        """Takes a slice of a long line: the time that lupa needs grows with the square of the number of arguments."""
+        self._line += parts
+
+    def _get_text(self) -> bytes:
+        self._lua.set_max_memory(0)
+        return self._text
+
+    def _get_arguments(self, start: int) -> tuple[bytes, ...]:
+        self._lua.set_max_memory(0)
+        return tuple(self._arguments[start : start + _SLICE])
+
+    def _sha1(self, text: bytes) -> bytes:
+        self._lua.set_max_memory(0)
+        return digest_of(text)
+
+    def _double(self, number: float) -> bytes:
+        self._lua.set_max_memory(0)
+        return Double(number).text if number == number else b"nan"
+
+
+interpreter = cache(Interpreter)
+os.register_at_fork(after_in_child=interpreter.cache_clear)  # a child has no ticker

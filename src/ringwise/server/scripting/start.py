@@ -1,0 +1,161 @@
+"""Starts a script, which is always one step (R12). It may use keys that it does not name, and name keys that it does not use."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+
+from msgspec import Struct
+
+from ringwise.core.cluster.ring import HASHTAG
+from ringwise.core.errors import Failure
+from ringwise.core.operations.group import Drafts, Later, NeedsMore, NoStep
+from ringwise.core.sink import Sink
+from ringwise.server.errors import CommandError
+from ringwise.server.execute.arguments import can_be
+from ringwise.server.execute.call import Call
+from ringwise.server.execute.function import Function
+from ringwise.server.execute.group_call import is_one_group, keys_of, run_group
+from ringwise.server.execute.group_step import (
+    AMONG_LOCAL,
+    NEEDS_EXCLUSION,
+    NO_EXCLUSION,
+    NO_REPLY,
+    GroupStep,
+    Result,
+    Task,
+    result_of,
+)
+from ringwise.server.execute.key_step import BYTES_MAX
+from ringwise.server.execute.plan import ANSWERED, PlanView
+from ringwise.server.execute.view import Plan
+from ringwise.wire.replies import Value
+from ringwise.wire.resp import Request
+
+DIGEST_BYTES = 40
+
+
+@dataclass(eq=False)
+class ScriptFunction(Function):
+    by_digest: bool = False  # other members may have the text
+
+    def __call__(self, call: Call) -> None:
+        """The usual script is known here, names one key without a hash tag, and publishes nothing. It needs no plan. HOT"""
+        node, line = call.node, call.arguments
+        if self.by_digest and line[2] == b"1" and len(line) > 3 and (text := node.scripts.get(line[1])) is not None:
+            line, key = [line[0], text, *line[2:]], line[3]
+            is_usual = HASHTAG not in key and not (call.command.only_reads or node.scripts.has_published(text))
+            if is_usual and can_be(call, key) and sum(map(len, line)) <= BYTES_MAX:
+                task = Task(key, False, call.client.protocol, node.now.wall_ms, [line], {}, False, NO_EXCLUSION)
+                call.begin_step(key, GroupStep.of(node, call.table, task), call.level, _Usual(call, task))
+                return
+        view = PlanView.of(call)
+        view.run(self._run(view, call))
+
+    def _run(self, view: PlanView, call: Call) -> Plan[Value]:
+        """HOT"""
+        scripts, bucket, name = view.node.scripts, view.bucket, call.arguments[1]
+        if self.by_digest and scripts.get(name.lower()) is None and len(name) == DIGEST_BYTES:
+            call.hold_back_others()
+            yield from view.wait(partial(scripts.fetch, [name.lower()]))
+        assert self.resolve is not None, "the node that runs a script gets its text"
+        while True:
+            try:
+                line = self.resolve(call.client, call.arguments)
+                break
+            except Later:
+                yield from _later(view)
+        if sum(map(len, line)) > BYTES_MAX:
+            raise CommandError(f"ERR a script and its arguments have at most {BYTES_MAX} bytes")
+        keys = keys_of(call)
+        if len(keys) == 1 or (not keys and bucket.grouped):
+            yield from _on_group(view, keys, line)
+        elif keys and not call.level.linearizable and is_one_group(bucket, keys):
+            try:
+                yield from _on_group(view, keys, line)
+            except NoStep:  # one of them is linearizable. The script can still run if it uses no other
+                yield from _on_first_key_used(view, keys, line)
+        else:
+            yield from _on_first_key_used(view, keys, line)
+        return ANSWERED
+
+
+class _Usual(Struct, Sink):
+    """The sink of the usual script."""
+
+    call: Call
+    task: Task
+
+    def replied(self, index: int, reply: bytes) -> None:
+        if reply[0] not in NO_REPLY:
+            self.call.replied(index, reply)
+        else:
+            view = PlanView.of(self.call)
+            view.run(self._publish(view, reply))
+
+    def failed(self, index: int, error: Failure) -> None:
+        self.call.fail(error)
+
+    def _publish(self, view: PlanView, outcome: bytes) -> Plan[Value]:
+        (line,) = self.task.lines
+        if outcome.startswith(NEEDS_EXCLUSION):
+            yield from _on_group(view, [self.task.key], line, outcome[1])
+        else:  # from an owner that asks for none (T6)
+            _answer(self.call, line, True, result_of(outcome))
+        return ANSWERED
+
+
+def _on_group(view: PlanView, keys: list[bytes], line: Request, needed: int = NO_EXCLUSION) -> Plan[Result]:
+    call = view.call
+    if not call.updating and (not keys or HASHTAG in keys[0]):
+        call.hold_back_others()
+    needed = needed or (AMONG_LOCAL if view.node.scripts.has_published(line[1]) else NO_EXCLUSION)
+    return run_group(view, keys, [line], publish=partial(_answer, call, line, needed != NO_EXCLUSION), needed=needed)
+
+
+def _on_first_key_used(view: PlanView, named: list[bytes], line: Request) -> Plan[None]:
+    """The step begins here, without a reservation. If it needs a key, it begins again on the group of that one."""
+    call, node, bucket = view.call, view.node, view.bucket
+    while True:
+        task = Task(
+            b"", False, view.protocol, view.now_ms, [line], {}, False
+        )  # without a key, it follows no other step
+        try:
+            outcome = GroupStep.of(node, call.table, task).run_in(Drafts(bucket, view.wall_ms, view.now_ms))
+        except Later:
+            yield from _later(view)
+        except NeedsMore as need:
+            # Its connection has kept other commands away only from the groups that it names (B1).
+            if not need.key or (named and bucket.group_of(need.key) not in map(bucket.group_of, named)):
+                raise need.refusal(bucket) from None
+            key = need.key
+            break
+        else:
+            _answer(call, line, True, result_of(outcome))
+            return
+    call.hold_back_others()
+    yield from _on_group(view, [key], line)
+
+
+def _answer(call: Call, line: Request, may_have_published: bool, result: Result) -> None:
+    """Its messages must not overtake those of an earlier script, even if it has excluded nobody."""
+    (reply,), (later,) = result.replies, result.later
+    if later or may_have_published:
+        call.node.scripts.note_run(line[1], bool(later))
+    if not later:
+        call.reply(reply)
+        return
+
+    def publish() -> None:
+        for message in later:
+            call.run_unheard(message)
+        call.reply(reply)
+
+    call.client.after_earlier(call.batch, call.index, publish)
+
+
+def _later(view: PlanView) -> Plan[None]:
+    """Waits until other clients have been served, and not only for the next turn of a pause."""
+    view.call.hold_back_others()
+    yield from view.wait(partial(view.node.after, 1))
+    yield from view.pause()

@@ -1,0 +1,167 @@
+"""A script is untrusted input: what it can reach, what it leaves, and its limits."""
+
+import time
+
+import pytest
+
+from ringwise.core.operations.group import Later
+from ringwise.server.errors import CommandError
+from ringwise.server.scripting.lua import interpreter as module
+from ringwise.server.scripting.lua.interpreter import ScriptLimit, interpreter
+
+
+def run(text, *arguments, call=lambda _line, _protocol: b"+OK\r\n", protocol=2):
+    return interpreter().run(text.encode(), arguments, min(1, len(arguments)), call, protocol, 7)
+
+
+def test_a_script_gets_its_arguments_and_runs_commands():
+    lines = []
+
+    def call(line, protocol):
+        lines.append((line, protocol))
+        return b"*2\r\n:1\r\n$2\r\n\r\n\r\n"
+
+    many = [b"%d" % number for number in range(200)]
+    reply = run("return redis.call('x', KEYS[1], 1e3, 0.1, unpack(ARGV))", b"k\0", *many, call=call)
+    assert (reply, lines) == (b"*2\r\n:1\r\n$2\r\n\r\n\r\n", [([b"x", b"k\0", b"1000", b"0.1", *many], 2)])
+
+
+ABSENT = "python io os debug package require module dofile loadfile getfenv setfenv newproxy print"
+
+
+@pytest.mark.parametrize("name", ABSENT.split())
+def test_a_script_has_no_way_out(name):
+    assert b"nonexistent global variable '%b'" % name.encode() in run(f"return {name}")
+    assert b"nonexistent global variable" in run(f"return loadstring('return {name}')()")
+
+
+def test_all_that_a_script_can_reach_is_read_only_and_no_python_object():
+    walk = """
+        local seen, count = {}, 0
+        local function walk(value)
+            assert(type(value) ~= 'userdata' or value == cjson.null and getmetatable(value) == nil)
+            if type(value) ~= 'table' or seen[value] or value == KEYS or value == ARGV then return end
+            seen[value], count = true, count + 1
+            assert(not pcall(function() value.x = 1 end) and not pcall(rawset, value, 'x', 1))
+            assert(not pcall(table.insert, value, 1) and not pcall(setmetatable, value, {}))
+            walk(getmetatable(value))
+            for _, each in pairs(value) do walk(each) end
+        end
+        walk(_G) walk(getmetatable(''))
+        return count"""
+    assert run(walk) == b":12\r\n"
+
+
+def test_bytecode_is_not_loaded():
+    assert b"bytecode is not loaded" in run("return select(2, loadstring(string.dump(function() end)))")
+    with pytest.raises(CommandError, match="bytecode is not loaded"):
+        interpreter().check(b"\x1bLuaQ")
+
+
+def test_what_would_overrun_the_memory_of_lua_is_refused():
+    assert b"more than 3 parameters" in run("local x = 'a' local function f(a, b, c, d, ...) return ... end")
+    assert run("local function f(a, b, c, ...) return ... end return f(1, 2, 3, 4)") == b":4\r\n"
+    assert b"too many results" in run("return unpack({}, -2, 2^31 - 1)")
+
+
+def test_a_script_leaves_no_setting():
+    probe = "return {cjson.encode(1/3), math.random(1e9), tostring(KEYS[1]), false, collectgarbage('setpause', 1)}"
+    before = run(probe, protocol=3)
+    run("cjson.encode_number_precision(2) math.randomseed(1) KEYS[1] = 1 redis.setresp(3) error()")
+    assert run(probe, protocol=3) == before
+
+
+CATCHERS = [
+    "f()",
+    "while true do pcall(f) end",
+    "while true do xpcall(f, f) end",
+    "while true do xpcall(error, f) end",
+    "while true do coroutine.resume(coroutine.create(f)) end",
+    "while true do pcall(load, f) end",
+    "local function deep() while true do pcall(deep) pcall(f) end end deep()",
+]
+
+
+@pytest.fixture
+def little_time(monkeypatch):
+    monkeypatch.setattr(module, "TIME_MS_MAX", 5)
+
+
+@pytest.mark.parametrize("catcher", CATCHERS)
+@pytest.mark.usefixtures("little_time")
+def test_a_script_cannot_catch_its_stop(catcher):
+    with pytest.raises(ScriptLimit, match="ran for more than"):
+        run(f"local function f() while true do end end {catcher}")
+    assert run("return 1") == b":1\r\n"
+
+
+@pytest.mark.parametrize("catcher", CATCHERS[:-1])
+def test_nor_a_lack_of_memory_or_what_a_command_raises(catcher):
+    def call(_line, _protocol):
+        raise Later
+
+    with pytest.raises(Later):
+        run(f"local function f() redis.pcall('get', 'k') end {catcher}", call=call)
+    with pytest.raises(ScriptLimit, match="memory"):
+        run(f"local function f() local s = ('x'):rep(1e5) return s{'..s' * 180} end {catcher}")
+
+
+def test_a_reply_of_a_command_may_be_what_fills_the_memory():
+    replies = (b"$3000000\r\n%b\r\n" % (bytes([number]) * 3_000_000) for number in range(9))
+    with pytest.raises(ScriptLimit, match="memory"):
+        run("local t = {} for i = 1, 9 do t[i] = redis.call('get', i) end", call=lambda *_: next(replies))
+    assert interpreter().memory_bytes < 9_000_000
+
+
+def test_a_reply_has_a_greatest_depth():
+    nested = "local t = 1 for i = 1, ARGV[1] do t = {t} end return t"
+    assert run(nested, b"k", b"128") == b"*1\r\n" * 128 + b":1\r\n"
+    with pytest.raises(ScriptLimit, match="nested more than 128"):
+        run(nested, b"k", b"129")
+
+
+@pytest.mark.long
+def test_compiled_scripts_do_not_pile_up():
+    for number in range(24):
+        assert run(f"return #'{number:0>500000}'") == b":500000\r\n"
+        assert interpreter().memory_bytes < 9_000_000
+
+
+SPARSE = "local t = {%s} " % ", ".join(f"[{2**n}] = 1" for n in range(31))  # noqa: UP031
+SLOW = [
+    "string.find(('a'):rep(40), ('a?'):rep(40) .. ('a'):rep(40) .. 'b')",
+    "string.match(('a'):rep(5000), '.-.-.-.-b')",
+    "string.find(('a'):rep(1e6), ('a?'):rep(1e6))",
+    "('a'):rep(5000):gsub('a*a*a*b', '')",
+    "for _ in ('('):rep(1e6):gmatch('%b()') do end",
+    "string.find(('a'):rep(2e6), ('a'):rep(1e6) .. 'b', 1, true)",
+    "string.gsub(('a'):rep(1e6), '', ('%0'):rep(1e5))",
+    "string.gsub(('a'):rep(1e6), '.', {a = 0.1})",
+    "local s = ('\\0'):rep(4e6) while s <= s do end",
+    "local s = ('1'):rep(4e6) while s + 1 do end",
+    "local s = ('x'):rep(2e6) while s:upper() do end",
+    "local s, t = ('1'):rep(2e6), {} for i = 1, 7000 do t[i] = s end math.max(unpack(t))",
+    "local s, t = ('\\0'):rep(2e6), {} for i = 1, 7000 do t[i] = s end table.sort(t)",
+    "local s, t = ('x'):rep(2e6), {} for i = 1, 7000 do t[i] = s end redis.call(unpack(t))",
+    "local t = {} for i = 1, 5e5 do t[i] = i / 7 end while table.concat(t) do end",
+    "local t = {} for i = 1, 499 do t[i] = 1e308 end while ('%99.99f'):rep(499):format(unpack(t)) do end",
+    "table.insert({}, -2^31, 1)",
+    SPARSE + "while true do table.remove(t, 1) end",
+    "while string.rep('', 2^31 - 1) do end",
+    "local t = {} for i = 1, 60 do t = {t, t} end return t",
+    "local t = {} for i = 1, 60 do t = {t, t} end return cjson.encode(t)",
+    "local s = ('\"'):rep(3e6) return cjson.encode(s)",
+    "loadstring('return ' .. ('a or '):rep(2e5) .. 'a')",
+    "local t = {} while true do t = {t} end",
+    "while true do redis.call('ping') end",
+]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("text", SLOW, ids=lambda text: text[-50:])
+def test_no_script_holds_the_processor_for_a_quarter_of_a_second(text):
+    interpreter()
+    began = time.thread_time()
+    with pytest.raises(ScriptLimit):
+        run(text)
+    assert time.thread_time() - began < 0.25
