@@ -7,7 +7,7 @@ from tests.core.nodes import Heard
 from tests.server.fake import Connection, FakeNode, request
 from tests.server.racing import Grouped, Racing, says
 
-from ringwise.core.coordinator import group_turn, key_counts
+from ringwise.core.coordinator import group_hold, key_counts
 from ringwise.core.peers import messages
 from ringwise.server.execute import key_step
 from ringwise.wire.refusals import reason_in
@@ -209,7 +209,7 @@ def test_the_refusal_names_the_remedy(line):
 
 @pytest.mark.long
 def test_what_is_too_large_for_a_step_runs_in_parts(cluster, monkeypatch):
-    monkeypatch.setattr(group_turn, "CHANGES_BYTES_MAX", 300)
+    monkeypatch.setattr(group_hold, "CHANGES_BYTES_MAX", 300)
     assert cluster.ask(f"MSET {{k}}a {'x' * 200} {{k}}b {'y' * 200}; STRLEN {{k}}b") == 200
     assert "may change 300 bytes" in cluster.ask("WATCH {k}a; MULTI; APPEND {k}a x; APPEND {k}b y; EXEC")
     assert cluster.ask("STRLEN {k}a") == 200

@@ -11,7 +11,7 @@ from tests.server.fake import FakeNode
 from tests.server.racing import Grouped, Racing, says
 from tests.server.redis_client import Client
 
-from ringwise.core.coordinator import group_turn, updates
+from ringwise.core.coordinator import group_hold, updates
 from ringwise.core.data.record import unpack
 from ringwise.core.data.register import is_register
 from ringwise.core.peers import scripts
@@ -55,7 +55,7 @@ def test_scripts_run_one_after_another(cluster):
     ],
 )
 def test_a_script_that_needs_more_than_its_key_spoils_no_other_step_of_the_turn(cluster, monkeypatch, other, refusal):
-    for module in (updates, group_turn):
+    for module in (updates, group_hold):
         monkeypatch.setattr(module, "CHANGES_BYTES_MAX", 300)
     odd = line(f"local n = redis.call('incr', KEYS[1]) {other} return n", "1 k")
     lines = [line(LIMIT, "1 k"), "INCR k", odd, line(LIMIT, "1 k")]

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from msgspec import structs
 
 from ringwise.core.consistency import level_named
+from ringwise.core.coordinator.hold import SECOND_READ, HeldKey, Hold
 from ringwise.core.coordinator.read import ReadCoordinator
 from ringwise.core.coordinator.scan import ScanCoordinator
-from ringwise.core.coordinator.turn import SECOND_READ, HeldKey, Hold
 from ringwise.core.coordinator.write import WriteCoordinator
 from ringwise.core.coordinator.write_batch import WriteBatch
 from ringwise.core.data import versions
@@ -22,7 +22,7 @@ from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 
 class HeldKeys(NodeProtocol):
-    """For the holds of one key (updates.py), and of a group (group_turn.py)."""
+    """For the holds of one key (updates.py), and of a group (group_hold.py)."""
 
     def __init__(
         self,

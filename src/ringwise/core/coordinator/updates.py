@@ -3,8 +3,8 @@
     steps wait for their key ─▶ reserving.py: a majority of the owners ─▶ read.py, only if their records differ
         ─▶ each step runs on the record that the one before has left ─▶ write.py: one write to W owners ─▶ release, and replies
 
-A node has one hold of a key at a time (turn.py). Steps that come meanwhile share the next reservation, so a hot key costs few
-writes. The keys of a group (R12) have one name and one hold; group_turn.py runs their steps. A script on a key without a hash tag
+A node has one hold of a key at a time (hold.py). Steps that come meanwhile share the next reservation, so a hot key costs few
+writes. The keys of a group (R12) have one name and one hold; group_hold.py runs their steps. A script on a key without a hash tag
 could use such keys, too, but hardly ever does. So it runs here, until it needs more.
 
 Invariant: a step uses only a read that began after it arrived, because a plain SET reserves nothing.
@@ -21,11 +21,11 @@ from ringwise.core.cluster.forming import Forming
 from ringwise.core.cluster.ring import HASHTAG
 from ringwise.core.consistency import LINEARIZABLE, Level
 from ringwise.core.coordinator.forwarding import Forwarding
-from ringwise.core.coordinator.group_turn import CHANGES_BYTES_MAX, GroupHold, size_of_change
+from ringwise.core.coordinator.group_hold import CHANGES_BYTES_MAX, GroupHold, size_of_change
 from ringwise.core.coordinator.held_keys import HeldKeys
+from ringwise.core.coordinator.hold import HELD, RELEASED, RESERVING, WRITING, Hold, Waiting
 from ringwise.core.coordinator.linearizable_keys import Registers
 from ringwise.core.coordinator.reserving import Reserving
-from ringwise.core.coordinator.turn import HELD, RELEASED, RESERVING, WRITING, Hold, Waiting
 from ringwise.core.data import versions
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, UNKNOWN

@@ -12,8 +12,8 @@ from __future__ import annotations
 from functools import partial
 
 from ringwise.core.coordinator.held_keys import HeldKeys
+from ringwise.core.coordinator.hold import HELD, SECOND_READ, WRITING, HeldKey, Hold, Holds, Waiting
 from ringwise.core.coordinator.scan import Page
-from ringwise.core.coordinator.turn import HELD, SECOND_READ, WRITING, HeldKey, Hold, Holds, Waiting
 from ringwise.core.data import collection_sync, versions
 from ringwise.core.data.record import CHECKSUM_BYTES, size_of
 from ringwise.core.data.register import is_register
