@@ -13,7 +13,7 @@ from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.parser import Key, Late, Rest, choice, integer
 from ringwise.server.execute.shapes import plan, read, step
-from ringwise.server.execute.view import Plan, View
+from ringwise.server.execute.view import Ending, Plan, View
 from ringwise.wire.replies import Value
 
 OFFSET_MAX = 2**32 - 1  # as in Redis. A change is also limited by the size of a value
@@ -83,7 +83,7 @@ def bitfield_ro(view: View, key: Key, accesses: _Accesses) -> Value:
 
 
 @step(read_if=_only_gets)
-def bitfield(view: View, key: Key, accesses: _Accesses) -> Value:
+def bitfield(view: View, key: Key, accesses: _Accesses) -> Ending:
     return bitfield_ro.body(view, key, accesses) if _only_gets(key, accesses) else list(_change(view, key, accesses))
 
 

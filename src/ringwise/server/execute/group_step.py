@@ -161,7 +161,7 @@ class GroupView(View):
 
     def begin_script(self) -> tuple[int, int]:
         """Returns the mark for `undo`."""
-        if self.scripts_ms or self.pending_bytes:
+        if self.time or self.pending_bytes:
             self.counter, self.time, self.pending_bytes, self._record_bytes = None, None, 0, {}
         return self.drafts.mark(), len(self.later)
 
