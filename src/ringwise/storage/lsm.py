@@ -222,7 +222,7 @@ class LsmEngine:
         wanted: bytes = b"",
         page: RecordPage | None = None,
     ) -> tuple[Rows, int]:
-        with self._iterate(end_key(end)) as keys:
+        with self._iterate(end_key(end), reads_much=page is not None) as keys:
             return walk_engine(keys, live, start, end, limit, wanted, page)
 
     def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:
@@ -335,9 +335,9 @@ class LsmEngine:
             raise kind(f"reading from {self._path} failed: {error}") from error
 
     @contextmanager
-    def _iterate(self, end: bytes) -> Iterator[LsmIterator]:
+    def _iterate(self, end: bytes, reads_much: bool = False) -> Iterator[LsmIterator]:
         """An iterator over the storage keys below `end`."""
-        with self._reading(), closing(LsmIterator(self._ahead, min(end, _META_KEY))) as keys:
+        with self._reading(), closing(LsmIterator(self._ahead, min(end, _META_KEY), reads_much)) as keys:
             yield keys
 
     def _prepare_directory(self) -> None:

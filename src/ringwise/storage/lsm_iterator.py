@@ -78,8 +78,10 @@ class LsmIterator:
     value: Callable[[], bytes]
     next: Callable[[], None]
 
-    def __init__(self, ahead: ReadAhead, end: bytes) -> None:
+    def __init__(self, ahead: ReadAhead, end: bytes, reads_much: bool = False) -> None:
+        """`reads_much`: so a long stretch is cheaper than many short ones, even if it has rows that are jumped over."""
         self._ahead = ahead
+        self._first_bytes = BYTES_MAX // 2 if reads_much else FIRST_BYTES
         self._end = end
         self._from = self._upto = b""  # the stretch
         self._size_bytes = FIRST_BYTES
@@ -88,7 +90,7 @@ class LsmIterator:
         if self._from <= key < self._upto:
             self._keys.seek(key)
         else:
-            self._begin(key, FIRST_BYTES)
+            self._begin(key, self._first_bytes)
 
     def valid(self) -> bool:
         while not self._keys.valid():
