@@ -434,6 +434,20 @@ def test_records_come_in_bulk_and_the_copying_pauses_only_for_clients(clients_at
     assert not reads
 
 
+def test_a_look_at_the_status_between_two_pages_is_no_load():
+    cluster = Cluster(config=replace(FAST, bootstrap_keys_per_s=100))
+    write(cluster, cluster.nodes[0], 60)
+    _, new = empty_third(cluster)
+    hastes, take = [], new.store.take
+    new.store.take = lambda *page: hastes.append(page[-1]) or take(*page)
+
+    def look():
+        new._shared.requests += cluster.now_ms % 30 == 0
+
+    copy_ms(cluster, new, 60, look)
+    assert new._shared.requests > 10 and all(hastes[2:]) and hastes[2:]
+
+
 def test_a_donor_of_the_version_before_sends_no_records_in_bulk(monkeypatch):
     cluster = Cluster(config=FAST)
     write(cluster, cluster.nodes[0], 700)

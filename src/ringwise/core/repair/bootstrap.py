@@ -47,6 +47,7 @@ from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 DIFFERING_MAX = 4_000  # keys that are listed and not yet fetched: some pages ahead
 IDLE_REQUESTS = 2  # during a page: somebody looks at the status
+IDLE_REQUESTS_PER_S = 50  # more, while it is the turn of other donors
 RETRY_MS = 500.0
 AHEAD_MS = 20.0  # of the limit on the keys a second, because a pause ends only with a tick
 TRIES_MAX = 20  # for a record that the donor cannot read; after that, it is left to the other donors, and reported
@@ -76,6 +77,7 @@ class Donor(RecordFetch):
         self._compared_upto = 0  # slot: the roots before it were compared
         self._has_clients = True  # one of the two nodes, during the last page
         self._requests = 0  # of both nodes, at the last page
+        self._page_ms = self._now.now_ms  # when that came
         self._list_pauses = Pauses()
         self._fetch_pauses = Pauses()
 
@@ -172,7 +174,8 @@ class Donor(RecordFetch):
         self._list_tries = self._skips = 0
         now_ms, comparison = self._now.now_ms, self._comparison
         before, self._requests = self._requests, self._shared.requests + comparison.peer_requests
-        self._has_clients = self._requests - before > IDLE_REQUESTS or comparison.peer_requests < 0
+        idle, self._page_ms = IDLE_REQUESTS + IDLE_REQUESTS_PER_S * (now_ms - self._page_ms) / 1000, now_ms
+        self._has_clients = self._requests - before > idle or comparison.peer_requests < 0
         pause_ms = self._list_pauses.after(now_ms - comparison.asked_ms)
         self._list_from_ms = now_ms + pause_ms if self._has_clients else 0.0
         self._pay(comparison.brought, comparison.asked_ms)
