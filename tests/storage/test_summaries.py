@@ -326,7 +326,7 @@ def test_a_scan_of_a_small_bucket_asks_the_engine_only_for_its_slots() -> None:
     machine.write(b"only", number=20)
     machine.worker.drain()
     asked, rows, pages = [], machine.engine.rows, []
-    machine.engine.rows = lambda *arguments: asked.append(arguments[-1].count(1)) or rows(*arguments)
+    machine.engine.rows = lambda *arguments: asked.append(arguments[4].count(1)) or rows(*arguments)
     machine.store.names(machine.buckets[20].prefix, 0, POSITIONS_END, 10, lambda *page: pages.append(page))
     machine.worker.drain()
     assert asked == [1] and pages == [([(position_of(slot_of(b"only"), b"only"), b"only")], POSITIONS_END)]
@@ -569,3 +569,30 @@ def test_a_flush_leaves_a_start_few_rows_to_catch_up_with(monkeypatch) -> None:
             machine.write(key)
         machine.work()
         assert machine.medium.flushes == flushes
+
+
+@pytest.mark.parametrize("is_flushed", [False, True])
+def test_a_scan_judges_the_records_in_the_pass_that_lists_them(is_flushed) -> None:
+    machine = stored()
+    machine.write(KEYS[0], write=TOMBSTONE)
+    machine.write(KEYS[1], write=None)
+    machine.worker.drain()
+    machine.medium.damage(storage_key(*machine.row(KEYS[2])))
+    asked, pages = machine.count_reads(), []
+    machine.store.judge(
+        machine.bucket.prefix,
+        0,
+        POSITIONS_END,
+        99,
+        lambda each: b"?" if each is None else each[:8],
+        lambda *page: pages.append(page),
+    )
+    machine.worker.run()
+    if is_flushed:
+        walked = machine.worker.results.pop()
+        machine.flush_memtable()
+        machine.worker.results.append(walked)
+    machine.worker.drain()
+    rkeys = [machine.row(key)[1] for key in KEYS if key != KEYS[1]]
+    expected = {rkey: machine.record_of(rkey)[:8] for rkey in rkeys} | {machine.row(KEYS[2])[1]: b"?"}
+    assert dict(pages[0][0]) == expected and bool(asked) == is_flushed

@@ -4,6 +4,8 @@
 
 A function tells what the result has of each record: a part of it, or b"" to leave it out. It gets None for a record that cannot
 be read, which the next operation on its key repairs (S4), and for those behind `bytes_max` from the disk.
+
+A scan mostly needs no such second pass: its walk judges each record as it comes by (`JudgedPage`).
 """
 
 from __future__ import annotations
@@ -13,8 +15,9 @@ from typing import TypeAlias
 
 from ringwise.core.data.keys import POSITION_BITS, storage_key
 from ringwise.core.data.record import CHECKSUM_BYTES, is_intact
-from ringwise.core.replica.store_interface import DigestsCallback
+from ringwise.core.replica.store_interface import DigestsCallback, NamesCallback
 from ringwise.storage.engine import Engine, Worker, read_each
+from ringwise.storage.record_page import RecordPage
 
 READ_KEYS = 64  # in one call of the engine
 
@@ -23,6 +26,29 @@ Select: TypeAlias = Callable[[bytes | None], bytes]
 
 def checksum_if(accepts: Callable[[bytes], bool]) -> Select:
     return lambda record: record[:CHECKSUM_BYTES] if record and accepts(record) else b""
+
+
+class JudgedPage(RecordPage):
+    """Keeps of each record of a walk only what `select` returns."""
+
+    def __init__(self, select: Select, bytes_max: int, flushes: Callable[[], int], search_again: NamesCallback) -> None:
+        super().__init__(bytes_max)
+        self._select = select
+        self._flushes, self._flushes_before = flushes, flushes()
+        self._search_again = search_again
+
+    def add(self, rkey: bytes, record: bytes) -> int:
+        self.on_disk[rkey] = self._select(record if record and is_intact(record) else None)
+        return len(record)
+
+    def end(self, then: DigestsCallback, rows: list[tuple[int, bytes]] | None, upto: int) -> None:
+        # After a flush, memory no longer shows which rows of the engine were removed.
+        if rows is None or self._flushes() != self._flushes_before:
+            self._search_again(rows, upto)
+            return
+        parts = self.on_disk
+        parts.update(zip(self.in_memory, map(self._select, self.in_memory.values()), strict=True))
+        then([(rkey, part) for _, rkey in rows if (part := parts[rkey])], upto)
 
 
 def search(

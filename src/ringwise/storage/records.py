@@ -33,7 +33,7 @@ from ringwise.storage.cold_reads import ColdReads
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.memory import MemoryEngine
 from ringwise.storage.record_page import RecordPage
-from ringwise.storage.record_search import Select, checksum_if, search
+from ringwise.storage.record_search import JudgedPage, Select, checksum_if, search
 from ringwise.storage.summaries.deaths import DeathIndex
 from ringwise.storage.summaries.due_records import DueRecords
 from ringwise.storage.summaries.listings import Listings
@@ -253,7 +253,11 @@ class Records:
     def judge(self, bucket: bytes, start: int, end: int, limit: int, verdict: Select, then: DigestsCallback) -> bool:
         """List (row key, verdict) of a bucket; False if too many walks wait."""
         wanted = self._summaries.occupied(bucket)
-        return self._search({bucket}, start, end, limit, wanted, verdict, then, JUDGED_BYTES)
+        search_page = partial(search, self.peek_many, self._engine, self._worker, verdict, JUDGED_BYTES, then)
+        if bucket in self._memory_buckets:  # the engine has only their snapshots
+            return self._walks.rows({bucket}, start, end, limit, wanted, search_page, removed=False)
+        page = JudgedPage(verdict, JUDGED_BYTES, lambda: self._reads.flushes, search_page)
+        return self._walks.rows({bucket}, start, end, limit, wanted, partial(page.end, then), removed=False, page=page)
 
     def _search(
         self,
@@ -264,9 +268,8 @@ class Records:
         wanted: bytes,
         select: Select,
         then: DigestsCallback,
-        bytes_max: float = inf,
     ) -> bool:
-        search_page = partial(search, self.peek_many, self._engine, self._worker, select, bytes_max, then)
+        search_page = partial(search, self.peek_many, self._engine, self._worker, select, inf, then)
         return self._walks.rows(buckets, start, end, limit, wanted, search_page, removed=False)
 
     def set_memory_buckets(self, rules: Mapping[bytes, BucketRules], fresh: Collection[bytes]) -> None:

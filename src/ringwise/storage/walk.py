@@ -179,11 +179,13 @@ class Walks:
         if walk.removed:
             return rows
         newest, *frozen = self._layers()
+        if not frozen:
+            return [row for row in rows if newest[row[0] >> POSITION_BITS].get(row[1]) != b""]
         present: Rows = []
         for row in rows:
             slot, rkey = row[0] >> POSITION_BITS, row[1]
             record = newest[slot].get(rkey)
-            if record is None and frozen:
+            if record is None:
                 record = frozen[0][slot].get(rkey)
             if record != b"":
                 present.append(row)
@@ -237,7 +239,7 @@ class Walks:
         rows, upto = on_disk
         rows = self._without_removed(walk, rows)
         if in_memory:
-            rows = sorted({*rows, *(row for row in in_memory if row[0] < upto)})
+            rows = list(dict.fromkeys(sorted(rows + in_memory[: bisect_left(in_memory, (upto, b""))])))
             rows, upto = cut(rows, upto, walk.limit)
         walk.then(rows, upto)
 

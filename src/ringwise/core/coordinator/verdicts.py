@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from itertools import compress, repeat
+from operator import eq
 from typing import TypeAlias
 
 from ringwise.core.cluster.topology import Topology
@@ -46,9 +48,9 @@ def agreed(names: Names, verdicts: ByOwner, topology: Topology) -> tuple[set[byt
     for number, keys in by_set.items():
         owners = topology.sets[number].serving
         common = _common([list(map(of.get, keys)) for owner, of in verdicts.items() if owner in owners])
-        for key, verdict in zip(keys, common, strict=False):
-            if verdict and verdict[:1] != _UNJUDGED:
-                (alive if verdict[:1] == _ALIVE else dead).add(key)
+        kinds = [verdict and verdict[:1] for verdict in common]
+        alive.update(compress(keys, map(eq, kinds, repeat(_ALIVE))))
+        dead.update(compress(keys, map(eq, kinds, repeat(_DEAD))))
     return alive, dead
 
 

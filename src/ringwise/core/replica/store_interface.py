@@ -190,7 +190,7 @@ class Store(Protocol):
     ) -> bool:
         """As `names`, with pairs (row key, verdict) in any order, and without those whose verdict is b"".
 
-        A worker may call `verdict`. It gets None for a record that is damaged, or too large to read along.
+        A worker may call `verdict`. It gets None for a record that is damaged, and may for one too large to read along.
         """
 
     def settle(self, limit: int) -> bool:
