@@ -222,7 +222,7 @@ class LsmEngine:
         wanted: bytes = b"",
         page: RecordPage | None = None,
     ) -> tuple[Rows, int]:
-        with self._iterate(end_key(end), reads_much=page is not None) as keys:
+        with self._iterate(end_key(end), reads_much=page is not None and page.reads_much) as keys:
             return walk_engine(keys, live, start, end, limit, wanted, page)
 
     def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:

@@ -16,6 +16,8 @@ from ringwise.core.replica.store_interface import DigestsCallback
 class RecordPage:
     """Collects the records of one page, by row key."""
 
+    reads_much = True  # of the slots that the walk comes to
+
     def __init__(self, bytes_max: int) -> None:
         self.bytes_max = bytes_max
         self.in_memory: dict[bytes, bytes] = {}  # when the walk began; b"" hides a row of the engine

@@ -31,6 +31,8 @@ def checksum_if(accepts: Callable[[bytes], bool]) -> Select:
 class JudgedPage(RecordPage):
     """Keeps of each record of a walk only what `select` returns."""
 
+    reads_much = False  # a small bucket must not pay for the rows of the others
+
     def __init__(self, select: Select, bytes_max: int, flushes: Callable[[], int], search_again: NamesCallback) -> None:
         super().__init__(bytes_max)
         self._select = select
