@@ -23,6 +23,19 @@ for _ in range(4):
 print((resident_bytes() - before) / sum(map(len, cache)))
 end.set()
 """
+ABSENT_KEYS = """
+import sys
+from ringwise.runtime.memory import resident_bytes
+from ringwise.storage.lsm import LsmEngine
+
+engine, before = LsmEngine(sys.argv[1]), resident_bytes()
+assert all(engine.get_now(b"absent") == b"" for _ in range(200_000))
+print((resident_bytes() - before) / 200_000)
+"""
+
+
+def test_reads_of_absent_keys_leave_no_bytes_behind(tmp_path):
+    assert float(subprocess.check_output([sys.executable, "-c", ABSENT_KEYS, tmp_path])) < 8
 
 
 def test_what_one_thread_has_freed_serves_the_others():

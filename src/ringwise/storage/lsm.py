@@ -153,6 +153,8 @@ class LsmEngine:
         """HOT. It needs no lock, because no other thread runs Python during these calls, and a closed database raises."""
         try:
             if not self._page_cache.is_warm:
+                if not self._db.key_may_exist(key):  # with `fetch`, rocksdict leaks memory for each absent key
+                    return b""
                 may_exist, cached = self._db.key_may_exist(key, True)  # type: ignore[misc]  # a pair, with `fetch`
                 return (cached or None) if may_exist else b""
             began_s = perf_counter()
