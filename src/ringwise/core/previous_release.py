@@ -1,7 +1,7 @@
 """All that a node does only for peers of release 0.3.0 (T6). It goes when this version no longer runs beside that one.
 
 Their messages lack the newer fields. This module completes or answers them, so the protocols know only today's messages.
-The command line also reads the replies of 0.3.0; its few branches for that, in admin/ and cli/, name T6.
+A few places in server/, admin/ and cli/ read a field or a reply that 0.3.0 leaves out; they name T6.
 """
 
 from __future__ import annotations

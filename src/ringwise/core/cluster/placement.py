@@ -284,15 +284,15 @@ class _Planner:
     def fill_from(self, sets: Sequence[tuple[int, ...]], most: Sequence[int]) -> None:
         """Deals empty slots out to the sets, as long as `most` allows it for all their nodes. The rest goes to further sets."""
         loads, counts, left = self.loads, [0] * len(sets), self.slots
-        turns = deque(range(len(sets)))
-        while turns and left:
-            number = turns.popleft()
+        queue = deque(range(len(sets)))
+        while queue and left:
+            number = queue.popleft()
             if all(loads[node] < most[node] for node in sets[number]):
                 for node in sets[number]:
                     loads[node] += 1
                 counts[number] += 1
                 left -= 1
-                turns.append(number)
+                queue.append(number)
         dealt: list[list[int]] = []
         for nodes, count in zip(sets, counts, strict=True):
             for at in range(count):

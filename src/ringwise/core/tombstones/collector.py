@@ -133,7 +133,7 @@ class TombstoneCollector(NodeProtocol):
         self._to_send: dict[NodeId, int] = {}  # by owner: how many of its records were sent; only if some are left
         self._asked: dict[tuple[NodeId, int], list[DeadRecord]] = {}  # by owner and request
         self._not_quiescent: set[NodeId] = set()
-        self._own_turn = False  # the other owners have dropped the records
+        self._drops_own = False  # the other owners have dropped the records
         self._slots: tuple[int, bytes] = -1, b""  # an epoch, and the result of `_own_slots` for it
 
     @property
@@ -337,8 +337,8 @@ class TombstoneCollector(NodeProtocol):
             return
         if self._phase is Phase.CHECK and self._candidates.records:
             self._after_check()
-        elif self._phase is Phase.DROP and not self._own_turn:
-            self._own_turn = True
+        elif self._phase is Phase.DROP and not self._drops_own:
+            self._drops_own = True
             self._enter(Phase.DROP)
             self._to_send = {self._peers.me: 0}
         else:
@@ -389,4 +389,4 @@ class TombstoneCollector(NodeProtocol):
             self._not_before_ms = self._now.now_ms + PAUSE_MS * self._rng.uniform(0.5, 1.5)
         self._enter(Phase.IDLE)
         self._number += 1
-        self._candidates, self._not_quiescent, self._own_turn = Candidates(0), set(), False
+        self._candidates, self._not_quiescent, self._drops_own = Candidates(0), set(), False

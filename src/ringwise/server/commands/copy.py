@@ -2,7 +2,7 @@
 
 In one group, that is one step (R12). Otherwise, writes to the source between the two steps are not in the copy. RENAME then
 deletes what it has read, and nothing else; only after increments does it take everything, and write the target again. The RENAMEs
-of one source take turns, so only one of them finds it.
+of one source exclude each other, so only one of them finds it.
 """
 
 from __future__ import annotations

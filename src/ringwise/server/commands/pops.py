@@ -111,8 +111,8 @@ blocking_mpop, blocking_pop = (
 def _move(
     view: View, source: Key, target: Key, from_left: _IsLeft, to_left: _IsLeft, _timeout_ms: _Timeout = 0
 ) -> Plan[Value]:
-    """Between unrelated keys these are a read and two steps, and the moves from one source take turns. If another command takes
-    the element meanwhile, the move takes its copy back and begins again."""
+    """Between unrelated keys these are a read and two steps, and the moves from one source exclude each other. If another command
+    takes the element meanwhile, the move takes its copy back and begins again."""
     if source == target:
         end = yield from view.ask(source, lists.list_peek, from_left)
     else:

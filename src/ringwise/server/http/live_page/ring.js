@@ -3,19 +3,19 @@
 const OUTER = 234, INNER = 186;
 const ring = {cluster: null, key: null, pointedAt: null};
 
-// The point at a radius, `turn` of the way clockwise from the top.
-const at = (radius, turn) =>
-  [Math.sin(2 * Math.PI * turn), -Math.cos(2 * Math.PI * turn)].map(each => Number((radius * each).toFixed(1)));
+// The point at a radius and an angle: a share of the circle, clockwise from the top.
+const at = (radius, angle) =>
+  [Math.sin(2 * Math.PI * angle), -Math.cos(2 * Math.PI * angle)].map(each => Number((radius * each).toFixed(1)));
 const label = ([x, y], text, kind = "") => svg("text", {x, y, class: kind}, text);
 const isAway = member => member.state === "down" || member.cut_off || !member.linked;
 
 function drawRing() {
   const {cluster, key} = ring;
   if (!cluster) return;
-  const {turns, orbit, radius, groups} = seats(cluster.members);
-  const seat = name => at(orbit, turns.get(name));
+  const {angles, orbit, radius, groups} = seats(cluster.members);
+  const seat = name => at(orbit, angles.get(name));
   const up = cluster.members.filter(member => !isAway(member)).length;
-  const flows = cluster.flows.filter(([giver, taker]) => turns.has(giver) && turns.has(taker));
+  const flows = cluster.flows.filter(([giver, taker]) => angles.has(giver) && angles.has(taker));
   const most = Math.max(...flows.map(flow => flow[2]));
   byId("ring").replaceChildren(
     ...spokes(cluster),
@@ -30,7 +30,7 @@ function drawRing() {
       ...coloured(taker, "flow"), "stroke-width": 1.5 + 2.5 * slots / most,
       d: `M${seat(giver)}Q${seat(giver).map((each, axis) => (each + seat(taker)[axis]) / 5)} ${seat(taker)}`,
     })),
-    ...(key ? keyMarker(cluster, key, key.owners.filter(owner => turns.has(owner.node)).map(owner => seat(owner.node))) : []),
+    ...(key ? keyMarker(cluster, key, key.owners.filter(owner => angles.has(owner.node)).map(owner => seat(owner.node))) : []),
     ...[...cluster.members].sort((one, other) => isAway(one) - isAway(other)).map(member => {
       const [cx, cy] = seat(member.name), away = isAway(member);
       return svg(
@@ -54,16 +54,16 @@ function drawRing() {
 function seats(members) {
   const names = [...new Set(members.map(member => member.datacenter))];
   const gap = names.length > 1 ? Math.max(.6, members.length / 30) : 0;
-  const places = members.length + gap * names.length, turns = new Map(), groups = [];
+  const places = members.length + gap * names.length, angles = new Map(), groups = [];
   let place = gap ? (gap + 1) / 2 : 0;
   for (const name of names) {
     const first = place / places;
-    for (const member of members) if (member.datacenter === name) turns.set(member.name, place++ / places);
+    for (const member of members) if (member.datacenter === name) angles.set(member.name, place++ / places);
     groups.push({name, first, last: (place - 1) / places});
     place += gap;
   }
   const radius = Math.max(2, Math.min(27, 400 / places));
-  return {turns, groups, radius, orbit: INNER - 14 - 1.6 * radius};
+  return {angles, groups, radius, orbit: INNER - 14 - 1.6 * radius};
 }
 
 // One path for each member. The first owner of a slot is outermost.
@@ -86,8 +86,8 @@ function spokes(cluster) {
 
 function keyMarker(cluster, key, owners) {
   const OWN_SLOTS = 256; // a bucket with an N of its own has so many slots, behind the shared ones
-  const turn = key.slot < cluster.slots ? key.slot / cluster.slots : key.slot % OWN_SLOTS / OWN_SLOTS;
-  const [x1, y1] = at(INNER - 2, turn);
+  const angle = key.slot < cluster.slots ? key.slot / cluster.slots : key.slot % OWN_SLOTS / OWN_SLOTS;
+  const [x1, y1] = at(INNER - 2, angle);
   return [
     ...owners.map(([x2, y2]) => svg("line", {class: "to-owner", x1, y1, x2, y2})),
     svg("circle", {class: "marker", cx: x1, cy: y1, r: 7}),
