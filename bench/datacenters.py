@@ -6,28 +6,19 @@ The nodes run under `ringwise dev --datacenters 2`, whose network between them c
 level. The exit code is 1 if a promise is broken. The short form does not judge latencies.
 """
 
-import argparse
-import json
-import os
-import signal
 import statistics
-import sys
-import tempfile
-import threading
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field
-from pathlib import Path
-from typing import Any
+from contextlib import contextmanager
 
-import redis
 from harness import generator, report, servers
-from redis.backoff import NoBackoff
-from redis.retry import Retry
+from harness.clients import client_of, for_each_key, total
+from harness.dev_cluster import DevCluster
+from harness.ledger import Ledger, Writer
+from harness.repetitions import alternating
+from harness.trials import Parser, Trial
 
 from bench import openloop
-from ringwise.admin.supervision.supervisor import ask
 
 LATENCY_MS = 40
 RATE = 1_000  # requests a second, while latencies are measured
@@ -42,52 +33,26 @@ CONVERGED_S_MAX = 180.0
 Figures = dict[str, float]
 
 
-def client_of(port: int) -> Any:
-    return redis.Redis(port=port, protocol=3, socket_timeout=30, retry=Retry(NoBackoff(), 0), decode_responses=True)
-
-
-@dataclass
-class Writer:
-    """Writes new keys through one node, and reads each back. The value of a key is its name."""
-
-    port: int
-    prefix: str
-    acknowledged: list[str] = field(default_factory=list)
-    errors: int = 0
-
-    def run(self, over: threading.Event) -> None:
-        with client_of(self.port) as client:
-            while not over.wait(PAUSE_S):
-                key = f"{self.prefix}:{self.port}:{len(self.acknowledged) + self.errors}"
-                try:
-                    client.set(key, key)
-                    self.acknowledged.append(key)
-                    self.errors += client.get(key) != key
-                except redis.RedisError:
-                    self.errors += 1
-
-
 class World:
     """The six nodes."""
 
-    def __init__(self, stack: ExitStack, directory: Path) -> None:
-        self._system = servers.ringwise(stack, directory, "", "wan", 6, ["--datacenters", "2"])
-        self._data = directory / "data"
-        self._ports = self._system.ports
+    def __init__(self, trial: Trial) -> None:
+        self._cluster = DevCluster(trial, "", "wan", 6, ["--datacenters", "2"])
+        self._ports = self._cluster.system.ports
+        self._clients = [trial.enter_context(client_of(port)) for port in self._ports]
         self._eu = self._ports[:3]
 
     def _wan(self, *, cut: bool = False, latency_ms: float | None = None) -> int:
         """Returns the bytes that have crossed."""
-        return int(str(ask(self._data, "wan", None, cut=cut, latency_ms=latency_ms)["bytes"]))
+        return int(self._cluster.supervisor("wan", cut=cut, latency_ms=latency_ms)["bytes"])
 
     def distance(self, pairs: int, seconds: float) -> Figures:
         generator.preload(self._eu[0], KEYS, 100)
         bench = openloop.Bench(servers.running("eu", "eu", self._eu), KEYS, 100, report.say)
         p99_ms: dict[int, list[float]] = {0: [], LATENCY_MS: []}
-        for pair in range(pairs):
-            for latency_ms in sorted(p99_ms, reverse=bool(pair % 2)):
-                self._wan(latency_ms=latency_ms)
-                p99_ms[latency_ms].append(bench.probe(RATE, seconds).p99_ms)
+        for _, latency_ms in alternating(pairs, list(p99_ms)):
+            self._wan(latency_ms=latency_ms)
+            p99_ms[latency_ms].append(bench.probe(RATE, seconds).p99_ms)
         self._wan(latency_ms=LATENCY_MS)
         return {
             "p99 ms without delay": statistics.median(p99_ms[0]),
@@ -116,113 +81,74 @@ class World:
         """eu is killed, which has most of the voters."""
         with self._writers("outage") as writers:
             servers.until(lambda: all(len(each.acknowledged) > 100 for each in writers), "writes on both sides")
-            for pid in servers.pids_listening(self._eu):
-                os.kill(pid, signal.SIGKILL)
+            self._cluster.kill(1, 2, 3)
             time.sleep(seconds)
-            for number in (1, 2, 3):
-                ask(self._data, "start", number)
-        return {"errors": sum(each.errors for each in writers if each.port not in self._eu), **self._converge(writers)}
+            self._cluster.start(1, 2, 3)
+        return {"errors": _errors(writers[3:]), **self._converge(writers)}
 
     def cut(self, seconds: float) -> Figures:
         with self._writers("cut") as writers:
             self._wan(cut=True)
-            for port, value in ((self._ports[0], "eu"), (self._ports[3], "us")):
-                self._ask_about(port, SHARED_KEYS, ["SET"], value)
+            for client, value in ((self._clients[0], "eu"), (self._clients[3], "us")):
+                for_each_key(client, ["SET"], SHARED_KEYS, value)
             time.sleep(seconds)
-        figures = {"errors": sum(each.errors for each in writers), **self._converge(writers)}
-        replies = [
-            each
-            for port in self._ports
-            for each in self._ask_about(port, SHARED_KEYS, ["RW.AT", "local_one", "RW.GET"])
-        ]
+        figures = {"errors": _errors(writers), **self._converge(writers)}
+        read = "RW.AT", "local_one", "RW.GET"
+        replies = [reply for client in self._clients for reply in for_each_key(client, read, SHARED_KEYS)]
         lacking = sum({each["value"] for each in reply["siblings"]} != {"eu", "us"} for reply in replies)
         return {**figures, "keys that both wrote": len(SHARED_KEYS), "copies without both siblings": lacking}
 
     @contextmanager
     def _writers(self, prefix: str) -> Iterator[list[Writer]]:
-        writers, over = [Writer(port, prefix) for port in self._ports], threading.Event()
-        threads = [threading.Thread(target=writer.run, args=(over,)) for writer in writers]
-        for thread in threads:
-            thread.start()
+        """One for each node."""
+        writers = [Writer(f"{prefix}:{at}", PAUSE_S, lambda at=at: self._clients[at]) for at in range(len(self._ports))]
         try:
             yield writers
         finally:
-            over.set()
-            for thread in threads:
-                thread.join()
+            for writer in writers:
+                writer.stop()
 
     def _converge(self, writers: Sequence[Writer]) -> Figures:
         """Heals the network, and waits until every node has every write. Reads at `local_one` repair nothing."""
         began_s, before = time.monotonic(), self._wan()
-        ask(self._data, "heal", None)
-        servers.until(
-            lambda: all("hints_waiting:0\r" in str(servers.ask(port, "INFO", "ringwise")) for port in self._ports),
-            "handoff",
-            CONVERGED_S_MAX,
-        )
-        handoff_s = time.monotonic() - began_s
+        self._cluster.supervisor("heal")
+        handoff_s = servers.until(lambda: not total(self._ports, "hints_waiting"), "handoff", CONVERGED_S_MAX)
         keys = [key for writer in writers for key in writer.acknowledged]
-        lacking = dict.fromkeys(self._ports, keys)
-        while any(lacking.values()) and time.monotonic() < began_s + CONVERGED_S_MAX:
+        lacking = [keys] * len(self._ports)
+        while any(lacking) and time.monotonic() < began_s + CONVERGED_S_MAX:
             time.sleep(0.1)
-            for port, some in lacking.items():
-                values = self._ask_about(port, some, ["RW.AT", "local_one", "GET"])
-                lacking[port] = [key for key, value in zip(some, values, strict=True) if value != key]
+            for at, client in enumerate(self._clients):
+                lacking[at] = list(Ledger.of({key: key for key in lacking[at]}).lost(client, level="local_one"))
         return {
             "acknowledged writes": len(keys),
-            "lost copies": sum(map(len, lacking.values())),
+            "lost copies": sum(map(len, lacking)),
             "seconds until all hints were handed over": handoff_s,
             "seconds until all copies were checked": time.monotonic() - began_s,
             "bytes crossed meanwhile": self._wan() - before,
         }
 
-    def _ask_about(self, port: int, keys: Sequence[str], command: Sequence[str], *arguments: str) -> list[Any]:
-        replies: list[Any] = []
-        with client_of(port) as client:
-            for start in range(0, len(keys), 1000):
-                pipeline = client.pipeline(transaction=False)
-                for key in keys[start : start + 1000]:
-                    pipeline.execute_command(*command, key, *arguments)
-                replies += pipeline.execute()
-        return replies
+
+def _errors(writers: Sequence[Writer]) -> int:
+    return sum(len(writer.ledger.failed()) + len(writer.ledger.wrong) for writer in writers)
 
 
-def run(short: bool, path: Path | None) -> None:
-    with ExitStack() as stack:
-        world = World(stack, Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="datacenters-"))) / "world")
-        results = {
-            "a write crosses once": world.crossings(1_000),
-            "local_quorum": world.distance(*((1, 1) if short else (7, 5))),
-            "eu is killed": world.outage(2 if short else 20),
-            "the network is cut": world.cut(3 if short else 60),
-        }
-    for title, figures in results.items():
-        print(
-            report.markdown_table([title, ""], [[what, f"{round(figure, 2):,}"] for what, figure in figures.items()]),
-            end="\n\n",
-        )
-    print(report.machine_text(report.machine()))
-    if path is not None:
-        path.write_text(json.dumps(results, indent=1))
+def measure(trial: Trial, short: bool) -> None:
+    world = World(trial)
+    trial.figures = {
+        "a write crosses once": world.crossings(1_000),
+        "local_quorum": world.distance(*((1, 1) if short else (7, 5))),
+        "eu is killed": world.outage(2 if short else 20),
+        "the network is cut": world.cut(3 if short else 60),
+    }
     limits = {"errors": 0, "lost copies": 0, "copies without both siblings": 0, "crossings": CROSSINGS_MAX}
     limits |= {} if short else {"ratio": P99_RATIO_MAX}
-    broken = [
-        f"{title}: {what}"
-        for title, figures in results.items()
-        for what in limits
-        if figures.get(what, 0) > limits[what]
-    ]
-    if broken:
-        raise servers.BenchmarkError(f"above the limit: {'; '.join(broken)}")
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m bench.datacenters", description=__doc__.partition("\n")[0])
-    parser.add_argument("--short", action="store_true", help="seconds instead of minutes")
-    parser.add_argument("--json", type=Path)
-    options = parser.parse_args()
-    return servers.run_to_the_end(lambda: run(options.short, options.json))
+    for title, figures in trial.figures.items():
+        trial.table(title, ("", ""), [[what, round(figure, 2)] for what, figure in figures.items()])
+        for what, limit in limits.items():
+            trial.expect(figures.get(what, 0) <= limit, f"{title}: {what} is above {limit}")
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    parser = Parser(__doc__)
+    parser.add_argument("--short", action="store_true", help="seconds instead of minutes")
+    parser.run(measure)

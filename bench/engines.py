@@ -10,14 +10,11 @@ space    the disk use of an idle node before, with and after 10,000 values of 8 
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import json
 import random
 import re
 import signal
-import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, closing, suppress
@@ -29,6 +26,7 @@ from unittest.mock import patch
 import uvloop
 from harness import servers
 from harness.generator import command, key_of
+from harness.trials import Parser, Trial
 from rocksdict import Options
 
 from bench import openloop
@@ -247,21 +245,16 @@ def space(directory: Path, scale: float) -> None:
 PARTS = {part.__name__: part for part in (bloom, stalls, start, sizes, reads, space)}
 
 
-def run(names: list[str], scale: float) -> None:
-    for name in names or PARTS:
-        with tempfile.TemporaryDirectory(prefix="engines-") as directory:
-            PARTS[name](Path(directory), scale)
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("parts", nargs="*")
-    parser.add_argument("--scale", type=float, default=1.0, help="a share of the keys and the seconds")
-    options = parser.parse_args()
-    if set(options.parts) - set(PARTS):
-        parser.error(f"the parts are {', '.join(PARTS)}")
-    return servers.run_to_the_end(partial(run, options.parts, options.scale))
+def run(trial: Trial, parts: list[str], scale: float) -> None:
+    if set(parts) - set(PARTS):
+        raise servers.BenchmarkError(f"the parts are {', '.join(PARTS)}")
+    for name in parts or PARTS:
+        with trial.part(name) as part:
+            PARTS[name](part.directory, scale)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    parser = Parser(__doc__)
+    parser.add_argument("parts", nargs="*")
+    parser.add_argument("--scale", type=float, default=1.0, help="a share of the keys and the seconds")
+    parser.run(run)

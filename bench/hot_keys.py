@@ -13,12 +13,9 @@ than twice as much as the least busy, or if the other version is faster. The run
 
 from __future__ import annotations
 
-import argparse
 import random
 import selectors
 import socket
-import sys
-import tempfile
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -26,8 +23,10 @@ from pathlib import Path
 from statistics import median
 
 from harness import generator, servers
+from harness.dev_cluster import DevCluster
 from harness.generator import Kind, command, key_of
 from harness.servers import BenchmarkError, System
+from harness.trials import Parser, Trial, numbers
 
 KEYS = 10_000
 MEMBERS = 1_000_000  # so most SADDs add a new member
@@ -65,36 +64,43 @@ def measure(system: System, name: str, commands: Sequence[bytes]) -> tuple[float
     return measured.rps, 1e6 * busiest_s / len(commands)
 
 
-def compare(system: System, name: str, requests: int, rounds: int) -> str:
+def compare(system: System, name: str, requests: int, rounds: int) -> list[object]:
     """The figures of one row. Key 0 is the hot one."""
     rng, hot_commands = random.Random(1), list[bytes]()
     runs: dict[float, list[tuple[float, float]]] = {0.0: [], HOT_SHARE: []}
     for share in [*runs] * rounds:
-        numbers = [0 if rng.random() < share else rng.randrange(1, KEYS) for _ in range(requests)]
-        commands = [request(name, number, rng) for number in numbers]
-        hot_commands += [each for each, number in zip(commands, numbers, strict=True) if not number]
+        drawn = [0 if rng.random() < share else rng.randrange(1, KEYS) for _ in range(requests)]
+        commands = [request(name, number, rng) for number in drawn]
+        hot_commands += [each for each, number in zip(commands, drawn, strict=True) if not number]
         runs[share].append(measure(system, name, commands))
     if name != "GET":
         read, expected = ("GET", len(hot_commands)) if name == "INCR" else ("SCARD", len({*hot_commands}))
         if str(reply := servers.ask(system.ports[0], read, f"{name}:0")) != str(expected):
             raise BenchmarkError(f"{read} of the hot key gives {reply}, not {expected}")
     (uniform, uniform_us), (hot, hot_us) = (map(median, zip(*each, strict=True)) for each in runs.values())
-    return f"{uniform:,.0f} | {hot:,.0f} | {hot / uniform:.2f} | {uniform_us:.0f} | {hot_us:.0f}"
+    return [round(uniform), round(hot), f"{hot / uniform:.2f}", round(uniform_us), round(hot_us)]
 
 
-def run(sizes: list[int], requests: int, rounds: int) -> None:
-    print("| system | command | uniform, a second | hot, a second | ratio | busiest node: uniform, µs | hot, µs |")
-    print("| --- | --- |" + " ---: |" * 5)
+def run_hot(trial: Trial, sizes: list[int], requests: int, rounds: int) -> None:
+    rows = []
     for nodes in (0, *sizes):
-        with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
-            place = Path(directory) / "system"
+        title = f"Ringwise, {nodes} nodes" if nodes else "Redis alone"
+        with trial.part(title) as part:
             system = (
-                servers.ringwise(stack, place, "quorum", nodes=nodes) if nodes else servers.redis_alone(stack, place)
+                DevCluster(part, nodes=nodes).system if nodes else servers.redis_alone(part, part.directory / "redis")
             )
             generator.preload(system.ports[0], KEYS, VALUE_BYTES)
-            title = f"Ringwise, {nodes} nodes" if nodes else system.title
-            for name in KINDS:
-                print(f"| {title} | `{name}` | {compare(system, name, requests, rounds)} |", flush=True)
+            rows += [[title, f"`{name}`", *compare(system, name, requests, rounds)] for name in KINDS]
+    headings = (
+        "system",
+        "command",
+        "uniform, a second",
+        "hot, a second",
+        "ratio",
+        "busiest node: uniform, µs",
+        "hot, µs",
+    )
+    trial.table("One hot key", headings, rows, 2)
 
 
 def count_up(system: System, key: bytes, requests: int) -> tuple[float, float, float, int]:
@@ -125,42 +131,41 @@ def count_up(system: System, key: bytes, requests: int) -> tuple[float, float, f
     return rate, cpu_us, max(counts) / max(1, min(counts)), done - len(numbers)
 
 
-def run_counter(sizes: list[int], requests: int, rounds: int, beside: Path | None) -> None:
-    print("| nodes | version | a second | all nodes, µs | busiest / least busy client | repeated numbers |")
-    print("| ---: | --- |" + " ---: |" * 4)
-    binaries, missed = {"this": None, **({"other": beside} if beside else {})}, []
+def run_counter(trial: Trial, sizes: list[int], requests: int, rounds: int, beside: Path | None) -> None:
+    binaries, rows = {"this": None, **({"other": beside} if beside else {})}, []
     for nodes in sizes:
-        with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
+        with trial.part(f"{nodes} nodes") as part:
             systems = [
-                servers.ringwise(stack, Path(directory) / name, "quorum", nodes=nodes, binary=binary)
+                servers.ringwise(part, part.directory / name, "quorum", nodes=nodes, binary=binary)
                 for name, binary in binaries.items()
             ]
             pairs = [[count_up(each, b"counter:%d" % at, requests) for each in systems] for at in range(rounds)]
-        for name, runs in zip(binaries, zip(*pairs, strict=True), strict=True):
-            rates, cpu_us, shares, repeated = zip(*runs, strict=True)
-            figures = f"{median(rates):,.0f} | {median(cpu_us):.0f} | {max(shares):.2f} | {sum(repeated):,}"
-            print(f"| {nodes} | {name} | {figures} |", flush=True)
-            if name == "this" and (any(repeated) or max(shares) > 2):
-                missed.append(
-                    f"on {nodes} nodes, {'numbers repeat' if any(repeated) else 'clients are served unevenly'}"
+            for name, runs in zip(binaries, zip(*pairs, strict=True), strict=True):
+                rates, cpu_us, shares, repeated = zip(*runs, strict=True)
+                rows.append(
+                    [nodes, name, round(median(rates)), round(median(cpu_us)), f"{max(shares):.2f}", sum(repeated)]
                 )
-        if (ratio := median(pair[0][0] / pair[-1][0] for pair in pairs)) < 1:
-            missed.append(f"on {nodes} nodes, the rate is {ratio:.2f} of the other version's")
-    if missed:
-        raise BenchmarkError("; ".join(missed))
+                if name == "this":
+                    part.expect(not any(repeated), "numbers repeat")
+                    part.expect(max(shares) <= 2, "clients are served unevenly")
+            ratio = median(pair[0][0] / pair[-1][0] for pair in pairs)
+            part.expect(ratio >= 1, f"the rate is {ratio:.2f} of the other version's")
+    headings = "nodes", "version", "a second", "all nodes, µs", "busiest / least busy client", "repeated numbers"
+    trial.table("One counter", headings, rows, 2)
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description="One hot key beside a uniform load")
-    parser.add_argument("--nodes", default="3,6", help="sizes of clusters, with commas between them")
+def run(trial: Trial, nodes: list[int], requests: int, rounds: int, counter: bool, beside: Path | None) -> None:
+    if counter:
+        run_counter(trial, nodes, requests, rounds, beside)
+    else:
+        run_hot(trial, nodes, requests, rounds)
+
+
+if __name__ == "__main__":
+    parser = Parser(__doc__)
+    parser.add_argument("--nodes", type=numbers, default="3,6", help="sizes of clusters, with commas between them")
     parser.add_argument("--requests", type=int, default=10_000, help="of each run")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--counter", action="store_true", help="all clients increment one key")
     parser.add_argument("--beside", type=Path, help="with --counter: the `ringwise` program of another version")
-    given = parser.parse_args()
-    load = [*map(int, given.nodes.split(","))], given.requests, given.rounds
-    return servers.run_to_the_end(lambda: run_counter(*load, given.beside) if given.counter else run(*load))
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    parser.run(run)

@@ -8,21 +8,17 @@ client that is blocked in BRPOP at another node has the element. On Redis, both 
 
 from __future__ import annotations
 
-import argparse
-import sys
-import tempfile
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
 from functools import partial
-from pathlib import Path
-from statistics import median
 
 import redis
-from harness import redis_benchmark, report, servers
+from harness import redis_benchmark, servers
+from harness.dev_cluster import DevCluster
 from harness.latency import Histogram
-from harness.repetitions import Compared, Repetitions, Result
+from harness.repetitions import Repetitions, Result, table
 from harness.servers import BenchmarkError, System
+from harness.trials import Parser, Trial
 
 from bench.cost import LIMITER
 
@@ -36,8 +32,7 @@ BLOCK_S = 0.003  # for a BRPOP to begin its wait
 
 def _measured(client: redis.Redis, words: list[str], keys: int, requests: int) -> Result:
     port = client.connection_pool.connection_kwargs["port"]
-    figures = redis_benchmark.run_command(port, words, requests=requests, numbers=keys, connections=CONNECTIONS)
-    return Result(requests, figures.rps, figures.p50_ms, figures.p99_ms, 0)  # it ends at the first error
+    return redis_benchmark.run_command(port, words, requests=requests, numbers=keys, connections=CONNECTIONS)
 
 
 def _fill(client: redis.Redis, keys: int, length: int) -> None:
@@ -104,50 +99,23 @@ def hand_over(system: System, count: int) -> Histogram:
     return times
 
 
-def _rows(each: Compared) -> list[list[str]]:
-    return [
-        [
-            each.title,
-            system,
-            f"{each.median(system, 'rate'):,.0f}",
-            f"{median(each.ratios(system)):.2f}",
-            *(f"{each.median(system, name):.2f}" for name in ("p50_ms", "p99_ms")),
-        ]
-        for system in each.results
-    ]
+def measure(trial: Trial, repetitions: int, seconds: float, handovers: int, only: str) -> None:
+    systems = servers.redis_replicated(trial, trial.directory / "redis"), DevCluster(trial, membership="lan").system
+    clients = [trial.enter_context(redis.Redis(port=each.ports[0], socket_timeout=60)) for each in systems]
+    rows = [[system.title, *map(hand_over(system, handovers).percentile_ms, (50, 99))] for system in systems]
+    trial.table("Hand-over of BRPOP", ("system", "p50 ms", "p99 ms"), rows)
+    found = []
+    for title, load in LOADS.items():
+        if only in title:
+            loads = [(system, partial(load, client)) for system, client in zip(systems, clients, strict=True)]
+            found.append(Repetitions(repetitions, seconds).compare(title, CONNECTIONS, loads))
+    trial.note(table(found, "of Redis"))
 
 
-def run(repetitions: Repetitions, handovers: int, only: str) -> None:
-    rows = []
-    with tempfile.TemporaryDirectory(prefix="ringwise-lists-") as name, ExitStack() as stack:
-        systems = [
-            servers.redis_replicated(stack, Path(name, "redis")),
-            servers.ringwise(stack, Path(name, "ringwise"), "quorum", "lan"),
-        ]
-        clients = [stack.enter_context(redis.Redis(port=each.ports[0], socket_timeout=60)) for each in systems]
-        for system in systems:
-            times = hand_over(system, handovers)
-            rows.append(
-                ["hand-over of BRPOP", system.title, "", "", *(f"{times.percentile_ms(p):.2f}" for p in (50, 99))]
-            )
-        for title, load in LOADS.items():
-            if only in title:
-                loads = [(system, partial(load, client)) for system, client in zip(systems, clients, strict=True)]
-                rows += _rows(repetitions.compare(title, CONNECTIONS, loads))
-    print(report.markdown_table(("load", "system", "a second", "of Redis", "p50 ms", "p99 ms"), rows))
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m bench.lists", description=(__doc__ or "").partition("\n")[0])
+if __name__ == "__main__":
+    parser = Parser(__doc__)
     parser.add_argument("--repetitions", "--turns", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=2.0, help="of one run")
     parser.add_argument("--handovers", type=int, default=2_000)
     parser.add_argument("--only", default="", help="the loads whose title has this text")
-    given = parser.parse_args()
-    return servers.run_to_the_end(
-        lambda: run(Repetitions(given.repetitions, given.seconds), given.handovers, given.only)
-    )
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    parser.run(measure)

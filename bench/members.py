@@ -16,20 +16,19 @@ Ends with 1 where a write costs Ringwise more than 1.5 times what it costs in th
 
 from __future__ import annotations
 
-import argparse
-import json
 import random
 import socket
-import sys
-import tempfile
 import time
 from collections.abc import Sequence
-from contextlib import ExitStack
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
+from itertools import product
 from pathlib import Path
 from statistics import median
 
-from harness import generator, redis_benchmark, report, servers
+from harness import generator, redis_benchmark, repetitions, report, servers
+from harness.dev_cluster import DevCluster
+from harness.repetitions import Result
+from harness.trials import Parser, Trial, numbers
 
 CONNECTIONS = 50
 BATCH = 500  # members of a command that fills a collection
@@ -37,18 +36,16 @@ FILL_S_MAX = 30.0  # for one such command
 NAME = b"m:%012d"  # as redis-benchmark writes its numbers
 NEW = 1_000_000_000  # numbers that are drawn for new members
 
-# Title, words; __rand_int__ is a member that is there, but for SADD.
-COMMANDS: tuple[tuple[str, tuple[str, ...]], ...] = (
-    ("HGET", ("HGET", "hash:{size}", "m:__rand_int__")),
-    ("HSET", ("HSET", "hash:{size}", "m:__rand_int__", "a value of some length")),
-    ("SADD", ("SADD", "set:{size}", "n:__rand_int__")),
-    ("ZADD", ("ZADD", "sorted:{size}", "__rand_int__", "m:__rand_int__")),
-    ("ZINCRBY", ("ZINCRBY", "sorted:{size}", "1", "m:__rand_int__")),
-    ("ZRANGE 0 9", ("ZRANGE", "sorted:{size}", "0", "9")),
-    ("ZRANK", ("ZRANK", "sorted:{size}", "m:__rand_int__")),
-)
-
-
+# By title. __rand_int__ is a member that is there, but for SADD.
+COMMANDS = {
+    "HGET": ("HGET", "hash:{size}", "m:__rand_int__"),
+    "HSET": ("HSET", "hash:{size}", "m:__rand_int__", "a value of some length"),
+    "SADD": ("SADD", "set:{size}", "n:__rand_int__"),
+    "ZADD": ("ZADD", "sorted:{size}", "__rand_int__", "m:__rand_int__"),
+    "ZINCRBY": ("ZINCRBY", "sorted:{size}", "1", "m:__rand_int__"),
+    "ZRANGE 0 9": ("ZRANGE", "sorted:{size}", "0", "9"),
+    "ZRANK": ("ZRANK", "sorted:{size}", "m:__rand_int__"),
+}
 WRITES = ("HSET", "SADD", "ZADD", "ZINCRBY")
 WAITING = WRITES[:3]  # what ZINCRBY answers is no count, so our generator cannot judge it
 BESIDE_WAIT = "+wait"
@@ -100,53 +97,23 @@ def logged(directory: Path, port: int, size: int, count: int = 100) -> float:
     return (total() - before) / count / servers.NODES
 
 
-def run(directory: Path, given: argparse.Namespace, say: report.Say) -> tuple[list[Run], dict[int, float]]:
-    """All of it, on servers of its own."""
-    runs: list[Run] = []
-    sizes: list[int] = given.sizes
-    with ExitStack() as stack:
-        ringwise = servers.ringwise(stack, directory / "ringwise", "quorum")
-        systems = [ringwise] if given.alone else [ringwise, servers.redis_replicated(stack, directory / "redis")]
-        for system in systems:
-            for size in sizes:
-                say(f"{system.title}: filling collections of {size:,}")
-                fill(system.ports[0], size)
-        bytes_logged = {size: logged(directory / "ringwise", ringwise.ports[0], size) for size in sizes}
-        for title, words in COMMANDS:
-            if given.only and title not in given.only:
-                continue
-            for pair in range(given.pairs):
-                runs = [(size, system) for size in sizes for system in systems]
-                for size, system in reversed(runs) if pair % 2 else runs:
-                    runs.append(once(system, title, words, size, given, pair))
-                    say(f"{title:10} {size:>7,} {system.title}: {runs[-1].rps:,.0f}/s, {runs[-1].cpu_us:.0f} us")
-                    if title in WAITING and not given.alone:
-                        runs.append(once_waiting(system, title, words, size, given.requests, pair))
-                        say(f"{title:10} {size:>7,} {system.title}, beside WAIT 1: {runs[-1].rps:,.0f}/s")
-    return runs, bytes_logged
+def once(system: servers.System, title: str, size: int, pair: int, requests: int, connections: int) -> Run:
+    words = [word.format(size=size) for word in COMMANDS[title]]
+
+    def load(count: int) -> Result:
+        drawn = NEW if title == "SADD" else size
+        return redis_benchmark.run_command(
+            system.ports[0], words, requests=count, numbers=drawn, connections=connections
+        )
+
+    result = repetitions.run(system, load, requests, until_quiet=True)
+    return Run(title, size, system.key, pair, result.rate, result.p99_ms, result.cpu_us)
 
 
-def once(
-    system: servers.System, title: str, words: Sequence[str], size: int, given: argparse.Namespace, pair: int
-) -> Run:
-    system.settle()
-    before_s = system.cpu_seconds()
-    figures = redis_benchmark.run_command(
-        system.ports[0],
-        [word.format(size=size) for word in words],
-        requests=given.requests,
-        numbers=NEW if title == "SADD" else size,
-        connections=given.connections,
-    )
-    system.settle()
-    cpu_us = (system.cpu_seconds() - before_s) / given.requests * 1e6
-    return Run(title, size, system.key, pair, figures.rps, figures.p99_ms, cpu_us)
-
-
-def once_waiting(system: servers.System, title: str, words: Sequence[str], size: int, requests: int, pair: int) -> Run:
+def once_waiting(system: servers.System, title: str, size: int, pair: int, requests: int) -> Run:
     """With WAIT 1 behind each write to Redis, both by our generator."""
     kind = generator.ADD_WAIT if system.key.startswith("redis") else generator.ADD
-    commands = spelled(words, size, NEW if title == "SADD" else size, requests, pair)
+    commands = spelled(COMMANDS[title], size, NEW if title == "SADD" else size, requests, pair)
     measured = generator.measure_all(system.ports[:1], kind, commands, CONNECTIONS)
     if measured.failures:
         raise servers.BenchmarkError(f"{title}: {measured.first_failure}")
@@ -209,40 +176,36 @@ def rows(runs: Sequence[Run]) -> list[list[str]]:
     return made
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m bench.members", description=__doc__.partition("\n")[0])
-    parser.add_argument("--pairs", type=int, default=3)
-    parser.add_argument(
-        "--sizes", type=lambda text: [int(size) for size in text.split(",")], default=[10, 1000, 100_000]
-    )
-    parser.add_argument("--requests", type=int, default=20_000)
-    parser.add_argument("--connections", type=int, default=CONNECTIONS)
-    parser.add_argument("--only", type=lambda text: text.split(","), help="commands, with commas between")
-    parser.add_argument("--alone", action="store_true", help="without Redis")
-    parser.add_argument("--json", type=Path)
-    given = parser.parse_args()
-    if unknown := set(given.only or ()) - {title for title, _ in COMMANDS}:
-        parser.error(
-            f"no such command here: {', '.join(unknown)}; there are {', '.join(title for title, _ in COMMANDS)}"
-        )
-    with tempfile.TemporaryDirectory(prefix="ringwise-bench-") as directory:
-        runs, bytes_logged = run(Path(directory), given, report.say)
-    report.show_table("What a member costs", HEADINGS, rows(runs), left=2)
-    logs = [
-        f"SADD to a set of {size:,}: {count:,.0f} bytes in the log of a node" for size, count in bytes_logged.items()
-    ]
-    failures = [
-        f"FAILED {command} at {size:,} members costs {times:.2f} times what it costs at {min(given.sizes):,}"
-        for command in WRITES
-        if given.only is None or command in given.only
-        for size in given.sizes
-        if (times := growth(runs, command, "ringwise_quorum", size)) > GROWTH_MAX
-    ]
-    report.show_notes([report.machine_text(report.machine()), *logs, *failures])
-    if given.json:
-        given.json.write_text(json.dumps({"runs": [asdict(each) for each in runs], "logged": bytes_logged}, indent=1))
-    return int(bool(failures))
+def measure(
+    trial: Trial, pairs: int, sizes: list[int], requests: int, connections: int, only: list[str], alone: bool
+) -> None:
+    ringwise, runs = DevCluster(trial).system, list[Run]()
+    systems = [ringwise] if alone else [ringwise, servers.redis_replicated(trial, trial.directory / "redis")]
+    for system, size in product(systems, sizes):
+        report.say(f"{system.title}: filling collections of {size:,}")
+        fill(system.ports[0], size)
+    bytes_logged = {size: logged(trial.directory, ringwise.ports[0], size) for size in sizes}
+    for title in only:
+        for pair, (size, system) in repetitions.alternating(pairs, list(product(sizes, systems))):
+            runs.append(once(system, title, size, pair, requests, connections))
+            report.say(f"{title:10} {size:>7,} {system.title}: {runs[-1].rps:,.0f}/s, {runs[-1].cpu_us:.0f} us")
+            if title in WAITING and not alone:
+                runs.append(once_waiting(system, title, size, pair, requests))
+    trial.table("What a member costs", HEADINGS, rows(runs), left=2)
+    for size, count in bytes_logged.items():
+        trial.note(f"SADD to a set of {size:,}: {count:,.0f} bytes in the log of a node")
+    for command, size in product([title for title in only if title in WRITES], sizes):
+        times = growth(runs, command, ringwise.key, size)
+        trial.expect(times <= GROWTH_MAX, f"{command} at {size:,} members costs {times:.2f} times as much")
+    trial.figures = {"runs": runs, "logged": bytes_logged}
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    parser = Parser(__doc__)
+    parser.add_argument("--pairs", type=int, default=3)
+    parser.add_argument("--sizes", type=numbers, default=[10, 1000, 100_000])
+    parser.add_argument("--requests", type=int, default=20_000)
+    parser.add_argument("--connections", type=int, default=CONNECTIONS)
+    parser.add_some_of("--only", COMMANDS)
+    parser.add_argument("--alone", action="store_true", help="without Redis")
+    parser.run(measure)

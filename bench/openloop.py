@@ -11,27 +11,23 @@ to hold for the whole time (60 s), or else the next lower one.
     python -m bench.openloop [--seconds 60] [--ports P,P,P] [--json FILE] [--markdown FILE]
 """
 
-import argparse
 import asyncio
 import gc
-import json
 import random
 import socket
-import sys
-import tempfile
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
-from dataclasses import asdict, dataclass
-from pathlib import Path
+from dataclasses import dataclass
 from time import perf_counter
 from typing import Protocol, cast
 
 import hiredis
 import uvloop
 from harness import generator, report, servers
+from harness.dev_cluster import DevCluster
 from harness.latency import BUCKETS, BUCKETS_PER_SECOND, Histogram
 from harness.servers import System
+from harness.trials import Parser, Trial, numbers
 
 LIMITS_MS = (10.0, 5.0)
 TARGET_RATE = 150_000  # requests a second: the aim for a cluster of many machines
@@ -308,55 +304,34 @@ def rows(idle: Probe, found: dict[float, Probe | None]) -> list[list[str]]:
     return made
 
 
-def parse() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m bench.openloop", description="Highest rate that holds its p99")
-    parser.add_argument("--seconds", type=float, default=60.0, help="how long a rate must hold (default 60)")
-    parser.add_argument("--ports", type=servers.ports_of, help="client ports of running servers, e.g. 7379,7380,7381")
-    parser.add_argument("-r", "--keys", type=int, default=1_000_000)
-    parser.add_argument("-d", "--value-bytes", type=int, default=100)
-    parser.add_argument("--rate", type=float, help="offer this rate once instead of searching")
-    parser.add_argument("--json", type=Path, help="write every probe")
-    parser.add_argument("--markdown", type=Path, help="write the table as Markdown")
-    return parser.parse_args()
-
-
-def search(given: argparse.Namespace) -> None:
-    with ExitStack() as stack:
-        if given.ports:
-            system = servers.running("running", "running servers", given.ports)
-        else:
-            directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-bench-")))
-            system = servers.ringwise(stack, directory / "quorum", "quorum")
-        report.say(f"{system.title}: ports {system.ports}, processes {system.pids}; writing every key once")
-        generator.preload(system.ports[0], given.keys, given.value_bytes)
-        bench = Bench(system, given.keys, given.value_bytes, report.say)
-        if given.rate:
-            bench.probe(given.rate, given.seconds)
-            return
-        idle = bench.probe(IDLE_RATE, PROBE_SECONDS)
-        found: dict[float, Probe | None] = {}
-        best: Probe | None = None
-        for limit in LIMITS_MS:  # the widest first: what held it may hold the next one too
-            if best is None or not best.holds(limit):
-                best = bench.highest(limit, given.seconds)
-            found[limit] = best
-    machine = report.machine()
-    body = rows(idle, found)
+def search(
+    trial: Trial, seconds: float, ports: list[int] | None, keys: int, value_bytes: int, rate: float | None
+) -> None:
+    system = servers.running("running", "running servers", ports) if ports else DevCluster(trial).system
+    report.say(f"{system.title}: ports {system.ports}, processes {system.pids}; writing every key once")
+    generator.preload(system.ports[0], keys, value_bytes)
+    bench = Bench(system, keys, value_bytes, report.say)
+    trial.figures["probes"] = bench.probes
+    if rate:
+        bench.probe(rate, seconds)
+        return
+    idle = bench.probe(IDLE_RATE, PROBE_SECONDS)
+    found: dict[float, Probe | None] = {}
+    best: Probe | None = None
+    for limit in LIMITS_MS:  # the widest first: what held it may hold the next one too
+        if best is None or not best.holds(limit):
+            best = bench.highest(limit, seconds)
+        found[limit] = best
     title = f"Open loop, 2 reads to 1 write, {system.title}, {len(system.ports)} ports"
-    report.show_table(title, HEADINGS, body)
-    report.show_notes([report.machine_text(machine)])
-    if given.json:
-        limits = {f"{limit:.0f}": probe and asdict(probe) for limit, probe in found.items()}
-        written = {"machine": machine, "idle": asdict(idle), "highest_below_ms": limits}
-        given.json.write_text(json.dumps({**written, "probes": [asdict(p) for p in bench.probes]}, indent=1) + "\n")
-    if given.markdown:
-        given.markdown.write_text(report.markdown_table(HEADINGS, body) + "\n" + report.machine_text(machine) + "\n")
-
-
-def main() -> int:
-    given = parse()
-    return servers.run_to_the_end(lambda: search(given))
+    trial.table(title, HEADINGS, rows(idle, found))
+    trial.figures |= {"idle": idle, "highest_below_ms": {f"{limit:.0f}": probe for limit, probe in found.items()}}
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    parser = Parser(__doc__)
+    parser.add_argument("--seconds", type=float, default=60.0, help="how long a rate must hold (default 60)")
+    parser.add_argument("--ports", type=numbers, help="client ports of running servers, e.g. 7379,7380,7381")
+    parser.add_argument("-r", "--keys", type=int, default=1_000_000)
+    parser.add_argument("-d", "--value-bytes", type=int, default=100)
+    parser.add_argument("--rate", type=float, help="offer this rate once instead of searching")
+    parser.run(search)

@@ -6,23 +6,21 @@ process that has used up its share is stopped with SIGSTOP until it has some aga
     .venv/bin/python -m bench.processes [--share 0.3] [--connections 64] [--requests 20000] [--pairs 5]
 """
 
-import argparse
 import os
 import signal
-import statistics
 import sys
-import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from functools import partial
 from multiprocessing import get_context
 from multiprocessing.synchronize import Event
 from pathlib import Path
 
 from harness.generator import preload
 from harness.redis_benchmark import run
-from harness.servers import BenchmarkError, Process, free_ports, pids_listening, run_to_the_end, wait_until_ready
+from harness.repetitions import PAIR_HEADINGS, alternating, pair_cells
+from harness.servers import RINGWISE, BenchmarkError, Process, free_ports, pids_listening, wait_until_ready
+from harness.trials import Parser, Trial
 
 COUNTS = (1, 2)
 KEYS = 100_000
@@ -78,7 +76,7 @@ def serve(stack: ExitStack, directory: Path, processes: int) -> tuple[int, list[
     ports = ["--port", str(first), "--http-port", str(first + 1000), "--peer-port", str(first + 2000)]
     options = ["--processes", str(processes), "--level", "one", "--data-dir", str(directory), *ports]
     log = directory.with_suffix(".log")
-    process = Process([str(Path(sys.executable).with_name("ringwise")), "serve", *options], log)
+    process = Process([str(RINGWISE), "serve", *options], log)
     stack.callback(process.stop)
     wait_until_ready(lambda: log.read_text().count(" ready ") == processes, process, f"--processes {processes}")
     preload(first, KEYS, VALUE_BYTES)
@@ -101,37 +99,26 @@ def rate(port: int, pids: Sequence[int], share: float, connections: int, request
         cores = (sum(map(processor_seconds, pids)) - before) / (time.monotonic() - began_s)
         counts = cores >= ENOUGH * share * len(pids)
         remark = "" if counts else ", too few: again"
-        print(f"processes: {len(pids)}, {figures.rps:,.0f} GET/s with {cores:.2f} cores{remark}", file=sys.stderr)
+        print(f"processes: {len(pids)}, {figures.rate:,.0f} GET/s with {cores:.2f} cores{remark}", file=sys.stderr)
         if counts:
-            return figures.rps
+            return figures.rate
     raise BenchmarkError(f"the machine is too busy: {len(pids)} processes did not get {share:.0%} of a core each")
 
 
-def compare(share: float, connections: int, requests: int, pairs: int) -> None:
-    with ExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-processes-")))
-        hosts = {count: serve(stack, directory / str(count), count) for count in COUNTS}
-        time.sleep(QUIET_S)
-        rates: dict[int, list[float]] = {count: [] for count in COUNTS}
-        stack.enter_context(limited([pid for _, pids in hosts.values() for pid in pids], share))
-        for pair in range(pairs):
-            for count in COUNTS if pair % 2 else reversed(COUNTS):
-                rates[count].append(rate(*hosts[count], share, connections, requests))
-    ratios = sorted(two / one for one, two in zip(*rates.values(), strict=True))
-    one, two = map(statistics.median, rates.values())
-    print("| 1 process | 2 processes | ratio, median | ratios |\n| --- | --- | --- | --- |")
-    spread = ", ".join(f"{ratio:.2f}" for ratio in ratios)
-    print(f"| {one:,.0f}/s | {two:,.0f}/s | {statistics.median(ratios):.2f} | {spread} |")
+def compare(trial: Trial, share: float, connections: int, requests: int, pairs: int) -> None:
+    hosts = {count: serve(trial, trial.directory / str(count), count) for count in COUNTS}
+    time.sleep(QUIET_S)
+    rates: dict[int, list[float]] = {count: [] for count in COUNTS}
+    trial.enter_context(limited([pid for _, pids in hosts.values() for pid in pids], share))
+    for _, count in alternating(pairs, COUNTS):
+        rates[count].append(rate(*hosts[count], share, connections, requests))
+    trial.table("GET/s", ("2 processes", "1 process", *PAIR_HEADINGS), [pair_cells(rates[2], rates[1])], 0)
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+if __name__ == "__main__":
+    parser = Parser(__doc__)
     parser.add_argument("--share", type=float, default=0.3)
     parser.add_argument("--connections", type=int, default=64)
     parser.add_argument("--requests", type=int, default=20_000, help="of a run, for each process")
     parser.add_argument("--pairs", type=int, default=5)
-    return run_to_the_end(partial(compare, **vars(parser.parse_args())))
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    parser.run(compare)

@@ -9,23 +9,22 @@ way. Every subscriber must get exactly the bytes of all messages.
 
 from __future__ import annotations
 
-import argparse
 import selectors
 import socket
-import sys
-import tempfile
 import time
 from collections import deque
 from collections.abc import Sequence
 from contextlib import ExitStack
 from functools import partial
 from itertools import cycle
-from pathlib import Path
 
-from harness import repetitions, report, servers
+from harness import servers
+from harness.dev_cluster import DevCluster
 from harness.generator import command
 from harness.latency import Histogram
+from harness.repetitions import Repetitions, Result, others_share, table
 from harness.servers import BenchmarkError
+from harness.trials import Parser, Trial
 
 CHANNEL, PAYLOAD = b"news", b"x" * 100
 PUBLISH, MESSAGE = command(b"PUBLISH", CHANNEL, PAYLOAD), command(b"message", CHANNEL, PAYLOAD)
@@ -48,9 +47,7 @@ def subscribe(stack: ExitStack, ports: Sequence[int], count: int) -> list[socket
     return subscribers
 
 
-def load(
-    publisher: socket.socket, subscribers: Sequence[socket.socket], under_way: int, count: int
-) -> repetitions.Result:
+def load(publisher: socket.socket, subscribers: Sequence[socket.socket], under_way: int, count: int) -> Result:
     """Publishes `count` messages."""
     received = dict.fromkeys(subscribers, 0)  # bytes
     expected = MESSAGE * (under_way + 1)
@@ -77,40 +74,30 @@ def load(
             for _ in range(min(received.values()) // len(MESSAGE) - (sent - len(sent_at))):
                 latencies.add(time.perf_counter() - sent_at.popleft())
     rate = count / (time.perf_counter() - began)
-    return repetitions.Result(count, rate, latencies.percentile_ms(50), latencies.percentile_ms(99), 0)
+    return Result(count, rate, latencies.percentile_ms(50), latencies.percentile_ms(99), 0)
 
 
-def run(given: argparse.Namespace) -> None:
-    with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
-        systems = [
-            servers.redis_replicated(stack, Path(folder, "redis")),
-            servers.ringwise(stack, Path(folder, "ringwise"), "quorum"),
-        ]
-        loads = [
-            (each, partial(load, connect(stack, each.ports[0]), subscribe(stack, each.ports, given.subscribers)))
-            for each in systems
-        ]
-        found = [
-            repetitions.Repetitions(given.repetitions, given.seconds).compare(
-                f"`PUBLISH` to {given.subscribers} subscribers, {under_way} under way",
-                1,
-                [(system, partial(each, under_way)) for system, each in loads],
-            )
-            for under_way in UNDER_WAY
-        ]
-    print(repetitions.table(found, "of Redis"))
-    print(
-        f"\n{report.machine_text(report.machine())}. Other processes took {repetitions.others_share(found):.0%} of it."
-    )
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m bench.pubsub", description="PUBLISH beside Redis")
-    parser.add_argument("--subscribers", type=int, default=100)
-    parser.add_argument("--repetitions", "--turns", type=int, default=5, help="runs of each system")
-    parser.add_argument("--seconds", type=float, default=2.0, help="of one run")
-    return servers.run_to_the_end(partial(run, parser.parse_args()))
+def measure(trial: Trial, subscribers: int, repetitions: int, seconds: float) -> None:
+    systems = servers.redis_replicated(trial, trial.directory / "redis"), DevCluster(trial).system
+    loads = [
+        (each, partial(load, connect(trial, each.ports[0]), subscribe(trial, each.ports, subscribers)))
+        for each in systems
+    ]
+    found = [
+        Repetitions(repetitions, seconds).compare(
+            f"`PUBLISH` to {subscribers} subscribers, {under_way} under way",
+            1,
+            [(system, partial(each, under_way)) for system, each in loads],
+        )
+        for under_way in UNDER_WAY
+    ]
+    trial.note(table(found, "of Redis"))
+    trial.note(f"Other processes took {others_share(found):.0%} of the machine.")
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    parser = Parser(__doc__)
+    parser.add_argument("--subscribers", type=int, default=100)
+    parser.add_argument("--repetitions", "--turns", type=int, default=5, help="runs of each system")
+    parser.add_argument("--seconds", type=float, default=2.0, help="of one run")
+    parser.run(measure)

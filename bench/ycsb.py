@@ -10,19 +10,16 @@ these. Space is the size of the engine's files, divided by the bytes of all valu
 
 from __future__ import annotations
 
-import argparse
 import random
 import selectors
 import socket
 import sys
-import tempfile
 import time
 from array import array
 from bisect import bisect
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
-from functools import partial
 from itertools import accumulate
 from pathlib import Path
 
@@ -30,12 +27,14 @@ import hiredis
 from harness import servers
 from harness.generator import command, key_of
 from harness.latency import Histogram
+from harness.trials import Parser, Trial
 
 from bench.one_node import BUCKET, OneNode, memory_limit, send_all
 
 VALUE_BYTES = 1000
 CONNECTIONS = 16
 READ_SHARES = {"C": 1.0, "B": 0.95, "D": 0.95, "A": 0.5, "F": 0.5}
+HEADINGS = "workload", "engine", "reads/s", "writes/s", "p50 ms", "p99 ms", "read amp.", "write amp.", "space", "errors"
 COLOURS = {"lsm": "#d9822b", "btree": "#2b6cb0", "Redis": "#999999"}
 
 
@@ -53,11 +52,10 @@ class Result:
     write_amplification: float = 0.0
     space: float = 0.0
 
-    def row(self) -> str:
+    def row(self) -> list[object]:
         rates = [f"{count / self.seconds:,.0f}" if count else "-" for count in (self.reads, self.writes)]
         figures = (self.p50_ms, self.p99_ms, self.read_amplification, self.write_amplification, self.space)
-        cells = [self.workload, self.system, *rates, *(f"{each:.2f}" if each else "-" for each in figures), self.errors]
-        return f"| {' | '.join(map(str, cells))} |"
+        return [self.workload, self.system, *rates, *(f"{each:.2f}" if each else "-" for each in figures), self.errors]
 
 
 class Workloads:
@@ -130,11 +128,11 @@ def measure(system: str, port: int, node: OneNode | None, keys: int, seconds: fl
             node.settle()
             result.write_amplification = result.writes and (node.disk_io()[1] - before[1]) / result.writes / VALUE_BYTES
             result.space = node.engine_bytes() / workloads.keys / VALUE_BYTES
-        print(result.row(), file=sys.stderr, flush=True)
+        print(*result.row(), file=sys.stderr, flush=True)
         yield result
 
 
-def plot(results: list[Result]) -> str:
+def as_svg(results: list[Result]) -> str:
     """Bars for each workload, as SVG."""
     panels: dict[str, Callable[[Result], float]] = {
         "reads a second, in thousands": lambda each: each.reads / each.seconds / 1000,
@@ -155,39 +153,31 @@ def plot(results: list[Result]) -> str:
     return "\n".join([head, '<rect width="800" height="345" fill="white"/>', *parts, "</svg>\n"])
 
 
-def run(options: argparse.Namespace) -> None:
-    keys = int(options.times * (options.memory_mb << 20) / VALUE_BYTES)
+def run(trial: Trial, memory_mb: int, times: float, seconds: float, systems: list[str], plot: Path | None) -> None:
+    keys = int(times * (memory_mb << 20) / VALUE_BYTES)
     results: list[Result] = []
-    for system in options.systems.split(","):
-        with ExitStack() as stack:
-            directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ycsb-")))
+    for system in systems:
+        with trial.part(system) as part:
             node = None
             if system != "Redis":
-                behind = stack.enter_context(memory_limit(options.memory_mb << 20))
-                node = stack.enter_context(closing(OneNode(directory, behind=behind)))
+                behind = part.enter_context(memory_limit(memory_mb << 20))
+                node = part.enter_context(closing(OneNode(part.directory, behind=behind)))
                 node.start()
                 node.create(system)
-            port = node.port if node else servers.redis_alone(stack, directory / "redis").ports[0]
-            results += measure(system, port, node, keys, options.seconds)
+            port = node.port if node else servers.redis_alone(part, part.directory / "redis").ports[0]
+            results += measure(system, port, node, keys, seconds)
     results.sort(key=lambda each: each.workload)
-    print(
-        f"{keys:,} keys, {options.memory_mb} MiB of memory, {CONNECTIONS} connections, {options.seconds:.0f} s each\n"
-    )
-    print("| workload | engine | reads/s | writes/s | p50 ms | p99 ms | read amp. | write amp. | space | errors |")
-    print("| --- " * 10 + "|", *(each.row() for each in results), sep="\n")
-    if options.plot:
-        options.plot.write_text(plot([each for each in results if each.workload in READ_SHARES]))
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--memory-mb", type=int, default=256)
-    parser.add_argument("--times", type=float, default=10, help="the values have so many times these bytes")
-    parser.add_argument("--seconds", type=float, default=15)
-    parser.add_argument("--systems", default=",".join(COLOURS))
-    parser.add_argument("--plot", type=Path, metavar="FILE.svg")
-    return servers.run_to_the_end(partial(run, parser.parse_args()))
+    title = f"{keys:,} keys, {memory_mb} MiB of memory, {CONNECTIONS} connections, {seconds:.0f} s each"
+    trial.table(title, HEADINGS, [each.row() for each in results], 2)
+    if plot:
+        plot.write_text(as_svg([each for each in results if each.workload in READ_SHARES]))
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    parser = Parser(__doc__)
+    parser.add_argument("--memory-mb", type=int, default=256)
+    parser.add_argument("--times", type=float, default=10, help="the values have so many times these bytes")
+    parser.add_argument("--seconds", type=float, default=15)
+    parser.add_some_of("--systems", COLOURS)
+    parser.add_argument("--plot", type=Path, metavar="FILE.svg")
+    parser.run(run)

@@ -9,21 +9,16 @@ request. The autoscaler is killed during the first drain, and started again.
 
 from __future__ import annotations
 
-import argparse
-import json
 import random
-import sys
-import tempfile
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
-from pathlib import Path
 
 import redis
-from harness import servers
-from harness.servers import NODES, BenchmarkError, Process
-from redis.backoff import NoBackoff
-from redis.retry import Retry
+from harness.clients import client_of
+from harness.dev_cluster import DevCluster
+from harness.ledger import Ledger
+from harness.servers import NODES, RINGWISE, BenchmarkError, Process
+from harness.trials import Parser, Trial
 
 from ringwise.admin.node_client import Credentials, NodeClient
 
@@ -32,10 +27,6 @@ TICK_S = 0.1
 PATIENCE_S = 240.0
 TIMEOUT_S = 30.0
 COUNTER = "writes"
-
-
-def connect(port: int) -> redis.Redis:
-    return redis.Redis("127.0.0.1", port, socket_timeout=TIMEOUT_S, retry=Retry(NoBackoff(), 0), decode_responses=True)
 
 
 class Load:
@@ -72,7 +63,7 @@ class Load:
         written = [f"key:{len(self.keys) + number}" for number in range(threes)]
         read = random.choices(self.keys, k=threes) if self.keys else written
         if port not in self._clients:
-            self._clients[port] = connect(port)
+            self._clients[port] = client_of(port, TIMEOUT_S)
         pipeline = self._clients[port].pipeline(transaction=False)
         for new, old in zip(written, read, strict=True):
             pipeline.set(new, new)
@@ -83,26 +74,24 @@ class Load:
         self.keys += written
         self.served += 3 * threes
 
-    def count_lost(self) -> int:
-        """Acknowledged keys that are missing, plus the error of the counter."""
-        client = self._clients[self._seed.port]
-        pages = [self.keys[at : at + 500] for at in range(0, len(self.keys), 500)]
-        lost = sum(key != value for page in pages for key, value in zip(page, client.mget(page), strict=True))
-        return lost + abs(len(self.keys) - int(client.get(COUNTER) or 0))
+    def lost(self) -> list[str]:
+        ledger = Ledger.of({key: key for key in self.keys})
+        ledger.counter(COUNTER).acknowledged = len(self.keys)
+        return list(ledger.lost(self._clients[self._seed.port]).values())
 
 
 class Scene:
     """A cluster, its load and its autoscaler."""
 
-    def __init__(self, stack: ExitStack, directory: Path, nodes_max: int, delay_s: float) -> None:
-        port = servers.ringwise(stack, directory, "quorum").ports[0]
+    def __init__(self, trial: Trial, nodes_max: int, delay_s: float) -> None:
+        cluster = DevCluster(trial)
+        port, self.data = cluster.ports[1], cluster.data
         self.load = Load(port)
-        self.data = directory / "data"
         self.rows: list[tuple[str, int, int, int]] = []
         self.decisions: list[str] = []
-        self._stack = stack
+        self._trial = trial
         self._delay_s = delay_s
-        self._log = directory / "decisions"
+        self._log = trial.directory / "decisions.log"
         self._log.touch()
         options = {"min": NODES, "max": nodes_max, "port": port, "data-dir": self.data, "interval-s": delay_s / 2}
         options |= {"node-requests": CAP, "node-cores": 100}  # so that the speed of the machine decides nothing
@@ -110,8 +99,8 @@ class Scene:
         self._options = [f"--{name}={value}" for name, value in options.items()]
 
     def start_autoscaler(self) -> Process:
-        process = Process([str(Path(sys.executable).with_name("ringwise")), "autoscale", *self._options], self._log)
-        self._stack.callback(process.stop)
+        process = Process([str(RINGWISE), "autoscale", *self._options], self._log)
+        self._trial.callback(process.stop)
         return process
 
     def run_until(self, offered: int, done: Callable[[], bool]) -> None:
@@ -132,41 +121,31 @@ class Scene:
         self.rows.append((title, nodes, offered, round((self.load.served - served) / (time.monotonic() - began_s))))
 
 
-def run(short: bool, figures: Path | None) -> None:
+def check(trial: Trial, short: bool) -> None:
     nodes_max, delay_s = (4, 1.0) if short else (6, 4.0)
     low, high = CAP // 2, round(0.9 * CAP * nodes_max)
-    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
-        scene = Scene(stack, Path(directory) / "cluster", nodes_max, delay_s)
-        load, autoscaler = scene.load, scene.start_autoscaler()
-        scene.measure("at first", low)
-        scene.measure("the load has risen", high)
-        scene.run_until(high, lambda: load.nodes == nodes_max and not load.changing)
-        scene.measure("nodes were added", high)
-        scene.run_until(low, lambda: any(" drain " in line for line in scene.decisions))
-        autoscaler.popen.kill()
-        print("(the autoscaler is killed, and started again)")
-        scene.start_autoscaler()
-        scene.run_until(low, lambda: any(f" release n{NODES + 1}:" in line for line in scene.decisions))
-        scene.measure("the load has fallen", low)
-        lost, directories = load.count_lost(), sorted(path.parent.name for path in scene.data.glob("*/identity"))
-    print(f"\nEach node is capped at {CAP} requests a second.\n")
-    print("| when | nodes | offered a second | served a second |\n| --- | ---: | ---: | ---: |")
-    for row in scene.rows:
-        print("| {} | {} | {:,} | {:,} |".format(*row))
-    print(f"\n{load.served:,} requests, {len(load.failures)} failed; {2 * len(load.keys):,} writes, {lost} lost")
-    if figures is not None:
-        figures.write_text(json.dumps({"rows": scene.rows, "served": load.served, "directories": directories}))
-    if load.failures or lost:
-        raise BenchmarkError(f"requests failed, or writes were lost: {load.failures[:5]}")
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description="Nodes come and go with the load")
-    parser.add_argument("--short", action="store_true", help="from three nodes to four and back")
-    parser.add_argument("--json", type=Path, help="write the figures to this file")
-    given = parser.parse_args()
-    return servers.run_to_the_end(lambda: run(given.short, given.json))
+    scene = Scene(trial, nodes_max, delay_s)
+    load, autoscaler = scene.load, scene.start_autoscaler()
+    scene.measure("at first", low)
+    scene.measure("the load has risen", high)
+    scene.run_until(high, lambda: load.nodes == nodes_max and not load.changing)
+    scene.measure("nodes were added", high)
+    scene.run_until(low, lambda: any(" drain " in line for line in scene.decisions))
+    autoscaler.popen.kill()
+    print("(the autoscaler is killed, and started again)")
+    scene.start_autoscaler()
+    scene.run_until(low, lambda: any(f" release n{NODES + 1}:" in line for line in scene.decisions))
+    scene.measure("the load has fallen", low)
+    headings = "when", "nodes", "offered a second", "served a second"
+    trial.table(f"Each node is capped at {CAP} requests a second", headings, scene.rows)
+    trial.note(f"{load.served:,} requests, of which {2 * len(load.keys):,} were writes")
+    trial.expect_none(load.failures, "requests failed")
+    trial.expect_none(load.lost(), "keys are lost")
+    directories = sorted(path.parent.name for path in scene.data.glob("*/identity"))
+    trial.figures = {"rows": scene.rows, "served": load.served, "directories": directories}
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    parser = Parser(__doc__)
+    parser.add_argument("--short", action="store_true", help="from three nodes to four and back")
+    parser.run(check)

@@ -12,25 +12,20 @@ Three things are checked, with buckets of all engines:
 
 from __future__ import annotations
 
-import argparse
 import json
 import subprocess
-import sys
-import tempfile
 import time
 from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from functools import partial
 from hashlib import shake_128
 from pathlib import Path
 from typing import Any
 
-import redis
 from harness import servers
-from harness.servers import BenchmarkError
-from redis.backoff import NoBackoff
-from redis.retry import Retry
+from harness.clients import client_of
+from harness.servers import RINGWISE, BenchmarkError
+from harness.trials import Parser, Trial
 
 from ringwise import Client
 from ringwise.core.data.keys import BUCKET_BYTES
@@ -38,7 +33,6 @@ from ringwise.core.data.versions import is_dead
 from ringwise.core.replica.merkle_tree import MerkleTree
 from ringwise.storage.backup import Backup, Snapshot, prefixes_of, snapshots_in
 
-RINGWISE = str(Path(sys.executable).with_name("ringwise"))
 BUCKETS = {
     "events": ("ENGINE", "lsm"),
     "pages": ("ENGINE", "btree"),
@@ -59,17 +53,17 @@ def command(*arguments: str) -> Any:
 
 def start(stack: ExitStack, directory: Path, nodes: int) -> int:
     """The first port of a cluster to which nothing was written."""
-    port = servers.free_ports([base + node for base in range(0, 5000, 1000) for node in range(nodes)])
+    port = servers.free_base(nodes)
     log = directory.with_suffix(".log")
     options = ["--nodes", str(nodes), "--port", str(port), "--data-dir", str(directory), "--membership", "wan"]
-    process = servers.Process([RINGWISE, "dev", *options], log)
+    process = servers.Process([str(RINGWISE), "dev", *options], log)
     stack.callback(process.stop)
     servers.wait_until_ready(lambda: "Ctrl-C stops it" in log.read_text(), process, "ringwise dev")
     return port
 
 
 def connect(port: int, bucket: Any = 0) -> Any:
-    return redis.Redis(port=port, db=bucket, socket_timeout=60, retry=Retry(NoBackoff(), 0), protocol=2)
+    return client_of(port, 60, db=bucket, protocol=2, decode_responses=False)
 
 
 def value_of(number: int, size: int = 100) -> bytes:
@@ -234,20 +228,14 @@ def run(directory: Path, keys: int, nodes: int, new_nodes: int) -> dict[str, flo
     return figures
 
 
-def report(keys: int, nodes: int, new_nodes: int) -> None:
-    with tempfile.TemporaryDirectory(prefix="ringwise-backup-") as directory:
-        for name, figure in run(Path(directory), keys, nodes, new_nodes).items():
-            print(f"{name:24}{figure:>14,}")
-    print("all hash trees are equal, and no acknowledged write is missing")
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--keys", type=int, default=300_000)
-    parser.add_argument("--nodes", type=int, default=3)
-    parser.add_argument("--new-nodes", type=int, default=4)
-    return servers.run_to_the_end(partial(report, **vars(parser.parse_args())))
+def check(trial: Trial, keys: int, nodes: int, new_nodes: int) -> None:
+    trial.figures = run(trial.directory, keys, nodes, new_nodes)
+    trial.table("All hash trees are equal, and no acknowledged write is missing", ("", ""), list(trial.figures.items()))
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    parser = Parser(__doc__)
+    parser.add_argument("--keys", type=int, default=300_000)
+    parser.add_argument("--nodes", type=int, default=3)
+    parser.add_argument("--new-nodes", type=int, default=4)
+    parser.run(check)

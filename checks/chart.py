@@ -3,7 +3,7 @@
     python -m checks.chart [--steps STEP,…] [--tls] [--ipv6] [--logs DIRECTORY]
 
 It needs root, and scripts/deploy-tools. harness/kube.py says what is real, and what stands in for the kubelet. The namespace
-admits only pods that meet the standard "restricted". A client writes all the time (ledger.py), and no write may be lost.
+admits only pods that meet the standard "restricted". A client writes all the time (deployed_writer.py), and no write may be lost.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from harness.kube import ControlPlane, Kubelet
 from harness.machines import Site, check, run
 from harness.servers import BenchmarkError, run_to_the_end, until
 
-from checks.ledger import PATIENCE_S, Ledger
+from checks.deployed_writer import PATIENCE_S, DeployedWriter
 
 CHART = machines.ROOT / "deploy" / "helm" / "ringwise"
 STEPS = ("evict", "grow", "roll_back", "shrink", "roll")
@@ -48,7 +48,7 @@ class Release:
         self._secret = plane.call("GET", f"{CORE}/secrets/ringwise")["data"]
         self._kubelet = Kubelet(site, plane, NAMESPACE)
         password = base64.b64decode(self._secret["password"]).decode()
-        self.ledger = Ledger(
+        self.writer = DeployedWriter(
             site.stack, lambda: [(each.address, 7379) for each in self._nodes()], password=password, **login
         )
 
@@ -112,13 +112,13 @@ class Release:
 
     def verify(self) -> str:
         self._until(lambda: len(self._nodes()) == self._replicas(), "all pods are ready")
-        self.ledger.wait_for_writes(1)
+        self.writer.wait_for_writes(1)
         self._until(self._is_content, "status, in a pod, is content")
         check(self._plane.call("GET", f"{CORE}/secrets/ringwise")["data"] == self._secret, "the passwords are the same")
-        return f"{self._replicas()} pods, {self.ledger.verify()}"
+        return f"{self._replicas()} pods, {self.writer.verify()}"
 
     def _is_content(self) -> bool:
-        if self.ledger.ask((self._nodes()[0].address, 7379), "RW.MEMBERS", "STATUS")["changing"]:
+        if self.writer.ask((self._nodes()[0].address, 7379), "RW.MEMBERS", "STATUS")["changing"]:
             return False
         status = json.loads(self._nodes()[0].run("ringwise", "status", "--json", codes=(0, 3)))
         names = [f"ringwise-{number}" for number in range(self._replicas())]

@@ -24,7 +24,7 @@ from harness import machines
 from harness.machines import TOOLS, Machine, Site, check, run
 from harness.servers import run_to_the_end, until
 
-from checks.ledger import PATIENCE_S, Ledger
+from checks.deployed_writer import PATIENCE_S, DeployedWriter
 
 PASSWORD = "correct horse"
 
@@ -67,8 +67,8 @@ def work(options: argparse.Namespace) -> None:
             machine.start(["ringwise", *service["command"]])
         for machine in nodes.values():
             until(lambda machine=machine: " ready " in machine.log(), f"{machine.name} is ready", PATIENCE_S)
-        ledger = Ledger(stack, lambda: published[7379], password=PASSWORD)
-        print(f"up       {ledger.verify()}", flush=True)
+        writer = DeployedWriter(stack, lambda: published[7379], password=PASSWORD)
+        print(f"up       {writer.verify()}", flush=True)
         for name, service in services.items():
             nodes[name].run(*service["healthcheck"]["test"][1:])
 
@@ -78,7 +78,7 @@ def work(options: argparse.Namespace) -> None:
         check(told == {f"{host}:{port}" for host, port in published[7379]}, f"status has the published ports: {told}")
         with redis.RedisCluster(*published[10379][0], password=PASSWORD) as client:
             check({(each.host, each.port) for each in client.get_nodes()} == {*published[10379]}, "the map has them")
-            check(all(client.get(f"key:{each}") for each in ledger.acknowledged[:20]), "a cluster client reads")
+            check(all(client.get(each) for each in writer.acknowledged[:20]), "a cluster client reads")
         host, port = published[8379][1]
         request = urllib.request.Request(
             f"http://{host}:{port}/live/cluster", headers={"Authorization": f"Bearer {PASSWORD}"}

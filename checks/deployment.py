@@ -4,29 +4,28 @@
 
 It needs root. Each machine is a network namespace with a volume of its own (harness/machines.py). It runs the command of
 deploy/ringwise.service from an installed wheel, as an unprivileged user, behind a wildcard listener. A client writes all the time
-(ledger.py). After each step `ringwise status` must be content, and every node must show every acknowledged write.
+(deployed_writer.py). After each step `ringwise status` must be content, and every node must show every acknowledged write.
 """
 
 from __future__ import annotations
 
-import argparse
 import json
 import random
 import re
 import shlex
 import signal
 import socket
-import sys
 import time
-from contextlib import ExitStack, suppress
-from pathlib import Path
+from contextlib import suppress
+from itertools import permutations
 from typing import Any
 
 from harness import machines
 from harness.machines import Machine, Site, check
-from harness.servers import run_to_the_end, until
+from harness.servers import until
+from harness.trials import Parser, Trial
 
-from checks.ledger import PATIENCE_S, Ledger
+from checks.deployed_writer import PATIENCE_S, DeployedWriter
 from ringwise.client.routing import parse_address
 
 UNIT = machines.ROOT / "deploy" / "ringwise.service"
@@ -75,9 +74,11 @@ class Cluster:
             }
             machine.mounts = {"/run/ringwise": self._files, "/var/lib/ringwise": site.volume()}
         self._serving: list[Machine] = []
-        self.ledger = Ledger(site.stack, lambda: [(each.address, PORT) for each in self._serving], password=PASSWORD)
+        self.writer = DeployedWriter(
+            site.stack, lambda: [(each.address, PORT) for each in self._serving], password=PASSWORD
+        )
         self._id = ""
-        self._backed_up: list[int] = []
+        self._backed_up: list[str] = []
 
     def start(self, order: str) -> None:
         *early, last = (self.machines[int(digit) - 1] for digit in order)
@@ -113,7 +114,7 @@ class Cluster:
         for machine in self.machines:
             machine.process.popen.send_signal(signal.SIGHUP)
             self._wait_for(machine, "passwords_reloaded")
-            check(self.ledger.ask((machine.address, PORT), "AUTH", "battery staple"), "the new password is valid")
+            check(self.writer.ask((machine.address, PORT), "AUTH", "battery staple"), "the new password is valid")
 
     def empty_disk(self) -> None:
         """The founder comes back without its data."""
@@ -126,22 +127,22 @@ class Cluster:
         self._wait_for_members(founder)
 
     def backup(self) -> None:
-        self._backed_up = self.ledger.acknowledged.copy()
+        self._backed_up = self.writer.acknowledged.copy()
         self._ringwise("backup", "--download", "/var/lib/ringwise/backup")
 
     def lose_two(self) -> str:
         """The survivor must have all writes from before a repair. Of later ones, it may lack those that were on their way."""
-        safe = set(self.ledger.acknowledged)
+        safe = set(self.writer.acknowledged)
         self._ringwise("repair", "--watch")
         survivor, *lost = self.machines
         self._lose(*lost)
         until(lambda: self._info(survivor)["members_up"] == 1, "the survivor misses both", PATIENCE_S)
         check("ringwise recover" in self._ringwise("status", codes=(0, 3)), "status names the remedy")
-        before = self.ledger.acknowledged.copy()
+        before = self.writer.acknowledged.copy()
         self._ringwise("recover", "--yes")
-        missing = self.ledger.missing((survivor.address, PORT), before)
+        missing = self.writer.missing((survivor.address, PORT), before)
         check(safe.isdisjoint(missing), f"the survivor has what it had got: it lacks {missing[:5]}")
-        self.ledger.forget(missing)
+        self.writer.forget(missing)
         return f"{len(missing)} of the last writes had not reached the survivor"
 
     def grow(self) -> None:
@@ -155,20 +156,20 @@ class Cluster:
         for machine in self.machines:
             self._wait_for(machine, " ready ")
         self._ringwise("restore", "/var/lib/ringwise/backup")
-        self.ledger.forget(set(self.ledger.acknowledged) - set(self._backed_up))
+        self.writer.forget(set(self.writer.acknowledged) - set(self._backed_up))
         self._wait_for_members(*self.machines)
         self._id = self._info(self.machines[0])["cluster_id"]
 
     def verify(self) -> str:
-        self.ledger.wait_for_writes(1)
+        self.writer.wait_for_writes(1)
         until(self._is_settled, "all nodes know each other's addresses, and no slot moves", PATIENCE_S)
         check({self._info(each)["cluster_id"] for each in self._serving} == {self._id}, "there is one cluster")
-        told = map(parse_address, self.ledger.ask((self._serving[0].address, PORT), "RW.MEMBERS"))
+        told = map(parse_address, self.writer.ask((self._serving[0].address, PORT), "RW.MEMBERS"))
         check({*told} == {(each.address, PORT) for each in self._serving}, "clients learn the addresses")
         deadline_s = time.monotonic() + PATIENCE_S
         while attention := self._attention():
             check(time.monotonic() < deadline_s, f"status is content: {attention}")
-        return self.ledger.verify()
+        return self.writer.verify()
 
     def _attention(self) -> list[str]:
         lines = json.loads(self._ringwise("status", "--json", codes=(0, 3)))["attention"]
@@ -178,7 +179,7 @@ class Cluster:
         time.sleep(0.3)
         addresses = {self._info(each)["node"]: f"{each.address}:{PORT}" for each in self._serving}
         for machine in self._serving:
-            info, status = self._info(machine), self.ledger.ask((machine.address, PORT), "RW.MEMBERS", "STATUS")
+            info, status = self._info(machine), self.writer.ask((machine.address, PORT), "RW.MEMBERS", "STATUS")
             known = {member["node"]: member["address"] for member in status["members"]}
             if known != addresses or status["changing"] or info["filling"] or info["members_up"] != len(addresses):
                 return False
@@ -189,7 +190,7 @@ class Cluster:
         return self._operator.run("ringwise", *words, "--host", host, codes=codes)
 
     def _info(self, machine: Machine) -> dict[str, Any]:
-        return self.ledger.ask((machine.address, PORT), "INFO", "ringwise")
+        return self.writer.ask((machine.address, PORT), "INFO", "ringwise")
 
     def _start(self, *some: Machine) -> None:
         for machine in some:
@@ -221,33 +222,22 @@ class Cluster:
             machine.mounts["/var/lib/ringwise"] = self._site.volume()
 
 
-def work(options: argparse.Namespace) -> None:
-    with ExitStack() as stack:
-        if not options.installed:
-            machines.install()
-        print(f"{'unit':<11} {verify_unit()}", flush=True)
-        cluster = Cluster(Site(stack, options.logs, ipv6=options.ipv6))
-        cluster.start(options.order)
-        print(f"{'start ' + options.order:<11} {cluster.verify()}", flush=True)
-        for step in options.steps:
-            remark = getattr(cluster, step)()
-            print(f"{step:<11} {cluster.verify()}" + (f"; {remark}" if remark else ""), flush=True)
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--steps", type=lambda text: text.split(","), default=STEPS, help=",".join(STEPS))
-    parser.add_argument(
-        "--order", default="".join(random.sample("123", 3)), help="of the first starts; default: by chance"
-    )
-    parser.add_argument("--ipv6", action="store_true", help="seeds are names that have only IPv6 addresses")
-    parser.add_argument("--logs", type=Path)
-    parser.add_argument("--installed", action="store_true", help="use the installation of the last run")
-    options = parser.parse_args()
-    if not {*options.steps} <= {*STEPS} or sorted(options.order) != [*"123"]:
-        parser.error("there is no such step or order")
-    return run_to_the_end(lambda: work(options))
+def deploy(trial: Trial, steps: list[str], order: str, ipv6: bool, installed: bool) -> None:
+    if not installed:
+        machines.install()
+    trial.note(f"{'unit':<11} {verify_unit()}")
+    cluster = Cluster(Site(trial, trial.logs, ipv6=ipv6))
+    cluster.start(order)
+    trial.note(f"{'start ' + order:<11} {cluster.verify()}")
+    for step in steps:
+        remark = getattr(cluster, step)()
+        trial.note(f"{step:<11} {cluster.verify()}" + (f"; {remark}" if remark else ""))
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    parser, orders = Parser(__doc__), list(map("".join, permutations("123")))
+    parser.add_some_of("--steps", STEPS)
+    parser.add_argument("--order", choices=orders, default=random.choice(orders), help="of the first starts")
+    parser.add_argument("--ipv6", action="store_true", help="seeds are names that have only IPv6 addresses")
+    parser.add_argument("--installed", action="store_true", help="use the installation of the last run")
+    parser.run(deploy)

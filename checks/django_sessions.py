@@ -14,26 +14,21 @@ sides of a partition answer.
 
 from __future__ import annotations
 
-import argparse
 import random
-import re
 import sys
-import tempfile
 import threading
 import time
 from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import ExitStack
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 import redis
 from harness import report, servers
+from harness.clients import call
 from harness.network import Network, address_of
-from redis.backoff import NoBackoff
-from redis.retry import Retry
+from harness.trials import Parser, Trial
 
 from checks import django_site
 from checks.django_site import ACKNOWLEDGED, REFUSED, STALE, UNKNOWN, Session
@@ -51,16 +46,14 @@ HEADINGS = ("fault", "s", "created", "changed", "logged out", REFUSED, UNKNOWN, 
 
 
 class Cluster:
-    def __init__(self, stack: ExitStack, network: Network, data: Path, logs: Path) -> None:
-        self.network = network
+    def __init__(self, trial: Trial) -> None:
+        self.network = Network(trial, NEWCOMER)
         self.serving: list[int] = []  # the nodes that get requests
-        self._stack, self._data, self._logs = stack, data, logs
+        self._trial, self._data = trial, trial.directory
         self._processes: dict[int, servers.Process] = {}
 
     def ask(self, node: int, *words: str) -> Any:
-        options: Any = {"protocol": 3, "decode_responses": True, "retry": Retry(NoBackoff(), 0)}
-        with redis.Redis(address_of(node), PORT, socket_timeout=django_site.TIMEOUT_S, **options) as client:
-            return client.execute_command(*words)
+        return call(PORT, *words, timeout_s=django_site.TIMEOUT_S, host=address_of(node))
 
     def start(self, *nodes: int) -> None:
         """The nodes get requests as soon as they answer."""
@@ -68,8 +61,8 @@ class Cluster:
             command = [*self.network.inside(node), sys.executable, "-m", "ringwise.cli", "serve", "--insecure"]
             command += ["--name", f"n{node}", "--host", address_of(node), "--data-dir", str(self._data / f"n{node}")]
             command += ["--expect", str(NODES), *(("--join", f"{address_of(1)}:{PEER_PORT}") if node > 1 else ())]
-            self._processes[node] = servers.Process(command, self._logs / f"n{node}.log")
-            self._stack.callback(self._processes[node].stop)
+            self._processes[node] = servers.Process(command, self._data / f"n{node}.log")
+            self._trial.callback(self._processes[node].stop)
         for node in nodes:
             servers.wait_until_ready(lambda node=node: self._answers(node), self._processes[node], f"n{node}")
             self.serving = [*self.serving, node]
@@ -98,10 +91,6 @@ class Cluster:
         for node in self.serving:
             self.ask(node, "RW.REPAIR")
         self._until(lambda node: not self.ask(node, "RW.REPAIR", "STATUS")["running"], "the repair is over")
-
-    def logged_errors(self) -> list[str]:
-        logs = "".join(process.log.read_text() for process in self._processes.values())
-        return re.findall(r"^.* (?:error|critical) .*$", logs, re.MULTILINE)
 
     def _answers(self, node: int) -> bool:
         try:
@@ -140,7 +129,7 @@ def faults_of(cluster: Cluster) -> list[Fault]:
     ]
 
 
-class Trial:
+class Browsers:
     def __init__(self, cluster: Cluster, pool: ThreadPoolExecutor, seed: int) -> None:
         self._cluster, self._pool, self._chance = cluster, pool, random.Random(seed)
         self._browsers = threading.Semaphore(BROWSERS)
@@ -221,67 +210,54 @@ def counts_during(fault: Fault, sessions: list[Session]) -> Counter[str]:
     )
 
 
-def judge(cluster: Cluster, faults: list[Fault], sessions: list[Session], zero_s: float, logs: Path) -> None:
-    """Prints the result. Raises BenchmarkError if the run has failed."""
+def judge(trial: Trial, cluster: Cluster, faults: list[Fault], sessions: list[Session], zero_s: float) -> None:
     wrong = losses(cluster, sessions, zero_s)
     cluster.repair()  # an old copy that no read has met could still come back
     wrong = losses(cluster, sessions, zero_s) | wrong
     histories = [history for _, history in wrong.values()]
-    (logs / "losses.txt").write_text("\n".join(histories))
+    (trial.directory / "losses.log").write_text("\n".join(histories))
     for history in histories[:HISTORIES_MAX]:
         print(history)
-    failures = ["acknowledged writes are lost"] if wrong else []
+    trial.expect_none(wrong, "sessions do not show what was acknowledged")
     rows = []
     for fault in faults:
         counts = counts_during(fault, sessions)
         period = f"{fault.began_s - zero_s:.1f}-{fault.ended_s - zero_s:.1f}"
-        rows.append([fault.title, period, *(str(counts[name]) for name in (*WRITES, REFUSED, UNKNOWN, STALE))])
+        rows.append([fault.title, period, *(counts[name] for name in (*WRITES, REFUSED, UNKNOWN, STALE))])
         if min(counts["SET"], counts["DEL"]) < max(1, ACKNOWLEDGED_MIN * len(sessions) / len(faults)):
-            failures.append(f"too few writes were acknowledged during '{fault.title}' to show anything")
-    report.show_table("Commands during the faults", HEADINGS, rows)
+            trial.failures.append(f"too few writes were acknowledged during '{fault.title}' to show anything")
+    trial.table("Commands during the faults", HEADINGS, rows)
     total = Counter(event.command for each in sessions for event in each.history if event.outcome == ACKNOWLEDGED)
     kinds = Counter(kind for kind, _ in wrong.values())
     print(f"{sum(each.empty_logouts for each in sessions):,} logouts sent no DEL, as Django could not read the session")
     print(f"acknowledged: {total['SET NX']:,} sessions, {total['SET']:,} changes, {total['DEL']:,} logouts")
     print(f"after healing: {kinds['lost']:,} changes lost, {kinds['back']:,} sessions back")
-    failures += [f"in a node's log: {line}" for line in cluster.logged_errors()[:3]]
-    if failures:
-        raise servers.BenchmarkError("; ".join(failures))
+    trial.expect_clean_logs()
 
 
-def work(count: int, seed: int, logs: Path | None) -> None:
-    with tempfile.TemporaryDirectory(prefix="ringwise-django-") as name, ExitStack() as stack:
-        logs = logs or Path(name)
-        logs.mkdir(parents=True, exist_ok=True)
-        cluster = Cluster(stack, Network(stack, NEWCOMER), Path(name), logs)
-        django_site.configure({node: f"redis://{address_of(node)}:{PORT}" for node in range(1, NEWCOMER + 1)})
-        cluster.start(1)
-        cluster.start(*range(2, NODES + 1))
-        cluster.wait_for_links()
-        cluster.wait_for_moves()
-        trial = Trial(cluster, stack.enter_context(ThreadPoolExecutor(BROWSERS)), seed)
-        faults, sessions, zero_s = faults_of(cluster), [Session() for _ in range(count)], time.monotonic()
-        earlier: list[Session] = []
-        for number, fault in enumerate(faults):
-            report.say(f"{time.monotonic() - zero_s:3.0f} s: {fault.title}")
-            new = sessions[number :: len(faults)]
-            trial.run(fault, new, earlier)
-            earlier = new
-        cluster.wait_for_hints()
-        judge(cluster, faults, sessions, zero_s, logs)
-
-
-def main() -> int:
-    summary = (__doc__ or "").partition("\n")[0]
-    parser = argparse.ArgumentParser(prog="python -m checks.django_sessions", description=summary)
-    parser.add_argument("--sessions", type=int, default=3000, help="default: %(default)s")
-    parser.add_argument("--seed", type=int, default=1, help="for the choice of requests and nodes")
-    parser.add_argument("--logs", type=Path, help="keep the nodes' logs and the history of each loss in this directory")
-    given = parser.parse_args()
-    if given.sessions < 1:
-        parser.error("--sessions must be at least 1")
-    return servers.run_to_the_end(lambda: work(given.sessions, given.seed, given.logs))
+def check(trial: Trial, sessions: int, seed: int) -> None:
+    if sessions < 1:
+        raise servers.BenchmarkError("--sessions must be at least 1")
+    cluster = Cluster(trial)
+    django_site.configure({node: f"redis://{address_of(node)}:{PORT}" for node in range(1, NEWCOMER + 1)})
+    cluster.start(1)
+    cluster.start(*range(2, NODES + 1))
+    cluster.wait_for_links()
+    cluster.wait_for_moves()
+    browsers = Browsers(cluster, trial.enter_context(ThreadPoolExecutor(BROWSERS)), seed)
+    faults, every, zero_s = faults_of(cluster), [Session() for _ in range(sessions)], time.monotonic()
+    earlier: list[Session] = []
+    for number, fault in enumerate(faults):
+        report.say(f"{time.monotonic() - zero_s:3.0f} s: {fault.title}")
+        new = every[number :: len(faults)]
+        browsers.run(fault, new, earlier)
+        earlier = new
+    cluster.wait_for_hints()
+    judge(trial, cluster, faults, every, zero_s)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    parser = Parser(__doc__)
+    parser.add_argument("--sessions", type=int, default=3000, help="default: %(default)s")
+    parser.add_argument("--seed", type=int, default=1, help="for the choice of requests and nodes")
+    parser.run(check)

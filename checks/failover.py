@@ -15,13 +15,11 @@ The programs of checks/failover_clients/ are built in build/failover/. They prin
 
 from __future__ import annotations
 
-import argparse
 import os
 import shutil
 import signal
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -32,8 +30,10 @@ from pathlib import Path
 
 import redis
 from harness import report, servers
+from harness.ledger import Ledger
 from harness.ports import free_ports
 from harness.servers import BenchmarkError, Process, until
+from harness.trials import Parser, Trial
 
 ROOT = Path(__file__).parent.parent
 BUILD = ROOT / "build" / "failover"
@@ -160,12 +160,14 @@ def resume(pid: int) -> None:
         os.kill(pid, signal.SIGCONT)
 
 
-def run_case(system: str, name: str, command: list[str], fault: str, timeout_ms: int) -> Outcome:
-    with tempfile.TemporaryDirectory() as temporary, ExitStack() as stack:
-        folder = Path(temporary)
-        started = (start_ringwise if system == "ringwise" else start_redis)(stack, folder)
-        ports = [start_haproxy(stack, folder, started.ports)] if name == "haproxy" else started.ports
-        client = Client(stack, [*command, str(timeout_ms), *map(str, ports)], folder / "client.log")
+def run_case(
+    system: str, name: str, command: list[str], fault: str, timeout_ms: int, logs: Path | None = None
+) -> Outcome:
+    with Trial(logs) as trial:
+        folder = trial.directory
+        started = (start_ringwise if system == "ringwise" else start_redis)(trial, folder)
+        ports = [start_haproxy(trial, folder, started.ports)] if name == "haproxy" else started.ports
+        client = Client(trial, [*command, str(timeout_ms), *map(str, ports)], folder / "client.log")
         if not client.gets_acknowledgements():
             raise BenchmarkError(f"{name} cannot write to {system}:\n{client.process.tail()}")
         victim = int(client.lines("node")[0][0])
@@ -173,7 +175,7 @@ def run_case(system: str, name: str, command: list[str], fault: str, timeout_ms:
             raise BenchmarkError(f"{name} is connected to process {victim}, which is none of the servers")
         before = len(client.lines("ack")) - 1
         os.kill(victim, signal.SIGKILL if fault == "kill" else signal.SIGSTOP)
-        stack.callback(resume, victim)
+        trial.callback(resume, victim)
         recovered = client.gets_acknowledgements()
         if fault == "pause":
             resume(victim)
@@ -182,43 +184,32 @@ def run_case(system: str, name: str, command: list[str], fault: str, timeout_ms:
         acks = client.lines("ack")
         times = [float(at) for _, at in acks[before:]]
         pause_s = max(later - earlier for earlier, later in pairwise(times)) if recovered else float("inf")
-        with redis.Redis("127.0.0.1", started.reader()) as reader:
-            lost = sum(reader.get(f":1:{number}") != number.encode() for number, _ in acks)
+        with redis.Redis("127.0.0.1", started.reader(), decode_responses=True) as reader:
+            lost = len(Ledger.of({f":1:{number}": number for number, _ in acks}).lost(reader))
         return Outcome(pause_s, len(client.lines("error")), len(acks), lost)
 
 
-def run(given: argparse.Namespace) -> None:
-    commands = {name: install(name) for name in given.clients}
-    limit_s = given.timeout_ms / 1000 + SLACK_S
-    rows, failed = [], []
-    for name, fault, system in product(given.clients, given.faults, given.systems):
+def check(trial: Trial, clients: list[str], faults: list[str], systems: list[str], timeout_ms: int) -> None:
+    commands = {name: install(name) for name in clients}
+    limit_s, rows = timeout_ms / 1000 + SLACK_S, []
+    for name, fault, system in product(clients, faults, systems):
         if (name, system) == ("haproxy", "redis"):
             continue
-        outcome = run_case(system, name, commands[name], fault, given.timeout_ms)
-        report.say(f"{name}, {fault}, {system}: {outcome}")
-        counts = outcome.errors, outcome.acknowledged, outcome.lost
-        rows.append([name, fault, system, f"{outcome.pause_s:.2f}", *map(str, counts)])
-        if system == "ringwise" and (outcome.lost or outcome.pause_s > limit_s):
-            failed.append(f"{name} ({fault})")
+        case = f"{name}-{fault}-{system}"
+        outcome = run_case(system, name, commands[name], fault, timeout_ms, trial.logs and trial.logs / case)
+        report.say(f"{case}: {outcome}")
+        rows.append([name, fault, system, f"{outcome.pause_s:.2f}", outcome.errors, outcome.acknowledged, outcome.lost])
+        if system == "ringwise":
+            trial.expect(not outcome.lost, f"{case}: writes are lost")
+            trial.expect(outcome.pause_s <= limit_s, f"{case}: a pause of more than {limit_s:.1f} s")
     headings = "client", "fault", "system", "longest pause, s", "errors", "acknowledged", "lost"
-    print(report.markdown_table(headings, rows))
-    print(f"\nThe timeout of the clients is {given.timeout_ms} ms. {report.machine_text(report.machine())}.")
-    if failed:
-        raise BenchmarkError(f"a lost write, or a pause of more than {limit_s:.1f} s: {', '.join(failed)}")
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m checks.failover", description="Clients whose node fails")
-    choices = {"clients": CLIENTS, "faults": ("kill", "pause"), "systems": ("ringwise", "redis")}
-    for option, names in choices.items():
-        parser.add_argument(f"--{option}", type=lambda text: text.split(","), default=names, help=",".join(names))
-    parser.add_argument("--timeout-ms", type=int, default=2000, help="of the clients")
-    given = parser.parse_args()
-    for option, names in choices.items():
-        if not set(getattr(given, option)) <= set(names):
-            parser.error(f"--{option} takes some of {','.join(names)}")
-    return servers.run_to_the_end(partial(run, given))
+    trial.table(f"Clients with a timeout of {timeout_ms} ms", headings, rows, 3)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    parser = Parser(__doc__)
+    parser.add_some_of("--clients", CLIENTS)
+    parser.add_some_of("--faults", ("kill", "pause"))
+    parser.add_some_of("--systems", ("ringwise", "redis"))
+    parser.add_argument("--timeout-ms", type=int, default=2000, help="of the clients")
+    parser.run(check)

@@ -9,17 +9,14 @@ Celery and dramatiq have checks/task_queues.py.
 
 from __future__ import annotations
 
-import argparse
 import os
 import shutil
 import subprocess
 import sys
-import tempfile
-from contextlib import ExitStack
 from pathlib import Path
 
 from harness import report, servers
-from harness.servers import BenchmarkError
+from harness.trials import Parser, Trial
 
 SCENARIOS = Path(__file__).resolve().with_name("library_scenarios")
 BUILD = SCENARIOS.parents[1] / "build" / "libraries"
@@ -80,43 +77,21 @@ def result_of(library: str, ports: list[int]) -> str:
     return f"failed: {done.stderr[-1200:]}" if done.returncode else done.stdout.strip()
 
 
-def check(libraries: list[str]) -> None:
-    wrong = []
-    with ExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        redis = servers.redis_alone(stack, directory / "redis").ports
-        ports = [node.port for node in servers.serve(stack, directory / "nodes", "--membership", "lan")]
-        grouping = [
-            Path(sys.executable).with_name("ringwise"),
-            "bucket",
-            "set",
-            "1",
-            "--grouped",
-            "--port",
-            str(ports[0]),
-        ]
-        subprocess.run(grouping, check=True, stdout=subprocess.DEVNULL)
-        for library in libraries:
-            theirs = result_of(library, redis * len(ports))
-            ours = "not run" if theirs.startswith("failed: ") else result_of(library, ports)
-            if ours == theirs:
-                print(f"{library}: as on Redis: {ours}", flush=True)
-            else:
-                print(f"{library}: DIFFERS\n  Redis: {theirs}\n  Ringwise: {ours}", flush=True)
-                wrong.append(library)
-    if wrong:
-        raise BenchmarkError(f"these differ from Redis: {', '.join(wrong)}")
-
-
-def main() -> int:
-    known = f"{ORDINARY} {GROUPED} {NODE}".split()
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--only", type=lambda text: text.split(","), default=known, help=f"some of {','.join(known)}")
-    libraries = parser.parse_args().only
-    if unknown := set(libraries) - set(known):
-        parser.error(f"there is no scenario for {', '.join(sorted(unknown))}")
-    return servers.run_to_the_end(lambda: check(libraries))
+def check(trial: Trial, only: list[str]) -> None:
+    redis = servers.redis_alone(trial, trial.directory / "redis").ports
+    ports = [node.port for node in servers.serve(trial, trial.directory, "--membership", "lan")]
+    subprocess.check_output([servers.RINGWISE, "bucket", "set", "1", "--grouped", f"--port={ports[0]}"])
+    for library in only:
+        theirs = result_of(library, redis * len(ports))
+        ours = "not run" if theirs.startswith("failed: ") else result_of(library, ports)
+        if ours == theirs:
+            trial.note(f"{library}: as on Redis: {ours}")
+        else:
+            trial.note(f"{library}: DIFFERS\n  Redis: {theirs}\n  Ringwise: {ours}")
+            trial.failures.append(f"{library} differs from Redis")
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    parser = Parser(__doc__)
+    parser.add_some_of("--only", f"{ORDINARY} {GROUPED} {NODE}".split())
+    parser.run(check)

@@ -6,12 +6,10 @@ catch-up, where it has to find differences.
 
 from __future__ import annotations
 
-import argparse
 import json
 import random
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -21,6 +19,8 @@ from typing import Any
 
 import redis
 from harness import report, servers
+from harness.dev_cluster import DevCluster
+from harness.trials import Parser, Trial
 
 DATABASES = (0, 3)
 KINDS = {"string": 700, "counter": 100, "hash": 80, "set": 55, "zset": 55, "hll": 5, "list": 4, "stream": 1}
@@ -149,15 +149,15 @@ def run(directory: Path, source_port: int, ports: list[int], keys: int) -> None:
         report.say(f"Redis got {writer.result():,} writes meanwhile")
         wanted = [contents(client) for client in sources]
 
-        def check() -> int:
+        def count_different() -> int:
             count = sum(len(differences(each, contents(client))) for each, client in zip(wanted, targets, strict=True))
             report.say(f"redis-py finds that {count:,} of {sum(map(len, wanted)):,} keys differ")
             return count
 
-        if not check():
+        if not count_different():
             raise servers.BenchmarkError("the check is blind: it finds no difference before the catch-up")
         last = run_import(directory, source_port, ports[0])
-        if check() or last["different"]:
+        if count_different() or last["different"]:
             raise servers.BenchmarkError("keys differ after the last catch-up")
     unsupported = {
         (str(db), key.decode())
@@ -171,20 +171,14 @@ def run(directory: Path, source_port: int, ports: list[int], keys: int) -> None:
     report.say(f"exactly the {len(unsupported):,} streams are listed")
 
 
-def work(keys: int) -> None:
-    with tempfile.TemporaryDirectory(prefix="ringwise-moving-in-") as name, ExitStack() as stack:
-        source = servers.redis_alone(stack, Path(name, "redis"))
-        cluster = servers.ringwise(stack, Path(name, "ringwise"), "quorum", "lan")
-        servers.ask(cluster.ports[0], "FLUSHALL")
-        run(Path(name), source.ports[0], cluster.ports, keys)
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m checks.moving_in", description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--keys", type=int, default=200_000)
-    keys = parser.parse_args().keys
-    return servers.run_to_the_end(lambda: work(keys))
+def check(trial: Trial, keys: int) -> None:
+    source = servers.redis_alone(trial, trial.directory / "redis")
+    ports = DevCluster(trial, membership="lan").system.ports
+    servers.ask(ports[0], "FLUSHALL")
+    run(trial.directory, source.ports[0], ports, keys)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    parser = Parser(__doc__)
+    parser.add_argument("--keys", type=int, default=200_000)
+    parser.run(check)

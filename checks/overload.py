@@ -12,21 +12,16 @@ than they flush it. Some writes must be refused, and exactly the others must be 
 Exits with 1 if less than 80% of the best rate is served, if memory grows in the second half, or if an error is not TRYAGAIN.
 """
 
-import argparse
 import random
 import socket
-import sys
-import tempfile
 from collections import Counter
-from contextlib import ExitStack
-from functools import partial
-from pathlib import Path
 
 from bench.openloop import Load, best_rate, watch
 from harness import generator, report, servers
+from harness.dev_cluster import DevCluster
 from harness.generator import command, key_of
-from harness.servers import BenchmarkError, System
-from harness.shares import capped
+from harness.shares import cap_each
+from harness.trials import Parser, Trial
 
 TIMES = 3
 SERVED_SHARE_MIN = 0.8
@@ -37,7 +32,6 @@ VALUE = b"x" * 100
 RAMP_SECONDS = 6
 CROWD, WAVES = 300, 8
 LARGE = b"x" * 8_000  # not so large that the node stops reading its sender
-PERIOD_MS = 20  # of the cap: short, so that a node is slow, and does not stand still
 
 
 def mixed_requests() -> list[bytes]:
@@ -53,42 +47,36 @@ def mixed_requests() -> list[bytes]:
     return [request(rng.randrange(KEYS)) for _ in range(REQUESTS)]
 
 
-def cap(stack: ExitStack, system: System, share: float) -> None:
-    for pid in system.pids if share else ():
-        stack.enter_context(capped([pid], share, PERIOD_MS))
+def crowd(trial: Trial, share: float) -> Counter[str]:
+    """Returns the replies to its writes."""
+    system = DevCluster(trial, more=["--memtable-mb", "1"]).system
+    cap_each(trial, system.pids, share)
+    addresses = [("127.0.0.1", system.ports[number % servers.NODES]) for number in range(CROWD)]
+    sockets = [trial.enter_context(socket.create_connection(address, 60)) for address in addresses]
+    lines = [trial.enter_context(each.makefile("rb")) for each in sockets]
+
+    def ask(wave: int, name: bytes, *rest: bytes) -> dict[str, str]:
+        keys = [f"{wave}:{number}" for number in range(CROWD)]
+        for each, key in zip(sockets, keys, strict=True):
+            each.sendall(command(name, key.encode(), *rest))
+        return {key: each.readline().decode()[1:-2] for each, key in zip(lines, keys, strict=True)}
+
+    replies = {key: reply for wave in range(WAVES) for key, reply in ask(wave, b"SET", LARGE).items()}
+    found = {key: reply for wave in range(WAVES) for key, reply in ask(wave, b"EXISTS").items()}
+    contradicting = [key for key, reply in replies.items() if found[key] != str(int(reply == "OK"))]
+    trial.expect_none(contradicting, "keys contradict their reply")
+    words = {text.partition(" ")[0] for text in replies.values()}
+    trial.expect(words == {"OK", "TRYAGAIN"}, "it has not got both OK and TRYAGAIN, and only these")
+    return Counter(replies.values())
 
 
-def crowd(share: float) -> tuple[Counter[str], int]:
-    """The replies to its writes, and the number of keys that contradict their reply."""
-    replies: dict[bytes, str] = {}
-    with ExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-overload-")))
-        system = servers.ringwise(stack, directory / "cluster", "quorum", more=["--memtable-mb", "1"])
-        cap(stack, system, share)
-        addresses = [("127.0.0.1", system.ports[number % servers.NODES]) for number in range(CROWD)]
-        sockets = [stack.enter_context(socket.create_connection(address, 60)) for address in addresses]
-        lines = [stack.enter_context(each.makefile("rb")) for each in sockets]
-
-        def ask(wave: int, name: bytes, *rest: bytes) -> dict[bytes, str]:
-            keys = [b"%d:%d" % (wave, number) for number in range(CROWD)]
-            for each, key in zip(sockets, keys, strict=True):
-                each.sendall(command(name, key, *rest))
-            return {key: each.readline().decode()[1:-2] for each, key in zip(lines, keys, strict=True)}
-
-        for wave in range(WAVES):
-            replies |= ask(wave, b"SET", LARGE)
-        found = {key: reply for wave in range(WAVES) for key, reply in ask(wave, b"EXISTS").items()}
-    return Counter(replies.values()), sum(found[key] != str(int(reply == "OK")) for key, reply in replies.items())
-
-
-def check(seconds: int, share: float, connections: int) -> None:
+def check(trial: Trial, seconds: int, share: float, connections: int) -> None:
     requests, lanes = mixed_requests(), max(1, connections // servers.NODES)
-    with ExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-overload-")))
-        system = servers.ringwise(stack, directory / "cluster", "quorum")
+    with trial.part("load") as part:
+        system = DevCluster(part).system
         generator.preload(system.ports[0], KEYS, len(VALUE))
         generator.measure_all(system.ports, generator.ANY, requests[: 3 * KEYS])  # makes most counters and hashes
-        cap(stack, system, share)
+        cap_each(part, system.pids, share)
         best = best_rate(system, lambda _: requests, lanes, RAMP_SECONDS)
         load = Load(requests, TIMES * best, seconds, persists=True)
         good, memory = [0], [system.rss_bytes() / 1e6]
@@ -100,7 +88,8 @@ def check(seconds: int, share: float, connections: int) -> None:
                 report.say(f"{second} s: {(good[-1] - good[-11]) / 10:,.0f}/s served, {memory[-1]:,.0f} MB")
 
         watch(load, system.ports, look, lanes)
-    replies, contradictions = crowd(share)
+    with trial.part("crowd") as part:
+        replies = crowd(part, share)
     served, first, second = good[-1] / seconds, max(memory[: seconds // 2 + 1]), max(memory[seconds // 2 + 1 :])
     rows = [
         ["best rate, a second", f"{best:,.0f}"],
@@ -109,28 +98,17 @@ def check(seconds: int, share: float, connections: int) -> None:
         ["not taken", f"{load.dropped / seconds:,.0f}"],
         ["errors", ", ".join(f"{count:,} {word}" for word, count in load.errors.items()) or "none"],
         ["MB of all nodes: before, first half, second half", f"{memory[0]:,.0f}, {first:,.0f}, {second:,.0f}"],
-        *([f"the crowd: {text}", f"{count:,}"] for text, count in replies.most_common()),
+        *([f"the crowd: {text}", count] for text, count in replies.most_common()),
     ]
-    print(report.markdown_table((f"{seconds} s, {lanes * servers.NODES} connections", ""), rows))
-    words = {text.partition(" ")[0] for text in replies}
-    faults = {
-        f"less than {SERVED_SHARE_MIN:.0%} of the best rate was served": served < SERVED_SHARE_MIN * best,
-        "memory has grown in the second half": second > GROWTH_MAX * first,
-        f"not every error is TRYAGAIN; the first was: {load.first_failure}": bool(load.errors.keys() - {"TRYAGAIN"}),
-        "the crowd has not got both OK and TRYAGAIN, and only these": words != {"OK", "TRYAGAIN"},
-        f"{contradictions:,} keys of the crowd contradict their reply": contradictions > 0,
-    }
-    if any(faults.values()):
-        raise BenchmarkError("; ".join(text for text, is_true in faults.items() if is_true))
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m checks.overload", description=__doc__.partition("\n")[0])
-    parser.add_argument("--seconds", type=int, default=60)
-    parser.add_argument("--share", type=float, default=0.3, help="of a core for each node; 0: no limit")
-    parser.add_argument("--connections", type=int, default=48)
-    return servers.run_to_the_end(partial(check, **vars(parser.parse_args())))
+    trial.table(f"{seconds} s, {lanes * servers.NODES} connections", ("", ""), rows)
+    trial.expect(served >= SERVED_SHARE_MIN * best, f"less than {SERVED_SHARE_MIN:.0%} of the best rate was served")
+    trial.expect(second <= GROWTH_MAX * first, "memory has grown in the second half")
+    trial.expect(load.errors.keys() <= {"TRYAGAIN"}, f"not every error is TRYAGAIN; the first: {load.first_failure}")
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    parser = Parser(__doc__)
+    parser.add_argument("--seconds", type=int, default=60)
+    parser.add_argument("--share", type=float, default=0.3, help="of a core for each node; 0: no limit")
+    parser.add_argument("--connections", type=int, default=48)
+    parser.run(check)

@@ -8,18 +8,14 @@ Ends with 1 if it waits 250 ms or gets an error, or if a stopped script has chan
 
 from __future__ import annotations
 
-import argparse
-import sys
-import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
 from itertools import cycle
-from pathlib import Path
 
 import redis
-from harness import report, servers
+from harness import servers
 from harness.servers import BenchmarkError
+from harness.trials import Parser, Trial
 
 WAIT_MS_MAX = 250
 CONNECTIONS, PIPELINE = 3, 4
@@ -47,30 +43,26 @@ def send_slow(port: int, script: str, key: str, until_s: float) -> int:
     return stopped
 
 
-def check(seconds: float) -> None:
-    rows, longest_ms = [], 0.0
-    with ExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        port = servers.serve(stack, directory, "--membership", "lan")[0].port
-        pids = servers.pids_listening([port])
-        bystander, pool = (
-            stack.enter_context(redis.Redis(port=port)),
-            stack.enter_context(ThreadPoolExecutor(CONNECTIONS)),
-        )
-        bystander.execute_command(*QUICK)
-        for title, script in SCRIPTS.items():
-            until_s, waits_ms, busy_ms = time.monotonic() + seconds, [], 0.0
-            senders = [pool.submit(send_slow, port, script, f"slow{each}", until_s) for each in range(CONNECTIONS)]
-            lines = cycle([("INCR", "count"), ("GET", "count"), QUICK])
-            while not all(each.done() for each in senders):
-                began_s, used_s = time.monotonic(), servers.cpu_seconds(pids)
-                bystander.execute_command(*next(lines))
-                waits_ms.append(1000 * (time.monotonic() - began_s))
-                busy_ms = max(busy_ms, 1000 * (servers.cpu_seconds(pids) - used_s))
-                time.sleep(0.005)
-            longest_ms = max(longest_ms, *waits_ms)
-            figures = sum(each.result() for each in senders), len(waits_ms), max(waits_ms), busy_ms
-            rows.append([title, *(f"{each:.0f}" for each in figures)])
+def check(trial: Trial, seconds: float) -> None:
+    rows = []
+    port = servers.serve(trial, trial.directory, "--membership", "lan")[0].port
+    pids = servers.pids_listening([port])
+    bystander = trial.enter_context(redis.Redis(port=port))
+    pool = trial.enter_context(ThreadPoolExecutor(CONNECTIONS))
+    bystander.execute_command(*QUICK)
+    for title, script in SCRIPTS.items():
+        until_s, waits_ms, busy_ms = time.monotonic() + seconds, [], 0.0
+        senders = [pool.submit(send_slow, port, script, f"slow{each}", until_s) for each in range(CONNECTIONS)]
+        lines = cycle([("INCR", "count"), ("GET", "count"), QUICK])
+        while not all(each.done() for each in senders):
+            began_s, used_s = time.monotonic(), servers.cpu_seconds(pids)
+            bystander.execute_command(*next(lines))
+            waits_ms.append(1000 * (time.monotonic() - began_s))
+            busy_ms = max(busy_ms, 1000 * (servers.cpu_seconds(pids) - used_s))
+            time.sleep(0.005)
+        trial.expect(max(waits_ms) < WAIT_MS_MAX, f"{title}: the bystander has waited {max(waits_ms):.0f} ms")
+        figures = sum(each.result() for each in senders), len(waits_ms), max(waits_ms), busy_ms
+        rows.append([title, *(f"{each:.0f}" for each in figures)])
     headings = (
         "script",
         "stopped",
@@ -78,17 +70,10 @@ def check(seconds: float) -> None:
         "longest wait, ms",
         "most processor time of the node in one, ms",
     )
-    print(report.markdown_table(headings, rows))
-    if longest_ms >= WAIT_MS_MAX:
-        raise BenchmarkError(f"the bystander has waited {longest_ms:.0f} ms")
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--seconds", type=float, default=5.0, help="of each kind of script")
-    seconds = parser.parse_args().seconds
-    return servers.run_to_the_end(lambda: check(seconds))
+    trial.table("Scripts that run into their limits", headings, rows)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    parser = Parser(__doc__)
+    parser.add_argument("--seconds", type=float, default=5.0, help="of each kind of script")
+    parser.run(check)

@@ -13,29 +13,26 @@ With `--share`, each node gets that share of a core, no less and no more, and th
 result holds on a machine that has other work, or fewer cores than nodes. It needs root.
 """
 
-import argparse
 import random
 import sys
-import tempfile
 from collections.abc import Sequence
-from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 from statistics import median
 
 from bench.openloop import LANES_PER_NODE, Load, best_rate, watch
-from bench.refill import info
-from harness import report, servers
+from harness import servers
+from harness.clients import total
+from harness.dev_cluster import DevCluster
 from harness.latency import Histogram
-from harness.servers import BenchmarkError, System
-from harness.shares import capped
+from harness.servers import System
+from harness.shares import cap_each
+from harness.trials import Parser, Trial
 
 GROWTH_MAX = {"memory": 1.1, "disk": 1.15, "p99": 1.5}  # peaks of the first two; the median of p99, which is noisy
 CAPACITY_SECONDS = 90  # of which the second half counts
 LANES = LANES_PER_NODE * servers.NODES
 VALUE_BYTES = 100
-PERIOD_MS = 20  # of the cap: short, so that a node is slow, and does not stand still
 
 
 class Sessions:
@@ -81,18 +78,16 @@ def growth(lines: Sequence[Line]) -> dict[str, float]:
     }
 
 
-def cluster(stack: ExitStack, share: float, options: Sequence[str]) -> tuple[System, Path]:
-    directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-soak-")))
-    system = servers.ringwise(stack, directory / "cluster", "quorum", more=options)
-    for pid in system.pids if share else ():
-        stack.enter_context(capped([pid], share, PERIOD_MS))
-    return system, directory
+def cluster(trial: Trial, share: float, options: Sequence[str]) -> System:
+    system = DevCluster(trial, more=options).system
+    cap_each(trial, system.pids, share)
+    return system
 
 
-def capacity(share: float, options: Sequence[str]) -> float:
+def capacity(trial: Trial, share: float, options: Sequence[str]) -> float:
     """Answers a second, to more requests than are served. The sessions expire at once, so a read that finds none counts, too."""
-    with ExitStack() as stack:
-        system, _ = cluster(stack, share, options)
+    with trial.part("capacity") as part:
+        system = cluster(part, share, options)
         best = best_rate(system, partial(Sessions, 60))
         load, answers = Load(Sessions(1, best), best, CAPACITY_SECONDS, persists=True), list[int]()
         watch(load, system.ports, lambda _: answers.append(load.answered - load.failures + load.errors["None"]))
@@ -102,55 +97,44 @@ def capacity(share: float, options: Sequence[str]) -> float:
     return lasting
 
 
-def collected(system: System) -> int:
-    return sum(int(info(port)["reaped"]) for port in system.ports)
-
-
-def soak(minutes: float, rate: float | None, expiry: int, share: float, options: Sequence[str]) -> None:
+def soak(trial: Trial, minutes: float, rate: float | None, expiry: int, share: float, options: Sequence[str]) -> None:
     seconds = max(4, round(minutes * 60))
     line_seconds = min(60, seconds // 4)
     lines: list[Line] = []
     sizes: list[tuple[float, float]] = []
-    rate = rate or round(capacity(share, options) / 2)
-    with ExitStack() as stack:
-        system, directory = cluster(stack, share, options)
-        load = Load(Sessions(expiry, rate), rate, seconds)
-        load.behind_max = rate * expiry / 2  # later reads would find their sessions expired
+    rate = rate or round(capacity(trial, share, options) / 2)
+    system = cluster(trial, share, options)
+    load = Load(Sessions(expiry, rate), rate, seconds)
+    load.behind_max = rate * expiry / 2  # later reads would find their sessions expired
 
-        def look(second: int) -> None:
-            sizes.append((system.rss_bytes() / 1e6, servers.disk_bytes(directory) / 1e6))
-            if second % line_seconds:
-                return
-            latencies, load.latencies = load.latencies, Histogram()
-            line = Line(max(memory for memory, _ in sizes), max(disk for _, disk in sizes), latencies.percentile_ms(99))
-            lines.append(line)
-            sizes.clear()
-            served = f"{latencies.total() / line_seconds:9,.0f} {latencies.percentile_ms(50):7.1f} {line.p99:7.1f}"
-            waiting = max(0, (second - expiry) * rate / 3 - collected(system))
-            held = f"{line.memory:9,.0f} {line.disk:7,.0f} {waiting:11,.0f}"
-            print(f"{second / 60:6.1f} {served} {held} {load.failures:6}", flush=True)
+    def look(second: int) -> None:
+        sizes.append((system.rss_bytes() / 1e6, servers.disk_bytes(trial.directory) / 1e6))
+        if second % line_seconds:
+            return
+        latencies, load.latencies = load.latencies, Histogram()
+        line = Line(max(memory for memory, _ in sizes), max(disk for _, disk in sizes), latencies.percentile_ms(99))
+        lines.append(line)
+        sizes.clear()
+        served = f"{latencies.total() / line_seconds:9,.0f} {latencies.percentile_ms(50):7.1f} {line.p99:7.1f}"
+        waiting = max(0, (second - expiry) * rate / 3 - total(system.ports, "reaped"))
+        held = f"{line.memory:9,.0f} {line.disk:7,.0f} {waiting:11,.0f}"
+        print(f"{second / 60:6.1f} {served} {held} {load.failures:6}", flush=True)
 
-        print(f"{rate:,.0f} requests a second" + (f"; each node has {share:.0%} of a core" if share else ""))
-        print("minute  served/s  p50 ms  p99 ms memory MB disk MB uncollected failed", flush=True)
-        watch(load, system.ports, look)
+    print(f"{rate:,.0f} requests a second" + (f"; each node has {share:.0%} of a core" if share else ""))
+    print("minute  served/s  p50 ms  p99 ms memory MB disk MB uncollected failed", flush=True)
+    watch(load, system.ports, look)
     found = growth(lines)
     rows = [[name, f"{found[name]:.2f}", f"{most:.2f}"] for name, most in GROWTH_MAX.items()]
-    print(report.markdown_table(("", "last quarter ÷ the one before", "at most"), rows))
-    faults = [f"{name} is not flat" for name, most in GROWTH_MAX.items() if found[name] > most]
-    faults += [f"{load.failures:,} requests failed, the first with: {load.first_failure}"] if load.failures else []
-    if faults:
-        raise BenchmarkError("; ".join(faults))
+    trial.table("Growth", ("", "last quarter ÷ the one before", "at most"), rows)
+    trial.expect_none([name for name, most in GROWTH_MAX.items() if found[name] > most], "figures are not flat")
+    trial.expect(not load.failures, f"{load.failures:,} requests failed, the first with: {load.first_failure}")
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m checks.soak", description=__doc__.partition("\n")[0])
+if __name__ == "__main__":
+    parser = Parser(__doc__)
     parser.add_argument("--minutes", type=float, default=30.0)
     parser.add_argument("--rate", type=float, help="requests a second (default: half of the capacity, measured first)")
     parser.add_argument("--expiry", type=int, default=60, help="of a session, in seconds")
     parser.add_argument("--share", type=float, default=0.0, help="of a core for each node (default: no cap)")
     parser.add_argument("options", nargs="*", help="of `ringwise dev`, after --")
-    return servers.run_to_the_end(partial(soak, **vars(parser.parse_args())))
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    parser.run(soak)

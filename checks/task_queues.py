@@ -14,22 +14,22 @@ so the count does not rest on the cluster. In the run with faults, nodes get SIG
 
 from __future__ import annotations
 
-import argparse
 import os
 import signal
 import subprocess
 import sys
-import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import NamedTuple
 
 from harness import report, servers
 from harness.servers import BenchmarkError, Process
+from harness.trials import Parser, Trial
 
 APPS = Path(__file__).resolve().with_name("task_queue_apps")
 LIBRARIES = APPS.parents[1] / "build" / "task-queues"
@@ -70,8 +70,7 @@ def _ringwise(stack: ExitStack, directory: Path) -> list[Server]:
     """In the order of their ids."""
     nodes = servers.serve(stack, directory, "--membership", "lan")
     nodes.sort(key=lambda node: str(servers.ask(node.port, "CLUSTER", "MYID")))
-    words = [str(Path(sys.executable).with_name("ringwise")), "bucket", "set", "1", "--grouped"]
-    subprocess.run([*words, "--port", str(nodes[0].port)], check=True, capture_output=True)
+    subprocess.check_output([servers.RINGWISE, "bucket", "set", "1", "--grouped", f"--port={nodes[0].port}"])
     return [Server(node.port, node.start) for node in nodes]
 
 
@@ -88,9 +87,9 @@ def _redis(stack: ExitStack, directory: Path) -> list[Server]:
 class Run:
     """The programs of one library on some servers. Its methods raise BenchmarkError if one of them fails."""
 
-    def __init__(self, stack: ExitStack, tasks: int, abandoned_s: int, directory: Path) -> None:
-        self._stack, self._tasks, self._directory = stack, tasks, directory
-        self._file = directory / "runs"
+    def __init__(self, trial: Trial, tasks: int, abandoned_s: int) -> None:
+        self._trial, self._tasks = trial, tasks
+        self._file = trial.directory / "runs"
         self._file.touch()
         self._settings = f"RUNS={self._file}", f"ABANDONED_S={abandoned_s}", f"PYTHONPATH={APPS}{os.pathsep}{LIBRARIES}"
         self._programs: list[Process] = []
@@ -104,8 +103,8 @@ class Run:
             "-m",
             *words.split(),
         ]
-        self._programs.append(program := Process(line, self._directory / f"{name}.log"))
-        self._stack.callback(_end, program)
+        self._programs.append(program := Process(line, self._trial.directory / f"{name}.log"))
+        self._trial.callback(_end, program)
         return program
 
     def counts(self) -> Counter[int]:
@@ -140,59 +139,47 @@ def _end(program: Process) -> None:
         program.popen.wait()
 
 
-def run(library: str, tasks: int, kills: int, on_redis: bool, directory: Path) -> tuple[Counter[int], int]:
+def run(trial: Trial, library: str, tasks: int, kills: int, on_redis: bool) -> tuple[Counter[int], int]:
     """How often each task has run, and how often the server of a worker was killed."""
-    with ExitStack() as stack:
-        all_servers = (_redis if on_redis else _ringwise)(stack, directory / "servers")
-        used = all_servers[-2:]
-        programs = Run(stack, tasks, ABANDONED_S if kills else NEVER_S, directory)
-        for at, server in enumerate(used):
-            programs.start(f"worker{at}", server, WORKERS[library].format(number=at))
-        sender = programs.start("sender", used[-1], f"{library}_app {tasks}")
-        if kills and not on_redis:
-            programs.kill_after(tasks // 4, all_servers[0], "the node without clients")
-        killed, half = 0, tasks // 2
-        if kills and programs.wait_for(lambda counts: all(map(counts.__contains__, range(half)))):
-            killed = sum(
-                programs.kill_after(half + at * half // kills, used[0], "a worker's server") for at in range(kills)
-            )
-        if programs.wait_for(lambda counts: len(counts) == tasks):
-            if not programs.wait_for(lambda _: sender.popen.poll() == 0):
-                raise BenchmarkError(f"the sender does not get its results:\n{sender.tail()}")
-            time.sleep(REPEATS_S)
-        return programs.counts(), killed
+    all_servers = (_redis if on_redis else _ringwise)(trial, trial.directory / "servers")
+    used = all_servers[-2:]
+    programs = Run(trial, tasks, ABANDONED_S if kills else NEVER_S)
+    for at, server in enumerate(used):
+        programs.start(f"worker{at}", server, WORKERS[library].format(number=at))
+    sender = programs.start("sender", used[-1], f"{library}_app {tasks}")
+    if kills and not on_redis:
+        programs.kill_after(tasks // 4, all_servers[0], "the node without clients")
+    killed, half = 0, tasks // 2
+    if kills and programs.wait_for(lambda counts: all(map(counts.__contains__, range(half)))):
+        killed = sum(
+            programs.kill_after(half + at * half // kills, used[0], "a worker's server") for at in range(kills)
+        )
+    if programs.wait_for(lambda counts: len(counts) == tasks):
+        if not programs.wait_for(lambda _: sender.popen.poll() == 0):
+            raise BenchmarkError(f"the sender does not get its results:\n{sender.tail()}")
+        time.sleep(REPEATS_S)
+    return programs.counts(), killed
 
 
-def work(tasks: int, libraries: list[str], kills: int, on_redis: bool) -> None:
+def check(trial: Trial, tasks: int, only: str | None, kills: int, redis: bool) -> None:
     install()
-    rows, failures = [], []
-    for library in libraries:
-        for faults in (kills,) if on_redis else sorted({0, kills}):
-            with tempfile.TemporaryDirectory(prefix="ringwise-tasks-") as directory:
-                runs, killed = run(library, tasks, faults, on_redis, Path(directory))
-            cluster = "Redis, killed" if on_redis else "nodes killed" if faults else "healthy"
+    rows = []
+    for library, faults in product([only] if only else WORKERS, [kills] if redis else sorted({0, kills})):
+        cluster = "Redis, killed" if redis else "nodes killed" if faults else "healthy"
+        with trial.part(f"{library}, {cluster}") as part:
+            runs, killed = run(part, library, tasks, faults, redis)
             lost, repeats = tasks - len(runs), runs.total() - len(runs)
-            rows.append([library, cluster, f"{tasks:,}", str(killed), f"{lost:,}", f"{repeats:,}"])
-            report.say(f"{library}, {cluster}: {lost:,} lost, {repeats:,} repeats")
-            if lost or (repeats and not faults):
-                failures.append(f"{library}, {cluster}")
-    print(report.markdown_table(("library", "cluster", "tasks", "kills under a worker", "lost", "repeats"), rows))
-    if failures:
-        raise BenchmarkError(f"tasks were lost, or repeated without a fault: {'; '.join(failures)}")
+            part.expect(not lost, f"{lost:,} tasks are lost")
+            part.expect(faults or not repeats, f"{repeats:,} tasks were repeated without a fault")
+        rows.append([library, cluster, tasks, killed, lost, repeats])
+        report.say(f"{library}, {cluster}: {lost:,} lost, {repeats:,} repeats")
+    trial.table("Tasks", ("library", "cluster", "tasks", "kills under a worker", "lost", "repeats"), rows, 2)
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(
-        prog="python -m checks.task_queues", description=(__doc__ or "").partition("\n")[0]
-    )
+if __name__ == "__main__":
+    parser = Parser(__doc__)
     parser.add_argument("--tasks", type=int, default=10_000)
     parser.add_argument("--only", choices=WORKERS)
     parser.add_argument("--kills", type=int, default=1, help="of the node of a worker; 0: only the healthy run")
     parser.add_argument("--redis", action="store_true", help="kill a redis-server in the place of the cluster")
-    given = parser.parse_args()
-    libraries = [given.only] if given.only else list(WORKERS)
-    return servers.run_to_the_end(lambda: work(given.tasks, libraries, given.kills, given.redis))
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    parser.run(check)

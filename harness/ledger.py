@@ -20,6 +20,7 @@ from harness.clients import PIPELINE, for_each_key
 from harness.servers import BenchmarkError
 
 Kind = Literal["read", "write", "rmw"]  # GET, RW.GET; SET, DEL; APPEND, INCR, RW.PUT
+Errors = tuple[type[redis.RedisError], ...]
 
 UNCONNECTED = "unconnected"
 ERROR_TEXTS_MAX = 3  # for each command and code
@@ -157,10 +158,12 @@ class Ledger:
     def failed(self) -> list[Operation]:
         return [each for each in self.operations if each.error]
 
-    def lost(self, client: redis.Redis, *, level: str = "", patience_s: float = 0.0) -> dict[str, str]:
+    def lost(
+        self, client: redis.Redis, *, level: str = "", patience_s: float = 0.0, passing: Errors = (redis.RedisError,)
+    ) -> dict[str, str]:
         """Reads everything. Returns a text for each name that does not show what was acknowledged.
 
-        A node may answer with errors for `patience_s` in all; then this raises BenchmarkError.
+        A node may answer with `passing` errors for `patience_s` in all. Otherwise an error raises BenchmarkError.
         """
         lost, at_level, left_s = {}, ("RW.AT", level) if level else (), patience_s
         at_once = max(1, min(PIPELINE, READ_BYTES_MAX // max(1, self.value_bytes)))
@@ -175,7 +178,8 @@ class Ledger:
                     return client.execute_command(*at_level, reader, collection, *names)
                 except redis.RedisError as error:
                     time.sleep(RETRY_S)
-                    if (left_s := left_s - (time.monotonic() - began_s)) < 0:
+                    left_s -= time.monotonic() - began_s
+                    if left_s < 0 or not isinstance(error, passing):
                         raise BenchmarkError(f"{names[0]} and others cannot be read back: {error}") from error
 
         for (reader, collection), notes in {("GET", ""): self.keys | self.counters, **self.members}.items():

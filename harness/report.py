@@ -52,7 +52,6 @@ TARGETS = (
 
 @dataclass(frozen=True)
 class Report:
-    machine: dict[str, str]
     pairs: int
     systems: dict[str, str]
     workloads: dict[str, dict[str, Any]]
@@ -164,7 +163,6 @@ def notes(report: Report) -> list[str]:
     shares = [float(run["others_share"]) for run in report.runs]
     failed = sorted({run["first_failure"] for run in report.runs if run["first_failure"]})
     return [
-        machine_text(report.machine),
         "Redis alone keeps nothing on disk; with two replicas it appends to a file, synced every second, and "
         "replicates asynchronously, except where WAIT 1 is named.",
         f"Median of {report.pairs} interleaved pairs; a ratio is taken inside a pair. 50 connections; load generator "
@@ -198,32 +196,14 @@ def _output() -> Console:
     return Console(width=None if sys.stdout.isatty() else 150)
 
 
-def show(report: Report) -> None:
-    show_table("Ringwise beside Redis", HEADINGS, rows(report), left=2)
-    targets = target_rows(report)
-    if targets:
-        show_table("Targets", TARGET_HEADINGS, targets)
-    show_notes(notes(report))
-
-
 def markdown_table(headings: Sequence[str], body: list[list[str]]) -> str:
     lines: list[Sequence[str]] = [headings, ["---"] * len(headings), *body]
-    return "".join("| " + " | ".join(line) + " |\n" for line in lines)
-
-
-def as_markdown(report: Report) -> str:
-    parts = [markdown_table(HEADINGS, rows(report))]
-    targets = target_rows(report)
-    if targets:
-        parts.append(markdown_table(TARGET_HEADINGS, targets))
-    parts += [note + "\n" for note in notes(report)]
-    return "\n".join(parts)
+    return "".join("| " + " | ".join(cell.replace("|", r"\|") for cell in line) + " |\n" for line in lines)
 
 
 def as_json(report: Report) -> dict[str, Any]:
     medians = [dict(zip(HEADINGS[1:], row[1:], strict=True)) for row in rows(report)]
     return {
-        "machine": report.machine,
         "pairs": report.pairs,
         "systems": report.systems,
         "workloads": report.workloads,

@@ -392,11 +392,6 @@ def _end_leftovers(pids: Sequence[int]) -> None:
                 os.kill(pid, signal.SIGKILL)
 
 
-def ports_of(text: str) -> list[int]:
-    """An option's value: ports with commas between them."""
-    return [int(port) for port in text.split(",")]
-
-
 def run_to_the_end(work: Callable[[], None]) -> int:
     """Exit status of `work`. SIGTERM unwinds the stack as Ctrl-C does, so that the servers are stopped either way."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))

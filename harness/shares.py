@@ -3,13 +3,20 @@
 import os
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from harness.servers import BenchmarkError
 
 ROOT = Path("/sys/fs/cgroup")
+SHORT_PERIOD_MS = 20  # so that a node is slow, and does not stand still
 PRECEDENCE = 50  # times the weight of an ordinary group
+
+
+def cap_each(stack: ExitStack, pids: Sequence[int], share: float) -> None:
+    """A share of 0 is no cap."""
+    for pid in pids if share else ():
+        stack.enter_context(capped([pid], share, SHORT_PERIOD_MS))
 
 
 @contextmanager

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 import redis
 from bench import engines
+from harness.trials import Trial
 
 from .conftest import Cluster, until
 
@@ -99,8 +100,9 @@ def test_a_cache_keeps_its_limit_and_its_used_keys_and_repair_brings_nothing_bac
 
 
 def test_the_short_form_of_the_benchmarks(capsys: pytest.CaptureFixture[str]) -> None:
-    engines.run(["bloom"], 0.05)
-    engines.run(["start"], 0.002)
+    with Trial() as trial:
+        engines.run(trial, ["bloom"], 0.05)
+        engines.run(trial, ["start"], 0.002)
     printed = capsys.readouterr().out
     assert "block reads saved" in printed and printed.count("first answer") == 4
 
