@@ -48,7 +48,7 @@ FILES = (
     "core/replica/replica.py",
     "core/cluster/paxos.py",
     "core/data/causal_context.py",
-    "core/coordinator/write_batch.py",
+    "core/coordinator/writes/batch.py",
 )
 TESTS = "tests/core"
 TEST_S_MAX = 2.0  # of processor time: a test that takes longer is too slow to be run for each mutant

@@ -39,6 +39,7 @@ CORE = [
     "tombstones",
     "pubsub",
 ]
+COORDINATOR = ["linearizable", "reads", "writes", "keyspace", "updates"]  # the same
 ABOVE_THE_PACKAGES = {"node", "previous_release", "topology_requests", "turn_end"}
 
 
@@ -73,9 +74,17 @@ def test_a_room_imports_only_from_below(room: str) -> None:
 @pytest.mark.parametrize("package", CORE)
 def test_a_package_of_the_core_imports_only_from_below(package: str) -> None:
     above = {*CORE[CORE.index(package) + 1 :], *ABOVE_THE_PACKAGES}
-    for file in sorted((SOURCE / "core" / package).glob("*.py")):
+    for file in sorted((SOURCE / "core" / package).rglob("*.py")):
         below = {name.split(".")[2] for name in imports(file) if name.startswith("ringwise.core.")}
         assert not below & above, f"{package}/{file.name}"
+
+
+def test_a_package_of_the_coordinator_imports_only_from_below() -> None:
+    for init in (SOURCE / "core" / "coordinator").glob("*/__init__.py"):
+        above = {*COORDINATOR[COORDINATOR.index(init.parent.name) + 1 :]}
+        for file in init.parent.glob("*.py"):
+            used = {name.split(".")[3] for name in imports(file) if name.startswith("ringwise.core.coordinator.")}
+            assert not used & above, f"{init.parent.name}/{file.name}"
 
 
 def test_every_package_of_the_core_has_its_place() -> None:

@@ -8,7 +8,7 @@ from tests.core.outcomes import error
 from tests.server.racing import Racing
 
 from ringwise.core.consistency import QUORUM
-from ringwise.core.coordinator.scan import Page
+from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.errors import Failure, QuorumNotReached
 
 

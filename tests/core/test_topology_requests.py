@@ -15,7 +15,7 @@ from ringwise.core.cluster.paxos_messages import Learn
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, ONE, QUORUM, STRONG
-from ringwise.core.coordinator.scan import Page
+from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import (

@@ -19,10 +19,10 @@ from ringwise.core.cluster.slot_moves import abort, remove, set_pace, set_weight
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import Level
-from ringwise.core.coordinator.explain import ANSWERED, Copy, Explanation
-from ringwise.core.coordinator.key_counts import BucketKeys
-from ringwise.core.coordinator.read_batch import About
-from ringwise.core.coordinator.scan import Done, Page
+from ringwise.core.coordinator.keyspace.key_counts import BucketKeys
+from ringwise.core.coordinator.keyspace.scan import Done, Page
+from ringwise.core.coordinator.reads.batch import About
+from ringwise.core.coordinator.reads.explain import ANSWERED, Copy, Explanation
 from ringwise.core.data import versions
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import position_of

@@ -19,7 +19,7 @@ from tests.core.changes import (
 from tests.server.fake import MEMBERS, Connection, FakeNode, formed_topology
 from tests.server.racing import Racing
 
-from ringwise.core.coordinator.explain import ANSWERED, DOWN, Copy, Explanation
+from ringwise.core.coordinator.reads.explain import ANSWERED, DOWN, Copy, Explanation
 from ringwise.core.data import versions
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.or_map import HASH

@@ -7,7 +7,8 @@ from tests.core.nodes import Heard
 from tests.server.fake import Connection, FakeNode, request
 from tests.server.racing import Grouped, Racing, says
 
-from ringwise.core.coordinator import group_hold, key_counts
+from ringwise.core.coordinator.keyspace import key_counts
+from ringwise.core.coordinator.updates import group_hold
 from ringwise.core.peers import messages
 from ringwise.server.execute import key_step
 from ringwise.wire.refusals import reason_in

@@ -13,8 +13,8 @@ from tests.server.race_cases import CASES, NO_UPDATES, PADDING, in_both_sizes
 from tests.server.racing import Racing, says
 from tests.server.serial_order import CLIENTS, Race
 
-from ringwise.core.coordinator.reserving import Reserving
-from ringwise.core.coordinator.updates import Updates
+from ringwise.core.coordinator.updates.reserving import Reserving
+from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.data.indexed_collection import as_indexed
 from ringwise.core.replica.reservations import Reservations
 from ringwise.server.commands.table import TABLE

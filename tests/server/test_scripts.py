@@ -11,7 +11,7 @@ from tests.server.fake import FakeNode
 from tests.server.racing import Grouped, Racing, says
 from tests.server.redis_client import Client
 
-from ringwise.core.coordinator import group_hold, updates
+from ringwise.core.coordinator.updates import group_hold, updates
 from ringwise.core.data.record import unpack
 from ringwise.core.data.register import is_register
 from ringwise.core.peers import scripts

@@ -10,8 +10,8 @@ from tests.sim.planted import Fault, Patch, expect_caught
 
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.coordinator.forwarding import Forwarding
-from ringwise.core.coordinator.write_quorum import WriteQuorum
-from ringwise.core.coordinator.write_relay import Relay
+from ringwise.core.coordinator.writes.quorum import WriteQuorum
+from ringwise.core.coordinator.writes.relay import Relay
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import RelayReply, RelayWrite, WriteReply, encode
 from ringwise.sim.scenario import Scenario

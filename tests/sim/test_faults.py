@@ -25,13 +25,13 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.forward_receiver import ForwardReceiver
 from ringwise.core.coordinator.forwarding import ForwardBatch, Forwarding
-from ringwise.core.coordinator.read_batch import ReadBatch
-from ringwise.core.coordinator.read_quorum import ReadQuorum
-from ringwise.core.coordinator.read_repair import ReadRepair
-from ringwise.core.coordinator.scan import ScanCoordinator
-from ringwise.core.coordinator.write import WriteCoordinator
-from ringwise.core.coordinator.write_batch import WriteBatch, WriteRequest
-from ringwise.core.coordinator.write_quorum import WriteQuorum
+from ringwise.core.coordinator.keyspace.scan import ScanCoordinator
+from ringwise.core.coordinator.reads.batch import ReadBatch
+from ringwise.core.coordinator.reads.quorum import ReadQuorum
+from ringwise.core.coordinator.reads.repair import ReadRepair
+from ringwise.core.coordinator.writes.batch import WriteBatch, WriteRequest
+from ringwise.core.coordinator.writes.quorum import WriteQuorum
+from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data import hyperloglog, keys, versions
 from ringwise.core.data import or_set as sets
 from ringwise.core.data.counter import age_key

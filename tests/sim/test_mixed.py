@@ -4,9 +4,9 @@ import pytest
 from tests.sim.planted import replace_operation
 
 from ringwise.core.cluster import ring
-from ringwise.core.coordinator.held_keys import HeldKeys
-from ringwise.core.coordinator.reserving import Claim
-from ringwise.core.coordinator.updates import Updates
+from ringwise.core.coordinator.updates.held_keys import HeldKeys
+from ringwise.core.coordinator.updates.reserving import Claim
+from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.operations.strings import delete
 from ringwise.core.repair.anti_entropy import PeerRepair
 from ringwise.core.replica.eviction import Eviction

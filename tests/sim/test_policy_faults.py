@@ -13,7 +13,7 @@ from tests.sim.scenarios import KILLS, NETWORK
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.coordinator.merge_functions import MergeFunctions
-from ringwise.core.coordinator.write import WriteCoordinator
+from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data import versions
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.versions import Write

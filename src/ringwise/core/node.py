@@ -24,23 +24,23 @@ from ringwise.core.cluster.paxos_messages import PaxosMessage
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import Level
-from ringwise.core.coordinator.exclusion import Exclusions
-from ringwise.core.coordinator.explain import Explanation, Explanations
 from ringwise.core.coordinator.forward_receiver import ForwardReceiver
 from ringwise.core.coordinator.forwarding import Forwarding
-from ringwise.core.coordinator.held_keys import HeldKeys
-from ringwise.core.coordinator.key_counts import KeyCounter
-from ringwise.core.coordinator.late_handover import LateHandover
-from ringwise.core.coordinator.linearizable_keys import Registers
+from ringwise.core.coordinator.keyspace.key_counts import KeyCounter
+from ringwise.core.coordinator.keyspace.scan import Done, ScanCoordinator
+from ringwise.core.coordinator.linearizable.late_handover import LateHandover
+from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.coordinator.merge_functions import MergeFunctions, Merger, NoMerger
-from ringwise.core.coordinator.read import Get, ReadCoordinator
-from ringwise.core.coordinator.read_batch import About
-from ringwise.core.coordinator.recent_reads import RecentReads
-from ringwise.core.coordinator.scan import Done, ScanCoordinator
-from ringwise.core.coordinator.updates import Updates
-from ringwise.core.coordinator.waiters import Waiters
-from ringwise.core.coordinator.write import Put, WriteCoordinator
-from ringwise.core.coordinator.write_relay import Relay
+from ringwise.core.coordinator.reads.batch import About
+from ringwise.core.coordinator.reads.explain import Explanation, Explanations
+from ringwise.core.coordinator.reads.read import Get, ReadCoordinator
+from ringwise.core.coordinator.reads.recent import RecentReads
+from ringwise.core.coordinator.updates.exclusion import Exclusions
+from ringwise.core.coordinator.updates.held_keys import HeldKeys
+from ringwise.core.coordinator.updates.updates import Updates
+from ringwise.core.coordinator.updates.waiters import Waiters
+from ringwise.core.coordinator.writes.relay import Relay
+from ringwise.core.coordinator.writes.write import Put, WriteCoordinator
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.record import alarms
 from ringwise.core.data.versions import Write

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.topology import Topology
-from ringwise.core.coordinator.key_counts import BucketKeys, KeyCounter
+from ringwise.core.coordinator.keyspace.key_counts import BucketKeys, KeyCounter
 from ringwise.core.gossip.readiness import SETTLED, STARTING
 from ringwise.core.gossip.ready_probes import ReadyProbes
 from ringwise.core.peers.link import Link

@@ -14,12 +14,12 @@ from typing import NamedTuple, TypeAlias
 
 from ringwise.core.coordinator.forward_receiver import ForwardReceiver
 from ringwise.core.coordinator.forwarding import Forwarding
-from ringwise.core.coordinator.linearizable_keys import Registers
-from ringwise.core.coordinator.read import ReadCoordinator
-from ringwise.core.coordinator.read_batch import ReadBatch
-from ringwise.core.coordinator.reserving import Reserving
-from ringwise.core.coordinator.write import WriteCoordinator
-from ringwise.core.coordinator.write_batch import WriteBatch
+from ringwise.core.coordinator.linearizable.registers import Registers
+from ringwise.core.coordinator.reads.batch import ReadBatch
+from ringwise.core.coordinator.reads.read import ReadCoordinator
+from ringwise.core.coordinator.updates.reserving import Reserving
+from ringwise.core.coordinator.writes.batch import WriteBatch
+from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link

@@ -11,7 +11,7 @@ from functools import partial
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_rules import EVICTIONS, Settings, create
-from ringwise.core.coordinator import linearizable_handover
+from ringwise.core.coordinator.linearizable import handover as linearizable_handover
 from ringwise.core.data import indexed_collection
 from ringwise.core.data.keys import BTREE, MEMORY
 from ringwise.sim import transfers

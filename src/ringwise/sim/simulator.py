@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from ringwise.core.cluster import bucket_rules
-from ringwise.core.coordinator import linearizable_handover
+from ringwise.core.coordinator.linearizable import handover as linearizable_handover
 from ringwise.core.data import indexed_collection
 from ringwise.sim.checks.anti_entropy import check_repairs
 from ringwise.sim.checks.bootstrap import check_bootstrap

@@ -16,7 +16,7 @@ from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.paxos_messages import Learn
 from ringwise.core.cluster.ring import OWN_NUMBERS, slot_of_row
 from ringwise.core.consistency import ALL_OWNERS, LEVELS, ONE, QUORUM, STRONG, Level
-from ringwise.core.coordinator.scan import Page
+from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.data import versions
 from ringwise.core.data.keys import BucketIncarnation, key_of
 from ringwise.core.data.or_set import MEMBER

@@ -4,7 +4,7 @@ import pytest
 from tests.core.nodes import Cluster, Heard
 
 from ringwise.core.consistency import QUORUM
-from ringwise.core.coordinator.linearizable_rounds import ENDED, LOADING, READY, VOTING
+from ringwise.core.coordinator.linearizable.rounds import ENDED, LOADING, READY, VOTING
 from ringwise.core.peers.batch import OPEN, SENT
 
 

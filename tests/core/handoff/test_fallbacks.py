@@ -12,7 +12,7 @@ from tests.core.roles import parts
 from ringwise.core.cluster.ring import Ring, slot_of, successors
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, ONE, QUORUM, STRONG, Level
-from ringwise.core.coordinator.explain import Explanation
+from ringwise.core.coordinator.reads.explain import Explanation
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.data.record import decode
 from ringwise.core.errors import Failure, QuorumNotReached

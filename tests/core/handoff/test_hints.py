@@ -12,7 +12,7 @@ from tests.core.outcomes import error
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import QUORUM
-from ringwise.core.coordinator.explain import Explanation
+from ringwise.core.coordinator.reads.explain import Explanation
 from ringwise.core.data.keys import POSITION_BITS, BucketIncarnation
 from ringwise.core.errors import Failure, QuorumNotReached
 from ringwise.core.handoff.hints import FRAME_BYTES

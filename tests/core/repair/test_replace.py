@@ -16,7 +16,7 @@ from ringwise.core.cluster.ring import slot_of, slot_of_row
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, ONE, QUORUM, STRONG, Level
-from ringwise.core.coordinator.scan import Page
+from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.data import versions
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import BucketIncarnation, first_incarnation

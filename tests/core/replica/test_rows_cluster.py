@@ -8,7 +8,7 @@ from tests.core.outages import isolate, rejoin, settle
 from tests.core.roles import parts
 
 from ringwise.core.consistency import QUORUM, STRONG, Level
-from ringwise.core.coordinator.explain import Explanation
+from ringwise.core.coordinator.reads.explain import Explanation
 from ringwise.core.data import collection_excerpts, collection_sync, versions
 from ringwise.core.data import indexed_collection as rows
 from ringwise.core.data.keys import BucketIncarnation

@@ -1,7 +1,7 @@
 """Forwarded operations (R1): an owner coordinates them, and tells the sender their outcomes.
 
 Another owner may have coordinated an operation before it died. Such an operation comes with `again`, and this owner reads before
-it writes (repeated_writes.py). An owner that was paused, or gets a Forward late, refuses plain SETs and deletes, because the
+it writes (writes/repeated.py). An owner that was paused, or gets a Forward late, refuses plain SETs and deletes, because the
 sender may have given them to another owner. It refuses all operations that the sender no longer waits for.
 """
 
@@ -12,11 +12,11 @@ from dataclasses import dataclass, field
 
 from ringwise.core.consistency import level_named
 from ringwise.core.coordinator.forwarding import SILENT_TIMEOUTS, is_repeatable
-from ringwise.core.coordinator.linearizable_keys import Registers
-from ringwise.core.coordinator.read import ReadCoordinator
-from ringwise.core.coordinator.repeated_writes import RepeatedWrite
-from ringwise.core.coordinator.updates import Updates
-from ringwise.core.coordinator.write import WriteCoordinator
+from ringwise.core.coordinator.linearizable.registers import Registers
+from ringwise.core.coordinator.reads.read import ReadCoordinator
+from ringwise.core.coordinator.updates.updates import Updates
+from ringwise.core.coordinator.writes.repeated import RepeatedWrite
+from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data import collection_sync
 from ringwise.core.data.record import size_of
 from ringwise.core.errors import Failure, NoSuchBucket, OwnersChanged, TooLate, UnknownOutcome

@@ -16,8 +16,8 @@ from typing import Protocol, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
-from ringwise.core.coordinator.read import ReadCoordinator
-from ringwise.core.coordinator.write import WriteCoordinator
+from ringwise.core.coordinator.reads.read import ReadCoordinator
+from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data import versions
 from ringwise.core.data.collection_json import COLLECTION_TYPES, ESTIMATE_TYPE
 from ringwise.core.data.record import CHECKSUM_BYTES, Sibling

@@ -190,7 +190,7 @@ class ScanReply(Answer, frozen=True, tag=9):
     end: int
     keys: list[bytes]
     refused: int  # 0, or why there is no answer
-    verdicts: list[bytes] = []  # one for each key (core/coordinator/verdicts.py), or none
+    verdicts: list[bytes] = []  # one for each key (core/coordinator/keyspace/verdicts.py), or none
 
 
 class GetHashes(_Request, frozen=True, tag=10):
@@ -458,7 +458,7 @@ class Granted(msgspec.Struct, array_like=True, frozen=True, tag=31):
 
 
 class Line(NamedTuple):
-    """The blocked commands of one node that wait for one key (core/coordinator/waiters.py)."""
+    """The blocked commands of one node that wait for one key (core/coordinator/updates/waiters.py)."""
 
     slot: int
     rkey: bytes
@@ -480,7 +480,7 @@ class Wake(msgspec.Struct, array_like=True, frozen=True, tag=61):
 
 
 class KeyCounts(msgspec.Struct, array_like=True, frozen=True, tag=75):
-    """Asks an owner to count its share of the keys, or answers (core/coordinator/key_counts.py)."""
+    """Asks an owner to count its share of the keys, or answers (core/coordinator/keyspace/key_counts.py)."""
 
     buckets: dict[int, tuple[int, int, int]] | None = (
         None  # None in a question; it has content only for core/previous_release.py

@@ -24,7 +24,8 @@ class Journal:
         self.first: list[Row] = []  # one chunk, which the log has as a whole or not at all
         # A batch of writes is encoded once, for the log and for its frames. So it stages its rows, and logs them when it closes.
         self.stage_value, self.log_staged = store.put, self.entries.append  # nobody waits for a plain value
-        self.watched: Collection[bytes] = ()  # row keys that blocked commands wait for (core/coordinator/waiters.py)
+        # Row keys that blocked commands wait for (core/coordinator/updates/waiters.py).
+        self.watched: Collection[bytes] = ()
         self.changed: dict[bytes, None] = {}  # those of them that were stored
 
     def stage(self, slot: int, rkey: bytes, base: bytes | None, record: bytes) -> None:

@@ -1,7 +1,8 @@
 """Keeps ordinary states that have met the register of their key, until the owners have agreed on them (V10).
 
 Fallback nodes, and owners that have not heard of a register, acknowledge ordinary writes. A register replaces such a record, or
-its owner refuses it. So the state gets a row of its own among the hints, and core/coordinator/late_handover.py hands it over.
+its owner refuses it. So the state gets a row of its own among the hints, and is handed over from there
+(core/coordinator/linearizable/late_handover.py).
 
     key of the row    six zeros, in the place of an owner | checksum of the state | row key
 

@@ -1,6 +1,6 @@
 """An owner's part in CASPaxos (R7): it promises ballots for linearizable keys, and accepts their states.
 
-D. Rystsov, "CASPaxos: Replicated State Machines without logs", 2018. The proposer is in linearizable_proposer.py.
+D. Rystsov, "CASPaxos: Replicated State Machines without logs", 2018. The proposer is in linearizable/proposer.py.
 
     question ─▶ a greater ballot was promised?  ─ yes ─▶ refused, with that ballot
                 └ no ─▶ promise or state in the record of the key ─▶ commit log ─▶ disk ─▶ vote

@@ -19,7 +19,7 @@ from functools import partial
 from typing import TypeAlias, TypeVar
 
 from ringwise.core.cluster.ring import HASHTAG, OWN_NUMBERS, SLOTS, slot_of_row
-from ringwise.core.coordinator.linearizable_keys import Registers
+from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.data import versions
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, KEY_AT, key_of
 from ringwise.core.data.record import FORM_AT, REGISTER, ROWS

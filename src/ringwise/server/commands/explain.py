@@ -15,7 +15,7 @@ from itertools import combinations
 from ringwise.core.cluster.bucket_catalog import context_key
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import ALL, LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG, ONE, QUORUM, STRONG
-from ringwise.core.coordinator.explain import ANSWERED, Copy, Explanation
+from ringwise.core.coordinator.reads.explain import ANSWERED, Copy, Explanation
 from ringwise.core.data import hyperloglog, versions
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context

@@ -19,7 +19,7 @@ from math import inf
 from typing import TypeAlias
 
 from ringwise.core.cluster.ring import SLOTS, slot_of
-from ringwise.core.coordinator.scan import Page
+from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.data import versions
 from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.errors import Failure
@@ -32,7 +32,7 @@ from ringwise.server.execute.call import Call, Handler
 from ringwise.wire.replies import Encoded, Value, bulk
 
 PAGE_NAMES = 256  # of the other commands: about two milliseconds of a turn
-PAGE_NAMES_MAX = 1000  # of SCAN; the node gives about as many (core/coordinator/scan.py)
+PAGE_NAMES_MAX = 1000  # of SCAN; the node gives about as many (core/coordinator/keyspace/scan.py)
 # After so long, or so many names, a SCAN answers with the keys that it has, so that no client waits too long for a page.
 SCAN_MS = 250.0
 SCAN_NAMES = 10_000

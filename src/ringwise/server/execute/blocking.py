@@ -1,7 +1,7 @@
 """Lets a command wait until it finds something (R14). Inside MULTI or a script, it is tried once.
 
 try ─▶ a reply ─▶ the client gets it; if it has gone meanwhile, the members are put back
-  ▲ └▶ null ─▶ in line (core/coordinator/waiters.py) ─▶ the timeout ─▶ null
+  ▲ └▶ null ─▶ in line (core/coordinator/updates/waiters.py) ─▶ the timeout ─▶ null
   └────────────── woken ◀─┘
 
 If too few owners acknowledge a pop, an error would lose its members. So the client waits until enough owners have the change.

@@ -11,8 +11,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from ringwise.core.consistency import Level
-from ringwise.core.coordinator.explain import Explanation
-from ringwise.core.coordinator.scan import Page
+from ringwise.core.coordinator.keyspace.scan import Page
+from ringwise.core.coordinator.reads.explain import Explanation
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, NoSuchBucket
 from ringwise.core.operations.table import Step

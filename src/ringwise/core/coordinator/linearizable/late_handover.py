@@ -1,0 +1,93 @@
+"""Hands late writes (core/replica/late_writes.py) over to the registers of their keys (V10).
+
+    linearizable read ─▶ has the register seen the state? ─ yes ─────────────────────────────────▶ the row is deleted
+                                                          └ no ─▶ the agreed operation `merge_late` ─┘
+
+Nearly all of these states are those from which a register began, and a read disturbs no proposer. After a failure, the handover
+begins again: to merge a state twice changes nothing.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.ring import slot_of
+from ringwise.core.coordinator.linearizable.registers import Registers
+from ringwise.core.data import record as records
+from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, HINTS, key_of
+from ringwise.core.data.versions import has_seen_all
+from ringwise.core.operations.table import MERGE_LATE, Step
+from ringwise.core.replica.late_writes import written_row
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.sink import Then
+
+UNDER_WAY_MAX = 64  # keys: a millisecond or two of the event loop
+
+
+class LateHandover(NodeProtocol):
+    """Hands over the late writes of this node, in the background."""
+
+    def __init__(self, shared: SharedState, registers: Registers) -> None:
+        super().__init__(shared)
+        self._registers = registers
+        self._late = shared.late_writes
+        self._bytes = 0  # of the states under way
+        self._failed: list[bytes] = []
+        self._retry_ms = 0.0
+
+    def tick(self) -> None:
+        late = self._late
+        if not late.keys or self._store.failed or self._shared.keeps_records:
+            return
+        if self._now.now_ms >= self._retry_ms:
+            self._retry_ms = self._now.now_ms + self._config.hint_pause_ms
+            late.queue += self._failed
+            self._failed = []
+        under_way = len(late.keys) - len(late.queue) - len(self._failed)
+        for _ in range(min(len(late.queue), UNDER_WAY_MAX - under_way)):
+            if self._bytes < self._config.hint_bytes_in_flight_max:
+                self._begin(late.queue.popleft())
+
+    def _begin(self, key: bytes, is_loaded: bool = False) -> None:
+        slot, row, rkey = slot_of(key), HINTS.row_key(key), written_row(key)
+        state, bucket = self._store.find(slot, row), self._bucket_of(rkey)
+        if state is None and not is_loaded:
+            if not self._store.load(slot, row, partial(self._begin, key, True)):
+                self._failed.append(key)
+        elif state is None:
+            self._failed.append(key)
+            self._conditions.set(
+                "hints_unreadable",
+                "this node cannot read a write that it keeps for others, so no deleted keys are removed from the disks",
+                "check the disk; if it is bad, run 'ringwise replace' for this node, and start it on another one",
+            )
+        elif bucket is None or not state:
+            self._late.delete(key)
+        else:
+            self._bytes += records.size_of(state)
+            sink = Then(partial(self._merge, key, state), lambda _: self._end(key, state, is_done=False))
+            self._registers.read(key_of(rkey), sink, 0, bucket, ordered=False)
+
+    def _bucket_of(self, rkey: bytes) -> Bucket | None:
+        """None if it was flushed (T5)."""
+        is_live = rkey[:BUCKET_BYTES] in self._live
+        return self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big")) if is_live else None
+
+    def _merge(self, key: bytes, state: bytes, agreed: bytes) -> None:
+        rkey, end = written_row(key), partial(self._end, key, state)
+        if has_seen_all(agreed, state):
+            end(is_done=True)
+        elif (bucket := self._bucket_of(rkey)) is None:
+            end(is_done=False)
+        else:
+            step = Step(MERGE_LATE, (bucket.prefix, records.encoded(state)))
+            sink = Then(lambda _: end(is_done=True), lambda _: end(is_done=False))
+            self._registers.update(key_of(rkey), step, sink, 0, bucket, ordered=False)
+
+    def _end(self, key: bytes, state: bytes, *, is_done: bool) -> None:
+        self._bytes -= records.size_of(state)
+        if is_done and not (self._store.failed or self._shared.keeps_records):
+            self._late.delete(key)
+        else:
+            self._failed.append(key)

@@ -1,0 +1,103 @@
+"""A read batch (B2, B5): reads of one turn with the same bucket and level, which are one request to each owner that is asked."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field
+from typing import Protocol, TypeAlias
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consistency import Level
+from ringwise.core.peers.batch import BatchRequest, QuorumBatch
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import Answer, NodeId, ReadReply
+from ringwise.core.sink import FanOut, Sink
+
+Names: TypeAlias = Collection[bytes] | None
+# The members or fields that a command is about, None for all of them. It is only called if the collection is large.
+About: TypeAlias = Callable[[], Names]
+
+
+class AnswerCounter(Protocol):
+    """Gets the answers to a batch (quorum.py)."""
+
+    def receive(self, request: ReadRequest, link: Link, message: ReadReply) -> None: ...
+    def ask_more(self, batch: ReadBatch) -> None: ...
+
+
+@dataclass(eq=False, slots=True)
+class ReadRequest(BatchRequest["ReadBatch"]):
+    """The reads of a batch that one node is asked for."""
+
+    is_fallback: bool = False  # the peer is no owner of these keys (R2)
+
+    def answer(self, link: Link, message: Answer) -> None:
+        if isinstance(message, ReadReply) and self in self.batch.pending:
+            self.batch.counter.receive(self, link, message)
+
+    def lost(self, peer: NodeId) -> None:
+        self.batch.pending.pop(self, None)
+        self.batch.counter.ask_more(self.batch)
+
+
+@dataclass(eq=False, slots=True)
+class ReadBatch(QuorumBatch[ReadRequest]):
+    """Reads of one turn with the same bucket and level. `records` are this node's own, b"" where it has none."""
+
+    owned: bool  # whether this node is one of the serving owners, so that its own records count
+    level: Level | None = None  # None: the read of a lost record (S4)
+    bucket: Bucket | None = None
+    slots: list[int] = field(init=False, default_factory=list)
+    rkeys: list[bytes] = field(init=False, default_factory=list)
+    records: list[bytes] = field(init=False, default_factory=list)
+    sinks: list[Sink] = field(init=False, default_factory=list)
+    indexes: list[int] = field(init=False, default_factory=list)
+    about: dict[int, list[About]] = field(init=False, default_factory=dict)  # by position, for reads of some members
+    is_fallback: bool = field(init=False, default=False)  # this node takes the place of an owner (R2)
+    asked: list[tuple[NodeId, Sequence[int]]] = field(init=False, default_factory=list)  # each with its positions
+    hedges: int = field(init=False, default=0)
+    # Positions whose readers take the record of a linearizable key as it is (V10).
+    raw: set[int] = field(init=False, default_factory=set)
+    differing: dict[int, list[bytes]] = field(init=False, default_factory=dict)  # records of others, by position
+    counter: AnswerCounter = field(init=False)  # set when the batch is sent, as are the following two
+    digests: list[bytes] = field(init=False)
+    synced: bool = field(init=False)  # owners answer only with what is on their disks (R3)
+    _positions: dict[bytes, int] = field(init=False, default_factory=dict)  # by row key, of `_indexed_rows` reads
+    _indexed_rows: int = field(init=False, default=0)
+
+    @property
+    def repair(self) -> bool:
+        """Whether the answer waits until enough owners have the merged record (R3)."""
+        return self.level is not None and self.level.repair
+
+    def join(
+        self, rkey: bytes, local_record: bytes, about: About | None, sink: Sink, index: int, raw: bool = False
+    ) -> bool:
+        """Adds a reader to an earlier read of the same key (B5); False if there is none, or the record has changed since."""
+        for position in range(self._indexed_rows, len(self.rkeys)):
+            self._positions[self.rkeys[position]] = position
+        self._indexed_rows = len(self.rkeys)
+        position = self._positions.get(rkey, -1)
+        if position < 0 or self.records[position] is not local_record or (position in self.raw) != raw:
+            return False
+        if position in self.about:
+            if about is None:
+                del self.about[position]
+            else:
+                self.about[position].append(about)
+        readers = self.sinks[position]
+        if not isinstance(readers, FanOut):
+            readers = self.sinks[position] = FanOut(readers, self.indexes[position])
+        readers.add(sink, index)
+        return True
+
+    def names(self, position: int) -> Names:
+        """The members that all readers of a position ask about; None: all members."""
+        names: set[bytes] = set()
+        for about in self.about.get(position, ()):
+            some = about()
+            if some is None:
+                del self.about[position]
+                return None
+            names.update(some)
+        return names if position in self.about else None

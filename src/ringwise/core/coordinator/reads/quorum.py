@@ -1,0 +1,354 @@
+"""Read quorums (Dynamo, section 4.5; rules R1 to R3): asks as many owners as a batch needs, and counts their answers.
+
+    digests of this node's records ─▶ other owners ─▶ R answers ─▶ equal: answered   ─▶ different: repair.py merges them
+
+An owner sends its record only if the digest differs. A read has no effect, so it may ask another owner at any time: when a link
+breaks, or when an answer is slow.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from functools import partial
+from operator import itemgetter
+from typing import Any
+
+from ringwise.core.cluster.quorum import Replicas
+from ringwise.core.coordinator.linearizable.registers import Registers
+from ringwise.core.coordinator.reads.batch import ReadBatch, ReadRequest
+from ringwise.core.coordinator.reads.repair import ReadRepair
+from ringwise.core.data import collection_sync, deltas, versions
+from ringwise.core.data.collection_excerpts import is_excerpt, lacks_only_sums
+from ringwise.core.data.collection_sync import is_stub
+from ringwise.core.data.record import EXCERPT, FORM_AT, STUB
+from ringwise.core.errors import ReadNotAnswered
+from ringwise.core.handoff.fallbacks import Fallbacks
+from ringwise.core.peers import messages
+from ringwise.core.peers.batch import AWAITS_LOG, picker
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import NodeId, ReadReply, encode
+from ringwise.core.peers.topology_sync import sync_topology
+from ringwise.core.replica.catch_up import CatchUp
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+
+FETCHES_MAX = 3  # of a large collection from one owner for one read
+_PARTS = bytes([STUB]), bytes([EXCERPT])  # forms of records
+_checksum_of = itemgetter(slice(8))
+
+
+class ReadQuorum(NodeProtocol):
+    """The read batches of a node that wait for answers."""
+
+    def __init__(self, shared: SharedState, registers: Registers, fallbacks: Fallbacks, catch_up: CatchUp) -> None:
+        super().__init__(shared)
+        self._fallbacks = fallbacks
+        self._catch_up = catch_up
+        self.repair = ReadRepair(shared, registers)
+        self.sent: dict[int, ReadBatch] = {}  # unanswered, by id: the oldest first
+        # This node's own records count for these when the log is synced (R3). The end of the turn takes them.
+        self.unsynced: list[ReadBatch] = []
+        self._rotation = 0  # spreads the requests over the owners
+
+    # -- asking
+
+    def send(self, batch: ReadBatch) -> None:
+        """Counts this node's own records, and asks other owners. HOT"""
+        batch.counter = self
+        batch.begin(self._peers, self._topology, self._now.now_ms, reading=True)
+        about, tally = batch.about, batch.tally
+        if about or {*map(type, batch.records)} != {bytes}:
+            batch.digests = [self._digest(batch, position) for position in tally.positions]
+        else:
+            batch.digests = list(map(_checksum_of, batch.records))
+        batch.synced = (
+            self._store.sync_mode == "batch" and batch.repair
+        )  # R3: such a read shows only what is on the disk
+        self.sent[batch.id] = batch
+        if batch.owned and batch.synced:
+            batch.state = AWAITS_LOG
+            self.unsynced.append(batch)
+        elif batch.owned:
+            self._count(batch, tally.positions)
+        elif batch.is_fallback:
+            self._count(batch, self._copies(batch, tally.positions, {}))
+        are_all_near = batch.replicas.datacenter is not None or not self._topology.spans_datacenters
+        if tally.open and not (batch.is_healthy and are_all_near and self._ask_fewest(batch)):
+            self.ask_more(batch)
+
+    def _ask_fewest(self, batch: ReadBatch) -> bool:
+        """Any owner will do, so each read joins the requests that there are already. False if one could not be sent. HOT"""
+        self._rotation += 1
+        me, missing, shift = self._peers.me, batch.need - batch.owned, self._rotation
+        chosen: dict[NodeId, list[int]] = {}
+        sets = (batch.sets if batch.is_mixed else batch.sets[:1]) if missing else ()
+        if (
+            batch.raw
+        ):  # R11: the owners at which updates reserve, since only these keep a new register from refusing the write
+            for position, replicas in enumerate(sets):
+                for owner in sorted({*replicas.serving} - {me})[:missing]:
+                    chosen.setdefault(owner, []).append(position)
+            sets = ()
+        for position, replicas in enumerate(sets):
+            wanted, owners = missing, replicas.serving
+            for owner in owners if shift & 1 else reversed(owners):
+                if owner in chosen:
+                    chosen[owner].append(position)
+                    if not (wanted := wanted - 1):
+                        break
+            else:
+                others = [owner for owner in owners if owner != me and owner not in chosen]
+                for owner in (others * 2)[(shift + position) % len(others) :][:wanted]:
+                    chosen[owner] = [position]
+        for owner, positions in chosen.items():
+            if not self._ask(batch, owner, positions if batch.is_mixed else batch.tally.positions, batch.id):
+                return False
+        return True
+
+    def _digest(self, batch: ReadBatch, position: int) -> bytes:
+        """R3: reads that repair compare checksums, so that the copies agree as a whole. Others ask for what this node lacks."""
+        record, names = batch.records[position], batch.names(position)
+        is_checksum = (batch.repair and names is None) or (type(record) is bytes and not batch.about)
+        return record[:8] if is_checksum else collection_sync.question(record, names)
+
+    def ask_more(self, batch: ReadBatch, extra: int = 0) -> None:
+        """Asks as many further nodes as each read needs, and `extra` ones. Fails the reads that too few nodes can answer."""
+        self._rotation += 1
+        chosen: dict[tuple[NodeId, bool], list[int]] = {}
+        hopeless: list[int] = []
+        for replicas, asked, answers, positions in _alike(batch):
+            # R10: with parts, any of the owners may be the one that its data centre needs.
+            missing = len(replicas.owners) if replicas.parts else batch.need - answers + extra
+            nodes = self._candidates(batch, replicas, asked)[:missing] if missing > 0 else []
+            if answers + len(nodes) < batch.need:
+                hopeless += positions
+                continue
+            for node in nodes:
+                chosen.setdefault((node, node not in replicas.owners), []).extend(positions)
+        sent = [
+            self._ask(batch, node, sorted(positions), self._peers.next_id(), is_fallback)
+            for (node, is_fallback), positions in chosen.items()
+        ]
+        for position in hopeless:
+            self.fail(batch, position)
+        if not batch.tally.open:
+            self.sent.pop(batch.id, None)
+        elif not all(sent):
+            self.ask_more(batch)
+
+    def _candidates(self, batch: ReadBatch, replicas: Replicas, asked: Sequence[NodeId]) -> list[NodeId]:
+        """The nodes that may still be asked, the best first."""
+        up = self._peers.up(replicas.serving)
+        candidates = [owner for owner in up if owner not in asked]
+        shift = self._rotation % len(candidates) if candidates else 0
+        candidates = candidates[shift:] + candidates[:shift]
+        if self._topology.spans_datacenters and replicas.datacenter is None:
+            candidates = self._nearest(candidates)
+        too_few = len(up) + batch.owned < batch.need  # R2: a slow owner is no reason to ask a fallback node
+        if too_few and batch.level is not None and batch.level.sloppy:
+            available = self._fallbacks.available(replicas, reading=True)
+            candidates += [node for node in available if node != self._peers.me and node not in asked]
+        return candidates
+
+    def _ask(
+        self, batch: ReadBatch, node: NodeId, positions: Sequence[int], request_id: int, is_fallback: bool = False
+    ) -> bool:
+        """HOT"""
+        request = ReadRequest(batch, node, positions, request_id, batch.started_ms, None, is_fallback)
+        batch.asked.append((node, positions))
+        if not self._peers.ask(node, request, _frame(request)):
+            return False
+        batch.pending[request] = None
+        return True
+
+    # -- answers
+
+    def count_synced(self, batches: list[ReadBatch]) -> None:
+        """The log is synced, so this node's own records count."""
+        for batch in batches:
+            batch.end_log_wait()
+            self._count(batch, batch.tally.positions)
+
+    def give_up_sync(self, batches: list[ReadBatch]) -> None:
+        """The log has failed (S3), so other owners are asked in the place of this node."""
+        for batch in batches:
+            batch.end_log_wait()
+            self.ask_more(batch)
+
+    def receive(self, request: ReadRequest, link: Link, message: ReadReply) -> None:
+        """A node has answered, for all reads of a request or for some. HOT"""
+        batch, asked = request.batch, request.positions
+        if len(asked) < batch.tally.count and (message.positions or message.differing or message.refused):
+            message = ReadReply(  # with the positions in the batch
+                message.id,
+                list(request.in_batch(message.positions)),
+                [(asked[at], record) for at, record in message.differing],
+                [(asked[at], reason) for at, reason in message.refused],
+            )
+        if message.differing:
+            parts = [each for each in message.differing if each[1][FORM_AT : FORM_AT + 1] in _PARTS]
+            to_fetch = {position for position, record in parts if _is_to_fetch(batch, position, record)}
+            if to_fetch:
+                self._fetch_collections(request, link, message, to_fetch)
+                return
+        self._receive_records(request, link, message)
+
+    def _receive_records(self, request: ReadRequest, link: Link, message: ReadReply) -> None:
+        """An answer without records that stand for more. HOT"""
+        batch, peer = request.batch, link.peer
+        if message.refused:
+            reasons = {reason for _, reason in message.refused}
+            sync_topology(self._peers, self._topology, link, reasons)
+            if messages.BEHIND in reasons:  # it gets the topology, and then the request again
+                self._peers.ask(peer, request, _frame(request))
+                return
+        if message.positions or not message.refused:
+            fresh = request.count_answer(self._peers, message.positions)
+            if message.differing or request.is_fallback:
+                differing = dict(message.differing)
+                fresh = self._copies(batch, fresh, differing) if request.is_fallback else fresh
+                for position in differing.keys() & fresh:
+                    batch.differing.setdefault(position, []).append(differing[position])
+            self._count(batch, fresh, peer)
+        if message.refused:
+            self._peers.answered(peer, request.id)
+            stale = {i for i, reason in message.refused if reason == messages.STALE}
+            request.missing = stale.intersection(
+                request.unanswered
+            )  # these begin again when its newer topology is here
+            if not request.missing:
+                batch.pending.pop(request, None)
+        if message.refused or request.is_fallback:
+            self.ask_more(batch)
+
+    def _copies(self, batch: ReadBatch, positions: Sequence[int], differing: dict[int, bytes]) -> list[int]:
+        """R2: the positions for which a fallback node has a copy. Where it has none, that means nothing: it is no owner."""
+        records = batch.records
+        copies = [i for i in positions if _is_copy(differing.get(i, records[i]), records[i])]
+        batch.by_fallback = batch.by_fallback.union(copies)
+        return copies
+
+    def _fetch_collections(self, request: ReadRequest, link: Link, message: ReadReply, positions: set[int]) -> None:
+        """V4: this node first fetches what it lacks of these collections; all other records count now."""
+        self._peers.answered(link.peer, request.id)  # the pages may take long, and the peer is not late
+        others = [position for position in message.positions or request.positions if position not in positions]
+        if others or message.refused:
+            differing = [pair for pair in message.differing if pair[0] not in positions]
+            self._receive_records(request, link, ReadReply(message.id, others, differing, message.refused))
+        for position, reply in message.differing:
+            if position in positions:
+                self._fetch(request, link, position, reply, request.batch.records[position])
+
+    def _fetch(
+        self, request: ReadRequest, link: Link, position: int, reply: bytes, known: bytes, tries: int = FETCHES_MAX
+    ) -> None:
+        """`reply`: the stub or excerpt that the peer has answered with. `known`: the state that this node has."""
+        then, batch = partial(self._fetched, request, link, position, reply, tries - 1), request.batch
+        slot, rkey = batch.slots[position], batch.rkeys[position]
+        if batch.owned:  # if this takes many pages, an excerpt has to do
+            self._catch_up.bring(link.peer, slot, rkey, then, peer_waits=is_excerpt(reply))
+        else:
+            known = known if collection_sync.continues(reply, known) else b""
+            self._catch_up.fetch(link.peer, slot, rkey, known, then)
+
+    def _fetched(
+        self, request: ReadRequest, link: Link, position: int, reply: bytes, tries: int, record: bytes | None
+    ) -> None:
+        """The fetch may have been under way for another read, or the pages were made for one. Then it lacks changes that the peer
+        had when it answered."""
+        if request not in request.batch.pending or request.batch.id not in self.sent:
+            return
+        if is_excerpt(reply):
+            record = reply if record is None else versions.merge(record, reply)
+        elif record is not None and tries and not collection_sync.has_all(record, reply):
+            self._fetch(request, link, position, reply, record, tries)
+            return
+        if record is None:
+            self._receive_records(request, link, ReadReply(request.id, [], [], [(position, messages.DAMAGED)]))
+        else:
+            self._receive_records(request, link, ReadReply(request.id, [position], [(position, record)], []))
+
+    def _count(self, batch: ReadBatch, positions: Sequence[int], peer: NodeId = b"") -> None:
+        """Counts the copy of a peer, or else of this node, and answers the reads that have enough. HOT"""
+        reached = batch.tally.add(peer or self._peers.me, positions)
+        if not reached:
+            return
+        if not batch.tally.open:
+            self.sent.pop(batch.id, None)
+        sinks, indexes, records, differing = batch.sinks, batch.indexes, batch.records, batch.differing
+        for i in batch.by_fallback.intersection(reached) if batch.by_fallback else ():
+            self._fallbacks.counted(batch.rkeys[i], reading=True)
+            sinks[i].fallback_counted(indexes[i])
+        # T4: a reader that follows another document may ask the other one of two partners. So both get the record first (R3).
+        merges = batch.replicas.partner is not None and batch.repair
+        for i in reached:
+            if merges or i in differing:
+                self.repair.answer(batch, i)
+            else:
+                sinks[i].found(indexes[i], records[i])
+
+    def fail(self, batch: ReadBatch, position: int) -> None:
+        """Ends a read that cannot reach its level, unless it has ended already."""
+        tally = batch.tally
+        if tally.close(position):
+            error = ReadNotAnswered(needed=tally.need, acknowledged=tally.acknowledged(position))
+            batch.sinks[position].failed(batch.indexes[position], error)
+
+    def tick(self) -> None:
+        """Asks one more owner if answers are slow, and fails the reads that are past their deadline."""
+        for batch in list(self.sent.values()):
+            age_ms = self._now.now_ms - batch.started_ms
+            if age_ms < self._config.hedge_ms:
+                break
+            if age_ms >= self._timeout_ms:
+                self.sent.pop(batch.id, None)
+                for position in batch.tally.unreached():
+                    self.fail(batch, position)
+            elif age_ms >= self._hedge_ms(dict(batch.asked)) + self._config.hedge_ms * batch.hedges:
+                batch.hedges += 1
+                self.ask_more(batch, extra=1)
+
+
+def _frame(request: ReadRequest) -> bytes:
+    """HOT"""
+    batch = request.batch
+    columns: tuple[Any, Any, Any] = batch.slots, batch.rkeys, batch.digests
+    if len(request.positions) < len(batch.slots):
+        pick = picker(request.positions)
+        columns = pick(batch.slots), pick(batch.rkeys), pick(batch.digests)
+    return encode(messages.Read(request.id, batch.epoch, batch.synced, *columns))
+
+
+def _alike(batch: ReadBatch) -> Iterable[tuple[Replicas, Sequence[NodeId], int, Sequence[int]]]:
+    """The unfinished reads in groups: their replicas, the nodes that were asked, the answers that they have or await, and their
+    positions."""
+    tally, own = batch.tally, batch.state is AWAITS_LOG
+    if not tally.open:
+        return ()
+    if tally.is_uniform and not (batch.asked or batch.is_mixed):  # so that no single read has to be looked at
+        return [(batch.replicas, (), tally.acknowledged(0) + own, tally.positions)]
+    asked: dict[int, list[NodeId]] = {position: [] for position in tally.unreached()}
+    for node, positions in batch.asked:
+        for position in asked.keys() & positions:
+            asked[position].append(node)
+    awaited = Counter(position for request in batch.pending for position in request.unanswered)
+    groups: dict[object, tuple[Replicas, Sequence[NodeId], int, list[int]]] = {}
+    for position, nodes in asked.items():
+        replicas, answers = batch.sets[position], tally.acknowledged(position) + awaited[position] + own
+        groups.setdefault((id(replicas), answers, *nodes), (replicas, nodes, answers, []))[3].append(position)
+    return groups.values()
+
+
+def _is_to_fetch(batch: ReadBatch, position: int, record: bytes) -> bool:
+    """Whether a reply is no answer yet. A stub stands for a large collection. An excerpt is too little for an owner that is about
+    to change its members: it also has to know what these have replaced, or a removed member could come back (V3)."""
+    if is_excerpt(record):
+        return batch.owned and position in batch.raw and not lacks_only_sums(batch.records[position], record)
+    return is_stub(record)
+
+
+def _is_copy(reply: bytes, local_record: bytes = b"") -> bool:
+    """Whether a fallback node has a copy. It has none if it has nothing, or only the changes of the time since it took the
+    owner's place (V3). A reply with a delta says that it has `local_record`, and more."""
+    record = local_record if deltas.is_delta(reply) else reply
+    return bool(record) and not versions.is_partial(record)

@@ -1,0 +1,152 @@
+"""Read repair (Dynamo, section 4.5; rule R3): if the owners have different records, they get the merged record.
+
+    one, quorum   merge ─▶ answer the client ─▶ send the merged record to the owners
+    strong, all   merge ─▶ send the merged record to the owners ─▶ enough have stored it ─▶ answer the client
+
+So reads at `strong` and `all` never go back to an older value.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import reduce
+from typing import NamedTuple
+
+from ringwise.core.coordinator.linearizable.registers import Registers
+from ringwise.core.coordinator.reads.batch import Names, ReadBatch
+from ringwise.core.data import deltas, versions
+from ringwise.core.data.collection_excerpts import is_excerpt
+from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed
+from ringwise.core.data.keys import key_of
+from ringwise.core.data.record import FORM_AT, ROWS
+from ringwise.core.data.register import NO_BALLOT, Register, decode, is_fast, is_register, votes_needed
+from ringwise.core.errors import Failure, ReadNotAnswered
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.sink import NULL_SINK, NullSink, Sink
+
+REPAIR_MS = (
+    1_000.0  # between two repairs of a large collection, because most of its differences are writes on their way
+)
+REPAIRED_MAX = 10_000
+REMOTE_COLLECTIONS_MAX = 16
+REMOTE_BYTES_MAX = 64 * 1024 * 1024  # memory for all remote collections but the last
+
+
+class MergedRecord(NamedTuple):
+    """A merged record on its way to the owners: the arguments of `WriteCoordinator.repair`."""
+
+    slot: int
+    rkey: bytes
+    record: bytes
+    need: int
+    sink: Sink
+    sink_index: int
+    names: Names  # the members of a large collection that the reader asked about
+    scope: int  # of the read (R10)
+
+
+class ReadRepair(NodeProtocol):
+    """Answers reads for which the owners have different records."""
+
+    def __init__(self, shared: SharedState, registers: Registers) -> None:
+        super().__init__(shared)
+        self._registers = registers
+        self.merged: list[MergedRecord] = []  # the write coordinator sends them at the end of the turn
+        # Large collections that this node owns no copy of. The next read asks only for what has changed since.
+        self.remote_collections: dict[bytes, IndexedCollection] = {}
+        self._next_repair_ms: dict[bytes, float] = {}  # by row key, for large collections
+
+    def answer(self, batch: ReadBatch, position: int) -> None:
+        """Merges the records, answers the reader, and prepares the repair."""
+        others = batch.differing.get(position, [])
+        agree = not batch.owned and len(others) == batch.need == others.count(others[0])
+        if agree and batch.is_healthy and others[0] and others[0][FORM_AT] < ROWS:  # as most reads without a copy here
+            batch.sinks[position].found(batch.indexes[position], others[0])
+            return
+        slot, rkey, record = batch.slots[position], batch.rkeys[position], batch.records[position]
+        sink, index = batch.sinks[position], batch.indexes[position]
+        if not (batch.owned or batch.is_fallback or _confirms(batch, position, others)):
+            record = b""
+        merge = versions.copy_merge if batch.level is None else versions.merge  # S4: the record of this node was lost
+        for other in others:
+            record = merge(record, other)
+        if batch.level is None:
+            record = _without_failed_state(record, others, len(batch.replicas.owners))
+        if is_register(record) and not (batch.level is None or position in batch.raw):  # V10
+            sink.found_linearizable(index)
+            self._registers.read(key_of(rkey), sink, index, batch.bucket, ordered=False)
+            return
+        if position in batch.raw and any(map(is_register, others)):  # a merge hides a first state that may still fail
+            sink.found_linearizable(index)
+        names = batch.names(position)
+        if not batch.owned and names is None:
+            self._keep(rkey, record)
+        moves = batch.repair and batch.replicas.partner is not None and record
+        if (agree and others[0] == record and not moves) or not (others or record):
+            sink.found(index, record)  # the owners agree, and at most this node has no copy
+        elif batch.repair:
+            answer = _AnswerWhenStored(sink, index, record)
+            self.merged.append(MergedRecord(slot, rkey, record, batch.need, answer, index, names, batch.replicas.scope))
+        else:
+            if position in batch.raw:  # an update asks
+                sink.owners_differ(index)
+            sink.found(index, record)
+            if self._is_due(batch, position, record) and self._topology.formed and not self._store.failed:
+                self.merged.append(MergedRecord(slot, rkey, record, 1, NULL_SINK, 0, names, batch.replicas.scope))
+
+    def _is_due(self, batch: ReadBatch, position: int, record: bytes) -> bool:
+        if type(record) is bytes:
+            return not is_excerpt(record)
+        if not batch.owned or record == batch.records[position]:
+            return False
+        rkey, now_ms = batch.rkeys[position], self._now.now_ms
+        if now_ms < self._next_repair_ms.get(rkey, 0.0):
+            return False
+        if len(self._next_repair_ms) >= REPAIRED_MAX:
+            self._next_repair_ms.clear()
+        self._next_repair_ms[rkey] = now_ms + REPAIR_MS
+        return True
+
+    def _keep(self, rkey: bytes, record: bytes) -> None:
+        collection = as_indexed(record)
+        if collection is None:
+            return
+        kept = self.remote_collections
+        kept.pop(rkey, None)
+        kept[rkey] = collection
+        while len(kept) > 1 and (
+            len(kept) > REMOTE_COLLECTIONS_MAX or sum(each.memory_size for each in kept.values()) > REMOTE_BYTES_MAX
+        ):
+            del kept[next(iter(kept))]
+
+
+def _without_failed_state(record: bytes, others: list[bytes], owners: int) -> bytes:
+    """R7: a fast state in the place of a lost record counts as a vote. So it is left out if too many owners cannot accept it."""
+    fast, theirs = decode(record), list(map(decode, others))
+    if not is_fast(fast.accepted):
+        return record
+    refusing = [each.ordinary for each in theirs if not versions.covers(fast.base, each.ordinary)]
+    if owners - len(refusing) >= votes_needed(fast.accepted, owners):
+        return record
+    return Register(fast.promised, NO_BALLOT, reduce(versions.merge, refusing, fast.base)).encode()
+
+
+def _confirms(batch: ReadBatch, position: int, others: list[bytes]) -> bool:
+    """Whether an owner has the remote collection that this node keeps, or has sent its changes. Else it is out of date."""
+    return batch.tally.acknowledged(position) > len(others) or any(map(deltas.is_delta, others))
+
+
+@dataclass(eq=False, slots=True)
+class _AnswerWhenStored(NullSink):
+    """Answers a read as soon as enough owners have the record that it shows."""
+
+    _sink: Sink
+    _index: int
+    _record: bytes
+
+    def stored(self, index: int, record: bytes) -> None:
+        self._sink.found(self._index, self._record)
+
+    def failed(self, index: int, error: Failure) -> None:
+        needed, acknowledged = getattr(error, "needed", 0), getattr(error, "acknowledged", 0)
+        self._sink.failed(self._index, ReadNotAnswered(needed=needed, acknowledged=acknowledged))

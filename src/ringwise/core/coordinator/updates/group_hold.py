@@ -1,0 +1,311 @@
+"""The hold of a group of keys (R12), from its reservation to its write.
+
+    the steps run on this node's copies ─▶ the keys that they have used are read at R owners ─ equal ─▶ one write with all changes
+                       ▲                                                                      │
+                       └────────────────────────── one differs, or was on disk ◀──────────────┘
+
+So a step needs one read, however it finds its keys. Nothing is stored before all of them have been read.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from ringwise.core.coordinator.keyspace.scan import Page
+from ringwise.core.coordinator.updates.held_keys import HeldKeys
+from ringwise.core.coordinator.updates.hold import HELD, SECOND_READ, WRITING, HeldKey, Hold, Holds, Waiting
+from ringwise.core.data import collection_sync, versions
+from ringwise.core.data.record import CHECKSUM_BYTES, size_of
+from ringwise.core.data.register import is_register
+from ringwise.core.errors import Busy, Failure, Refused, as_unknown
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.group import Drafts, Later, NeedsMore, NoStep, Outcome, WideStep
+from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
+from ringwise.core.replica.shared_state import SharedState
+
+# Of one step. A hold takes no further step once it has so many, so its frame has at most twice as many.
+CHANGES_BYTES_MAX = 16 * 1024 * 1024
+LISTED_MAX, PAGE_NAMES = 10_000, 250  # keys of a bucket that a step can list, deleted ones included
+ROUNDS_SHARE = 0.75  # of the time for which the reservation lasts. Afterwards, no further keys are read
+TOO_SLOW = "the step has not found all its keys while they were reserved, nothing was done; try again"
+
+
+class _Key(HeldKey):
+    """A key that a step has used."""
+
+    def __init__(self, group: GroupHold, hold: Hold, key: bytes) -> None:
+        self._group, self.key, self.rkey = group, key, hold.bucket.row_key(key)
+        self.slot, self.bucket, self.level = hold.slot, hold.bucket, hold.level
+        self.differs, self.all_answered = False, None
+        self.is_read = self.has_votes = False
+        self.is_target = False  # of an operation that may change it
+        self.others = b""  # what other owners have added
+        self.local: bytes | None = None  # as the last run has found it; None: on disk
+        self.record = b""  # with which that run began
+
+    @property
+    def is_sure(self) -> bool:
+        may_be_evicted = self.is_target and not self.record and self.bucket.rules.evicts and self.all_answered is None
+        return self.is_read and not may_be_evicted
+
+    def fallback_counted(self, index: int) -> None:
+        self._group.note_fallback()
+
+    def found_linearizable(self, index: int) -> None:
+        self.has_votes = True
+
+    def found(self, index: int, record: bytes) -> None:
+        self._group.found(self, record, index == SECOND_READ)
+
+    def stored(self, index: int, record: bytes) -> None:
+        self._group.ended()
+
+    def failed(self, index: int, error: Failure) -> None:
+        if index == SECOND_READ:  # the first one had its quorum, so one more owner must not fail the steps
+            self.all_answered = False
+            self.found(index, b"")
+        else:
+            self._group.failed(error)
+
+
+class GroupHold(Drafts):
+    """Runs the steps of a hold whose group is reserved. `is_read`: the grants were a read of the key with its name."""
+
+    def __init__(self, holds: Holds, held: HeldKeys, shared: SharedState, hold: Hold, is_read: bool) -> None:
+        self._holds, self._held, self._shared, self._hold, self._is_name_read = holds, held, shared, hold, is_read
+        self._keys: dict[bytes, _Key] = {}
+        self._listed: list[bytes] | Failure | None = None
+        self._open = 0  # reads, loads or writes
+        self._rounds = 0
+        self._has_changes = False
+        self.is_reserved = bool(hold.owners)
+
+    # -- what the steps see
+
+    def open(self, key: bytes, changes: bool) -> Draft:
+        draft, held = self._drafts.get(key), self._keys.get(key)
+        if held is None:
+            if self.bucket.group_of(key) != self._hold.key:
+                raise NeedsMore(key)
+            held = self._keys[key] = _Key(self, self._hold, key)
+            held.is_read = self._is_name_read and key == self._hold.key
+        if draft is None:
+            local = held.local = self._shared.store.find(held.slot, held.rkey)
+            held.record = versions.merge(local or b"", held.others)
+            if held.has_votes or is_register(held.record):
+                raise NeedsMore(key, in_register=True)
+            draft = self._drafts[key] = self._held.draft_of(held, held.record, bool(held.others))
+        held.is_target |= changes
+        self._is_guess |= not held.is_sure
+        return draft
+
+    def keys(self) -> list[bytes]:
+        if not self.bucket.grouped:
+            return super().keys()
+        if isinstance(self._listed, Failure):
+            raise self._listed
+        self._wants_list = self._listed is None
+        self._is_guess |= self._wants_list
+        listed = [key for key in self._listed or () if key not in self._drafts]
+        return listed + [key for key, draft in self._drafts.items() if draft.visible() is not None]
+
+    # -- running
+
+    def run(self) -> None:
+        hold, wall_ms = self._hold, self._shared.now.wall_ms
+        assert hold.state is HELD
+        Drafts.__init__(self, hold.bucket, wall_ms, wall_ms)
+        self._drafts: dict[bytes, Draft] = {}
+        self._is_outdated = self._wants_list = False
+        self._outcomes: list[Outcome | Failure | None] = []  # None: the step goes to the register of its key
+        self._guesses: list[Waiting] = []  # steps that have used what is not read yet
+        self._size = 0
+        for waiting in hold.running:
+            self._is_guess = False
+            try:
+                self._outcomes.append(self._outcome(waiting))
+            except Later:
+                break
+            if self._is_guess:
+                self._guesses.append(waiting)
+            if self._size > CHANGES_BYTES_MAX:
+                break
+        count = len(self._outcomes)
+        if not count and hold.running and self._rounds and self._held.share_used(hold) < ROUNDS_SHARE:
+            self._holds.rest(self.run)  # a new reservation would have to read again, and be put off at the same point
+            return
+        hold.running, hold.waiting[:0] = hold.running[:count], hold.running[count:]
+        if count:
+            self._go_on()
+        else:
+            self._let_go()
+            self._holds.put_off(hold)
+
+    def _outcome(self, waiting: Waiting) -> Outcome | Failure | None:
+        mark, step = self.mark(), waiting.step
+        try:
+            outcome, size = self._run_wide(step, mark) if isinstance(step, WideStep) else self._run_on_key(waiting)
+        except (Failure, NeedsMore, Later, *MISTAKES) as error:
+            self.undo(mark)
+            if isinstance(error, Later):
+                raise
+            if isinstance(error, NeedsMore):
+                may_move = error.in_register and error.key == waiting.key and not step.is_several
+                return None if may_move else error.refusal(self.bucket)
+            return error if isinstance(error, Failure) else failure_of(error, self._shared.conditions)
+        self._size += size
+        return outcome
+
+    def _run_wide(self, step: WideStep, mark: int) -> tuple[Outcome, int]:
+        """This and the next one also return the size of the changes."""
+        reply = step.run_in(self)
+        if (size := sum([size_of_change(*each) for each in self.used(mark).values()])) > CHANGES_BYTES_MAX:
+            raise NoStep(f"a step may change {CHANGES_BYTES_MAX} bytes, and this one would change {size}")
+        return reply, size
+
+    def _run_on_key(self, waiting: Waiting) -> tuple[Outcome, int]:
+        """It needs no undo, so successive increments or pushes still become one change (B5)."""
+        draft = self.open(waiting.key, changes=True)
+        before = b"" if waiting.step.name == COMMANDS else draft.record
+        outcome = waiting.step.run(draft) or (before, draft.record)
+        is_counted = not draft.sum and type(draft.record) is bytes
+        return outcome, size_of_change(self._keys[waiting.key].record, draft.record) if is_counted else 0
+
+    def _go_on(self) -> None:
+        """Nothing is under way."""
+        hold, find = self._hold, self._shared.store.find
+        used = [self._keys[key] for key in self._drafts]
+        unsure = [each for each in used if not each.is_sure or find(each.slot, each.rkey) is None]
+        if hold.failure is not None:
+            self._end()
+        elif self._held.is_stale(hold):
+            self._let_go()
+            self._holds.begin_again(hold)
+        elif self._is_outdated or not all(_is_same(find(each.slot, each.rkey), each.local or b"") for each in used):
+            self.run()
+        elif unsure or self._wants_list:
+            self._read(unsure)
+        else:
+            self._write(used)
+
+    # -- reading
+
+    def _read(self, unsure: list[_Key]) -> None:
+        hold, self._rounds = self._hold, self._rounds + 1
+        if self._rounds > 2 and self._held.share_used(hold) > ROUNDS_SHARE:
+            late = self._guesses or hold.running
+            hold.running = [each for each in hold.running if each not in late]
+            for each in late:
+                each.sink.failed(each.index, Busy(TOO_SLOW))
+            self.run()
+            return
+        self._open = 1 + len(unsure) + self._wants_list
+        for key in self._drafts:
+            self._shared.store.pin(self._keys[key].rkey)
+        for held in unsure:
+            if held.is_sure:
+                self._shared.loader.load(held.slot, held.rkey, self.ended, self.failed)
+            else:
+                self._held.ask_owners(held, again=held.is_read)
+        if self._wants_list:
+            self._list([], 0, 0)
+        self.ended()
+
+    def found(self, held: _Key, record: bytes, is_second: bool) -> None:
+        held.is_read = True
+        if record and not _is_same(self._shared.store.find(held.slot, held.rkey) or b"", record):
+            held.others, self._is_outdated = record, True
+            self._held.holding.add(self)
+        self._is_outdated |= is_second or held.has_votes
+        self.ended()
+
+    def note_fallback(self) -> None:
+        if not self.is_sloppy:
+            self.is_sloppy = self._is_outdated = True
+            self._hold.fallback_counted(0)
+
+    def _list(self, keys: list[bytes], cursor: int, count: int) -> None:
+        done = partial(self._add_page, keys, count + PAGE_NAMES)
+        self._held.scan(cursor, PAGE_NAMES, self._hold.level, done, False, self.bucket)
+
+    def _add_page(self, keys: list[bytes], count: int, page: Page | Failure) -> None:
+        if isinstance(page, Page):
+            keys += [key for key, _ in page.found]
+            if page.cursor and count <= LISTED_MAX:
+                self._list(keys, page.cursor, count)
+                return
+            too_many = Refused(f"a script can list at most {LISTED_MAX} keys; send SCAN outside the script")
+            self._listed = too_many if page.cursor else keys
+        else:
+            self._listed = page
+        self._is_outdated = True
+        self.ended()
+
+    # -- writing
+
+    def _write(self, used: list[_Key]) -> None:
+        hold, keys = self._hold, self._held
+        afters = {held: keys.with_tombstone(held, self._drafts[held.key].record) for held in used}
+        batch, self._open = None, 1
+        for held in used:  # each may send the open batches, so all get the last one
+            if afters[held] is not held.record and (batch := keys.batch_for(held, self._go_on)) is None:
+                return
+        hold.state, self._has_changes = WRITING, batch is not None
+        first = len(batch.rows) if batch else 0
+        for held, after in afters.items():
+            is_changed, is_large = after is not held.record, type(held.record) is not bytes
+            confirms = bool(held.record) and (is_large or not is_changed) and keys.is_on_too_few(held)
+            self._open += is_changed + confirms
+            if batch is not None and is_changed:
+                hold.written = after[:CHECKSUM_BYTES] if held.key == hold.key else hold.written
+                keys.writes.batches.add(batch, held.slot, held.rkey, held.local or b"", after, held, 0)
+            if confirms:
+                keys.writes.confirm(held.key, after, held.level, held, 0, held.bucket)
+        if batch is not None:
+            batch.joined = batch.joined.union(range(first + 1, len(batch.rows)))
+        self.ended()
+
+    def failed(self, error: Failure) -> None:
+        self._hold.failure = as_unknown(error) if self._has_changes else error
+        self.ended()
+
+    def ended(self) -> None:
+        """Counts one read, load or write as ended, and goes on after the last one."""
+        assert self._open > 0
+        self._open -= 1
+        if not self._open and self._hold.state is WRITING:
+            self._end()
+        elif not self._open:
+            self._go_on()
+
+    def _let_go(self) -> None:
+        self._held.holding.discard(self)
+        for held in self._keys.values() if self._rounds else ():
+            self._shared.store.unpin(held.rkey)
+        self._keys = {}  # they refer to this object, which only the garbage collector could free then
+
+    def _end(self) -> None:
+        hold = self._hold
+        self._let_go()
+        if hold.failure is None or self._has_changes:
+            ran, hold.running = hold.running, []
+            for waiting, outcome in zip(ran, self._outcomes, strict=True):
+                if outcome is not None:
+                    waiting.outcome = outcome
+                    hold.running.append(waiting)
+            for waiting in [each for each, outcome in zip(ran, self._outcomes, strict=True) if outcome is None]:
+                self._holds.run_anew(waiting, self.bucket, in_register=True)
+        self._holds.end(hold)
+
+
+def _is_same(record: bytes | None, other: bytes) -> bool:
+    """A record on disk counts as the same, until it is loaded."""
+    return record is None or record is other or (type(record) is bytes and record == other)
+
+
+def size_of_change(before: bytes, after: bytes) -> int:
+    """About how many bytes go to the other owners."""
+    if after is before:
+        return 0
+    changes = type(after) is not bytes and collection_sync.changes_since(before[:CHECKSUM_BYTES], after)
+    return sum(map(len, changes)) if changes else size_of(after)

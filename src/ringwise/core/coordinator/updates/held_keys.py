@@ -1,0 +1,86 @@
+"""What the holder of a reservation does with a key (R11): it reads it, makes a draft of it, and writes it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec import structs
+
+from ringwise.core.consistency import level_named
+from ringwise.core.coordinator.keyspace.scan import ScanCoordinator
+from ringwise.core.coordinator.reads.read import ReadCoordinator
+from ringwise.core.coordinator.updates.hold import SECOND_READ, HeldKey, Hold
+from ringwise.core.coordinator.writes.batch import WriteBatch
+from ringwise.core.coordinator.writes.write import WriteCoordinator
+from ringwise.core.data import versions
+from ringwise.core.data.causal_context import Context
+from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.strings import DELETE
+from ringwise.core.replica.eviction import Eviction
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+
+
+class HeldKeys(NodeProtocol):
+    """For the holds of one key (updates.py), and of a group (group_hold.py)."""
+
+    def __init__(
+        self,
+        shared: SharedState,
+        reads: ReadCoordinator,
+        writes: WriteCoordinator,
+        scans: ScanCoordinator,
+        eviction: Eviction,
+    ) -> None:
+        super().__init__(shared)
+        self._reads, self.writes, self.scan, self._eviction = reads, writes, scans.scan, eviction
+        self.holding: set[object] = set()  # holds that keep records of other owners
+
+    @property
+    def is_quiescent(self) -> bool:
+        """V8: a hold on a group may keep what it has read through several more reads."""
+        return not self.holding
+
+    def ask_owners(self, held: HeldKey, again: bool = False) -> None:
+        """`again` (S7): R owners have no record, but they may only have evicted it. All that are up in this data centre are
+        asked."""
+        level = held.level
+        if again:
+            serving = self._topology.serving[held.slot]
+            count = sum(self._peers.is_up(owner) and owner not in self._topology.distant for owner in serving)
+            held.all_answered = count == len(serving)  # type: ignore[misc]
+            level = level_named(b"r=%d,w=1" % count)
+        self._reads.get(held.key, level, held, SECOND_READ * again, held.bucket, held.names, ordered=False, raw=True)
+
+    def is_stale(self, hold: Hold) -> bool:
+        """Whether it was reserved at other owners than the present ones, or its bucket was emptied."""
+        return self._topology.changed[hold.slot] > hold.epoch or hold.rkey[:BUCKET_BYTES] not in self._live
+
+    def share_used(self, hold: Hold) -> float:
+        """Of the time for which its reservation lasts."""
+        return (self._now.now_ms - hold.began_ms) / self._timeout_ms
+
+    def draft_of(self, held: HeldKey, record: bytes, is_merged: bool) -> Draft:
+        """HOT"""
+        wall_ms = self._now.wall_ms
+        if is_merged:
+            self._clock.follow(versions.max_stamp(record), wall_ms)
+        evicted_stamp = 0 if held.all_answered is None else self._eviction.may_lack_upto(held.slot)
+        return Draft(record, wall_ms, wall_ms, self._dots, self._clock, held.bucket, evicted_stamp, True)
+
+    def with_tombstone(self, held: HeldKey, record: bytes) -> bytes:
+        """S7: a tombstone replaces the copy that another owner may have of an evicted key, but no newer key."""
+        if record or held.all_answered is not False:
+            return record
+        context = Context(stamp=self._eviction.may_lack_upto(held.slot))
+        return self._dots.write(b"", structs.replace(DELETE, context=context), 0)
+
+    def batch_for(self, held: HeldKey, again: Callable[[], None]) -> WriteBatch | None:
+        return self.writes.batch_for(held.slot, held.rkey, held.level, False, again, held, 0, held.bucket)
+
+    def is_on_too_few(self, held: HeldKey, need: int = 0) -> bool:
+        """Whether fewer owners than a write needs may have the record that was read."""
+        level = held.level
+        replicas = self._topology.in_scope(self._topology.owner_set[held.slot], level.write_scope)
+        is_less = (need or replicas.needed(level.w)) > replicas.needed(level.r)
+        return held.differs or level.read_scope != level.write_scope or is_less

@@ -1,0 +1,170 @@
+"""A *hold*: the steps that wait at one node for a key or a group, and those that share its present reservation (updates.py).
+
+RESERVING ─ granted ─▶ HELD: it reads, and the steps run ─▶ WRITING ─▶ RELEASED ─ steps wait ─▶ RESERVING
+                         └─ nothing to write, or it has to begin again ─────▲
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import Enum
+from typing import Protocol
+
+from msgspec import Struct
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consistency import Level
+from ringwise.core.coordinator.reads.batch import Names
+from ringwise.core.coordinator.updates.reserving import Claim, Reserving
+from ringwise.core.errors import Failure
+from ringwise.core.operations.group import Outcome, WideStep
+from ringwise.core.operations.table import Step
+from ringwise.core.peers.messages import NodeId
+from ringwise.core.replica.reservations import IN_REGISTER
+from ringwise.core.sink import Sink
+
+# Of the steps of one hold: a few milliseconds, and half a frame, because the names of replaced members go twice (B3).
+HOLD_PARTS_MAX = 500
+HOLD_BYTES_MAX = 128 * 1024
+SECOND_READ = 1  # its index
+
+State = Enum("State", "RESERVING HELD WRITING RELEASED")
+RESERVING, HELD, WRITING, RELEASED = (
+    State.RESERVING,
+    State.HELD,
+    State.WRITING,
+    State.RELEASED,
+)  # faster than the attributes
+
+
+class Waiting(Struct, eq=False):
+    """A step, from its arrival to its outcome."""
+
+    key: bytes
+    step: Step
+    level: Level
+    sink: Sink
+    index: int
+    arrived_ms: float
+    outcome: Outcome | Failure = b""  # of its last run
+
+
+class Holds(Protocol):
+    """Runs the holds (updates.py)."""
+
+    reserving: Reserving
+
+    def begin(self, hold: Hold) -> None: ...
+    def begin_again(self, hold: Hold) -> None: ...
+    def read(self, hold: Hold) -> None: ...
+    def apply(self, hold: Hold, found: bytes) -> None: ...
+    def run_anew(self, waiting: Waiting, bucket: Bucket, in_register: bool) -> None: ...
+    def rest(self, go_on: Callable[[], None]) -> None: ...
+    def put_off(self, hold: Hold) -> None: ...
+    def end(self, hold: Hold) -> None: ...
+
+
+class HeldKey(Sink):
+    """A key that this node has reserved, and the sink of its read and its write."""
+
+    __slots__ = ()
+
+    key: bytes
+    slot: int
+    rkey: bytes
+    bucket: Bucket
+    level: Level
+    differs: bool  # fewer than R owners have all of the record
+    all_answered: bool | None  # in the second read, if there was one (S7)
+
+    def names(self) -> Names:
+        """The members that the steps are about; None: all."""
+        return None
+
+    def owners_differ(self, index: int) -> None:
+        self.differs = True  # type: ignore[misc]  # a subclass has the slot
+
+
+class Hold(Claim, HeldKey):
+    """The steps of this node on one key or group, and the sink of their read and their write."""
+
+    __slots__ = (
+        "_updates", "all_answered", "bucket", "differs", "failure", "is_wide", "key", "running", "state", "waiting", "writes",
+        "written",
+    )  # fmt: skip
+
+    def __init__(
+        self, updates: Holds, me: NodeId, key: bytes, slot: int, rkey: bytes, bucket: Bucket, first: Waiting
+    ) -> None:
+        self._updates, self.reserving, self.tries = updates, updates.reserving, 0
+        self.is_wide = False  # its steps need more than the key whose name is reserved (R12)
+        self.key, self.slot, self.rkey = key, slot, rkey
+        self.bucket, self.peer, self.request = bucket, me, None
+        self.state, self.waiting = RESERVING, [first]
+        self.running: list[Waiting] = []
+
+    def held(self) -> None:
+        """Takes the steps that have the level of the reservation, as many as may share it. HOT"""
+        assert self.state is RESERVING and not self.running
+        waiting = self.waiting
+        if len(waiting) == 1 and waiting[0].level is self.level:
+            self.running, self.waiting = waiting, self.running
+        else:
+            count = parts = size = 0
+            for each in waiting:
+                its = each.step.parts()
+                parts, size = parts + 1 + len(its), size + sum(map(len, its))
+                if each.level.code != self.level.code or (count and (parts > HOLD_PARTS_MAX or size > HOLD_BYTES_MAX)):
+                    break
+                count += 1
+            self.running, self.waiting = waiting[:count], waiting[count:]
+        self.state, self.differs, self.all_answered = HELD, False, None
+        self.written, self.writes = b"", 0  # the checksum, and how many writes have still to end
+        self.failure: Failure | None = None
+        self._updates.read(self)
+
+    def may_widen(self) -> bool:
+        """Whether a step could use other keys of the group."""
+        return any(isinstance(each.step, WideStep) for each in self.running)
+
+    def are_grants_alike(self, checksum: bytes | None) -> bool:
+        """Whether the others have told this checksum of an ordinary record, even if that is no read for the steps."""
+        return checksum not in (None, IN_REGISTER) and {*self.told} == {None, checksum}
+
+    def names(self) -> Names:
+        all_ = [each.step.names() for each in self.running]
+        return None if None in all_ else {name for names in all_ for name in names or ()}
+
+    def begin(self) -> None:
+        self._updates.begin(self)
+
+    def read(self) -> None:
+        self._updates.read(self)
+
+    def fallback_counted(self, index: int) -> None:
+        self.is_wide |= self.may_widen()  # only there a script learns of it
+        for each in self.running:
+            each.sink.fallback_counted(each.index)
+
+    def found(self, index: int, record: bytes) -> None:
+        if self.is_wide:
+            self._updates.read(self)
+        else:
+            self._updates.apply(self, record)
+
+    def stored(self, index: int, record: bytes) -> None:
+        assert self.state is WRITING
+        self.writes -= 1
+        if not self.writes:
+            self._updates.end(self)
+
+    def failed(self, index: int, error: Failure) -> None:
+        if index == SECOND_READ:  # the first one had its quorum, so one more owner must not fail the steps
+            self.all_answered = False
+            self.found(index, b"")
+            return
+        self.failure = error
+        if self.state is WRITING:
+            self.stored(index, b"")
+        else:
+            self._updates.end(self)

@@ -1,0 +1,276 @@
+"""Runs the steps on an ordinary key one after another, whichever nodes they come through (R11, B5).
+
+    steps wait for their key ─▶ reserving.py: a majority of the owners ─▶ reads/read.py, only if their records differ
+        ─▶ each step runs on the record that the one before has left ─▶ writes/write.py: one write to W owners
+        ─▶ release, and replies
+
+A node has one hold of a key at a time (hold.py). Steps that come meanwhile share the next reservation, so a hot key costs few
+writes. The keys of a group (R12) have one name and one hold; group_hold.py runs their steps. A script on a key without a hash tag
+could use such keys, too, but hardly ever does. So it runs here, until it needs more.
+
+Invariant: a step uses only a read that began after it arrived, because a plain SET reserves nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from itertools import filterfalse
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.forming import Forming
+from ringwise.core.cluster.ring import HASHTAG
+from ringwise.core.consistency import LINEARIZABLE, Level
+from ringwise.core.coordinator.forwarding import Forwarding
+from ringwise.core.coordinator.linearizable.registers import Registers
+from ringwise.core.coordinator.updates.group_hold import CHANGES_BYTES_MAX, GroupHold, size_of_change
+from ringwise.core.coordinator.updates.held_keys import HeldKeys
+from ringwise.core.coordinator.updates.hold import HELD, RELEASED, RESERVING, WRITING, Hold, Waiting
+from ringwise.core.coordinator.updates.reserving import Reserving
+from ringwise.core.data import versions
+from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, UNKNOWN
+from ringwise.core.data.register import is_register
+from ringwise.core.errors import Busy, Failure, Overloaded, QuorumNotReached, UnknownOutcome, as_unknown
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.group import Later, NeedsMore, WideStep
+from ringwise.core.operations.table import COMMANDS, MISTAKES, Step, failure_of
+from ringwise.core.replica.reservations import IN_REGISTER, Reservations
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.sink import Sink
+
+WAITING_MAX = 10_000  # steps on one key or group
+# Request timeouts until a step is refused: longer than a reservation lasts, and shorter than a forwarding node waits (R1).
+DEADLINE_TIMEOUTS = 1.15
+KEY_IS_BUSY = "other updates have held the key for a request timeout, nothing was done; try again"
+
+
+class Updates(NodeProtocol):
+    """Runs steps on an owner of their key, or forwards them to one."""
+
+    def __init__(
+        self,
+        shared: SharedState,
+        forming: Forming,
+        forwarding: Forwarding,
+        registers: Registers,
+        keys: HeldKeys,
+        reservations: Reservations,
+    ) -> None:
+        super().__init__(shared)
+        self._me = self._peers.me
+        self._forming = forming
+        self._forwarding = forwarding
+        self._registers = registers
+        self._keys, self._writes = keys, keys.writes
+        self._reservations = reservations
+        self.reserving = Reserving(shared, reservations)
+        self._holds: dict[bytes, Hold] = {}  # by the row key of their name
+        self._resting: list[Callable[[], None]] = []  # until the next tick
+
+    def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
+        """The sink gets `updated`, or `replied` for a step of commands. HOT"""
+        if self._forming.holds_writes:
+            self._forming.wait(partial(self.run, key, step, level, sink, index, bucket), sink, index)
+            return
+        slot, rkey = bucket.slot_of(key), bucket.heads[len(key)] + key
+        name, reserved, is_wide = key, rkey, step.is_several
+        if HASHTAG in key or bucket.grouped:
+            name, is_wide = bucket.group_of(key), True
+            reserved = bucket.row_key(name)
+        hold, is_owner = self._holds.get(reserved), self._me in self._topology.serving[slot]
+        record = self._store.find(slot, rkey) if is_owner and (hold is None or name != key) else None
+        if (level.linearizable or (record and record[FORM_AT] == REGISTER)) and not step.is_several:
+            self._registers.update(key, step, sink, index, bucket)
+        elif not is_owner or bucket.dropped:
+            self._forwarding.send_step(key, step, level, sink, index, bucket)
+        elif hold is None:
+            waiting = Waiting(key, step, level, sink, index, self._now.now_ms)
+            hold = self._holds[reserved] = Hold(self, self._me, name, slot, reserved, bucket, waiting)
+            hold.is_wide = is_wide
+            self.reserving.reserve(hold, level)
+        elif len(hold.waiting) < WAITING_MAX:
+            hold.is_wide |= is_wide
+            hold.waiting.append(Waiting(key, step, level, sink, index, self._now.now_ms))
+            if not hold.running:
+                hold.note_arrival()
+        else:
+            sink.failed(index, Overloaded("key", WAITING_MAX))
+
+    def begin(self, hold: Hold, in_register: bool = False) -> None:
+        """Begins the next reservation of a key, or this one again. `in_register`: the key with its name is linearizable."""
+        assert hold.state in (RESERVING, RELEASED), "it holds nothing"
+        hold.waiting[:0], hold.running = hold.running, []
+        is_owner = self._me in self._topology.serving[hold.slot] and hold.rkey[:BUCKET_BYTES] in self._live
+        if hold.waiting and is_owner and not in_register:
+            hold.state = RESERVING
+            self.reserving.reserve(hold, hold.waiting[0].level)
+            return
+        del self._holds[hold.rkey]
+        for each in hold.waiting:
+            self.run_anew(
+                each, hold.bucket, in_register and each.key == hold.key and not isinstance(each.step, WideStep)
+            )
+
+    def run_anew(self, waiting: Waiting, bucket: Bucket, in_register: bool) -> None:
+        self.run(
+            waiting.key,
+            waiting.step,
+            LINEARIZABLE if in_register else waiting.level,
+            waiting.sink,
+            waiting.index,
+            bucket,
+        )
+
+    def _release(self, hold: Hold) -> None:
+        """Before anything was written."""
+        assert hold.state is HELD
+        hold.state = RELEASED
+        self.reserving.release(hold)
+
+    def begin_again(self, hold: Hold, in_register: bool = False) -> None:
+        self._release(hold)
+        self.begin(hold, in_register)
+
+    def rest(self, go_on: Callable[[], None]) -> None:
+        self._resting.append(go_on)
+
+    def put_off(self, hold: Hold) -> None:
+        """No step can run now."""
+        self._release(hold)
+        self.rest(partial(self.begin, hold))
+
+    def read(self, hold: Hold) -> None:
+        """The key is reserved: finds its newest record. HOT"""
+        checksum = self._reservations.checksum(hold.slot, hold.rkey)
+        agree = hold.told.count(checksum) == len(hold.told) and checksum != UNKNOWN
+        if not hold.running:  # they are past their deadline
+            self.end(hold)
+        elif agree and checksum is not None and checksum != IN_REGISTER and not hold.is_wide:
+            self.apply(hold, b"")
+        elif hold.is_wide or (hold.may_widen() and not hold.are_grants_alike(checksum)):
+            self._widen(hold, agree and checksum is not None)
+        elif checksum is None:
+            self._loader.load(hold.slot, hold.rkey, partial(self.read, hold), partial(hold.failed, 0))
+        elif checksum == IN_REGISTER or IN_REGISTER in hold.told:
+            self.begin_again(hold, in_register=True)
+        else:
+            self._keys.ask_owners(hold)
+
+    def _widen(self, hold: Hold, is_read: bool) -> None:
+        """Runs the steps, from the first, on the whole group."""
+        for each in hold.running:
+            each.outcome = b""
+        GroupHold(self, self._keys, self._shared, hold, is_read).run()
+
+    def apply(self, hold: Hold, found: bytes) -> None:
+        """Runs the steps on this node's record, merged with what the other owners have. HOT"""
+        assert hold.state is HELD
+        slot, rkey, bucket = hold.slot, hold.rkey, hold.bucket
+        is_stale = self._topology.epoch != hold.epoch and self._keys.is_stale(hold)
+        local = b"" if is_stale else self._store.find(slot, rkey)
+        if local is None:
+            self._loader.load(slot, rkey, partial(self.apply, hold, found), partial(hold.failed, 0))
+            return
+        if is_stale or (local and local[FORM_AT] == REGISTER) or (found and is_register(found)):
+            self.begin_again(hold, in_register=not is_stale)
+            return
+        record = versions.merge(local, found) if found else local
+        if not record and bucket.rules.evicts and hold.all_answered is None:
+            if hold.may_widen():
+                self._widen(hold, is_read=True)
+            else:
+                self._keys.ask_owners(hold, again=True)
+            return
+        batch = self._writes.batch_for(slot, rkey, hold.level, False, hold.read, hold, 0, bucket)
+        if batch is None:
+            return
+        draft = self._keys.draft_of(hold, record, bool(found))
+        if not self._run_steps(hold, draft) or (
+            draft.is_unbounded and size_of_change(record, draft.record) > CHANGES_BYTES_MAX
+        ):
+            hold.is_wide = True
+            self._widen(hold, is_read=not found)
+            return
+        after = draft.record or self._keys.with_tombstone(hold, b"")
+        # R2: W owners must have what the replies rest on. A write has all of a small record, but only the changes of a large one.
+        confirms = (
+            record and (after is record or type(record) is not bytes) and self._keys.is_on_too_few(hold, batch.need)
+        )
+        names = hold.names() if confirms else None
+        hold.state = WRITING
+        if after is not record:
+            hold.written, hold.writes = after[:CHECKSUM_BYTES], 1
+            self._writes.batches.add(batch, slot, rkey, local, after, hold, 0)
+        if confirms and (after is record or names is not None):
+            hold.writes += 1
+            self._writes.confirm(hold.key, after, hold.level, hold, 0, bucket, names)
+        elif not hold.writes:
+            self.end(hold)
+
+    def _run_steps(self, hold: Hold, draft: Draft) -> bool:
+        """Returns whether the key was enough for them. A mistake in one must not cost the others. HOT"""
+        for each in hold.running:
+            before = b"" if each.step.name == COMMANDS else draft.record
+            try:
+                each.outcome = each.step.run(draft) or (before, draft.record)
+            except Failure as failure:
+                each.outcome = failure
+            except MISTAKES as mistake:
+                each.outcome = failure_of(mistake, self._conditions)
+            except (NeedsMore, Later):
+                return False
+        return True
+
+    def end(self, hold: Hold) -> None:
+        """Releases the key, and answers the steps. HOT"""
+        assert hold.state is WRITING or hold.state is HELD
+        self.reserving.release(hold, hold.written)
+        running, hold.running = hold.running, []
+        hold.state, hold.tries, failure = RELEASED, 0, hold.failure
+        for each in running:
+            outcome = each.outcome
+            if failure is not None:
+                self._fail(each, as_unknown(failure) if hold.written else failure)
+            elif isinstance(outcome, bytes):
+                each.sink.replied(each.index, outcome)
+            elif isinstance(outcome, tuple):
+                each.sink.updated(each.index, *outcome)
+            else:
+                each.sink.failed(each.index, outcome)
+        if hold.waiting:
+            self.begin(hold)
+        else:
+            del self._holds[hold.rkey]
+
+    def _fail(self, waiting: Waiting, failure: Failure) -> None:
+        """The read or the write has failed. A step that was refused stays so, and a sink may keep a reply for later (R14)."""
+        sink, index, outcome = waiting.sink, waiting.index, waiting.outcome
+        is_kept = (
+            type(failure) is UnknownOutcome
+            and isinstance(outcome, bytes)
+            and outcome
+            and sink.holds_on(index, partial(sink.replied, index, outcome))
+        )
+        if not is_kept:
+            sink.failed(index, outcome if isinstance(outcome, Failure) else failure)
+
+    def tick(self) -> None:
+        """Refuses the steps that have waited past their deadline."""
+        self.reserving.tick()
+        if self._resting:
+            resting, self._resting = self._resting, []
+            for go_on in resting:
+                go_on()
+        late_ms = self._now.now_ms - DEADLINE_TIMEOUTS * self._config.request_timeout_ms
+        for hold in [each for each in self._holds.values() if each.waiting and each.waiting[0].arrived_ms <= late_ms]:
+            late = list(filter(self._is_late, hold.waiting))
+            hold.waiting[:] = filterfalse(self._is_late, hold.waiting)
+            is_silent = hold.tries and not hold.running
+            for each in late:
+                each.sink.failed(each.index, QuorumNotReached(len(hold.owners), 1) if is_silent else Busy(KEY_IS_BUSY))
+
+    def _is_late(self, waiting: Waiting) -> bool:
+        """A slow node waits longer (B3), but not with a DEL, which its sender may have given to another owner (R1)."""
+        timeout_ms = self._config.request_timeout_ms if waiting.step.name == "delete" else self._timeout_ms
+        return waiting.arrived_ms + DEADLINE_TIMEOUTS * timeout_ms <= self._now.now_ms

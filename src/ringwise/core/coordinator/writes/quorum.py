@@ -1,0 +1,380 @@
+"""Write quorums (Dynamo, sections 4.5 and 4.6; rules R2, R4): sends batches to the owners, and counts their acknowledgements.
+
+    batch ─┬─▶ commit log of this node ─────────────────▶ its own acknowledgement ─┐
+           ├─▶ other owners ────────────────────────────▶ theirs ──────────────────┼─▶ W acknowledgements ─▶ the clients get OK
+           └─▶ a fallback node for an owner that is down ▶ its acknowledgement ────┘   too few ─▶ unknown outcome
+
+Invariant: nothing is sent, and no own acknowledgement counts, before the batch is in the log (core/turn_end.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import takewhile
+
+from ringwise.core.cluster.quorum import LOST, Replicas
+from ringwise.core.coordinator.linearizable.registers import Registers
+from ringwise.core.coordinator.writes.batch import WriteBatch, WriteBatches, WriteRequest
+from ringwise.core.coordinator.writes.relay import RelaySender
+from ringwise.core.coordinator.writes.shadowed import ShadowedWrites
+from ringwise.core.data import versions
+from ringwise.core.data.indexed_collection import IndexedCollection
+from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, key_of
+from ringwise.core.errors import UnknownOutcome
+from ringwise.core.handoff.fallbacks import Fallbacks
+from ringwise.core.handoff.hints import HintedHandoff
+from ringwise.core.peers import messages
+from ringwise.core.peers.batch import AWAITS_LOG, picker
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import NodeId, WriteReply, encode
+from ringwise.core.peers.topology_sync import sync_topology
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+
+
+class WriteQuorum(NodeProtocol):
+    """The write batches of a node that wait for acknowledgements."""
+
+    def __init__(
+        self,
+        shared: SharedState,
+        batches: WriteBatches,
+        registers: Registers,
+        hints: HintedHandoff,
+        fallbacks: Fallbacks,
+    ) -> None:
+        super().__init__(shared)
+        self._me = self._peers.me
+        self._batches = batches
+        self._sent = batches.sent
+        self._registers = registers
+        self._hints = hints
+        self._fallbacks = fallbacks
+        self._shadowed_writes = ShadowedWrites(shared, batches)
+        self.relays = RelaySender(shared, self)
+        self.unlogged: list[WriteBatch] = []  # the end of the turn takes them, and calls `count_logged` when it is time
+        # Requests that an owner has refused because it has a newer topology. It gets the writes again under that topology.
+        self._stale: dict[WriteRequest, None] = {}
+
+    @property
+    def is_quiescent(self) -> bool:
+        """Whether no owner will get a batch again (V8)."""
+        return not self._stale
+
+    # -- sending
+
+    def send(self, batch: WriteBatch) -> None:
+        """Puts a closed batch into the log of this turn, and into the outboxes of the other owners. HOT"""
+        batch.counter = self
+        batch.begin(self._peers, self._topology, self._now.now_ms)
+        if batch.in_pages:  # the owners get an offer, and fetch what they lack (core/replica/catch_up.py)
+            changed = [row[:4] for row in batch.rows if row[2] != row[3][:8]]
+            if changed and batch.local:
+                self._journal.log_staged(messages.encode_rows(changed))
+            batch.chunk = messages.encode_offers(
+                [(slot, rkey, b"", record) for slot, rkey, _, record, _, _ in batch.rows]
+            )
+        elif batch.has_collections:
+            batch.chunk = messages.encode_rows([row[:4] for row in batch.rows])
+        else:
+            batch.chunk = messages.encode_chunk(batch.slots, batch.rkeys, batch.bases, batch.records)
+        self._sent[batch.id] = batch
+        if batch.local:
+            batch.state = AWAITS_LOG
+            if not batch.in_pages:
+                self._journal.log_staged(batch.chunk)
+            self.unlogged.append(batch)
+        batch.place = self._me
+        by_owner = batch.by_owner()
+        # A node that was an owner when it made the write is no fallback node at levels that count owners only. It has no vote.
+        is_fallback = by_owner.pop(self._me, None) is None and batch.local and batch.sloppy
+        if is_fallback:
+            self._take_place(batch, by_owner)
+        if batch.is_repair:  # a local read has found nothing wrong in other data centres
+            by_owner = {owner: all_ for owner, all_ in by_owner.items() if owner not in batch.replicas.distant}
+        if self._topology.spans_datacenters and not (is_fallback or batch.in_pages):
+            self._send_to_relays(batch, by_owner)
+        ask, frame, is_shared = self._peers.ask, b"", not (batch.is_mixed or batch.has_collections)
+        for owner, positions in by_owner.items():
+            request = WriteRequest(batch, owner, positions, batch.id, batch.started_ms)
+            frame = (is_shared and frame) or self._frame(request)
+            if not ask(owner, request, frame):
+                self._missed(request)
+                continue
+            batch.pending[request] = None
+            if not batch.is_healthy and not self._peers.is_up(owner):
+                for replicas, some in batch.by_set(positions):
+                    self._ask_fallback(batch, owner, replicas, some)
+        if not batch.local:
+            self.fail_hopeless(batch)
+
+    def _take_place(self, batch: WriteBatch, by_owner: dict[NodeId, Sequence[int]]) -> None:
+        """R2: this node is a fallback node, and takes the place of the first owner."""
+        batch.by_fallback = frozenset(batch.tally.positions)
+        owner = next(filter(batch.replicas.has_vote, by_owner), None)
+        if owner is not None:
+            batch.place = owner
+            del by_owner[owner]
+            self._hints.keep(owner, batch.rkeys, True)
+
+    def _send_to_relays(self, batch: WriteBatch, by_owner: dict[NodeId, Sequence[int]]) -> None:
+        """R10: sends each write once to each other data centre. Leaves in `by_owner` what does not go in this way."""
+        topology, everything = self._topology, batch.tally.positions
+        distant = {owner for owner in by_owner if owner in topology.distant and self._peers.is_up(owner)}
+        groups: dict[tuple[NodeId, ...], list[int]] = {}
+        for replicas, positions in batch.by_set(everything):
+            by_datacenter: dict[str, list[NodeId]] = {}
+            for owner in replicas.writers:
+                if owner in distant and not self._to_offer(batch, owner, positions):
+                    by_datacenter.setdefault(topology.datacenter_of[owner], []).append(owner)
+            for owners in by_datacenter.values():
+                if len(owners) > 1:
+                    groups.setdefault(tuple(owners), []).extend(positions)
+        for group, some in groups.items():
+            some.sort()
+            requests = [WriteRequest(batch, owner, some, self._peers.next_id(), batch.started_ms) for owner in group]
+            if self.relays.send(requests, self._chunk(requests[0])):
+                batch.pending.update(dict.fromkeys(requests))
+                for owner in group:
+                    if left := sorted(set(by_owner.pop(owner)).difference(some)):
+                        by_owner[owner] = left
+
+    def send_directly(self, request: WriteRequest) -> None:
+        """The writes have not reached their owner through a relay. If it has no vote, it gets a hint: the link may be full."""
+        if request.peer in request.batch.sets[request.positions[0]].distant or not self._ask(request):
+            self.lost(request)
+
+    def _ask(self, request: WriteRequest) -> bool:
+        return self._peers.ask(request.peer, request, self._frame(request))
+
+    def _frame(self, request: WriteRequest) -> bytes:
+        """HOT"""
+        chunk = self._chunk(request)
+        return encode(messages.Write(request.id, request.batch.epoch, self._clock.last, chunk, request.stands_for))
+
+    def _chunk(self, request: WriteRequest) -> bytes:
+        """HOT"""
+        batch, positions = request.batch, request.positions
+        may_offer = batch.has_collections and not request.is_far_behind
+        offered = self._to_offer(batch, request.peer, positions) if may_offer else ()
+        if len(positions) == len(batch.rows) and not offered:
+            return batch.chunk
+        pick = picker(positions)
+        if batch.has_collections:
+            return messages.encode_rows([row[:4] for row in pick(batch.rows)], offered)
+        return messages.encode_chunk(pick(batch.slots), pick(batch.rkeys), pick(batch.bases), pick(batch.records))
+
+    def _to_offer(self, batch: WriteBatch, peer: NodeId, positions: Sequence[int]) -> set[int]:
+        """V3: the places in `positions` of large collections of which the peer may have missed a change of this node. HOT"""
+        hints = self._hints
+        if (hints.ready and not hints.waiting) or not batch.has_collections or batch.in_pages:
+            return set()
+        return {
+            at
+            for at, (_, rkey, _, record, _, _) in enumerate(picker(positions)(batch.rows))
+            if isinstance(record, IndexedCollection)
+            and record.rows
+            and (not hints.ready or peer in hints.hints_of(rkey))
+        }
+
+    def _missed(self, request: WriteRequest, positions: Sequence[int] | None = None) -> None:
+        """R2, R4: a node lacks these writes; None: all of the request. A fallback node gets these, or else this node keeps hints
+        beside its own records."""
+        batch = request.batch
+        batch.is_healthy = False
+        if not batch.local:
+            return
+        if batch.sent_again:
+            positions = [
+                i for i in (request.positions if positions is None else positions) if i not in batch.sent_again
+            ]
+        if positions is None:
+            groups = batch.by_set(request.positions)
+            positions = [i for each in groups if not self._ask_fallback(batch, request.owner, *each) for i in each[1]]
+        if positions:
+            self._hints.keep(request.owner, [batch.rkeys[i] for i in positions], False)
+
+    def _ask_fallback(self, batch: WriteBatch, owner: NodeId, replicas: Replicas, positions: Sequence[int]) -> bool:
+        if not (batch.sloppy and replicas.has_vote(owner)):
+            return False
+        if batch.started_ms + self._timeout_ms < self._now.now_ms:
+            return False  # the client has its answer, and a fallback node would be late at once
+        for node in self._fallbacks.available(replicas):
+            if node != self._me and (replicas, node) not in batch.fallbacks:
+                request = WriteRequest(batch, node, positions, self._peers.next_id(), batch.started_ms, None, owner)
+                if self._ask(request):
+                    batch.fallbacks |= {(replicas, node)}
+                    batch.pending[request] = None
+                    return True
+        return False
+
+    # -- acknowledgements
+
+    def count_logged(self, batches: list[WriteBatch]) -> None:
+        """The log has these batches, which is this node's own acknowledgement."""
+        for batch in batches:
+            batch.end_log_wait()
+            self._count(batch, batch.place, batch.tally.positions)
+            if batch.tally.open and not batch.is_healthy:
+                self.fail_hopeless(batch)
+
+    def give_up_log(self, batches: list[WriteBatch]) -> None:
+        """The log has failed (S3), so this node will never acknowledge these batches."""
+        for batch in batches:
+            batch.end_log_wait()
+            self.fail_hopeless(batch)
+
+    def acknowledged(self, request: WriteRequest, reply: WriteReply) -> None:
+        """Counts what a node has stored. R2: an owner and its fallback node count once, because only one copy is left when the
+        hint is handed over. HOT"""
+        batch = request.batch
+        if reply.higher:
+            self._note_stamps(request, reply)
+        fresh = request.count_answer(self._peers, reply.positions and request.in_batch(reply.positions))
+        if request.stands_for:
+            batch.by_fallback = batch.by_fallback.union(fresh)
+        if batch.tally.open:
+            self._count(batch, request.stands_for or request.peer, fresh)
+
+    def _note_stamps(self, request: WriteRequest, reply: WriteReply) -> None:
+        stamps = request.batch.greater_stamps
+        for at, stamp in reply.higher:
+            stamps[request.positions[at]] = max(stamp, stamps.get(request.positions[at], 0))
+
+    def refused(self, request: WriteRequest, link: Link, message: WriteReply) -> None:
+        """A node has refused some writes of a request, or all."""
+        batch, peer = request.batch, link.peer
+        self._note_stamps(request, message)
+        refused = [(request.positions[at], reason) for at, reason in message.refused]
+        reasons = {reason for _, reason in refused}
+        sync_topology(self._peers, self._topology, link, reasons)
+        if messages.BEHIND in reasons:  # it gets the topology, and then the request again
+            if not self._ask(request):
+                self.lost(request)
+            return
+        if messages.NO_ROOM in reasons:
+            self._fallbacks.refused(peer)
+            self._peers.answered(peer, request.id)
+            self.lost(request)
+            return
+        if message.positions:
+            self.acknowledged(request, message)
+        if messages.LACKING in reasons and request in batch.pending and not (batch.in_pages or request.is_far_behind):
+            request.is_far_behind = True  # it fetches the rest in pages, and takes the new changes alone meanwhile
+            if self._ask(request):
+                return
+        batch.is_healthy = False
+        linearizable = [position for position, reason in refused if reason == messages.LINEARIZABLE]
+        if linearizable and request in batch.pending:
+            request.count_answer(self._peers, linearizable)
+            self._give_to_registers(batch, linearizable)
+        is_void = self._me in self._topology.former or batch.prefix not in self._live
+        is_stale = messages.STALE in reasons and not is_void
+        if is_stale and request in batch.pending and batch.epoch == self._topology.epoch:
+            self._peers.answered(peer, request.id)
+            self._stale[request] = None  # until the newer topology is here
+            return
+        if request in batch.pending:
+            missed = request.count_answer(self._peers, [position for position, _ in refused])
+            # Other nodes would refuse a stamp that is too far ahead, too. And `move` has sent stale writes again.
+            whole = len(missed) == len(request.positions) and messages.FAR_STAMP not in reasons and not is_stale
+            self._missed(request, None if whole else missed)
+        self.fail_hopeless(batch)
+
+    def _give_to_registers(self, batch: WriteBatch, positions: Sequence[int]) -> None:
+        """V10: these keys are linearizable, which this owner did not know. A plain SET begins anew; the outcome of others is
+        unknown, unless enough owners have not known it, either."""
+        for position in positions if batch.blind else ():
+            version = versions.newest(batch.records[position])
+            if version is not None and batch.tally.close(position):
+                bucket = self._buckets.get(int.from_bytes(batch.rkeys[position][:BUCKET_NUMBER_BYTES], "big"))
+                sink, index = batch.sinks[position], batch.indexes[position]
+                self._registers.write_again(key_of(batch.rkeys[position]), version, sink, index, bucket)
+
+    def _count(self, batch: WriteBatch, owner: NodeId, positions: Sequence[int]) -> None:
+        """Counts one more copy, and answers the writes that have enough. HOT"""
+        reached = batch.tally.add(owner, positions)
+        if not reached:
+            return
+        if not batch.tally.open:
+            self._sent.pop(batch.id, None)
+        sinks, indexes, records = batch.sinks, batch.indexes, batch.records
+        for i in sorted(batch.by_fallback.intersection(reached)) if batch.by_fallback else ():
+            self._fallbacks.counted(batch.rkeys[i], reading=False)
+            sinks[i].fallback_counted(indexes[i])
+        if batch.below_majority or batch.greater_stamps:
+            reached = self._shadowed_writes.complete(batch, reached)
+        for i in reached:
+            sinks[i].stored(indexes[i], records[i])
+
+    # -- writes that do not reach their level
+
+    def lost(self, request: WriteRequest) -> None:
+        """The peer will not answer."""
+        if request in request.batch.pending:
+            del request.batch.pending[request]
+            self._missed(request, None if request.missing is None else request.unanswered)
+        self.fail_hopeless(request.batch)
+
+    def fail_hopeless(self, batch: WriteBatch) -> None:
+        """Fails the writes that too few owners can still acknowledge. They may be stored somewhere, so the outcome is unknown."""
+        tally = batch.tally
+        own = {batch.place} if batch.state is AWAITS_LOG else set()
+        unreached = tally.unreached()
+        if tally.is_uniform and not batch.is_mixed and all(request.missing is None for request in batch.pending):
+            waiting = own.union([request.owner for request in batch.pending])
+            if tally.open and batch.replicas.outcome(tally.answered(0), waiting, tally.need) is not LOST:
+                return  # mostly, so that no single write has to be looked at
+        awaited = {i: set(own) for i in unreached}
+        for request in batch.pending if unreached else ():
+            for i in awaited.keys() & request.unanswered:
+                awaited[i].add(request.owner)
+        for i, waiting in awaited.items():
+            if batch.sets[i].outcome(tally.answered(i), waiting, tally.need) is LOST:
+                self._fail(batch, i)
+        if not tally.open:
+            self._sent.pop(batch.id, None)
+
+    def _fail(self, batch: WriteBatch, position: int, detail: str = "") -> None:
+        tally = batch.tally
+        if tally.close(position):
+            self._shadowed_writes.remember(batch, [position])
+            error = UnknownOutcome(needed=tally.need, acknowledged=tally.acknowledged(position), detail=detail)
+            batch.sinks[position].failed(batch.indexes[position], error)
+
+    def give_up(self, detail: str, ended: frozenset[bytes] | None = None) -> None:
+        """Fails all writes, or those to these incarnations of buckets (T5)."""
+        for batch in [batch for batch in self._sent.values() if ended is None or batch.prefix in ended]:
+            del self._sent[batch.id]
+            for position in batch.tally.unreached():
+                self._fail(batch, position, detail)
+        self._stale = {each: None for each in self._stale if ended is not None and each.batch.prefix not in ended}
+
+    def tick(self) -> None:
+        """Fails the writes that are past their deadline."""
+        self._shadowed_writes.tick()
+        self.relays.tick()
+        late_ms = self._now.now_ms - self._timeout_ms
+        for batch in list(takewhile(lambda batch: batch.started_ms <= late_ms, self._sent.values())):
+            self._sent.pop(batch.id, None)
+            for position in batch.tally.unreached():
+                self._fail(batch, position)
+        for request in [each for each in self._stale if each.started_ms <= late_ms]:
+            del self._stale[request]
+            self.lost(request)
+
+    # -- a change of owners
+
+    def move(self) -> None:
+        """T4, T5: slots have other owners, which get the unfinished writes: the same dots, in frames of the new epoch."""
+        changed = self._topology.changed
+        stale, self._stale = self._stale, {}
+        for batch in dict.fromkeys((*self._sent.values(), *(request.batch for request in stale))):
+            moved = [i for i, slot in enumerate(batch.slots) if changed[slot] > batch.epoch]
+            self._batches.send_again(batch, [i for i in moved if batch.tally.close(i)])
+            if not batch.tally.open:
+                self._sent.pop(batch.id, None)
+        for request in stale:
+            if request in request.batch.pending:  # its peer lacks writes whose clients have their answer
+                del request.batch.pending[request]
+                self._missed(request, request.unanswered)
+                self.fail_hopeless(request.batch)

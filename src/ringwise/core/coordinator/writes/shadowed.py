@@ -1,0 +1,146 @@
+"""Writes a SET again if an owner knows a version with a greater stamp, which would hide it (V5).
+
+    SET k 1 ─▶ W owners; one of them knows a greater stamp ─▶ SET k 1 again, above that stamp ─▶ W owners ─▶ OK
+
+If the coordinator has replaced the SET meanwhile, the replacement keeps its place. It is raised above the greater stamp only if
+that stamp can hide it. Other replacements must stay as they are, because a later write may be above them already. So the
+coordinator remembers the writes that a greater stamp can hide: those that are under way, and for a while those that ended before
+more than half of the owners had answered.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from ringwise.core.coordinator.writes.batch import IssuedWrite, WriteBatch, WriteBatches, WriteId
+from ringwise.core.data import versions
+from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.record import Dot, Sibling
+from ringwise.core.data.register import is_register
+from ringwise.core.data.versions import Write
+from ringwise.core.errors import Failure, Flushed, UnknownOutcome
+from ringwise.core.hybrid_clock import stamp_above
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+
+
+class ShadowedWrites(NodeProtocol):
+    """Writes again what an earlier write would hide."""
+
+    def __init__(self, shared: SharedState, batches: WriteBatches) -> None:
+        super().__init__(shared)
+        self._batches = batches
+        self._loading = 0  # SETs that wait for their record
+        # Ended writes that a greater stamp can hide, in two generations.
+        self._ended: dict[WriteId, IssuedWrite] = {}
+        self._ended_before: dict[WriteId, IssuedWrite] = {}
+        self._next_generation_ms = 0.0
+
+    def complete(self, batch: WriteBatch, reached: Sequence[int]) -> Sequence[int]:
+        """Of the writes that have reached their level, returns those that are complete. The others are written again."""
+        shadowed = [i for i in reached if i in batch.greater_stamps]
+        if batch.below_majority or not batch.blind:
+            self.remember(batch, reached if batch.below_majority else shadowed)
+        if not (shadowed and batch.blind):
+            return reached
+        # Of two SETs of a key, the later one first, so that the earlier one finds it raised.
+        for i in reversed(shadowed):
+            self._write_again(batch, i)
+        return [i for i in reached if i not in batch.greater_stamps]
+
+    def _write_again(self, batch: WriteBatch, position: int) -> None:
+        slot, rkey, record = batch.slots[position], batch.rkeys[position], batch.records[position]
+        sink, index, greater_stamp = batch.sinks[position], batch.indexes[position], batch.greater_stamps[position]
+        if rkey[:BUCKET_BYTES] not in self._live:
+            self._fail(batch, position, Flushed())
+            return
+        local_record = self._store.find(slot, rkey)
+        if local_record is None:
+            self._loading += 1
+            self._loader.load(slot, rkey, partial(self._loaded, batch, position), partial(self._lost, batch, position))
+            return
+        if is_register(
+            local_record
+        ):  # V10: the first write is a late one now, and an ordinary record would lose the votes
+            self._fail(batch, position, Failure("the key has become linearizable"))
+            return
+        version = versions.newest(record)
+        assert version is not None
+        context = versions.context_of_version(record, version)
+        # A fallback node may have handed its copy over, and have no record any more.
+        if local_record and versions.version_at(local_record, version.actor, version.counter) is None:
+            replacement = find_replacement(local_record, version, partial(self._find_write, rkey))
+            if replacement is None or replacement.stamp > greater_stamp:
+                same = self._batches.open_internal(slot, rkey, batch.need, False, batch)
+                self._batches.add(same, slot, rkey, local_record, local_record, sink, index)
+                return
+            version = replacement
+            context = versions.context_with_version(context, version, local_record)
+        self._clock.follow(greater_stamp, self._now.wall_ms)
+        if local_record:
+            version, contributions = versions.with_contributions(version, local_record)
+            context = versions.context_with_versions(context, contributions)
+        write = Write(
+            value=version.value,
+            content_type=version.content_type,
+            flags=version.flags,
+            expiry_ms=version.expiry_ms,
+            tombstone=version.tombstone,
+            context=context,
+        )
+        stamp = self._clock.issue()
+        again = self._batches.open_internal(slot, rkey, batch.need, True, batch)
+        record = self._dots.write(local_record, write, stamp_above(greater_stamp, stamp))
+        self._batches.add(again, slot, rkey, local_record, record, sink, index)
+
+    def _loaded(self, batch: WriteBatch, position: int) -> None:
+        self._loading -= 1
+        self._write_again(batch, position)
+
+    def _lost(self, batch: WriteBatch, position: int, error: Failure) -> None:
+        self._loading -= 1
+        self._fail(batch, position, error)
+
+    def _find_write(self, rkey: bytes, dot: Dot) -> IssuedWrite | None:
+        write_id = rkey, dot
+        return self._batches.find_write(rkey, dot) or self._ended.get(write_id) or self._ended_before.get(write_id)
+
+    def remember(self, batch: WriteBatch, positions: Sequence[int]) -> None:
+        """These writes have ended, and a greater stamp can hide them. That matters for the SETs under way that they replaced."""
+        if self._loading or any(sent.blind and not sent.below_majority for sent in self._batches.sent.values()):
+            for position in positions:
+                self._ended.update(batch.writes_at(position, self._dots.prefix))
+
+    def _fail(self, batch: WriteBatch, position: int, error: Failure) -> None:
+        """The second write was refused. Nobody can say "not applied", because W owners have the first one."""
+        self._ended.update(batch.writes_at(position, self._dots.prefix))
+        unknown = UnknownOutcome(needed=batch.need, acknowledged=batch.need, detail=str(error))
+        batch.sinks[position].failed(batch.indexes[position], unknown)
+
+    def tick(self) -> None:
+        """Forgets the writes that ended more than four request timeouts ago."""
+        if self._now.now_ms >= self._next_generation_ms:
+            self._ended_before, self._ended = self._ended, {}
+            self._next_generation_ms = self._now.now_ms + 2 * self._timeout_ms
+
+
+def find_replacement(
+    record: bytes, replaced: Sibling, find_write: Callable[[Dot], IssuedWrite | None]
+) -> Sibling | None:
+    """The living version that took the place of another one, if a greater stamp can hide it; `find_write` knows such writes.
+
+    A SET replaces everything. Of other writes, the last one took the place.
+    """
+    sets: list[Sibling] = []
+    others: list[Sibling] = []
+    for version in versions.values(record):
+        write = find_write((version.actor, version.counter))
+        if write is None:
+            if version.actor == replaced.actor and version.counter > replaced.counter:
+                return None
+        elif version.stamp > replaced.stamp:
+            if write.blind:
+                sets.append(version)
+            elif versions.version_at(write.record, replaced.actor, replaced.counter) is None:
+                others.append(version)
+    return max(sets or others, key=lambda version: version.stamp, default=None)

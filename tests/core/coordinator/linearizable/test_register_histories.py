@@ -1,0 +1,367 @@
+"""Histories of one linearizable key on three nodes (R7): lost frames, slow disks, crashes and cut links in random order.
+
+Each step does one thing: a client sends a command, one frame arrives, one disk is synced, time passes, a link is cut or mended,
+or a node loses everything that is not synced and starts again. `check` then finds an order that explains all replies.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from tests.core.nodes import Cluster, DictStore
+
+from ringwise.core.cluster.quorum import Replicas
+from ringwise.core.config import NodeConfig
+from ringwise.core.consistency import LINEARIZABLE, STRONG
+from ringwise.core.coordinator.linearizable import handover as linearizable_handover
+from ringwise.core.coordinator.linearizable import reads as linearizable_reads
+from ringwise.core.coordinator.linearizable.proposer import RegisterProposer
+from ringwise.core.coordinator.linearizable.rounds import PendingKey, Round
+from ringwise.core.data import register as records
+from ringwise.core.data import versions
+from ringwise.core.data.register import NO_BALLOT
+from ringwise.core.errors import Failure, Refused, Relayed, UnknownOutcome
+from ringwise.core.node import Node
+from ringwise.core.operations.conditional import EQUAL
+from ringwise.core.operations.draft import NX
+from ringwise.core.operations.table import Step
+from ringwise.core.replica import register_acceptor
+from ringwise.core.replica.register_acceptor import RegisterAcceptor
+from ringwise.core.sink import Sink
+from ringwise.sim.checks.linearizability import Call, check
+from ringwise.sim.checks.linearizability import Register as Model
+
+KEY = b"k"
+ANSWERED_TWICE = (b"GET",)  # with a reply that fits nowhere
+CLIENTS = 5
+STEPS = 1_200
+HISTORIES = 20
+
+
+class Disk(DictStore):
+    """Loses what is not synced when its node crashes."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.durable: dict[bytes, bytes] = {}
+
+    def sync_soon(self) -> None: ...
+
+    def sync(self) -> None:
+        super().sync()
+        self.durable = dict(self.records)
+
+    def crash(self) -> None:
+        self.records = dict(self.durable)
+        self.waiting = []
+        self.position = self.synced
+
+
+class Client(Sink):
+    """Sends one command at a time."""
+
+    def __init__(self, number: int, history: History) -> None:
+        self._number = number
+        self._history = history
+        self.open: tuple[float, tuple[bytes, ...]] | None = None
+        self.seen = b"nothing"
+
+    def send(self, value: bytes) -> None:
+        rng, history = self._history.rng, self._history
+        command, operation, arguments = rng.choice(
+            (
+                ((b"GET",), "read", ()),
+                ((b"GET",), "read", ()),
+                ((b"SET", value), "put", (value, b"", 0, 0)),
+                ((b"SET", value, b"NX"), "set_if", (NX, b"", value, 0, 0, 0)),
+                ((b"SET", value, b"IFEQ", self.seen), "set_if", (EQUAL, self.seen, value, 0, 0, 0)),
+                ((b"DELEX", b"IFEQ", self.seen), "delete_if", (EQUAL, self.seen)),
+            )
+        )
+        self.open = history.now_ms, command
+        node = history.node(rng.randrange(3))
+        if operation == "put" and rng.random() < history.plain:
+            node.put(KEY, value, STRONG, self, 0)
+        elif operation == "read" and rng.random() < 0.7:
+            node.get(KEY, LINEARIZABLE, self, 0)
+        elif rng.random() < 0.3:  # as if another node had forwarded it, for which this one is the first live owner
+            node.registers.run(KEY, Step(operation, arguments), self, 0, node.bucket)
+        else:
+            node.update(KEY, operation, arguments, LINEARIZABLE, self, 0)
+
+    def stored(self, index: int, record: bytes) -> None:
+        """A plain SET."""
+        self.end("ok", b"OK")
+
+    def found(self, index: int, record: bytes) -> None:
+        """A GET."""
+        self.updated(index, record, record)
+
+    def updated(self, index: int, before: bytes, after: bytes) -> None:
+        command = self.open[1] if self.open is not None else ANSWERED_TWICE
+        value = versions.value_of(after, 0)
+        if command[0] == b"GET":
+            reply: bytes | int | None = value
+        elif command[0] == b"DELEX":
+            reply = int(after != before)
+        else:
+            reply = b"OK" if after != before else None
+        self.seen = value or b"nothing"
+        self.end("ok", reply)
+
+    def failed(self, index: int, error: Failure) -> None:
+        unknown = isinstance(error, UnknownOutcome) or (isinstance(error, Relayed) and error.unknown)
+        assert unknown or isinstance(error, (Refused, Relayed))
+        self.end("unknown" if unknown else "refused", None)
+
+    def end(self, outcome: str, reply: bytes | int | None) -> None:
+        if self.open is None and outcome != "unknown":
+            self.open, reply = (self._history.now_ms, ANSWERED_TWICE), b"answered twice"
+        if self.open is not None:
+            began_ms, command = self.open
+            call = Call(self._number, began_ms, self._history.now_ms, command, reply, outcome)  # type: ignore[arg-type]
+            self._history.calls.append(call)
+            self.open = None
+
+
+class History:
+    """Random steps from one seed."""
+
+    def __init__(self, seed: int, disturbed: bool = True, plain: float = 0.0, count: int = STEPS) -> None:
+        """`plain`: the share of SETs that are ordinary writes."""
+        self.plain = plain
+        self._count = count
+        self.rng = random.Random(seed)
+        self.now_ms = 0.0
+        self.calls: list[Call] = []
+        self.cluster = cluster = Cluster(config=NodeConfig(request_timeout_ms=200))
+        for number, node in enumerate(cluster.nodes):  # the same nodes with disks that have to be synced
+            store = Disk()
+            store.sync_mode = "batch"
+            store.set_live_buckets(cluster.stores[number].live, (), ())
+            cluster.stores[number] = store
+            cluster.nodes[number] = cluster._start(node.member, node.topology.document, store)  # type: ignore[arg-type]
+            cluster.by_id[node.id] = cluster.nodes[number]
+        cluster.links.clear()
+        cluster.back.clear()
+        self._connect_all()
+        self.clients = [Client(number, self) for number in range(CLIENTS)]
+        self._values = 0
+        steps: list[tuple[Callable[[], None], int]] = [
+            (self._send, 30),
+            (self._deliver, 150),
+            (self._sync, 40),
+            (self._wait, 8),
+        ]
+        if disturbed:
+            steps += [(self._cut, 2), (self._crash, 3), (self._connect_all, 6)]
+        self._steps = [step for step, _ in steps], [weight for _, weight in steps]
+
+    def node(self, number: int) -> Node:
+        return self.cluster.nodes[number]
+
+    def run(self) -> list[Call]:
+        for _ in range(self._count):
+            self.now_ms += 1
+            self.rng.choices(*self._steps)[0]()
+        for client in self.clients:
+            client.end("unknown", None)
+        return self.calls
+
+    def _send(self) -> None:
+        idle = [client for client in self.clients if client.open is None]
+        if idle:
+            self._values += 1
+            self.rng.choice(idle).send(b"v%d" % self._values)
+            self._step_all()
+
+    def _deliver(self) -> None:
+        """What is on one link, or on its way back."""
+        cluster = self.cluster
+        wires = [
+            (link, self.cluster.by_id[b], cluster.back[a, b])
+            for (a, b), link in cluster.links.items()
+            if link.wire and link.up
+        ] + [
+            (twin, self.cluster.by_id[a], cluster.links[a, b])
+            for (a, b), twin in cluster.back.items()
+            if twin.wire and twin.up
+        ]
+        if wires:
+            link, receiver, answers = self.rng.choice(wires)
+            frames, link.wire = link.wire, []
+            for message in cluster.readers[id(link)].feed(b"".join(frames)):
+                receiver.receive(answers, message)
+            cluster.step(receiver)
+
+    def _sync(self) -> None:
+        number = self.rng.randrange(3)
+        self.cluster.stores[number].sync()
+        self.cluster.step(self.node(number))
+
+    def _wait(self) -> None:
+        self.cluster.now_ms += 20
+        self.cluster.wall_ms += 20
+        for node in self.cluster.nodes:
+            self.cluster.begin(node)
+            node.tick()
+        self._step_all()
+
+    def _step_all(self) -> None:
+        for node in self.cluster.nodes:
+            self.cluster.step(node)
+
+    def _cut(self) -> None:
+        a, b = self.rng.sample(self.cluster.nodes, 2)
+        self.cluster.cut(a, b)
+
+    def _connect_all(self) -> None:
+        for a in self.cluster.nodes:
+            for b in self.cluster.nodes:
+                if a is not b and ((a.id, b.id) not in self.cluster.links or not self.cluster.links[a.id, b.id].up):
+                    self.cluster.connect(a, b)
+
+    def _crash(self) -> None:
+        number = self.rng.randrange(3)
+        node, store = self.node(number), self.cluster.stores[number]
+        assert isinstance(store, Disk)
+        store.crash()
+        self.cluster.restart(node, node.member.peer_port).dots.renew(self.rng.randbytes(4))  # V2
+        self._connect_all()
+
+
+@pytest.fixture(autouse=True)
+def _eager_handover(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An owner hands a key over as soon as the last operations have come from another one."""
+    monkeypatch.setattr(linearizable_handover, "OPERATIONS_COUNTED", 1)
+
+
+def test_all_histories_are_linearizable() -> None:
+    acknowledged = 0
+    for seed in range(HISTORIES):
+        calls = History(seed).run()
+        explanation = check(calls, Model())
+        assert explanation is None, f"seed {seed}:\n{explanation}"
+        acknowledged += sum(call.outcome == "ok" for call in calls)
+    assert acknowledged > 10 * HISTORIES
+
+
+@pytest.mark.parametrize("seed", [*range(40), 190, 1182, 1186])
+def test_a_key_that_becomes_linearizable_keeps_the_order_of_plain_writes(seed: int) -> None:
+    """The last three seeds found a SET that came twice, and one that was lost."""
+    calls = History(seed, plain=0.7, count=250).run()
+    explanation = check(calls, Model())
+    assert explanation is None, explanation
+
+
+def shown_before_the_sync() -> bool:
+    """All owners have accepted a state, but it is on no disk yet. Does a read show it?"""
+    history = History(0, disturbed=False)
+    writer, reader = history.clients[:2]
+
+    def pass_frames() -> None:
+        for _ in range(100):
+            history._deliver()
+
+    for value in (b"first", b"second"):
+        history.node(0).update(KEY, "put", (value, b"", 0, 0), LINEARIZABLE, writer, 0)
+        history._step_all()
+        pass_frames()
+        if value == b"first":
+            for _ in range(20):
+                history._sync()
+                pass_frames()
+    reader.open = 0.0, (b"GET",)
+    history.node(1).get(KEY, LINEARIZABLE, reader, 0)
+    history._step_all()
+    pass_frames()
+    return reader.seen == b"second"
+
+
+def test_a_read_shows_only_what_is_on_the_disks(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert not shown_before_the_sync()
+    monkeypatch.setattr(RegisterAcceptor, "is_unsynced", lambda _self, _rkey: False)
+    assert shown_before_the_sync()
+
+
+Patch = pytest.MonkeyPatch
+
+
+def accept_without_promise_check(patch: Patch) -> None:
+    """An owner accepts a state although it has promised a greater ballot."""
+    decode = records.decode
+    forgetful = lambda record: decode(record)._replace(promised=NO_BALLOT)  # noqa: E731
+    patch.setattr(records, "digest_of", lambda record: record[:8].ljust(8, b"\0"))  # without the promise
+    patch.setattr(register_acceptor, "registers", SimpleNamespace(**{**vars(records), "decode": forgetful}))
+
+
+def unsynced_votes(patch: Patch) -> None:
+    """An owner tells its votes before they are on the disk."""
+    patch.setattr(RegisterAcceptor, "can_tell", property(lambda self: bool(self.unsynced)))
+
+
+def reads_without_write_back(patch: Patch) -> None:
+    """A read shows the newest state that it finds, although few owners may have it."""
+    prepared = RegisterProposer._prepared
+
+    def answer_at_once(self: RegisterProposer, key: PendingKey, round_: Round) -> None:
+        if round_.question.ballot:
+            prepared(self, key, round_)
+            return
+        newest = max(round_.votes.values(), key=lambda vote: vote.accepted)
+        state = newest.state if newest.state is not None else round_.state
+        self._run(key, b"", newest.accepted, state, round_.last_operation)
+
+    patch.setattr(RegisterProposer, "_prepared", answer_at_once)
+
+
+def one_vote_less(patch: Patch) -> None:
+    """One owner of three is enough, as if a fallback node had voted, too."""
+    patch.setattr(Replicas, "is_majority", lambda self, nodes: sum(owner in nodes for owner in self.owners) >= 1)
+
+
+def owners_that_forget(patch: Patch) -> None:
+    """After a crash, an owner has lost its disk, and votes at once."""
+
+    def crash(self: Disk) -> None:
+        self.records, self.waiting, self.position = {}, [], self.synced
+
+    patch.setattr(Disk, "crash", crash)
+
+
+def operations_that_run_twice(patch: Patch) -> None:
+    """An operation runs again, although its first run has taken effect."""
+    real = RegisterProposer._run
+
+    def run(self: RegisterProposer, key: PendingKey, *arguments: Any) -> None:
+        key.waiting = key.operations()
+        key.runs = {}
+        real(self, key, *arguments)
+
+    patch.setattr(RegisterProposer, "_run", run)
+
+
+def reads_of_one_owner(patch: Patch) -> None:
+    """An owner shows its own state without asking the others."""
+    patch.setattr(linearizable_reads, "votes_needed", lambda _ballot, _owners: 1)
+
+
+FAULTS = [
+    accept_without_promise_check,
+    unsynced_votes,
+    reads_without_write_back,
+    one_vote_less,
+    owners_that_forget,
+    operations_that_run_twice,
+    reads_of_one_owner,
+]
+
+
+@pytest.mark.parametrize("fault", FAULTS, ids=[fault.__name__ for fault in FAULTS])
+def test_a_deliberate_fault_is_found(fault: Callable[[Patch], None], monkeypatch: Patch) -> None:
+    fault(monkeypatch)
+    assert any(check(History(seed).run(), Model()) is not None for seed in range(4 * HISTORIES))
