@@ -73,7 +73,7 @@ Change = Literal["add", "leave", "replace", "regroup"]
 
 
 @dataclass(frozen=True)
-class Step:
+class Stage:
     title: str
     change: Change
     nodes: tuple[int, ...]  # that join, leave or lose their disk
@@ -83,22 +83,22 @@ class Step:
 
 
 STEPS = (
-    Step("3 → 6 nodes", "add", (4, 5, 6), ((0.25, 5, "a newcomer"), (0.6, 2, "a donor"))),
-    Step("6 → 4 nodes", "leave", (2, 5), ((0.25, 2, "a node that leaves"), (0.6, 3, "an owner that stays"))),
-    Step("a lost disk", "replace", (4,), ((0.3, 4, "the empty node"),)),
+    Stage("3 → 6 nodes", "add", (4, 5, 6), ((0.25, 5, "a newcomer"), (0.6, 2, "a donor"))),
+    Stage("6 → 4 nodes", "leave", (2, 5), ((0.25, 2, "a node that leaves"), (0.6, 3, "an owner that stays"))),
+    Stage("a lost disk", "replace", (4,), ((0.3, 4, "the empty node"),)),
 )
 SHORT_STEPS = (
-    Step("3 → 4 nodes", "add", (4,), ((0.3, 4, "the newcomer"),)),
-    Step("4 → 3 nodes", "leave", (2,)),
+    Stage("3 → 4 nodes", "add", (4,), ((0.3, 4, "the newcomer"),)),
+    Stage("4 → 3 nodes", "leave", (2,)),
 )
 
 
-def large_steps(nodes: int) -> list[Step]:
+def large_steps(nodes: int) -> list[Stage]:
     sizes = sorted({max(3, round(nodes * share)) for share in (0, 1 / 5, 2 / 5, 2 / 3, 5 / 6, 1)})
     return [
-        *(Step(f"{few} → {more} nodes", "add", tuple(range(few + 1, more + 1))) for few, more in pairwise(sizes)),
-        Step("regroup", "regroup", (), ((0.3, 2, "a voter that gives and takes"),)),
-        Step(f"{nodes} → {nodes + 1} nodes", "add", (nodes + 1,), ((0.0, 3, "a donor"),)),
+        *(Stage(f"{few} → {more} nodes", "add", tuple(range(few + 1, more + 1))) for few, more in pairwise(sizes)),
+        Stage("regroup", "regroup", (), ((0.3, 2, "a voter that gives and takes"),)),
+        Stage(f"{nodes} → {nodes + 1} nodes", "add", (nodes + 1,), ((0.0, 3, "a donor"),)),
     ]
 
 
@@ -233,7 +233,7 @@ class Trial:
         self.capacity = (sum(load.answered() for load in loads) - answered) / (time.monotonic() - began_s)
         self._stop_loads(loads)
 
-    def run(self, step: Step) -> Result:
+    def run(self, step: Stage) -> Result:
         result, cluster, self._share = Result(step.title), self._cluster, -1.0
         loads = self._start_loads(step.title.replace(" ", ""), self.capacity * SHARE)
         try:
@@ -332,13 +332,13 @@ class Trial:
         """By member."""
         return {each["node"]: each["slots"] for each in self._cluster.status().get("members", ())}
 
-    def _add(self, step: Step, result: Result, loads: list[Load]) -> None:
+    def _add(self, step: Stage, result: Result, loads: list[Load]) -> None:
         with ThreadPoolExecutor() as pool:
             list(pool.map(self._cluster.add, step.nodes))
         self._connect(loads)
         self._wait_for_moves(result)
 
-    def _leave(self, step: Step, result: Result, loads: list[Load]) -> None:
+    def _leave(self, step: Stage, result: Result, loads: list[Load]) -> None:
         cluster = self._cluster
         leaving = {node: cluster.ports[node] for node in step.nodes}
         staying = next(port for node, port in cluster.ports.items() if node not in leaving)
@@ -360,7 +360,7 @@ class Trial:
         self._wait_for_moves(result, move_clients)
         move_clients()
 
-    def _replace(self, step: Step, result: Result, loads: list[Load]) -> None:
+    def _replace(self, step: Stage, result: Result, loads: list[Load]) -> None:
         cluster, (node,) = self._cluster, step.nodes
         asked = next(port for each, port in cluster.ports.items() if each != node)
         result.moved = result.ideal = self._slots()[f"n{node}"]
@@ -380,7 +380,7 @@ class Trial:
 
         _wait(is_over, "the new disk has all data")
 
-    def _regroup(self, step: Step, result: Result, loads: list[Load]) -> None:
+    def _regroup(self, step: Stage, result: Result, loads: list[Load]) -> None:
         at_node = "--port", str(self._cluster.ports[1])
         planned = subprocess.check_output([_ringwise(), "plan", "--regroup", "--json", *at_node])
         result.ideal = json.loads(planned)["slots"]
@@ -408,7 +408,7 @@ class Trial:
 
     # -- the kills
 
-    def _kill(self, step: Step, result: Result, stopped: threading.Event) -> None:
+    def _kill(self, step: Stage, result: Result, stopped: threading.Event) -> None:
         cluster = self._cluster
         for share, node, part in step.kills:
             while self._share < share:
