@@ -135,7 +135,7 @@ class FakeKeyCounter:
     def update(self, done: Callable[[], None]) -> None:
         done()
 
-    def count(self, bucket, first_only, done):
+    def count(self, bucket, done):
         """DBSIZE has to read the keys."""
         done(None)
 
@@ -268,13 +268,13 @@ class FakeNode:
 
         self._answer(second)
 
-    def scan(self, cursor: int, count: int, level: Level, done: Done, first_only=False, names_only=False) -> None:
+    def scan(self, cursor: int, count: int, level: Level, done: Done, names_only=False) -> None:
         self.log.append(("scan", b"%d" % cursor, level.name))
         if b"" in self.fail:
             self._answer(partial(done, self.fail[b""]))
             return
         places = sorted((position_of(slot_of(key), key), key) for key in self.records)
-        names = [(at, key) for at, key in places if at >= cursor and (not first_only or slot_of(key) % 3 == 0)]
+        names = [(at, key) for at, key in places if at >= cursor]
         found = [
             (key, self.records[key])
             for _, key in names[:count]

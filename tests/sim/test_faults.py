@@ -326,12 +326,11 @@ def cursor_one_too_far(patch: Patch) -> None:
         count: int,
         level: Level,
         done: Any,
-        first_only: bool = False,
         bucket: Bucket | None = None,
         names_only: bool = False,
     ) -> None:
         at = self._next_name(cursor) if cursor else 0  # type: ignore[attr-defined]
-        scan(self, at, count, level, done, first_only, bucket, names_only)
+        scan(self, at, count, level, done, bucket, names_only)
 
     def next_name(self: ScanCoordinator, cursor: int) -> int:
         found: list[int] = []

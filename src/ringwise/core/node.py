@@ -640,10 +640,8 @@ class BucketView:
     def update(self, key: bytes, operation: str, arguments: Arguments, level: Level, sink: Sink, index: int) -> None:
         self.run(key, Step(operation, arguments), level, sink, index)
 
-    def scan(
-        self, cursor: int, count: int, level: Level, done: Done, first_only: bool = False, names_only: bool = False
-    ) -> None:
-        self._node.scan(cursor, count, level, done, first_only, self.bucket, names_only)
+    def scan(self, cursor: int, count: int, level: Level, done: Done, names_only: bool = False) -> None:
+        self._node.scan(cursor, count, level, done, self.bucket, names_only)
 
     def flush(self, done: Callable[[Failure | None], None]) -> None:
         self._node.flush(done, self.bucket)

@@ -202,11 +202,8 @@ def test_a_node_in_bootstrap_coordinates_no_writes(monkeypatch: pytest.MonkeyPat
     assert issued and new.id not in issued
     pages: list[Page | Failure] = []
     new.scan(0, 100, QUORUM, pages.append)
-    new.scan(0, 100, QUORUM, pages.append, first_only=True)
     cluster.run()
-    assert isinstance(pages[0], Page) and isinstance(pages[1], Page)
-    named, mine = sorted((page for page in pages if isinstance(page, Page)), key=lambda page: -len(page.found))
-    assert len(named.found) == 4 and not mine.found
+    assert isinstance(pages[0], Page) and len(pages[0].found) == 4
     assert all(new.id not in owners for _, _, owners in ClusterMap(cluster.nodes[0]).ranges())
 
 

@@ -142,7 +142,7 @@ def dbsize(call: Call) -> None:
         if walk.is_over:
             call.answer(first)
         else:
-            node.key_counts.count(node.bucket, False, call.client.guarded(partial(counted, first)))
+            node.key_counts.count(node.bucket, call.client.guarded(partial(counted, first)))
 
     _run(call, _count(walk, 0, pages=1), after_first_page)
 

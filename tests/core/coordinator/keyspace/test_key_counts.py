@@ -29,9 +29,9 @@ def filled(size: int) -> Cluster:
     return cluster
 
 
-def counted(cluster, node, first_only=False):
+def counted(cluster, node):
     told = []
-    node.key_counts.count(node.bucket, first_only, told.append)
+    node.key_counts.count(node.bucket, told.append)
     cluster.run()
     return told
 
@@ -45,7 +45,6 @@ def test_every_node_has_the_exact_counts_without_a_walk(size):
         cluster.run()
         assert node.key_counts.buckets == {0: BucketKeys(300, 100, 10_000)}
         assert 20 < node.key_counts.record_bytes < 100
-    assert sum(counted(cluster, node, first_only=True)[0].keys for node in cluster.nodes) == 300
     assert [store.walks for store in cluster.stores] == walks
 
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import chain
-
 import pytest
 from tests.core.nodes import Cluster, Heard, change_slots
 
@@ -26,11 +24,9 @@ KEYS = [b"key:%d" % n for n in range(60)] + [b"{one}%d" % n for n in range(20)]
 class PageRequest:
     """A page, or the reason why there is none."""
 
-    def __init__(
-        self, node: Node, cursor: int = 0, count: int = 10, level: Level = QUORUM, first_only: bool = False
-    ) -> None:
+    def __init__(self, node: Node, cursor: int = 0, count: int = 10, level: Level = QUORUM) -> None:
         self.outcomes: list[Page | Failure] = []
-        node.scan(cursor, count, level, self.outcomes.append, first_only)
+        node.scan(cursor, count, level, self.outcomes.append)
 
     @property
     def page(self) -> Page:
@@ -57,13 +53,11 @@ def by_position(keys: list[bytes]) -> list[bytes]:
     return sorted(keys, key=lambda key: (position_of(slot_of(key), key), key))
 
 
-def scan_all(
-    cluster: Cluster, node: Node, count: int = 10, level: Level = QUORUM, first_only: bool = False
-) -> list[bytes]:
+def scan_all(cluster: Cluster, node: Node, count: int = 10, level: Level = QUORUM) -> list[bytes]:
     keys: list[bytes] = []
     cursor = 0
     while True:
-        request = PageRequest(node, cursor, count, level, first_only)
+        request = PageRequest(node, cursor, count, level)
         cluster.run()
         page = request.page
         assert page.cursor == 0 or page.cursor > cursor
@@ -379,18 +373,6 @@ def test_t5_names_from_an_older_topology_are_asked_for_again() -> None:
     assert sum(store.walks for store in cluster.stores) == 2, "the answers to the first question were not enough"
 
 
-def test_first_only_pages_of_all_nodes_have_each_key_once() -> None:
-    cluster = Cluster(5)
-    fill(cluster)
-    parts = [scan_all(cluster, node, 7, first_only=True) for node in cluster.nodes]
-    assert sorted(chain(*parts)) == sorted(KEYS) and sum(map(bool, parts)) > 1
-    dead, *others = cluster.nodes
-    for other in others:
-        cluster.cut(dead, other)
-    parts = [scan_all(cluster, node, 7, first_only=True) for node in others]
-    assert sorted(chain(*parts)) == sorted(KEYS), "the next owner speaks for a dead one's slots"
-
-
 def test_in_a_large_cluster_a_page_asks_the_owners_of_some_slots(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ringwise.core.coordinator.keyspace.scan.MEMBERS_ASKED_MAX", 4)
     cluster = Cluster(6)
@@ -400,8 +382,6 @@ def test_in_a_large_cluster_a_page_asks_the_owners_of_some_slots(monkeypatch: py
     cluster.run()
     assert request.page.cursor <= 512 << POSITION_BITS
     assert scan_all(cluster, node, 7) == by_position(KEYS)
-    parts = [scan_all(cluster, each, 7, first_only=True) for each in cluster.nodes]
-    assert sorted(chain(*parts)) == sorted(KEYS)
 
 
 def test_an_unexpected_answer_changes_nothing() -> None:

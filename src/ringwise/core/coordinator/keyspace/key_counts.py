@@ -16,7 +16,6 @@ from operator import and_
 from typing import NamedTuple, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.first_live_owner import is_first
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import KeyCounts, NodeId
@@ -68,17 +67,9 @@ class KeyCounter(NodeProtocol):
         """The keys of all buckets of which this node has a copy."""
         return sum(counts.keys for prefix in self._live if (counts := self._store.counts(prefix, b"")))
 
-    def count(self, bucket: Bucket, first_only: bool, done: Callable[[Counts | None], None]) -> None:
-        """`done` gets None if some slots cannot be counted. `first_only`: only the slots whose first live owner this node is."""
-
-        def counted(counts: ByBucket) -> None:
-            done(counts.get(bucket.number))
-
-        if first_only:
-            own = self._topology.local.where(lambda owners: is_first(owners, self._peers.me, self._peers.is_up))
-            self._count_share([bucket], own, counted)
-        else:
-            self._ask([bucket], (), counted)
+    def count(self, bucket: Bucket, done: Callable[[Counts | None], None]) -> None:
+        """`done` gets None if some slots cannot be counted."""
+        self._ask([bucket], (), lambda counts: done(counts.get(bucket.number)))
 
     def update(self, done: Callable[[], None]) -> None:
         """Calls `done` when `buckets` is up to date."""

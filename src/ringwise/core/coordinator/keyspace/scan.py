@@ -26,7 +26,6 @@ from typing import NamedTuple, TypeAlias
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.first_live_owner import is_first
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.keyspace.verdicts import ByOwner, Names, agreed, verdict_on
 from ringwise.core.coordinator.reads.read import ReadCoordinator
@@ -70,7 +69,6 @@ class _PageInProgress:
     count: int
     level: Level
     done: Done
-    first_only: bool
     deadline_ms: float
     bucket: Bucket
     is_judged: bool
@@ -130,14 +128,10 @@ class ScanCoordinator(NodeProtocol):
         count: int,
         level: Level,
         done: Done,
-        first_only: bool = False,
         bucket: Bucket | None = None,
         names_only: bool = False,
     ) -> None:
-        """Makes the page at a cursor, from about `count` keys, deleted ones included. Calls `done` once, now or in a later turn.
-
-        `first_only`: only slots of which this node is the first live owner, so that the pages of all nodes have each key once.
-        """
+        """Makes the page at a cursor, from about `count` keys, deleted ones included. Calls `done` once, now or later."""
         bucket = bucket or self._buckets.home
         if cursor >= len(bucket.slots) << POSITION_BITS:
             done(Page(0, []))
@@ -146,7 +140,7 @@ class ScanCoordinator(NodeProtocol):
         deadline_ms = self._now.now_ms + self._timeout_ms
         count = max(1, min(count, self.count_max))
         is_judged = names_only and not (level.repair or level.linearizable)  # R3: these reads wait for the disks
-        self._begin(_PageInProgress(start, count, level, done, first_only, deadline_ms, bucket, is_judged))
+        self._begin(_PageInProgress(start, count, level, done, deadline_ms, bucket, is_judged))
 
     # -- names
 
@@ -164,8 +158,7 @@ class ScanCoordinator(NodeProtocol):
                 replicas = topology.in_scope(number, page.level.read_scope)
                 if page.level.sloppy:
                     replicas = topology.reachable(number, page.level.read_scope, self._peers.is_up)
-                if not page.first_only or self._me in replicas.serving:
-                    needs += [(part.serving, part.needed(page.level.r)) for part in replicas.groups]
+                needs += [(part.serving, part.needed(page.level.r)) for part in replicas.groups]
         except Failure as error:
             page.done(error)
             return
@@ -267,15 +260,10 @@ class ScanCoordinator(NodeProtocol):
             return
         page.end = request.end
         page.unread = sorted([(position, key) for key, position in request.names.items() if position < page.end])
-        if page.first_only:
-            page.unread = [name for name in page.unread if self._is_first(name[0] >> POSITION_BITS)]
         if page.is_judged:
             page.alive, dead = agreed(page.unread, request.verdicts, self._topology)
             page.unread = [name for name in page.unread if name[1] not in dead] if dead else page.unread
         self._read(page, FIRST_READS)
-
-    def _is_first(self, slot: int) -> bool:
-        return is_first(self._topology.local[slot], self._me, self._peers.is_up)
 
     def _read(self, page: _PageInProgress, count: int) -> None:
         """Reads the next keys, or ends the page."""

@@ -226,7 +226,7 @@ class GroupHold(Drafts):
 
     def _list(self, keys: list[bytes], cursor: int, count: int) -> None:
         done = partial(self._add_page, keys, count + PAGE_NAMES)
-        self._held.scan(cursor, PAGE_NAMES, self._hold.level, done, False, self.bucket)
+        self._held.scan(cursor, PAGE_NAMES, self._hold.level, done, self.bucket)
 
     def _add_page(self, keys: list[bytes], count: int, page: Page | Failure) -> None:
         if isinstance(page, Page):
