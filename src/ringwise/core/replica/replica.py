@@ -136,6 +136,9 @@ class Replica(NodeProtocol):
             reply.refused.append((position, messages.LINEARIZABLE))
         elif collection_sync.is_stub(record):
             self._write_large(link, message.id, position, slot, rkey, local, record)
+        elif local and record and local[:8] == chunk.bases[position] and not is_register(record):
+            self._journal.store(slot, rkey, local[:8], record)  # V1: it was made from this one, which was on the disk
+            return True
         else:
             is_repair = not local and is_memory_row(rkey) and chunk.bases[position] == UNKNOWN
             if not (is_repair and self._eviction.may_be_overwritten(slot, record)):
