@@ -147,6 +147,10 @@ def test_names_that_are_gone_stay_away() -> None:
         assert not back, f"{file.relative_to(SOURCE)}: {back}"
 
 
+def test_one_class_is_called_step() -> None:
+    assert sum(len(re.findall(r"(?m)^class Step\b", file.read_text())) for file in SOURCE.rglob("*.py")) == 1
+
+
 def test_only_the_command_line_knows_options_and_tables() -> None:
     for file in sorted((SOURCE / "admin").rglob("*.py")):
         assert not {name.split(".")[0] for name in imports(file)} & {"argparse", "click", "rich"}, file
