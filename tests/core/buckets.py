@@ -5,13 +5,14 @@ from __future__ import annotations
 from tests.core.nodes import Cluster, Heard
 from tests.core.outcomes import value
 
+from ringwise.core.bucket_view import BucketView
 from ringwise.core.cluster import bucket_rules as buckets
 from ringwise.core.cluster.bucket_rules import Settings
 from ringwise.core.cluster.document import Document
 from ringwise.core.consistency import QUORUM, Level
 from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.errors import Failure
-from ringwise.core.node import BucketView, Node
+from ringwise.core.node import Node
 
 
 def document(node: Node) -> Document:

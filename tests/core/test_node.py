@@ -304,13 +304,13 @@ def test_t3_a_topology_that_cannot_be_saved_is_told_to_nobody_and_the_node_goes_
     def full(_state: bytes) -> None:
         raise OSError(28, "no space left on device")
 
-    a._save_topology, save = full, a._save_topology
+    a.votes.save, save = full, a.votes.save
     a.paxos.dirty = True
     a.paxos.outbox.append((b.id, EpochReport(99, False)))
     cluster.step(a)
     assert not (a.paxos.outbox or cluster.links[a.id, b.id].wire)
     assert [each.name for each in a.conditions.all()] == ["topology_unsaved"]
-    a._save_topology = save
+    a.votes.save = save
     cluster.step(a)
     assert not a.conditions.all()
 

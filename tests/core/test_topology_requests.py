@@ -146,7 +146,7 @@ def test_a_flush_is_answered_only_once_a_majority_of_owners_holds_the_epoch() ->
     cluster, answers = Cluster(), Answers()
     first, second, third = cluster.nodes
     saved: list[bytes] = []
-    first._save_topology = saved.append
+    first.votes.save = saved.append
     learn = Learn(next_document(first))
     decide(first, Document.decode(learn.document))
     first.flush(answers.append)

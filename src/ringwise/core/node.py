@@ -10,14 +10,12 @@ from __future__ import annotations
 import heapq
 import random
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
-from typing import Any, Protocol, get_args
+from typing import Any, get_args
 
-from msgspec import structs
-
+from ringwise.core.bucket_view import BucketView, Flushable
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.document import FORMAT, FORMAT_BEFORE, Former, Member
+from ringwise.core.cluster.document import FORMAT, Former, Member
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.cluster.paxos import Paxos
 from ringwise.core.cluster.paxos_messages import PaxosMessage
@@ -27,14 +25,12 @@ from ringwise.core.consistency import Level
 from ringwise.core.coordinator.forward_receiver import ForwardReceiver
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.keyspace.key_counts import KeyCounter
-from ringwise.core.coordinator.keyspace.scan import Done, ScanCoordinator
+from ringwise.core.coordinator.keyspace.scan import ScanCoordinator
 from ringwise.core.coordinator.linearizable.late_handover import LateHandover
 from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.coordinator.merge_functions import MergeFunctions, Merger, NoMerger
-from ringwise.core.coordinator.reads.batch import About
-from ringwise.core.coordinator.reads.explain import Explanation, Explanations
+from ringwise.core.coordinator.reads.explain import Explanations
 from ringwise.core.coordinator.reads.read import Get, ReadCoordinator
-from ringwise.core.coordinator.reads.recent import RecentReads
 from ringwise.core.coordinator.updates.exclusion import Exclusions
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.updates import Updates
@@ -44,7 +40,6 @@ from ringwise.core.coordinator.writes.write import Put, WriteCoordinator
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.record import alarms
 from ringwise.core.data.versions import Write
-from ringwise.core.errors import UPGRADE, Failure, StampTooFar
 from ringwise.core.gossip.liveness import Liveness
 from ringwise.core.gossip.presets import PRESETS
 from ringwise.core.gossip.readiness import Readiness
@@ -52,13 +47,15 @@ from ringwise.core.gossip.ready_probes import ReadyProbes
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.hybrid_clock import HybridClock
-from ringwise.core.operations.table import COMMANDS, Arguments, Step, step_of
+from ringwise.core.operations.table import COMMANDS, Arguments, Step
 from ringwise.core.peers import messages
 from ringwise.core.peers.clock_skew import STEP_MS, ClockSkew
+from ringwise.core.peers.handshake import Handshake
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Hello, Message, NodeId
 from ringwise.core.peers.requests import Peers
 from ringwise.core.peers.scripts import Scripts
+from ringwise.core.peers.topology_votes import TopologyVotes
 from ringwise.core.previous_release import PreviousRelease
 from ringwise.core.pubsub.broker import Broker
 from ringwise.core.pubsub.publishing_order import PublishingOrder
@@ -83,12 +80,6 @@ from ringwise.core.tombstones.local_tombstones import LocalTombstones
 from ringwise.core.tombstones.quiescence import Background, QuiescenceBarrier
 from ringwise.core.topology_requests import TopologyRequests
 from ringwise.core.turn_end import TurnEnd
-
-
-class Flushable(Protocol):
-    """A session of a client, with replies that are ready."""
-
-    def flush(self) -> None: ...
 
 
 class Node:
@@ -132,9 +123,7 @@ class Node:
         self.conditions = conditions or Conditions()
         self.peers = peers = Peers(self.id, config, topology.distant)
         self.paxos = paxos = Paxos(self.id, topology, rng, saved_topology, peers.is_up)
-        self._save_topology = save_topology
-        topology.saved_epoch = topology.epoch
-        self._saving = False
+        self.votes = TopologyVotes(paxos, topology, peers, self.conditions, save_topology, store.compute)
         self._epoch = topology.epoch  # of the document that the protocols know
         self._changed = topology.changed_max
         self.dirty: list[Flushable] = []  # sessions with replies; changed in place
@@ -169,6 +158,8 @@ class Node:
 
         self._forming = forming = Forming(paxos, topology, config, self.now)
         self.set_dialing = forming.set_dialing
+        handshake = Handshake(member, started_ms, topology, paxos, forming, clock, self.now)
+        self.hello, self.check_hello = handshake.hello, handshake.check_hello
         self.forwarding = forwarding = Forwarding(shared)
         self.registers = registers = Registers(shared, forming, forwarding, self.acceptor)
         self.late_writes = shared.late_writes
@@ -336,14 +327,16 @@ class Node:
 
     def cut_turn(self) -> None:
         """In a long turn: logs and sends its writes so far, so that the other owners can begin."""
-        self._send_votes()
+        self._apply_topology()
+        self.votes.send()
         self._turn_end.run()
         self.peers.flush()
 
     def end_turn(self) -> None:
         """Logs the turn's writes, sends its frames, and writes the replies to clients, in this order."""
         if self.topology.epoch != self._epoch or self.paxos.dirty or self.paxos.outbox:
-            self._send_votes()
+            self._apply_topology()
+            self.votes.send()
         self._requests.check()
         self._turn_end.run()
         while self.waiters.changed or self.waiters.untold:
@@ -415,44 +408,6 @@ class Node:
 
     # -- peers
 
-    def hello(self) -> Hello:
-        """The first frame on every link. Its epoch is on the disk, because peers rely on it (`Paxos.has_document`)."""
-        document = self.topology.document
-        cluster = document.cluster if document is not None else b""
-        member = self.member
-        return Hello(
-            messages.PROTOCOL_VERSION,
-            cluster,
-            self.id,
-            self.name,
-            self.started_ms,
-            self.topology.saved_epoch,
-            member.host,
-            member.peer_port,
-            self.clock.last,
-            format=FORMAT,
-        )
-
-    def check_hello(self, hello: Hello) -> str | None:
-        """Why the link has to be closed, or None."""
-        if hello.version != messages.PROTOCOL_VERSION:
-            return f"it speaks protocol version {hello.version}, this node {messages.PROTOCOL_VERSION}: {UPGRADE}"
-        document = self.topology.document
-        if document is not None and hello.cluster and hello.cluster != document.cluster:
-            return f"it belongs to another cluster ({hello.cluster.hex()}, this one is {document.cluster.hex()})"
-        # An empty node gets a link to a member, so that it hears why it cannot join.
-        is_newcomer = document is not None and not hello.epoch
-        if is_newcomer or hello.format >= self.topology.format:
-            self.topology.formats[hello.node] = hello.format  # while an older member runs, the format stays as it is
-        if hello.format < max(self.topology.format, FORMAT_BEFORE) and not is_newcomer:
-            return f"it runs an older version of ringwise, which does not run beside this one: {UPGRADE}"
-        self.paxos.observe_epoch(hello.node, hello.epoch, self.now.now_ms)
-        if hello.node in self.topology.members:
-            self._forming.observe_epoch(hello.epoch)
-        with suppress(StampTooFar):
-            self.clock.observe(hello.stamp, self.now.wall_ms)
-        return None
-
     def link_up(self, link: Link) -> None:
         """A link that this node has dialled is ready."""
         self.peers.link_up(link)
@@ -513,42 +468,6 @@ class Node:
         """Set if this node is no member any more: it was replaced or removed, or has left (T4)."""
         return self.topology.former.get(self.id)
 
-    def _send_votes(self) -> None:
-        """Sends the messages of Paxos when its state is on the disk (T3). A worker saves it, because a sync may take long."""
-        self._apply_topology()
-        paxos = self.paxos
-        if self._saving or not (paxos.dirty or paxos.outbox):
-            return
-        outbox, paxos.outbox = paxos.outbox, []
-        if paxos.dirty:
-            state, self._saving = paxos.state(), True
-            saved = partial(self._topology_saved, outbox, state, self.topology.epoch)
-            self.store.compute(partial(self._save_topology, state), saved)
-        else:
-            self._post_votes(outbox)
-
-    def _topology_saved(
-        self, outbox: list[tuple[NodeId, PaxosMessage]], state: bytes, epoch: int, error: BaseException | None
-    ) -> None:
-        self._saving = False
-        if error is None:
-            self.conditions.clear("topology_unsaved")
-            self.paxos.dirty = self.paxos.state() != state
-            self.topology.saved_epoch = epoch
-            self._post_votes(outbox)
-        elif isinstance(error, OSError):  # mostly a full disk. The messages are lost, and the receivers ask again
-            self.conditions.set(
-                "topology_unsaved",
-                f"this node cannot save the topology, so it takes no part in changes of it: {error}",
-                "free some space, or replace the disk; the node tries again by itself",
-            )
-        else:
-            raise error
-
-    def _post_votes(self, outbox: list[tuple[NodeId, PaxosMessage]]) -> None:
-        for node, message in outbox:
-            self.peers.post_over_any_link(node, message)
-
     def _apply_topology(self) -> None:
         """T5: tells all protocols of a newer document, before any operation can belong to both documents.
 
@@ -585,66 +504,3 @@ class Node:
         home = self.bucket
         self.put = self.view(home).put if home.rules.ttl_s or home.rules.cache_ms else self.writes.put
         self.get = self.view(home).get if home.merge or home.rules.cache_ms else self.reads.get
-
-
-class BucketView:
-    """The operations of a node on the keys of one bucket. Everything else is that of the node.
-
-    The receiving node applies the bucket's rules, so that owners do not have to: a write without a time to live gets that of the
-    bucket, and a read merges siblings if the bucket has a merge function.
-    """
-
-    def __init__(self, node: Node, bucket: Bucket) -> None:
-        self._node, self.id, self.topology, self.now, self.dirty = node, node.id, node.topology, node.now, node.dirty
-        self.config, self.rng, self.scripts = node.config, node.rng, node.scripts  # `__getattr__` is slow
-        self._put, self._get = node.writes.put, node.reads.get
-        self.bucket = bucket
-        self.recent = RecentReads(node.reads, node.store, node.topology, node.id, node.now, bucket)
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._node, name)
-
-    def put(self, key: bytes, value: bytes, level: Level, sink: Sink, index: int, expiry_ms: int = 0) -> None:
-        """A plain SET."""
-        rules = self.bucket.rules
-        if rules.cache_ms:
-            self.recent.forget(key)
-        if rules.ttl_s and not expiry_ms:
-            expiry_ms = self.now.wall_ms + 1000 * rules.ttl_s
-        self._put(key, value, level, sink, index, expiry_ms, self.bucket)
-
-    def get(self, key: bytes, level: Level, sink: Sink, index: int, *, about: About | None = None) -> None:
-        if self.bucket.merge:
-            self._node.merging.get(key, level, sink, index, self.bucket)
-        elif self.bucket.rules.cache_ms:
-            self.recent.get(key, level, sink, index, about)
-        else:
-            self._get(key, level, sink, index, self.bucket, about)
-
-    def write(self, key: bytes, write: Write, level: Level, sink: Sink, index: int) -> None:
-        """A write with context, content type, flags or expiry. With `if_current`, or without a context in a grouped bucket,
-        it is an update: the sink gets `updated`."""
-        if self.bucket.rules.cache_ms:
-            self.recent.forget(key)
-        ttl_s = self.bucket.rules.ttl_s
-        if ttl_s and not (write.expiry_ms or write.tombstone):
-            write = structs.replace(write, expiry_ms=self._node.wall_ms + 1000 * ttl_s)
-        if write.if_current or (self.bucket.grouped and write.context is None):
-            self.run(key, step_of(write), level, sink, index)
-            return
-        self._node.writes.write(key, write, level, sink, index, self.bucket)
-
-    def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int) -> None:
-        self._node.run(key, step, level, sink, index, self.bucket)
-
-    def update(self, key: bytes, operation: str, arguments: Arguments, level: Level, sink: Sink, index: int) -> None:
-        self.run(key, Step(operation, arguments), level, sink, index)
-
-    def scan(self, cursor: int, count: int, level: Level, done: Done, names_only: bool = False) -> None:
-        self._node.scan(cursor, count, level, done, self.bucket, names_only)
-
-    def flush(self, done: Callable[[Failure | None], None]) -> None:
-        self._node.flush(done, self.bucket)
-
-    def explain(self, key: bytes, done: Callable[[Explanation | Failure], None]) -> None:
-        self._node.explain(key, done, self.bucket)

@@ -5,11 +5,12 @@ from __future__ import annotations
 from typing import TypeAlias
 
 from ringwise.core import node as core
+from ringwise.core.bucket_view import BucketView
 from ringwise.core.cluster.document import Document, NodeId
 from ringwise.core.consistency import Level
 from ringwise.core.errors import NotReady
 
-Node: TypeAlias = core.Node | core.BucketView
+Node: TypeAlias = core.Node | BucketView
 
 
 def default_level(node: Node) -> Level:

@@ -8,6 +8,7 @@ from tests.core.buckets import changed, create, document, flush, get, names, put
 from tests.core.nodes import Cluster, Heard
 from tests.core.outcomes import error, value
 
+from ringwise.core.bucket_view import BucketView
 from ringwise.core.cluster import bucket_rules as buckets
 from ringwise.core.cluster import document_changes
 from ringwise.core.cluster.bucket_rules import Settings
@@ -23,7 +24,6 @@ from ringwise.core.data.or_set import MEMBER
 from ringwise.core.data.record import decode
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, Flushed, NoSuchBucket, UnknownOutcome
-from ringwise.core.node import BucketView
 
 
 @pytest.mark.parametrize("count", [1, 3, 5])

@@ -12,6 +12,7 @@ from tests.core.outages import isolate, rejoin
 from tests.core.outcomes import value
 from tests.core.replacing import FAST, lose
 
+from ringwise.core.bucket_view import BucketView
 from ringwise.core.cluster import bucket_rules as buckets
 from ringwise.core.cluster.bucket_rules import Settings
 from ringwise.core.cluster.document import Document
@@ -20,7 +21,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS, OWN_RANGES, OWN_SLOTS, SLOTS, 
 from ringwise.core.consistency import ALL, LINEARIZABLE
 from ringwise.core.data.register import NO_BALLOT, Register, ballot_of
 from ringwise.core.errors import Refused
-from ringwise.core.node import BucketView, Node
+from ringwise.core.node import Node
 from ringwise.core.topology_requests import LostMember
 
 KEYS = [b"k%d" % number for number in range(120)]

@@ -9,6 +9,7 @@ from tests.core.buckets import changed, create, document, get, put, view
 from tests.core.nodes import Cluster, Heard
 from tests.core.outcomes import value
 
+from ringwise.core.bucket_view import BucketView
 from ringwise.core.cluster import bucket_rules as buckets
 from ringwise.core.cluster.bucket_rules import Settings
 from ringwise.core.cluster.document import Document
@@ -19,7 +20,7 @@ from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.record import decode
 from ringwise.core.data.versions import Write
-from ringwise.core.node import BucketView, Node
+from ringwise.core.node import Node
 
 Calls = list[tuple[str, list[bytes], Callable[[Outcome], None]]]
 

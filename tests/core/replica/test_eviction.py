@@ -10,11 +10,12 @@ from tests.core.nodes import Heard
 from tests.core.rebalancing.moves import FORGETFUL, KEY, NEW, OLD, SLOT, Moves
 from tests.core.replacing import FAST
 
+from ringwise.core.bucket_view import BucketView
 from ringwise.core.cluster import bucket_rules
 from ringwise.core.consistency import ALL, LINEARIZABLE, LOCAL_QUORUM, QUORUM, Level
 from ringwise.core.data import versions
 from ringwise.core.data.record import alarms
-from ringwise.core.node import BucketView, Node
+from ringwise.core.node import Node
 
 BYTES_MAX = 1 << 25
 

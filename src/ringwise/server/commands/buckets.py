@@ -1,6 +1,6 @@
 """RW.BUCKET LIST | SHOW name | CREATE name … | SET name … | DROP name, SELECT, FLUSHDB, FLUSHALL: buckets and their rules (T2).
 
-The connection uses a view of the node on the selected bucket (core/node.py), so other commands need not know of buckets.
+The connection uses a view of the node on the selected bucket (core/bucket_view.py), so other commands need not know of it.
 """
 
 from __future__ import annotations

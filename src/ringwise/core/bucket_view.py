@@ -1,0 +1,122 @@
+"""A node as a connection sees it that has selected a bucket (T2)."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from typing import Any, Protocol
+
+from msgspec import structs
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.topology import Topology
+from ringwise.core.config import NodeConfig
+from ringwise.core.consistency import Level
+from ringwise.core.coordinator.keyspace.scan import Done
+from ringwise.core.coordinator.merge_functions import MergeFunctions
+from ringwise.core.coordinator.reads.batch import About
+from ringwise.core.coordinator.reads.explain import Explanation
+from ringwise.core.coordinator.reads.read import ReadCoordinator
+from ringwise.core.coordinator.reads.recent import RecentReads
+from ringwise.core.coordinator.writes.write import WriteCoordinator
+from ringwise.core.data.versions import Write
+from ringwise.core.errors import Failure
+from ringwise.core.operations.table import Arguments, Step, step_of
+from ringwise.core.peers.messages import NodeId
+from ringwise.core.peers.scripts import Scripts
+from ringwise.core.replica.store_interface import Store
+from ringwise.core.sink import Sink
+from ringwise.core.turn_clock import TurnClock
+
+
+class Flushable(Protocol):
+    """A session of a client, with replies that are ready."""
+
+    def flush(self) -> None: ...
+
+
+class NodeParts(Protocol):
+    """What a view uses of its node (node.py)."""
+
+    id: NodeId
+    config: NodeConfig
+    rng: random.Random
+    topology: Topology
+    now: TurnClock
+    store: Store
+    dirty: list[Flushable]
+    scripts: Scripts
+    reads: ReadCoordinator
+    writes: WriteCoordinator
+    merging: MergeFunctions
+
+    def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket, /) -> None: ...
+    @property
+    def scan(self) -> Callable[[int, int, Level, Done, Bucket, bool], None]: ...
+    @property
+    def flush(self) -> Callable[[Callable[[Failure | None], None], Bucket], None]: ...
+    @property
+    def explain(self) -> Callable[[bytes, Callable[[Explanation | Failure], None], Bucket], None]: ...
+
+
+class BucketView:
+    """The operations of a node on the keys of one bucket. Everything else is that of the node.
+
+    The receiving node applies the bucket's rules, so that owners do not have to: a write without a time to live gets that of the
+    bucket, and a read merges siblings if the bucket has a merge function.
+    """
+
+    def __init__(self, node: NodeParts, bucket: Bucket) -> None:
+        self._node, self.id, self.topology, self.now, self.dirty = node, node.id, node.topology, node.now, node.dirty
+        self.config, self.rng, self.scripts = node.config, node.rng, node.scripts  # `__getattr__` is slow
+        self._put, self._get = node.writes.put, node.reads.get
+        self.bucket = bucket
+        self.recent = RecentReads(node.reads, node.store, node.topology, node.id, node.now, bucket)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._node, name)
+
+    def put(self, key: bytes, value: bytes, level: Level, sink: Sink, index: int, expiry_ms: int = 0) -> None:
+        """A plain SET."""
+        rules = self.bucket.rules
+        if rules.cache_ms:
+            self.recent.forget(key)
+        if rules.ttl_s and not expiry_ms:
+            expiry_ms = self.now.wall_ms + 1000 * rules.ttl_s
+        self._put(key, value, level, sink, index, expiry_ms, self.bucket)
+
+    def get(self, key: bytes, level: Level, sink: Sink, index: int, *, about: About | None = None) -> None:
+        if self.bucket.merge:
+            self._node.merging.get(key, level, sink, index, self.bucket)
+        elif self.bucket.rules.cache_ms:
+            self.recent.get(key, level, sink, index, about)
+        else:
+            self._get(key, level, sink, index, self.bucket, about)
+
+    def write(self, key: bytes, write: Write, level: Level, sink: Sink, index: int) -> None:
+        """A write with context, content type, flags or expiry. With `if_current`, or without a context in a grouped bucket,
+        it is an update: the sink gets `updated`."""
+        if self.bucket.rules.cache_ms:
+            self.recent.forget(key)
+        ttl_s = self.bucket.rules.ttl_s
+        if ttl_s and not (write.expiry_ms or write.tombstone):
+            write = structs.replace(write, expiry_ms=self.now.wall_ms + 1000 * ttl_s)
+        if write.if_current or (self.bucket.grouped and write.context is None):
+            self.run(key, step_of(write), level, sink, index)
+            return
+        self._node.writes.write(key, write, level, sink, index, self.bucket)
+
+    def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int) -> None:
+        self._node.run(key, step, level, sink, index, self.bucket)
+
+    def update(self, key: bytes, operation: str, arguments: Arguments, level: Level, sink: Sink, index: int) -> None:
+        self.run(key, Step(operation, arguments), level, sink, index)
+
+    def scan(self, cursor: int, count: int, level: Level, done: Done, names_only: bool = False) -> None:
+        self._node.scan(cursor, count, level, done, self.bucket, names_only)
+
+    def flush(self, done: Callable[[Failure | None], None]) -> None:
+        self._node.flush(done, self.bucket)
+
+    def explain(self, key: bytes, done: Callable[[Explanation | Failure], None]) -> None:
+        self._node.explain(key, done, self.bucket)
