@@ -53,7 +53,7 @@ def optional(view, key: Key, first: int = 0, last: int | None = None): ...
 
 
 def view_of(words):
-    return SimpleNamespace(node=NODE, arguments=words, name=words[0].decode().lower(), now_ms=1)
+    return SimpleNamespace(node=NODE, bucket=NODE.bucket, arguments=words, name=words[0].decode().lower(), now_ms=1)
 
 
 def parse(function, line):
@@ -141,7 +141,7 @@ def test_any_line_is_refused_or_fits_the_body_of_its_command():
             try:
                 values = function.parse(view)
             except Failure as failure:
-                assert failure.reply().startswith("ERR "), view.arguments
+                assert failure.reply().startswith(("ERR ", "BADCONTEXT ")), view.arguments
             else:
                 assert bind(view, *values), view.arguments
 
@@ -151,10 +151,9 @@ def test_any_line_is_refused_or_fits_the_body_of_its_command():
     [
         ("SET k v EX 1 GET", None, False),
         ("SET k v IFEQ old", None, True),
-        ("COPY a b", None, True),
-        ("COPY a b REPLACE", None, False),
-        ("RENAME a b", None, False),
-        ("RENAMENX a b", None, True),
+        ("DELEX k", None, True),
+        ("MSETNX a 1", None, True),
+        ("MSETNX a 1 b 2", None, False),
         ("HGETALL k", None, False),
         ("HMGET k a b", "a b", False),
         ("HMSET k a 1 b 2", "a b", False),
@@ -169,4 +168,4 @@ def test_parsed_arguments_tell_the_members_and_the_condition(line, members, is_c
     function = TABLE.find(words[0]).handler
     values = function.parse(view_of(words))
     assert function.members(values) == (members and members.encode().split())
-    assert function.is_conditional(*values) is is_conditional
+    assert function.conditional_if(*values) is is_conditional
