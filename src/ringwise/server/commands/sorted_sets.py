@@ -43,12 +43,15 @@ def _scored(view: View, key: Key, options: _AddOptions, *rest: Data) -> tuple[by
             raise CommandError("ERR XX and NX options at the same time are not compatible")
         if (conditions & NX and conditions & (GT | LT)) or (conditions & GT and conditions & LT):
             raise CommandError("ERR GT, LT, and/or NX options at the same time are not compatible")
-    if increments and len(rest) > 2:
+    if len(rest) == 2:  # as most are
+        flat = [rest[1], score_bytes(score_in(rest[0]))]
+        return key, None if increments else limit_for(view, rest[1:], "sorted set"), conditions, flat
+    if increments:
         raise CommandError("ERR INCR option supports a single increment-element pair")
-    flat: list[bytes] = []
+    flat = []
     for at in range(0, len(rest), 2):
         flat += rest[at + 1], score_bytes(score_in(rest[at]))
-    return key, None if increments else limit_for(view, set(rest[1::2]), "sorted set"), conditions, flat
+    return key, limit_for(view, set(rest[1::2]), "sorted set"), conditions, flat
 
 
 @step(prepare=_scored, splits=Members(width=2, first=lambda view, *values: len(view.arguments) - len(values[-1])))

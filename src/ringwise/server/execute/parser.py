@@ -252,8 +252,8 @@ def _reader(hint: Any, default: object, is_last: bool) -> Reader:
     if get_origin(hint) is Late:
         return partial(_read_late, _reader(get_args(hint)[0], default, is_last))
     if _is_options(hint):
-        read: Reader = hint.read
-        return read if is_last else lambda view, values, at: hint.read(view, values, at, False)
+        options: type[Options] = hint
+        return options.read if is_last else _leading(options)
     if several := _several(hint):
         return several.read
     convert, ends_arity = _converter(hint), ENDS_ARITY in _unwrapped(hint)[1]
@@ -267,6 +267,19 @@ def _reader(hint: Any, default: object, is_last: bool) -> Reader:
             values[at] = convert(view, values[at])
 
     return read_word
+
+
+def _leading(options: type[Options]) -> Reader:
+    """For options before other words, as in ZADD. A line without any costs one look-up."""
+    words, none = options._words, options()
+
+    def read(view: View, values: list[Any], at: int) -> None:
+        if at < len(values) and values[at].upper() in words:
+            options.read(view, values, at, is_last=False)
+        else:
+            values.insert(at, none)
+
+    return read
 
 
 def _read_late(read: Reader, view: View, values: list[Any], at: int) -> None:
