@@ -281,3 +281,18 @@ def test_the_work_of_a_purge_follows_the_flushed_bucket(machine, monkeypatch, co
     machine.store.set_live_buckets([LIVE.prefix, other.prefix], [], VOID)
     machine.work()
     assert len(drops) == 2, "a start does not search all slots again"
+
+
+def test_a_purge_reclaims_what_the_one_before_it_has_dropped(machine, monkeypatch) -> None:
+    reclaimed = []
+    monkeypatch.setattr(ModelEngine, "reclaim", lambda *_: reclaimed.append(1))
+    machine.write(OLD, 400)
+    machine.work()
+    machine.store.set_live_buckets([LIVE.prefix], [LIVE.prefix], VOID)
+    while machine.stored():
+        machine.store.background(100.0)
+        machine.worker.drain()
+    assert not reclaimed
+    machine.store.set_live_buckets([LIVE.prefix], [], VOID)
+    machine.work()
+    assert reclaimed

@@ -55,6 +55,7 @@ class VoidRows:
     def __init__(self) -> None:
         self.slots = bytearray(ALL_SLOTS)
         self.size_bytes = 0.0
+        self.is_dropped = False  # some of them, whose space is not reclaimed yet
 
     def add(self, slots: Iterable[int], size_bytes: int) -> None:
         for slot in slots:
@@ -93,7 +94,6 @@ class Purge:
         self._on_failed = on_failed
         self._steps: Iterator[None] | None = self._purge_memory()
         self._next_slot = 0  # of the engine
-        self._dropped_ranges = 0
         self._working = False
         self.ended = False
 
@@ -117,8 +117,8 @@ class Purge:
             self._next_slot = first + SLOTS_OF_A_JOB
             self._working = True
             self._worker.submit(partial(self._engine.drop, self._void, first, self._next_slot), self._job_done)
-        elif self._dropped_ranges:
-            self._dropped_ranges = 0
+        elif self._rows.is_dropped:
+            self._rows.is_dropped = False
             self._working = True
             pays = self._engine.table_bytes <= max(REWRITE_BYTES, REWRITE_FACTOR * self._rows.size_bytes)
             self._worker.submit(partial(self._engine.reclaim, 0, ALL_SLOTS if pays else 0), self._job_done)
@@ -128,12 +128,12 @@ class Purge:
     def _job_done(self, dropped_ranges: int | BaseException | None) -> None:
         self._working = False
         if isinstance(dropped_ranges, BaseException):
-            self._next_slot, self._dropped_ranges = 0, 1  # some may be dropped, and still take their space
+            self._next_slot, self._rows.is_dropped = 0, True  # some may be dropped, and still take their space
             self._due_ms = self._clock_ms() + self._pause_ms
             self._pause_ms = min(PAUSE_MS_MAX, 2 * self._pause_ms)
             self._on_failed(dropped_ranges)
         else:
-            self._dropped_ranges += dropped_ranges or 0
+            self._rows.is_dropped |= bool(dropped_ranges)
 
     def _purge_memory(self) -> Iterator[None]:
         is_void = void_test(self._void)

@@ -17,9 +17,10 @@ from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL, ONE, QUORUM, STRONG, Level
 from ringwise.core.coordinator.keyspace.scan import Page
-from ringwise.core.data import versions
+from ringwise.core.data import indexed_collection, versions
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import BucketIncarnation, first_incarnation
+from ringwise.core.data.record import Record, Sibling
 from ringwise.core.errors import Failure, QuorumNotReached, Replaced, UnknownOutcome
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
@@ -632,3 +633,36 @@ def test_a_lost_member_that_came_back_keeps_its_place_while_it_is_up() -> None:
     cluster.ask_to_join(new, a)
     cluster.run()
     assert c.id in a.topology.former
+
+
+def test_a_page_that_meets_a_full_disk_is_fetched_again() -> None:
+    cluster = Cluster(config=FAST)
+    write(cluster, cluster.nodes[0], 200)
+    _, new = empty_third(cluster)
+    for node in cluster.nodes:
+        node.repair.tick = lambda: None
+    store, met = cluster.stores[2], set()
+    take = store.take
+
+    def fail_once_for_each_donor(slots, *rest):
+        store.failed = new.bootstrap._current not in met
+        met.add(new.bootstrap._current)
+        return list(range(len(slots))) if store.failed else take(slots, *rest)
+
+    store.take = fail_once_for_each_donor
+    while not ends(cluster, 20):
+        store.failed = False
+    assert met and same_everywhere(cluster, 200)
+
+
+def test_a_collection_with_missing_changes_is_copied_through_the_log() -> None:
+    """The log gets only the changes of such a record. Without their base, a replay would take its members for removed."""
+    cluster, rkey, writer, other = Cluster(config=FAST), LIVE.row_key(b"k"), b"a" * 16, b"b" * 16
+    state = Record([(writer, 1), (other, 1)], [], [Sibling(writer, 1, 1000, 0, 0, "\0s", False, b"member")])
+    record = indexed_collection.encode(state, [(other, 1)]).encoded()
+    for store in cluster.stores:
+        store.put(slot_of(b"k"), rkey, b"", record)
+    _, new = empty_third(cluster)
+    cluster.stores[2].take = lambda *_: pytest.fail("it would be in no log")
+    fill(cluster, new)
+    assert new.bootstrap.received == 1 and cluster.stores[2].records[rkey][:8] == record[:8]

@@ -231,6 +231,12 @@ class Donor(RecordFetch):
         else:
             self._report_unreadable()
 
+    def merge(self, key: DifferingKey, record: bytes) -> None:
+        if self._store.failed and not self.closed:  # a full disk may get room again (S3)
+            self.differing.append(key)
+        else:
+            super().merge(key, record)
+
     def join(self, local: bytes, record: bytes) -> bytes:
         return versions.copy_merge(local, record)
 
@@ -347,7 +353,8 @@ class Bootstrap(NodeProtocol):
             self._begin()
         if self._has_enough():
             self._conditions.clear("fill_waits")
-            if self._synced_from is None and not self._journal.entries:  # else the log lacks records of this turn
+            is_logged = not (self._journal.entries or self._store.failed)
+            if self._synced_from is None and is_logged:
                 self._synced_from = self._store.position
             self._is_flushed = self._store.flush_taken()
             return

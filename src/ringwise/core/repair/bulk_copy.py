@@ -15,6 +15,7 @@ from typing import Protocol
 
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data import versions
+from ringwise.core.data.indexed_collection import as_indexed
 from ringwise.core.data.keys import BUCKET_BYTES, slots_of_range
 from ringwise.core.data.record import FORM_AT, GENERAL, PLAIN, ROWS, is_intact
 from ringwise.core.peers.link import Link
@@ -23,7 +24,10 @@ from ringwise.core.repair.comparison import Comparer, Comparison, DifferingKey
 from ringwise.core.repair.hash_responder import BULK_FRAMES, HashResponder, pack_slots
 from ringwise.core.replica.shared_state import SharedState
 
-_ORDINARY = PLAIN, GENERAL, ROWS  # the record of a linearizable key has votes, which have to be in the log (R7)
+
+def _needs_no_log(record: bytes) -> bool:
+    """The votes of a linearizable key have to be in the log (R7). Of an indexed collection it gets changes, which need a base."""
+    return bool(record) and record[FORM_AT] in (PLAIN, GENERAL, ROWS) and as_indexed(record) is None
 
 
 class Copier(Comparer, Protocol):
@@ -109,7 +113,7 @@ class BulkCopy(Comparison):
 
     def _take(self, positions: list[int], rkeys: list[bytes], records: list[bytes]) -> list[int]:
         """Offers rows of one incarnation to the store. Returns the positions of those that it does not take as they are."""
-        offered = [at for at in positions if records[at] and records[at][FORM_AT] in _ORDINARY]
+        offered = [at for at in positions if _needs_no_log(records[at])]
         others = set(positions).difference(offered)
         if offered:
             rkeys, records = [rkeys[at] for at in offered], [records[at] for at in offered]
