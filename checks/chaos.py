@@ -33,7 +33,7 @@ import redis
 from harness import report, servers
 from harness.clients import call, client_of, differing
 from harness.dev_cluster import DevCluster
-from harness.ledger import Increments, Key, Latency, Ledger
+from harness.ledger import Latency, Ledger
 from harness.trials import Parser, Trial
 
 from checks.chaos_load import Load, Role
@@ -307,16 +307,6 @@ class Play:
         is_in_time = result.detected_s is not None and result.detected_s <= result.detect_max_s
         expect(is_in_time, f"not called dead by every healthy node within {result.detect_max_s:g} s")
         expect(result.back_s is not None, "not seen as up again by every healthy node")
-
-
-def read_all(port: int, keys: dict[str, Key], patience_s: float) -> list[str]:
-    with client_of(port) as client:
-        return list(Ledger(keys).lost(client, patience_s=patience_s).values())
-
-
-def read_all_counters(port: int, counters: dict[str, Increments]) -> list[str]:
-    with client_of(port) as client:
-        return list(Ledger(counters=counters).lost(client).values())
 
 
 def _differing(client: redis.Redis, keys: list[str]) -> list[str]:

@@ -15,7 +15,7 @@ All processes share this machine. So a larger cluster answers more slowly, also 
 that before and after, whichever is worse. A process that starts takes a whole processor for most of a second. What clients notice
 of that is a figure of its own.
 
-Two more clients (checks/grow_clients.py) are started once and used through all steps. They know one node, which stays.
+An ordinary client and a cluster client are started once, and used through all steps. They know one node, which stays.
 
 With `--nodes`, the cluster grows to that size in steps, regroups, and gets one more member. Its sets of owners are measured
 before and after it regroups (checks/grow_sets.py), and at the end those of a cluster that was formed at that size.
@@ -23,36 +23,27 @@ before and after it regroups (checks/grow_sets.py), and at the end those of a cl
 
 from __future__ import annotations
 
-import argparse
 import json
-import os
-import shutil
-import signal
-import subprocess
-import sys
-import tempfile
 import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
-from dataclasses import asdict, dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field
 from itertools import pairwise
 from math import inf
-from pathlib import Path
-from statistics import quantiles
 from typing import Any, Literal
 
 import redis
 from harness import generator, report, servers
-from harness.ledger import Increments, Key, Operation
+from harness.clients import call, client_of, info_if_up
+from harness.dev_cluster import DevCluster
+from harness.ledger import Latency, Ledger, Operation, Writer
+from harness.trials import Parser, Trial
 
 from checks import grow_sets
-from checks.chaos import client_of, read_all, read_all_counters
 from checks.chaos_load import Load
-from checks.grow_clients import Story, steady_clients
-from ringwise.admin.supervision.supervisor import ask as ask_supervisor
 
 SHARE = 0.3  # of the capacity
 PROCESSES = 2
@@ -68,6 +59,7 @@ DOWN_S = 2.0  # between a kill and the start
 ENDING_S = 0.5  # between the last answer of a node that leaves and the first error, at most: it answers several clients
 POLL_S = 0.5  # for each answer, a node counts the slots of all members
 READABLE_S = 30.0
+STEADY_PAUSE_S, STEADY_TIMEOUT_S = 0.05, 5.0
 
 Change = Literal["add", "leave", "replace", "regroup"]
 
@@ -77,9 +69,8 @@ class Stage:
     title: str
     change: Change
     nodes: tuple[int, ...]  # that join, leave or lose their disk
-    kills: tuple[
-        tuple[float, int, str], ...
-    ] = ()  # after this share of the moves, this node, and its part in the change
+    # After this share of the moves, this node, and its part in the change.
+    kills: tuple[tuple[float, int, str], ...] = ()
 
 
 STEPS = (
@@ -103,14 +94,6 @@ def large_steps(nodes: int) -> list[Stage]:
 
 
 @dataclass
-class Latency:
-    operations: int
-    p50_ms: float
-    p99_ms: float
-    max_ms: float
-
-
-@dataclass
 class Result:
     title: str
     killed: list[str] = field(default_factory=list)
@@ -131,36 +114,22 @@ class Result:
     lost: list[str] = field(default_factory=list)
     wrong_reads: list[str] = field(default_factory=list)
 
-    @property
-    def failed(self) -> bool:
-        return bool(self.failed_reads or self.failed_writes or self.lost or self.wrong_reads)
 
+class Cluster(DevCluster):
+    """It knows when each of its nodes was down. `ports` are those of the members."""
 
-class Cluster:
-    """`ringwise dev`, and when each of its nodes was down."""
-
-    def __init__(self, stack: ExitStack, directory: Path, nodes_max: int = 0) -> None:
-        self.system = servers.ringwise(stack, directory / "cluster", "quorum", nodes_max=nodes_max)
-        self.data = directory / "cluster" / "data"
-        self.ports = dict(enumerate(self.system.ports, 1))  # of the members
+    def __init__(self, trial: Trial, nodes_max: int) -> None:
+        super().__init__(trial, nodes_max=nodes_max)
         self.down: dict[int, list[tuple[float, float]]] = {}  # by port
         self.left: set[int] = set()  # ports of nodes that have ended
         self.starts: list[tuple[float, float]] = []  # of processes: from the command to the first answer
 
-    def supervisor(self, command: str, node: int | None = None) -> dict[str, Any]:
-        return ask_supervisor(self.data, command, node)
-
     def status(self, port: int | None = None) -> dict[str, Any]:
         """RW.MEMBERS STATUS of a node that answers."""
         for asked in [port] if port else list(self.ports.values()):
-            with suppress(redis.RedisError), client_of(asked) as client:
-                status: dict[str, Any] = client.execute_command("RW.MEMBERS", "STATUS")
-                return status
+            with suppress(redis.RedisError):
+                return call(asked, "RW.MEMBERS", "STATUS")
         return {}
-
-    def pid(self, node: int) -> int:
-        with client_of(self.ports[node]) as client:
-            return int(client.info("server")["process_id"])
 
     def add(self, node: int) -> None:
         began_s = time.monotonic()
@@ -168,34 +137,22 @@ class Cluster:
         self.ports |= {int(each["name"].removeprefix("n")): each["port"] for each in reply["nodes"]}
         if node not in self.ports:
             raise servers.BenchmarkError(f"the nodes are {sorted(self.ports)}, without {node}: some ports are taken")
-        self._wait_for_start(node, began_s)
-
-    def start(self, node: int) -> None:
-        """Starts a node that was killed."""
-        began_s = time.monotonic()
-        self.supervisor("start", node)
-        self._wait_for_start(node, began_s)
-
-    def _wait_for_start(self, node: int, began_s: float) -> None:
         servers.until(lambda: servers.answers(self.ports[node]), f"n{node} answers")
         self.starts.append((began_s, time.monotonic()))
 
+    def kill_and_start(self, node: int, *, loses_disk: bool = False) -> None:
+        killed_s = time.monotonic()
+        self.kill(node)
+        time.sleep(DOWN_S)
+        if loses_disk:
+            self.replace_disk(node)
+        began_s = time.monotonic()
+        self.start(node)
+        self.starts.append((began_s, time.monotonic()))
+        self.down.setdefault(self.ports[node], []).append((killed_s, time.monotonic()))
+
     def is_starting_another(self, operation: Operation) -> bool:
-        """Whether a process started at some time of the operation."""
-        ended_s = operation.began_s + operation.seconds
-        return any(from_s <= ended_s and operation.began_s <= to_s for from_s, to_s in self.starts)
-
-    def kill(self, node: int) -> Callable[[], None]:
-        """Returns what to call when it serves again."""
-        began_s, port = time.monotonic(), self.ports[node]
-        os.kill(self.pid(node), signal.SIGKILL)
-        periods = self.down.setdefault(port, [])
-        periods.append((began_s, inf))
-
-        def serves() -> None:
-            periods[-1] = began_s, time.monotonic()
-
-        return serves
+        return any(operation.overlaps(*period) for period in self.starts)
 
     def find_ends(self, operations: Sequence[Operation]) -> None:
         """A node that has left was up until its last answer."""
@@ -205,23 +162,17 @@ class Cluster:
         self.left.clear()
 
     def is_down(self, operation: Operation) -> bool:
-        """Whether the node was down at some time of the operation."""
-        ended_s = operation.began_s + operation.seconds
-        return any(
-            from_s <= ended_s and operation.began_s <= to_s for from_s, to_s in self.down.get(operation.port, ())
-        )
+        return any(operation.overlaps(*period) for period in self.down.get(operation.port, ()))
 
 
-class Trial:
+class Changes:
     """All steps, on one cluster."""
 
-    def __init__(self, cluster: Cluster, keys: int, calm_s: float, say: report.Say) -> None:
-        self._cluster = cluster
-        self._calm_s = calm_s
-        self._say = say
+    def __init__(self, trial: Trial, cluster: Cluster, keys: int, calm_s: float) -> None:
+        self._trial, self._cluster, self._calm_s = trial, cluster, calm_s
         self.capacity = 0.0
-        self._keys = {generator.key_of(number).decode(): Key(acknowledged="x" * VALUE_BYTES) for number in range(keys)}
-        self._counters: dict[str, Increments] = {}
+        generator.preload(cluster.ports[1], keys, VALUE_BYTES)
+        self._ledger = Ledger.of({generator.key_of(number).decode(): "x" * VALUE_BYTES for number in range(keys)})
         self._share = -1.0  # how far the present change is; below 0 until it is planned
 
     def measure_capacity(self) -> None:
@@ -236,37 +187,30 @@ class Trial:
     def run(self, step: Stage) -> Result:
         result, cluster, self._share = Result(step.title), self._cluster, -1.0
         loads = self._start_loads(step.title.replace(" ", ""), self.capacity * SHARE)
-        try:
-            time.sleep(self._calm_s)
-            before, began_s = self._slots(), time.monotonic()
-            with ThreadPoolExecutor() as pool:
-                killing = pool.submit(self._kill, step, result, stopped := threading.Event())
-                try:
-                    changes = {
-                        "add": self._add,
-                        "leave": self._leave,
-                        "replace": self._replace,
-                        "regroup": self._regroup,
-                    }
-                    changes[step.change](step, result, loads)
-                finally:
-                    stopped.set()
-                killing.result()
-            ended_s = time.monotonic()
-            time.sleep(self._calm_s)
-        except BaseException:
-            for load in loads:
-                load.abandon()
-            raise
+        time.sleep(self._calm_s)
+        before, began_s = self._slots(), time.monotonic()
+        with ThreadPoolExecutor() as pool:
+            killing = pool.submit(self._kill, step, result, stopped := threading.Event())
+            try:
+                changes = {"add": self._add, "leave": self._leave, "replace": self._replace, "regroup": self._regroup}
+                changes[step.change](step, result, loads)
+            finally:
+                stopped.set()
+            killing.result()
+        ended_s = time.monotonic()
+        time.sleep(self._calm_s)
         result.seconds = ended_s - began_s
         result.ideal = result.ideal or sum(max(0, slots - before.get(name, 0)) for name, slots in self._slots().items())
-        operations = self._stop_loads(loads, result)
-        result.before = _latency([each for each in operations if each.began_s < began_s])
-        result.after = _latency([each for each in operations if each.began_s >= ended_s])
+        seen = self._stop_loads(loads)
+        operations, result.wrong_reads, result.error_texts = seen.operations, seen.wrong, seen.errors
+        cluster.find_ends(operations)
+        self._count_errors(seen.failed(), result)
+        result.before = Latency.of(each for each in operations if each.began_s < began_s)
+        result.after = Latency.of(each for each in operations if each.began_s >= ended_s)
         during = [each for each in operations if began_s <= each.began_s < ended_s and not cluster.is_down(each)]
         starting = {id(each) for each in during if cluster.is_starting_another(each)}
-        result.during = _latency([each for each in during if id(each) not in starting])
-        result.starting = _latency([each for each in during if id(each) in starting])
+        result.during = Latency.of(each for each in during if id(each) not in starting)
+        result.starting = Latency.of(each for each in during if id(each) in starting)
         self._verify(result)
         return result
 
@@ -275,9 +219,10 @@ class Trial:
     def _start_loads(self, name: str, rate: float) -> list[Load]:
         ports = list(self._cluster.ports.values())
         loads = [Load("mixed", ports, rate / PROCESSES, f"{name}:{number}:") for number in range(PROCESSES)]
+        for load in loads:
+            self._trial.callback(load.abandon)
         self._connect(loads)
-        while not all(load.answered() for load in loads):
-            time.sleep(0.05)
+        _wait(lambda: all(load.answered() for load in loads), "the clients get answers")
         return loads
 
     def _connect(self, loads: list[Load]) -> None:
@@ -287,27 +232,17 @@ class Trial:
             first = number * len(ports) // len(loads)
             load.connect(ports[first:] + ports[:first])
 
-    def _stop_loads(self, loads: list[Load], result: Result | None = None) -> list[Operation]:
-        """Keeps what was written, and sorts the errors."""
-        operations: list[Operation] = []
-        for story in [load.stop() for load in loads]:
-            self._keys |= story.keys
-            for key, increments in story.counters.items():
-                self._counters.setdefault(key, Increments()).add(increments)
-            operations += story.operations
-            if result is not None:
-                result.wrong_reads += story.wrong
-                result.error_texts += story.errors
-        if result is not None:
-            self._cluster.find_ends(operations)
-            self._count_errors(operations, result)
-        return operations
+    def _stop_loads(self, loads: list[Load]) -> Ledger:
+        """Returns what they have seen, and keeps what they have written."""
+        seen = Ledger()
+        for load in loads:
+            seen.add(load.stop())
+        self._ledger.add(Ledger(seen.keys, seen.counters))
+        return seen
 
-    def _count_errors(self, operations: list[Operation], result: Result) -> None:
+    def _count_errors(self, failed: list[Operation], result: Result) -> None:
         errors, excused = Counter[str](), Counter[str]()
-        for each in operations:
-            if not each.error:
-                continue
+        for each in failed:
             if self._cluster.is_down(each):
                 excused[each.error] += 1
             elif each.kind == "rmw" and each.error == "UNKNOWN":
@@ -320,11 +255,15 @@ class Trial:
 
     def _verify(self, result: Result) -> None:
         """Reads all keys that were ever written, a part through each member, and the counters through all."""
-        result.checked = len(self._keys) + len(self._counters)
-        ports, names = list(self._cluster.ports.values()), list(self._keys)
+        ports, keys, counters = self._cluster.ports.values(), list(self._ledger.keys.items()), self._ledger.counters
+        result.checked = len(keys) + len(counters)
         for number, port in enumerate(ports):
-            result.lost += read_all(port, {name: self._keys[name] for name in names[number :: len(ports)]}, READABLE_S)
-            result.lost += read_all_counters(port, self._counters)
+            with client_of(port) as client:
+                result.lost += Ledger(dict(keys[number :: len(ports)])).lost(client, patience_s=READABLE_S).values()
+                result.lost += Ledger(counters=counters).lost(client).values()
+        self._trial.expect(not result.errors, f"{result.title}: {result.errors}: {'; '.join(result.error_texts[:5])}")
+        self._trial.expect_none(result.lost, f"writes are lost after {result.title}")
+        self._trial.expect_none(result.wrong_reads, f"reads were wrong during {result.title}")
 
     # -- the changes
 
@@ -341,15 +280,13 @@ class Trial:
     def _leave(self, step: Stage, result: Result, loads: list[Load]) -> None:
         cluster = self._cluster
         leaving = {node: cluster.ports[node] for node in step.nodes}
-        staying = next(port for node, port in cluster.ports.items() if node not in leaving)
-        commands = [[_ringwise(), "leave", f"n{node}", "--port", str(staying)] for node in step.nodes]
-        for process in [subprocess.Popen(command, stdout=subprocess.DEVNULL) for command in commands]:
-            if process.wait():
-                raise servers.BenchmarkError(f"{step.title}: 'ringwise leave' ended with status {process.returncode}")
+        staying = next(node for node in cluster.ports if node not in leaving)
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lambda node: cluster.command("leave", f"n{node}", node=staying), leaving))
 
         def move_clients() -> None:
             """The clients of a node that has ended go on through another one."""
-            members = {member["node"] for member in cluster.status(staying).get("members", ())}
+            members = {member["node"] for member in cluster.status(cluster.ports[staying]).get("members", ())}
             for node, port in leaving.items():
                 if members and f"n{node}" not in members and node in cluster.ports:
                     servers.until(lambda port=port: not servers.answers(port), f"n{node} ends")  # type: ignore[misc]
@@ -362,29 +299,19 @@ class Trial:
 
     def _replace(self, step: Stage, result: Result, loads: list[Load]) -> None:
         cluster, (node,) = self._cluster, step.nodes
-        asked = next(port for each, port in cluster.ports.items() if each != node)
         result.moved = result.ideal = self._slots()[f"n{node}"]
-        serves = cluster.kill(node)
-        time.sleep(DOWN_S)
-        shutil.rmtree(cluster.data / f"n{node}")
-        subprocess.run(
-            [_ringwise(), "replace", f"n{node}", "--port", str(asked)], check=True, stdout=subprocess.DEVNULL
-        )
-        cluster.start(node)
-        serves()
+        cluster.kill_and_start(node, loses_disk=True)
 
         def is_over() -> bool:
-            info = _info(cluster.ports[node])
+            info = info_if_up(cluster.ports[node])
             self._share = info.get("fill_percent", 0) / 100
             return info.get("filling") == 0
 
         _wait(is_over, "the new disk has all data")
 
     def _regroup(self, step: Stage, result: Result, loads: list[Load]) -> None:
-        at_node = "--port", str(self._cluster.ports[1])
-        planned = subprocess.check_output([_ringwise(), "plan", "--regroup", "--json", *at_node])
-        result.ideal = json.loads(planned)["slots"]
-        subprocess.run([_ringwise(), "regroup", *at_node], check=True, stdout=subprocess.DEVNULL)
+        result.ideal = json.loads(self._cluster.command("plan", "--regroup", "--json"))["slots"]
+        self._cluster.command("regroup")
         self._wait_for_moves(result)
 
     def _wait_for_moves(self, result: Result, also: Callable[[], None] = lambda: None) -> None:
@@ -409,21 +336,13 @@ class Trial:
     # -- the kills
 
     def _kill(self, step: Stage, result: Result, stopped: threading.Event) -> None:
-        cluster = self._cluster
         for share, node, part in step.kills:
             while self._share < share:
                 if stopped.wait(POLL_S):
                     raise servers.BenchmarkError(f"{step.title}: over before {part} was killed; take more --keys")
-            self._say(f"  kill -9 of n{node}, {part}")
-            serves = cluster.kill(node)
-            time.sleep(DOWN_S)
-            cluster.start(node)
-            serves()
+            report.say(f"  kill -9 of n{node}, {part}")
+            self._cluster.kill_and_start(node)
             result.killed.append(part)
-
-
-def _ringwise() -> str:
-    return str(Path(sys.executable).with_name("ringwise"))
 
 
 def _wait(is_over: Callable[[], bool], what: str) -> None:
@@ -432,20 +351,6 @@ def _wait(is_over: Callable[[], bool], what: str) -> None:
         if time.monotonic() > deadline_s:
             raise servers.BenchmarkError(f"{what}: not within {STEP_S_MAX:.0f} s")
         time.sleep(POLL_S)
-
-
-def _info(port: int) -> dict[str, Any]:
-    with suppress(redis.RedisError), client_of(port) as client:
-        return dict(client.info("ringwise"))
-    return {}
-
-
-def _latency(operations: list[Operation]) -> Latency | None:
-    times = [each.seconds * 1000 for each in operations if not each.error]
-    if len(times) < 2:
-        return None
-    cuts = quantiles(times, n=100, method="inclusive")
-    return Latency(len(times), cuts[49], cuts[98], max(times))
 
 
 HEADINGS = (
@@ -503,111 +408,71 @@ STEADY_HEADINGS = (
 )
 
 
-def steady_rows(stories: Sequence[Story]) -> list[list[str]]:
-    return [
-        [each.client, f"{each.operations:,}", str(len(each.errors)), f"{each.longest_s:.1f}", str(len(each.wrong))]
-        for each in stories
+def start_steady(trial: Trial, kind: type[redis.Redis | redis.RedisCluster], port: int) -> Callable[[], dict[str, Any]]:
+    """Starts a client with its default retries. Returns what ends it, reads all its keys again, and gives its figures."""
+    client = trial.enter_context(kind("127.0.0.1", port, socket_timeout=STEADY_TIMEOUT_S, decode_responses=True))
+    writer = Writer(kind.__name__, STEADY_PAUSE_S, lambda: client)
+    trial.callback(writer.stop)
+
+    def finish() -> dict[str, Any]:
+        writer.stop()
+        ledger = writer.ledger
+        ledger.wrong += ledger.lost(client).values()
+        trial.expect_none(ledger.errors + ledger.wrong, f"errors and wrong reads of {writer.name}")
+        figures = {"operations": len(ledger.keys), "errors": ledger.errors, "longest_s": writer.longest_s}
+        return {"client": writer.name, **figures, "wrong": ledger.wrong}
+
+    return finish
+
+
+def change_members(
+    trial: Trial, steps: Sequence[Stage], keys: int, capacity: float | None, calm_s: float
+) -> dict[str, Any]:
+    """Returns the figures."""
+    cluster = Cluster(trial, max(node for step in steps for node in step.nodes))
+    changes, results, sets = Changes(trial, cluster, keys, calm_s), [], []
+    if capacity:
+        changes.capacity = capacity
+    else:
+        changes.measure_capacity()
+    report.say(f"{keys:,} keys, {changes.capacity * SHARE:,.0f} operations a second")
+    steady = [start_steady(trial, kind, cluster.ports[1]) for kind in (redis.Redis, redis.RedisCluster)]
+    for step in steps:
+        if step.change == "regroup":
+            sets.append(grow_sets.measure_sets("grown", list(cluster.ports.values())))
+        report.say(step.title)
+        results.append(changes.run(step))
+        report.say(f"  {results[-1].seconds:.0f} s; {len(trial.failures)} failures so far")
+        if step.change == "regroup":
+            sets.append(grow_sets.measure_sets("regrouped", list(cluster.ports.values())))
+    figures = {"capacity": changes.capacity, "rate": changes.capacity * SHARE, "steps": results, "sets": sets}
+    return {**figures, "clients": [finish() for finish in steady]}
+
+
+def check(trial: Trial, short: bool, nodes: int, keys: int | None, capacity: float | None) -> None:
+    if nodes and not NODES_MIN <= nodes <= NODES_MAX:
+        raise servers.BenchmarkError(f"--nodes takes {NODES_MIN} to {NODES_MAX}")
+    steps = large_steps(nodes) if nodes else SHORT_STEPS if short else STEPS
+    keys, capacity = keys or (KEYS // 2 if short else KEYS), capacity or (LARGE_CAPACITY if nodes else None)
+    with trial.part("changes") as part:
+        figures = trial.figures = change_members(part, steps, keys, capacity, 4.0 if short or nodes else 15.0)
+    trial.table("A cluster that changes its members while it serves", HEADINGS, rows(figures["steps"]), 2)
+    steady_rows = [
+        [each["client"], each["operations"], len(each["errors"]), f"{each['longest_s']:.1f}", len(each["wrong"])]
+        for each in figures["clients"]
     ]
+    trial.table("Clients that are started once", STEADY_HEADINGS, steady_rows)
+    trial.note(f"{figures['rate']:,.0f} operations a second, {SHARE:.0%} of {figures['capacity']:,.0f}")
+    if nodes:
+        figures["sets"].append(grow_sets.measure_sets("formed", DevCluster(trial, nodes=nodes).system.ports))
+        trial.table(f"{nodes} nodes", grow_sets.HEADINGS, [each.row() for each in figures["sets"]])
 
 
-def notes(trial_rate: float, capacity: float, results: Sequence[Result], stories: Sequence[Story]) -> list[str]:
-    texts = [f"{trial_rate:,.0f} operations a second, {SHARE:.0%} of {capacity:,.0f}"]
-    for result in results:
-        if result.errors:
-            texts.append(f"FAILED {result.title}: {result.errors}: {'; '.join(result.error_texts[:5])}")
-        for what, found in (("lost", result.lost), ("wrong reads", result.wrong_reads)):
-            if found:
-                texts.append(f"FAILED {result.title}: {len(found)} {what}: {'; '.join(found[:3])}")
-    texts += [f"FAILED {each.client}: {'; '.join([*each.errors, *each.wrong][:5])}" for each in stories if each.failed]
-    return texts
-
-
-def work(given: argparse.Namespace, results: list[Result], stories: list[Story]) -> None:
-    sets: list[grow_sets.Sets] = []
-    with ExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-grow-")))
-        cluster = Cluster(stack, directory, given.nodes + 1)
-        if given.logs:
-            stack.callback(lambda: _keep_logs(cluster.data, given.logs))
-        generator.preload(cluster.ports[1], given.keys, VALUE_BYTES)
-        trial = Trial(cluster, given.keys, 4.0 if given.short or given.nodes else 15.0, report.say)
-        if given.capacity:
-            trial.capacity = given.capacity
-        else:
-            trial.measure_capacity()
-        rate = trial.capacity * SHARE
-        report.say(f"{given.keys:,} keys, {rate:,.0f} operations a second")
-        clients = steady_clients(cluster.ports[1])
-        for step in large_steps(given.nodes) if given.nodes else SHORT_STEPS if given.short else STEPS:
-            if step.change == "regroup":
-                sets.append(grow_sets.measure_sets("grown", list(cluster.ports.values())))
-            report.say(step.title)
-            results.append(trial.run(step))
-            report.say(f"  {results[-1].seconds:.0f} s" + ", FAILED" * results[-1].failed)
-            if step.change == "regroup":
-                sets.append(grow_sets.measure_sets("regrouped", list(cluster.ports.values())))
-        stories += [client.stop() for client in clients]
-    machine = report.machine()
-    texts = [*notes(rate, trial.capacity, results, stories), report.machine_text(machine)]
-    report.show_table("A cluster that changes its members while it serves", HEADINGS, rows(results), 2)
-    report.show_table("Clients that are started once", STEADY_HEADINGS, steady_rows(stories), 1)
-    report.show_notes(texts)
-    if given.nodes:
-        sets.append(_measure_formed(given.nodes))
-        report.show_table(f"{given.nodes} nodes", grow_sets.HEADINGS, [each.row() for each in sets], 1)
-    if given.json:
-        told = {"machine": machine, "capacity": trial.capacity, "rate": rate, "steps": [asdict(r) for r in results]}
-        told["clients"] = [asdict(story) for story in stories]
-        told["sets"] = [asdict(each) for each in sets]
-        given.json.write_text(json.dumps(told, indent=1) + "\n")
-    if given.markdown:
-        tables = (
-            report.markdown_table(HEADINGS, rows(results)),
-            report.markdown_table(STEADY_HEADINGS, steady_rows(stories)),
-            *([report.markdown_table(grow_sets.HEADINGS, [each.row() for each in sets])] if sets else []),
-        )
-        given.markdown.write_text("\n".join([*tables, *texts]) + "\n")
-
-
-def _measure_formed(nodes: int) -> grow_sets.Sets:
-    with ExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ringwise-grow-")))
-        system = servers.ringwise(stack, directory / "cluster", "quorum", nodes=nodes)
-        return grow_sets.measure_sets("formed", system.ports)
-
-
-def _keep_logs(data: Path, kept: Path) -> None:
-    kept.mkdir(parents=True, exist_ok=True)
-    for log in [*data.glob("*.log"), data.parent / "log"]:
-        shutil.copy(log, kept / log.name)
-
-
-def parse() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m checks.grow", description=(__doc__ or "").partition("\n")[0])
+if __name__ == "__main__":
+    parser = Parser(__doc__)
     sizes = parser.add_mutually_exclusive_group()
     sizes.add_argument("--short", action="store_true", help="3 → 4 → 3 nodes with few keys, in about a minute")
     sizes.add_argument("--nodes", type=int, default=0, help="grow to so many nodes, regroup, and add one more")
     parser.add_argument("--keys", type=int, help=f"written beforehand (default {KEYS:,}; with --short {KEYS // 2:,})")
     parser.add_argument("--capacity", type=float, help="operations a second, where it was measured before")
-    parser.add_argument("--json", type=Path, help="write every figure")
-    parser.add_argument("--markdown", type=Path, help="write the table as Markdown")
-    parser.add_argument("--logs", type=Path, help="keep the nodes' logs in this directory")
-    given = parser.parse_args()
-    if given.nodes:
-        if not NODES_MIN <= given.nodes <= NODES_MAX:
-            parser.error(f"--nodes takes {NODES_MIN} to {NODES_MAX}")
-        given.capacity = given.capacity or LARGE_CAPACITY
-    given.keys = given.keys or (KEYS // 2 if given.short else KEYS)
-    return given
-
-
-def main() -> int:
-    given = parse()
-    results: list[Result] = []
-    stories: list[Story] = []
-    code = servers.run_to_the_end(lambda: work(given, results, stories))
-    return code or int(any(result.failed for result in results) or any(each.failed for each in stories))
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    parser.run(check)

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from harness import generator, servers
+from harness.clients import client_of
 
-from checks.chaos import client_of
 from ringwise.core.cluster.ring import slot_of
 
 CONNECTIONS, REQUESTS = 32, 320  # of each node, in a round

@@ -8,11 +8,8 @@ steps of the change, which do not grow with the data. Exits with 1 below `TIMES_
 
 from __future__ import annotations
 
-import argparse
 import random
 import subprocess
-import sys
-import tempfile
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -22,8 +19,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench.one_node import send_all
-from bench.refill import info
-from harness import generator, report, servers
+from harness import generator, servers
+from harness.clients import total
+from harness.trials import Parser, Trial
 
 from checks import releases
 
@@ -59,7 +57,7 @@ def measure_copy(directory: Path, behind: Sequence[str], keys: int, value_bytes:
 
         def look() -> tuple[int, float, float]:
             time.sleep(LOOK_S)
-            return int(info(port)["fill_received"]), time.monotonic(), nodes.cpu_seconds()
+            return total([port], "fill_received"), time.monotonic(), nodes.cpu_seconds()
 
         looks = [look()]
         while looks[-1][0] < 0.73 * keys:  # its share is three quarters
@@ -72,12 +70,14 @@ def measure_copy(directory: Path, behind: Sequence[str], keys: int, value_bytes:
 
 
 def _has_trees(port: int) -> bool:
-    return int(info(port)["repair_ready"]) >= 16384
+    return total([port], "repair_ready") >= 16384
 
 
 def cp_bytes_per_s(directory: Path) -> float:
     """Of a node's SSTables, until they are on the disk."""
     tables, target = list((directory / "n1" / "engine").glob("*.sst")), directory / "cp"
+    if not tables:
+        raise servers.BenchmarkError("all keys fit into the memtable; take more --keys")
     target.mkdir()
     began = time.monotonic()
     subprocess.run(["cp", "--reflink=never", *tables, target], check=True)
@@ -85,28 +85,21 @@ def cp_bytes_per_s(directory: Path) -> float:
     return sum(table.stat().st_size for table in tables) / (time.monotonic() - began)
 
 
-def run(keys: int, value_bytes: int) -> None:
-    with tempfile.TemporaryDirectory(prefix="ringwise-bench-") as name:
-        directory = Path(name)
-        release = releases.check_out(releases.THIRD, directory / "release")
-        before = measure_copy(directory / "before", release, keys, value_bytes)
-        now = measure_copy(directory / "now", (), keys, value_bytes)
-        cp_rate = cp_bytes_per_s(directory / "now")
+def check(trial: Trial, keys: int, value_bytes: int) -> None:
+    release = releases.check_out(releases.THIRD, trial.directory / "release")
+    before = measure_copy(trial.directory / "before", release, keys, value_bytes)
+    now = measure_copy(trial.directory / "now", (), keys, value_bytes)
+    cp_rate = cp_bytes_per_s(trial.directory / "now")
     for title, (rate, processor_us) in ((releases.THIRD, before), ("now", now)):
-        print(f"{title}: {rate:,.0f} keys and {rate * value_bytes / 1e6:.0f} MB a second, {processor_us:.0f} µs a key")
-    print(f"that is {now.keys_per_s / before.keys_per_s:.1f} times; cp and sync: {cp_rate / 1e6:.0f} MB a second")
-    print(report.machine_text(report.machine()))
-    if now.keys_per_s < TIMES_MIN * before.keys_per_s:
-        raise servers.BenchmarkError(f"less than {TIMES_MIN:g} times as fast")
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m checks.join_speed", description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--keys", type=int, default=400_000)
-    parser.add_argument("--bytes", type=int, default=300, help="of a value")
-    given = parser.parse_args()
-    return servers.run_to_the_end(partial(run, given.keys, given.bytes))
+        trial.note(
+            f"{title}: {rate:,.0f} keys and {rate * value_bytes / 1e6:.0f} MB a second, {processor_us:.0f} µs a key"
+        )
+    trial.note(f"that is {now.keys_per_s / before.keys_per_s:.1f} times; cp and sync: {cp_rate / 1e6:.0f} MB a second")
+    trial.expect(now.keys_per_s >= TIMES_MIN * before.keys_per_s, f"less than {TIMES_MIN:g} times as fast")
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    parser = Parser(__doc__)
+    parser.add_argument("--keys", type=int, default=400_000)
+    parser.add_argument("--bytes", dest="value_bytes", type=int, default=300, help="of a value")
+    parser.run(check)

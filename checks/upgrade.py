@@ -32,12 +32,12 @@ from typing import Any
 
 import redis
 from harness import report, servers
+from harness.clients import client_of
 from harness.ledger import Ledger
 from harness.servers import Node
 from redis.lock import Lock
 
 from checks import releases
-from checks.chaos import read_all, read_all_counters
 from checks.chaos_load import Load
 from checks.releases import RELEASES, VERSIONS, changes, creations, differences, reads, run
 from ringwise import __version__
@@ -176,8 +176,9 @@ class Upgrade:
             self.failures.append(f"errors of clients: {dict(errors)}: {'; '.join(self.story.errors[:5])}")
         wrong = self.story.wrong
         for node in self._nodes:
-            wrong += read_all(node.port, self.story.keys, READABLE_S)
-            wrong += read_all_counters(node.port, self.story.counters)
+            with client_of(node.port) as client:
+                wrong += Ledger(self.story.keys).lost(client, patience_s=READABLE_S).values()
+                wrong += Ledger(counters=self.story.counters).lost(client).values()
             wrong += differences(node.port, expected)
         self.failures += wrong
 

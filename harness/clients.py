@@ -22,6 +22,14 @@ def call(port: int, *words: str, **options: Any) -> Any:
         return client.execute_command(*words)
 
 
+def info_if_up(port: int) -> dict[str, Any]:
+    """The fields of INFO; none if the node does not answer."""
+    try:
+        return call(port, "INFO", "ringwise")
+    except redis.RedisError:
+        return {}
+
+
 def total(ports: Sequence[int], *names: str) -> int:
     """The sum of these fields of INFO on these nodes."""
     return sum(call(port, "INFO", "ringwise")[name] for port in ports for name in names)

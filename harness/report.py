@@ -187,11 +187,6 @@ def show_table(title: str, headings: Sequence[str], body: list[list[str]], left:
     _output().print(table)
 
 
-def show_notes(texts: list[str]) -> None:
-    for text in texts:
-        _output().print(text, highlight=False)
-
-
 def _output() -> Console:
     return Console(width=None if sys.stdout.isatty() else 150)
 
