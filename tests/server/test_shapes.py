@@ -9,11 +9,14 @@ from itertools import product
 import pytest
 from tests.server.fake import Connection, FakeNode
 from tests.server.race_cases import CASES
-from tests.server.racing import Racing, encoded
+from tests.server.racing import Racing, encoded, says
 
+from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.data.register import is_register
 from ringwise.core.operations.group import Later, NeedsMore
 from ringwise.server.commands.table import TABLE
 from ringwise.server.execute.function import Function
+from ringwise.server.execute.plan import split
 from ringwise.server.execute.shapes import ReadFunction
 
 ROWS = {
@@ -120,3 +123,48 @@ def test_a_wrong_time_does_not_reach_the_register():
     for line in ("SET k v NX EX 0", "RW.CAS k 1 v PX 0"):
         assert Connection(node).send(encoded(line)).startswith(b"-ERR invalid expire time")
     assert node.log == []
+
+
+EVICTING, MANY = "ENGINE memory MAX_MB 64 EVICTION lru", " ".join(map(str, range(3000)))
+
+
+def in_bucket(rules, nodes=3):
+    cluster = Racing(nodes)
+    clients = [cluster.client(cluster.nodes[0]) for _ in range(2)]
+    clients[0](f"RW.BUCKET CREATE b {rules}")
+    cluster.until(lambda: all(client("SELECT b") == "OK" for client in clients))
+    return cluster, *clients
+
+
+@pytest.mark.parametrize(("add", "pop", "count"), [("RPUSH", "LPOP", "LLEN"), ("SADD", "SPOP", "SCARD")])
+def test_s7_a_key_that_is_emptied_between_two_parts_keeps_the_later_ones(add, pop, count):
+    cluster, writer, consumer = in_bucket(EVICTING)
+    taken = []
+
+    def take_once():
+        while not taken:
+            taken.extend((yield f"{pop} q 900") or ())
+
+    cluster.finish([writer.start(says(f"{add} q {MANY}")), consumer.start(take_once())])
+    assert len(taken) == 500 and writer(f"{count} q") == 2500
+
+
+def test_s7_a_key_that_is_evicted_between_two_parts_is_gone_as_a_whole(monkeypatch):
+    cluster, writer, _ = in_bucket(EVICTING, nodes=1)
+    store, rkey = cluster.stores[0], writer.session.node.bucket.row_key(b"q")
+
+    def evict_after_the_first(*arguments):
+        for part in split(*arguments):
+            yield part
+            if not part.start:
+                store.put(slot_of_row(rkey), rkey, store.records[rkey][:8], b"")
+
+    monkeypatch.setattr("ringwise.server.execute.shapes.split", evict_after_the_first)
+    assert writer(f"SADD q {MANY}") == 3000 and writer("SCARD q") == 0
+
+
+@pytest.mark.parametrize("rules", ["", "TTL 1000"])
+def test_a_script_that_only_increments_is_agreed(rules):
+    cluster, client, _ = in_bucket(rules)
+    assert [client("EVAL return%20redis.call('incr',KEYS[1]) 1 k") for _ in range(2)] == [1, 2]
+    assert is_register(cluster.stores[0].records[client.session.node.bucket.row_key(b"k")])

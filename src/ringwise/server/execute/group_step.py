@@ -46,7 +46,7 @@ class Task(Struct, array_like=True, gc=False):
     protocol: int
     sent_ms: int
     lines: list[Request]
-    watched: dict[bytes, bytes]  # the lines run only if the keys have these fingerprints
+    watched: dict[bytes, bytes]  # the lines run only if the keys have these fingerprints, or all are empty
     is_optional: bool  # the lines can also run one after another
     exclusion: int = AMONG_ALL  # release 0.3.0 sends none, and does not know NEEDS_EXCLUSION (T6)
     publishes: bool = False  # the node of the client has messages of its own to send with it
@@ -122,10 +122,10 @@ class GroupView(View):
         draft = self.drafts.draft(key, True)
         before = draft.written
         result = draft.apply(operation, *given, **named)
+        if operation is increment and not named:
+            self.counter = cast("VisibleValue", result)
         if draft.sum is not None:
             self.pending_bytes += sum(map(len, self.arguments))
-            if operation is increment and not named:
-                self.counter = cast("VisibleValue", result)
         elif (after := draft.written) is not before:
             self._count_change(key, after, given)
         return result
@@ -161,7 +161,7 @@ class GroupView(View):
 
     def begin_script(self) -> tuple[int, int]:
         """Returns the mark for `undo`."""
-        if self.time or self.pending_bytes:
+        if self.time or self.pending_bytes or self.counter is not None:
             self.counter, self.time, self.pending_bytes, self._record_bytes = None, None, 0, {}
         return self.drafts.mark(), len(self.later)
 
@@ -199,7 +199,7 @@ class GroupStep(WideStep):
         view = GroupView(self._node, [], 2, drafts.bucket, drafts.wall_ms, now_ms, NO_RECORDS, self._table, drafts, [])
         fingerprints = {key: _fingerprint(drafts.draft(key)) for key in task.watched} if task.watched else task.watched
         room, replies, later = REPLIES_BYTES_MAX, [], []
-        for line in task.lines if fingerprints == task.watched else ():
+        for line in task.lines if fingerprints == task.watched or not any(task.watched.values()) else ():
             view.later = []
             try:
                 replies.append(view.run(function_of(self._table, line), line, task.protocol))

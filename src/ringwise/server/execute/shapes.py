@@ -26,6 +26,7 @@ from ringwise.server.execute.call import Call
 from ringwise.server.execute.function import Function, When, never
 from ringwise.server.execute.gather import Gather, Outlines
 from ringwise.server.execute.group_call import as_one_step, keys_of_step, run_group
+from ringwise.server.execute.group_step import ABSENT
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, BYTES_MAX, KeyStep
 from ringwise.server.execute.plan import ANSWERED, PlanView, after_writes, finished, split
 from ringwise.server.execute.view import NO_RECORDS, Ending, Plan, View
@@ -140,9 +141,12 @@ class StepFunction(Function):
         for part in split(view, count, MEMBERS_AT_ONCE):
             shorter = line[:first] + line[first + part.start * width : first + part.stop * width]
             with after_writes(part.start, f"of {count} members were written"):
-                if part.start and view.bucket.rules.evicts:
-                    exists, reply = (yield from run_group(view, [key], [[b"EXISTS", key], shorter])).replies
-                    was_evicted |= exists == b":0\r\n"
+                replies: list[bytes] = []
+                if part.start and view.bucket.rules.evicts:  # a key that clients have emptied still has a record
+                    fingerprints, replies, _ = yield from run_group(view, [key], [shorter], watched={key: b""})
+                    was_evicted |= fingerprints[key].startswith(ABSENT)
+                if replies:  # T6: release 0.3.0 tells only the fingerprint
+                    (reply,) = replies
                 else:
                     sent = View(view.node, shorter, view.protocol, view.bucket, view.wall_ms, view.now_ms, NO_RECORDS)
                     reply = yield view.step(key, KeyStep(COMMANDS, shorter, sent, self, None))
