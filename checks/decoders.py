@@ -20,6 +20,7 @@ from typing import Any, get_args
 
 import hiredis
 import msgspec
+import zstandard
 from msgspec import inspect
 from xxhash import xxh3_64_digest, xxh32_digest, xxh32_intdigest
 
@@ -69,7 +70,7 @@ from ringwise.server.http import login, parse, values
 from ringwise.server.http.message import JSON, Refusal, Request
 from ringwise.sim.disk import TornDisk
 from ringwise.sim.engine import Medium, ModelEngine
-from ringwise.storage import backup, btree, cold_reads, compression, engines, entries, identity
+from ringwise.storage import backup, btree, cold_reads, compression, engines, entries, identity, sstable
 from ringwise.storage.commitlog import CommitLog
 from ringwise.storage.engine import read_each
 from ringwise.storage.errors import StorageError
@@ -311,6 +312,20 @@ def summary_row() -> Decoder:
 
     samples = [summary_rows.Head(0, 5, b"\1\0\1", 7, 1 << 40), [b"a row key", b"another one"]]
     return Decoder([*map(msgspec.msgpack.encode, samples), bytes(range(100))], decode, ())
+
+
+@covers("storage/sstable.py")
+def sstable_index() -> Decoder:
+    """A block of an index: plain, by LZ4 with a copy, and by Zstandard."""
+
+    def decode(data: bytes) -> object:
+        index = sstable._decode_index(data)
+        return index.extent(index.find(b"b"))
+
+    block = b"\0\1a\0\x09" + b"\0\1c\x0e\0" + bytes(4) + b"\5\0\0\0" + b"\2\0\0\0"
+    lz4 = b"\xa0" + block[:10] + b"\1\0" + b"\x80" + block[14:]
+    stored = {0: block, 4: b"\x16" + lz4, 7: b"\x16" + zstandard.compress(block)}
+    return Decoder([body + bytes([method, 0, 0, 0, 0]) for method, body in stored.items()], decode, sstable._UNREADABLE)
 
 
 class _Inline:
