@@ -100,9 +100,10 @@ class Trial:
         self.python = ["env", f"PYTHONPATH={os.pathsep.join(paths)}", options.python]
         self.settings = [f"--memtable-mb={options.memtable_mb}", f"--cache-mb={options.cache_mb}"]
         self.settings += ["--hints-max=1", "--repair-interval-s=0"]
+        # Before the nodes, because a control group can be removed only after they have ended.
+        self.behind = [[*self._cap(number), *self.python] for number in range(servers.NODES + 1)]
         self.nodes = servers.serve(stack, directory, *self.settings, behind=self.python)
         self.ports = [node.port for node in self.nodes]
-        self.behind = [[*self._cap(number), *self.python] for number in range(len(self.nodes) + 1)]
         self.stop()
         self.start()
 
@@ -277,6 +278,7 @@ def ringwise(directory: Path, keys: int, options: argparse.Namespace) -> Figures
         for step in (step for step in STEPS if step in options.steps):
             yield from getattr(trial, step)()
         trial.check(trial.ports[-1], trial.chance.sample(range(keys), SAMPLE), "quorum")
+        yield "sampled keys, all of them right", SAMPLE
 
 
 def beside(name: str, batch: Callable[[list[int]], Result], keys: int, seconds: float) -> Figures:
