@@ -9,7 +9,7 @@ one edit of RocksDB's manifest, so records and position arrive together or not a
 In rocksdict 0.3, `SstFileWriter.finish` and `ingest_external_file` sync correctly, but hold the interpreter lock meanwhile. So
 filters and indexes have partitions, which are built while records are written, files have a limited size, and a sync saves most
 data before `finish`, without the lock. `get` with a list releases the lock. With one key it does not, so only the event loop
-calls it, and only while that proves fast (page_cache.py). Otherwise the loop asks only the filters in RocksDB's own cache (B4).
+calls it, and only while that proves fast (page_cache.py). Otherwise the loop asks RocksDB for what its own cache can tell (B4).
 What iterators and `ingest_external_file` read is brought into the page cache first (lsm_iterator.py).
 
 Once RocksDB has found the disk full, it waits for as much room as the input of a compaction takes, even if all of that is void.
@@ -153,7 +153,10 @@ class LsmEngine:
         """HOT. It needs no lock, because no other thread runs Python during these calls, and a closed database raises."""
         try:
             if not self._page_cache.is_warm:
-                return None if self._db.key_may_exist(key) else b""  # with `fetch`, rocksdict leaks memory
+                if not self._db.key_may_exist(key):  # with `fetch`, rocksdict leaks memory for each absent key
+                    return b""
+                may_exist, cached = self._db.key_may_exist(key, True)  # type: ignore[misc]  # a pair, with `fetch`
+                return (cached or None) if may_exist else b""
             began_s = perf_counter()
             record: bytes = self._db.get(key, b"")  # type: ignore[assignment]
         except Exception:  # rocksdict raises bare Exception. `get_many` meets the error again, and reports it
