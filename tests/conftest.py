@@ -24,8 +24,8 @@ sys.dont_write_bytecode = False
 gc.set_threshold(20_000)
 
 # How long an example takes depends on what else the machine does.
-settings.register_profile("short", deadline=None, max_examples=40)
-settings.register_profile("long", deadline=None, max_examples=200)
+settings.register_profile("short", deadline=None, max_examples=40, derandomize=True)
+settings.register_profile("long", deadline=None, max_examples=200, derandomize=False)
 settings.load_profile("short")
 
 EXAMPLES_MAX, HISTORIES_MAX = 50, 15  # in `make test`

@@ -161,6 +161,21 @@ class Histories(RuleBasedStateMachine):
         assert self.machine.due(end_ms)[0] == dead
 
 
+def test_a_node_that_stood_still_during_a_page_of_the_scrub_goes_on_soon() -> None:
+    machine = Machine(replace(SMALL, scrub_interval_ms=1))
+    machine.write(b"key:0")
+    machine.flush_memtable()
+    machine.store.scrub(NOW_MS)
+    while not machine.store._listings.is_busy:
+        machine.time_ms += 20.0
+        machine.store.background(1.0)
+    machine.time_ms += 70_000.0
+    machine.worker.drain()
+    machine.store._summaries.doubt(slot_of(b"key:0"))
+    machine.work()
+    assert 0 not in machine.store.tree.ready
+
+
 def test_a_bucket_is_flushed_twice_while_changes_wait() -> None:
     machine = Machine()
     for number in (0, 0, 1):

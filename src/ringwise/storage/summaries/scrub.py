@@ -27,6 +27,7 @@ PAGE_KEYS = 256  # a millisecond of the event loop
 PAGE_BYTES = 512 * 1024  # about, by the page before. Other listings wait behind it
 PAGE_SLOTS = 512
 PAUSES = 10  # times as long as a page of a pass took, at least: collections take long to decode
+PAUSE_MS_MAX = 10_000.0  # the node may have stood still during the page, and unknown slots wait for the pause, too
 KEYS_PER_S = 2_000  # a few percent of a core; 100 million keys take 14 hours
 BYTES_PER_S = 8 * 1024 * 1024  # a terabyte takes 36 hours
 HASTE = 12  # so many times faster for unknown slots
@@ -130,7 +131,9 @@ class Scrub:
         size_bytes = counts.unpack(sum(entry.counts for entry in entries)).size_bytes
         pause_ms = 1000 * max(len(entries) / KEYS_PER_S, size_bytes / BYTES_PER_S)
         took_ms = self._clock_ms() - asked_ms
-        self._due_ms = asked_ms + (pause_ms / HASTE if is_unknown else max(pause_ms, PAUSES * took_ms))
+        self._due_ms = asked_ms + (
+            pause_ms / HASTE if is_unknown else max(pause_ms, min(PAUSES * took_ms, PAUSE_MS_MAX))
+        )
         fitting = PAGE_BYTES * len(entries) // size_bytes if size_bytes else PAGE_KEYS
         self._page_keys = max(1, min(PAGE_KEYS, fitting, 4 * self._page_keys))
 
