@@ -295,7 +295,7 @@ def beside_redis(directory: Path, keys: int, options: argparse.Namespace) -> Fig
     with ExitStack() as stack:
         system = servers.redis_replicated(stack, directory)
         preload(system.ports[0], keys, options.value_bytes)
-        yield from beside(system.title, batch, keys, options.seconds / 3)
+        yield from beside(system.title, batch, keys, options.seconds)
 
 
 def beside_cassandra(cassandra: Cassandra, keys: int, seconds: float) -> Figures:
