@@ -73,14 +73,19 @@ def test_t6_an_old_document_serves_after_a_full_stop_even_if_a_member_stays_down
     cluster = older_cluster(its_format=stored)
     cluster.die(0)
     assert write(cluster, cluster.nodes[-1], level)[0] == "stored"
-    assert formats(cluster) == {FORMAT}
+    assert formats(cluster) == {FORMAT_BEFORE}, "the member that is down may still run the version before"
 
 
 def test_t6_the_format_rises_without_a_write() -> None:
     cluster = older_cluster()
     for _ in range(10):
         cluster.pass_time(50)
-    assert formats(cluster) == {FORMAT}
+    assert formats(cluster) == {FORMAT_BEFORE}
+    for node in cluster.nodes:
+        greet(cluster, node, FORMAT)
+    for _ in range(10):
+        cluster.pass_time(50)
+    assert all(node.topology.is_upgraded for node in cluster.nodes)
 
 
 def test_t6_beside_an_old_member_nothing_is_written_and_the_document_stays_readable_for_it() -> None:

@@ -32,7 +32,7 @@ from ringwise.wire.frame import MALFORMED
 NodeId = bytes  # six random bytes: the identity of a data directory (T3)
 PreferenceList = tuple[NodeId, ...]  # the owners of a slot
 FORMAT_BEFORE = 11  # of the oldest version that runs beside this one. Stored documents may be older (T6)
-FORMAT = 11  # the newest that this version can read
+FORMAT = 12  # the newest that this version can read
 NODE_ID_BYTES = 6
 PLANNED, COPYING, SWITCHED = range(3)  # the phases of a move (slot_moves.py)
 REPLACED, REMOVED, LEFT = range(3)  # how a node has ceased to be a member
@@ -254,6 +254,11 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
     def takes_writes(self) -> bool:
         """Under an older format, a member may still run a version that would misread the records of this one (T6)."""
         return self.formed and self.format >= FORMAT_BEFORE
+
+    @property
+    def is_upgraded(self) -> bool:
+        """Whether all members run this version, so that nodes may send and store what the one before cannot read (T6)."""
+        return self.format >= FORMAT
 
     @property
     def replicas(self) -> Copies:

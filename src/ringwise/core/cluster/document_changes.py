@@ -18,6 +18,7 @@ import msgspec
 from ringwise.core.cluster.copies import Copies, label_of
 from ringwise.core.cluster.document import (
     FORMAT,
+    FORMAT_BEFORE,
     NODE_ID_BYTES,
     BucketRules,
     Document,
@@ -122,8 +123,13 @@ def join(document: Document, member: Member) -> Document | None:
 
 
 def raise_format(document: Document) -> Document | None:
-    """Lets the next documents have everything that this version knows (T6)."""
-    return None if document.format >= FORMAT else document.successor(format=FORMAT)
+    """Lets the next documents have everything that this version knows (T6).
+
+    An older document first gets the format of the version before, which does not wait for members that are down.
+    """
+    if document.format < FORMAT_BEFORE:
+        return document.successor()
+    return None if document.is_upgraded else document.successor(format=FORMAT)
 
 
 def form(document: Document) -> Document | None:

@@ -65,6 +65,7 @@ class Topology:
         self.saved_epoch = 0  # of the newest document that is on this node's disk
         self.document: Document | None = None
         self.format = 0  # of the document: all members know what came with it (T6)
+        self.is_upgraded = False  # as the document says
         self.formed = False
         self.owners = BySlot[PreferenceList](())  # by slot: its preference list
         self.serving = BySlot[PreferenceList](())  # those of them that have all data
@@ -188,6 +189,7 @@ class Topology:
         self.document = document
         self.epoch = document.epoch
         self.format = document.format
+        self.is_upgraded = document.is_upgraded
         self.formed = document.formed
         self.former = {former.id: former for former in document.former}
         self.members.clear()
