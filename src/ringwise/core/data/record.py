@@ -60,6 +60,8 @@ EXCERPT = 6  # in frames: some members of a state (core/data/collection_excerpts
 SUPPLEMENT = 7  # what a reader lacks of a state, in pages and in the log (core/data/collection_supplement.py)
 REGISTER = 8  # the record of a linearizable key (core/data/register.py)
 REGISTER_CHANGE = 9  # in frames and in the log: such a record, with a delta in the place of its large state
+PAGED = 10  # a large string that was changed in parts
+PATCH = 11  # in frames and in the log: such changes
 
 # Offsets in a plain record, its checksum included. The vector ends, and the value starts, at DOT_AT + n * ENTRY_BYTES.
 FORM_AT = 8
