@@ -31,6 +31,7 @@ from ringwise.core.replica import counts
 from ringwise.core.replica.merkle_tree import MerkleTree
 from ringwise.core.replica.store_interface import Backlog, DigestsCallback, LogFailed, NamesCallback
 from ringwise.core.sink import Sink
+from ringwise.core.slices import Slices
 from ringwise.server.commands.table import forwarded_commands
 from ringwise.storage.record_page import RecordPage
 from ringwise.storage.walk import cut
@@ -397,6 +398,9 @@ class Cluster:
         topology.install(document)
         return self._node(member, topology, store)
 
+    def new_slices(self) -> Slices:
+        return Slices()
+
     def _node(self, member: Member, topology: Topology, store: DictStore) -> Node:
         config = self.config
         rng = random.Random(member.name)
@@ -414,6 +418,7 @@ class Cluster:
             rng,
             self.wall_ms,
             commands=forwarded_commands,
+            slices=self.new_slices(),
         )
         self.begin(node)
         return node

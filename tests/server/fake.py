@@ -42,6 +42,7 @@ from ringwise.core.repair.bootstrap import Donor
 from ringwise.core.repair.tally import RepairTally
 from ringwise.core.replica.store_interface import Backlog
 from ringwise.core.sink import Sink
+from ringwise.core.slices import Slices
 from ringwise.core.status_conditions import Conditions
 from ringwise.core.topology_requests import LostMember
 from ringwise.core.turn_clock import TurnClock
@@ -205,6 +206,7 @@ class FakeNode:
         self.exclusions: Any = SimpleNamespace(enter=lambda _key, _level, _bucket, start: start(lambda: None))
         self.peers = peers = Peers(self.id, self.config)
         peers.set_dead(member.id for member in (*MEMBERS, FOURTH) if member.id != self.id)  # so nothing waits for them
+        self.slices = Slices()
         self.scripts = Scripts(peers, self.topology, self.now)
         self.pubsub = Broker(peers, self.topology, self.now, self.config, 1)
         self.publish, self.receivers = self.pubsub.publish, self.pubsub.receivers

@@ -15,7 +15,6 @@ from ringwise.core.coordinator.updates import group_hold, updates
 from ringwise.core.data.record import unpack
 from ringwise.core.data.register import is_register
 from ringwise.core.peers import scripts
-from ringwise.server.scripting import pacing as script_pacing
 from ringwise.server.scripting.lua import interpreter
 
 LIMIT = "local n = redis.call('incr', KEYS[1]) if n == 1 then redis.call('expire', KEYS[1], 60) end return n"
@@ -142,7 +141,6 @@ def test_a_script_that_does_not_compile_is_not_kept(cluster, lines):
 def test_changes_and_messages_count_towards_the_memory_of_a_script(monkeypatch, command):
     monkeypatch.setattr(interpreter, "MEMORY_BYTES_MAX", 2**20)
     cluster = Racing(3)
-    give_time(cluster, 750)
     script = f"local text = ('x'):rep(1e5) for at = 1, ARGV[1] do redis.call({command}) end return 'done'"
     client = cluster.client()
     assert "changed nothing: it needs more than" in client(line(script, "1 k 12"))
@@ -152,7 +150,6 @@ def test_changes_and_messages_count_towards_the_memory_of_a_script(monkeypatch, 
 
 def test_a_script_keeps_only_the_last_value_of_a_key():
     cluster = Racing(3)
-    give_time(cluster, 750)
     script = "local text = ('x'):rep(1e6) for at = 1, 30 do redis.call('set', KEYS[1], text) end return 'done'"
     client = cluster.client()
     client(line("return 1"))
@@ -193,55 +190,6 @@ def test_past_a_limit_it_changes_nothing(cluster, first):
     assert (client("GET k"), heard) == ("old", [])
     client(line("return redis.call('publish', 'news', 'y')", "1 k"))
     assert heard == [(b"news", b"y", False)]
-
-
-def test_slow_scripts_leave_turns_to_other_clients(monkeypatch):
-    cluster, ends, stop = Racing(3), [], interpreter.ScriptLimit.__init__
-    give_time(cluster, 26)
-
-    def note(error, *limit):
-        ends.append(cluster.now_ms)
-        stop(error, *limit)
-
-    monkeypatch.setattr(interpreter.ScriptLimit, "__init__", note)
-    hog, other = cluster.client(cluster.nodes[0]), cluster.client(cluster.nodes[0])
-    other("SET lock mine NX")
-    hog.start(says(";".join(line(ENDLESS, f"1 k{number}") for number in range(3))))
-    cluster.until(lambda: ends)
-    assert other(line(RELEASE_LOCK, "1 lock mine")) == 1 and len(ends) == 1
-    cluster.finish([hog])
-    assert len(ends) == 3 and min(ends[1] - ends[0], ends[2] - ends[1]) >= 26
-
-
-@pytest.fixture
-def ten_ms_each(monkeypatch):
-    """What each script seems to take."""
-    monkeypatch.setattr(interpreter.Interpreter, "spent_ms", property(lambda _: 10.0, lambda *_: None), raising=False)
-
-
-@pytest.mark.usefixtures("ten_ms_each")
-def test_the_scripts_of_a_transaction_are_not_put_off_for_each_other():
-    transaction = ";".join(["MULTI", *[line(LIMIT, "1 k")] * 5, "EXEC"])
-    replies = [each.reply for each in Racing(3).race(says(transaction) for _ in range(3))]
-    assert sorted(replies) == [[*range(first, first + 5)] for first in (1, 6, 11)]
-
-
-@pytest.mark.usefixtures("ten_ms_each")
-def test_scripts_that_are_too_slow_together_are_no_step():
-    cluster = Racing(3)
-    client, transaction = cluster.client(), ";".join(["MULTI", *[line(LIMIT, "1 k")] * 12, "EXEC"])
-    assert client(f"WATCH k; {transaction}").startswith("-EXECABORT Transaction discarded because its scripts")
-    assert client(transaction) == [*range(1, 13)]
-    give_time(cluster, 200)
-    assert client(f"WATCH k; {transaction}") == [*range(13, 25)]
-
-
-@pytest.mark.usefixtures("ten_ms_each")
-def test_a_slow_script_keeps_what_it_has_read_during_its_pause(monkeypatch):
-    monkeypatch.setattr(script_pacing, "SLOW_MS", 5)
-    cluster = Grouped("grouped", 3)
-    cluster.ask("SET k v")
-    assert cluster.ask(line("return redis.call('keys', '*')")) == ["k"]
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,8 @@ from tests.server.racing import Racing, encoded, says
 
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data.register import is_register
-from ringwise.core.operations.group import Later, NeedsMore
+from ringwise.core.operations.group import NeedsMore
+from ringwise.core.slices import Later
 from ringwise.server.commands.table import TABLE
 from ringwise.server.execute.function import Function
 from ringwise.server.execute.plan import split

@@ -316,10 +316,10 @@ PORT = click.IntRange(1, 65535)
 )
 @click.option(
     "--script-ms-max",
-    type=click.IntRange(10, 750),
-    default=100,
+    type=click.IntRange(10, 60_000),
+    default=5_000,
     show_default=True,
-    help="Processor time for a script. The node's other clients wait meanwhile.",
+    help="Processor time for a script. Commands on the keys of its group wait meanwhile.",
 )
 @click.option(
     "--redirects/--no-redirects",

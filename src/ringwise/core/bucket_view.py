@@ -26,6 +26,7 @@ from ringwise.core.peers.messages import NodeId
 from ringwise.core.peers.scripts import Scripts
 from ringwise.core.replica.store_interface import Store
 from ringwise.core.sink import Sink
+from ringwise.core.slices import Slices
 from ringwise.core.turn_clock import TurnClock
 
 
@@ -46,6 +47,7 @@ class NodeParts(Protocol):
     store: Store
     dirty: list[Flushable]
     scripts: Scripts
+    slices: Slices
     reads: ReadCoordinator
     writes: WriteCoordinator
     merging: MergeFunctions
@@ -69,6 +71,7 @@ class BucketView:
     def __init__(self, node: NodeParts, bucket: Bucket) -> None:
         self._node, self.id, self.topology, self.now, self.dirty = node, node.id, node.topology, node.now, node.dirty
         self.config, self.rng, self.scripts = node.config, node.rng, node.scripts  # `__getattr__` is slow
+        self.slices = node.slices
         self._put, self._get = node.writes.put, node.reads.get
         self.bucket = bucket
         self.recent = RecentReads(node.reads, node.store, node.topology, node.id, node.now, bucket)

@@ -45,4 +45,4 @@ class NodeConfig:
     hint_bytes_in_flight_max: int = 512 * 1024  # to one owner
     hint_pause_ms: int = 1_000  # before writes that were not acknowledged are sent again
     forming_queue_max: int = 10_000  # operations that wait until the cluster has formed (T3)
-    script_ms_max: int = 100  # of the processor: a script holds the event loop, and its reservation
+    script_ms_max: int = 5_000  # of the processor

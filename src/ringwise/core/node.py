@@ -74,6 +74,7 @@ from ringwise.core.replica.restore import RestoreReceiver
 from ringwise.core.replica.shared_state import SharedState, TopologyChange
 from ringwise.core.replica.store_interface import Store
 from ringwise.core.sink import Sink
+from ringwise.core.slices import Slices
 from ringwise.core.status_conditions import Conditions
 from ringwise.core.tombstones.collector import TombstoneCollector
 from ringwise.core.tombstones.local_tombstones import LocalTombstones
@@ -104,6 +105,7 @@ class Node:
         conditions: Conditions | None = None,
         merger: Merger | None = None,
         commands: Callable[[Any, Arguments], Step] = lambda _node, arguments: Step(COMMANDS, arguments),
+        slices: Slices | None = None,
     ) -> None:
         """`save_topology` writes its argument to the disk, or raises OSError. `saved_topology` is what it has last written,
         before a restart, and goes into `topology`, which is empty. `started_ms` is the time by the wall clock. `commands` makes
@@ -133,7 +135,8 @@ class Node:
         ] = []  # a heap; the number keeps the order of equal times
         self._timers_set = 0
 
-        self._shared = shared = SharedState(peers, topology, store, dots, clock, config, rng, self.conditions)
+        self.slices = slices = slices or Slices()
+        self._shared = shared = SharedState(peers, topology, store, dots, clock, config, rng, self.conditions, slices)
         self.now = shared.now
         self.loader = shared.loader
         self.buckets = shared.buckets
@@ -240,6 +243,7 @@ class Node:
             messages.Granted: self.reserving.receive,
             messages.Awaiting: self.waiters.receive,
             messages.Wake: self.waiters.woken,
+            messages.BusySlots: shared.long_steps.receive,
             messages.KeyCounts: previous.receive_counts,
             messages.Fetch: self.catch_up.serve,
             messages.AskRegisters: self.acceptor.answer,
@@ -369,6 +373,7 @@ class Node:
         timers = self._timers
         while timers and timers[0][0] <= now_ms:
             heapq.heappop(timers)[2]()
+        self._shared.long_steps.tick()
         self.peers.tick(now_ms, self.config.request_timeout_ms * self.now.slowness)
         self.liveness.tick(now_ms)
         self._skew.tick()

@@ -65,6 +65,7 @@ from ringwise.server.commands.table import forwarded_commands
 from ringwise.server.connection.clients import Clients, Usage
 from ringwise.server.connection.cluster_session import ClusterSession
 from ringwise.server.connection.sentinel_session import SentinelSession
+from ringwise.server.execute.threaded_slices import ThreadedSlices
 from ringwise.server.http.sites import Sites
 from ringwise.server.monitoring.slow_log import SlowLog
 from ringwise.storage.disk import OsDisk
@@ -221,6 +222,7 @@ class Process:
             conditions,
             self._merger,
             commands=forwarded_commands,
+            slices=ThreadedSlices(),
         )
         node.liveness.watchers.append(self._log_member_change)
         self._epoch = 0  # of the saved topology that `_apply_topology` has seen

@@ -79,7 +79,7 @@ class Settings:
     admin_password_file: Path | None = None
     standalone: bool = False  # the ordinary port says that it is a single server
     redirects: bool = True  # the cluster port may answer MOVED
-    script_ms_max: int = 100
+    script_ms_max: int = 5_000
     allow_host: tuple[str, ...] = ()  # further names of the HTTP port, if there is no password
     sentinel_port: int = 0  # 0: none
     idle_at_end: bool = False  # a node that is no member any more waits for a signal before it exits

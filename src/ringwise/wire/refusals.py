@@ -39,7 +39,7 @@ REASONS = {
         r"|the pattern has \d+ bytes|more than \d+ keys match",
         "a request, its changes or its reply are too large",
     ),
-    "script_time": Reason(r"--script-ms-max|longer than one script may", "a script ran too long (--script-ms-max)"),
+    "script_time": Reason(r"--script-ms-max", "a script ran too long (--script-ms-max)"),
     "script_memory": Reason(r"MiB of memory|its reply is nested", "a script needs too much memory"),
     "one_step": Reason(
         r"^-CROSSSLOT|it must be one step", "they cannot run as one step", "see docs/use/transactions.md"

@@ -20,6 +20,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.ring import GROUPED, OWN_NUMBERS, slot_in, tag_of
 from ringwise.core.consistency import LINEARIZABLE, LOCAL, Level, level_named
 from ringwise.core.errors import (
+    Busy,
     ClockSkewed,
     Failure,
     Overloaded,
@@ -339,6 +340,12 @@ class Forwarding(NodeProtocol):
                 self._add(operation, slot_in(operation.bucket, operation.key), sink, index, link.peer)
             elif operation.again and not outcome.after:  # an error with `after` is an unknown outcome
                 sink.failed(index, _refusal(operation))
+            elif (
+                outcome.code == Busy.code
+                and is_repeatable(operation)
+                and self._is_busy(operation, self._now.now_ms - SILENT_TIMEOUTS * self._timeout_ms)
+            ):  # an owner keeps no DEL past its deadline
+                self._add(operation, slot_in(operation.bucket, operation.key), sink, index, None)
             else:
                 sink.failed(index, Relayed(outcome.code, outcome.text, unknown=bool(outcome.after)))
         if not batch.unanswered:
@@ -362,8 +369,16 @@ class Forwarding(NodeProtocol):
                 sink.failed(index, UnknownOutcome(needed=1, acknowledged=0, detail=detail))
         batch.unanswered.clear()
 
+    def _is_busy(self, operation: Operation, since_ms: float) -> bool:
+        """Whether it may have had to wait for a long step since then (B6)."""
+        return self._long_steps.since_ms(slot_in(operation.bucket, operation.key), since_ms) > since_ms
+
     def tick(self) -> None:
         """Gives up owners that are silent."""
+        for batch in self._sent.values() if self._long_steps.busy_ms else ():
+            unanswered = (batch.operations[at] for at in batch.unanswered)
+            if self._peers.is_up(batch.owner) and any(self._is_busy(each, batch.started_ms) for each in unanswered):
+                self._peers.renew(batch.owner, batch)
         late_ms = self._now.now_ms - SILENT_TIMEOUTS * self._timeout_ms
         for batch in [batch for batch in self._sent.values() if batch.started_ms < late_ms]:
             self._peers.answered(batch.owner, batch.id)

@@ -7,19 +7,17 @@ may use any of them, and need not name them first.
 from __future__ import annotations
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.errors import Busy, Refused
+from ringwise.core.errors import Refused
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import Arguments, Step
 
 Outcome = bytes | tuple[bytes, bytes]  # a reply, or the records before and after an operation
 
-NOT_NOW = "other scripts have used up the time of this turn, nothing was done; try again"
-
 
 class NeedsMore(BaseException):
     """Ends a step that needs a key which it does not hold: one of another group, or a linearizable one.
 
-    This and `Later` are the only exceptions that steer a step. No command or script catches them, and its changes are dropped.
+    This and `Later` (core/slices.py) are the only exceptions that steer a step. No command or script catches them.
     """
 
     def __init__(self, key: bytes, in_register: bool = False) -> None:
@@ -31,10 +29,6 @@ class NeedsMore(BaseException):
                 bucket, "a linearizable key, such as one made by SET NX, cannot share a step with other keys"
             )
         return no_step(bucket, "the keys of a script or of a watched transaction need the same {hashtag}")
-
-
-class Later(BaseException):
-    """Ends a step that has to wait until other clients have been served."""
 
 
 class NoStep(Refused):
@@ -149,15 +143,13 @@ class WideStep(Step):
         raise NotImplementedError
 
     def run(self, draft: Draft) -> bytes:
-        """On `key` alone. If that is not enough, it raises NeedsMore or Later on a held key, and is refused in a register."""
+        """On `key` alone. If that is not enough, it raises NeedsMore on a held key, and is refused in a register."""
         draft.is_unbounded = True
         drafts = (_Attempt if draft.is_held else _OneDraft)(self.key, draft)
         try:
             return self.run_in(drafts)
         except BaseException as error:
             drafts.undo(0)
-            if draft.is_held or not isinstance(error, NeedsMore | Later):
+            if draft.is_held or not isinstance(error, NeedsMore):
                 raise
-            raise (
-                Busy(NOT_NOW) if isinstance(error, Later) else NeedsMore(self.key, True).refusal(draft.bucket)
-            ) from None
+            raise NeedsMore(self.key, True).refusal(draft.bucket) from None

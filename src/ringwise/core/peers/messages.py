@@ -479,6 +479,12 @@ class Wake(msgspec.Struct, array_like=True, frozen=True, tag=61):
     lines: list[Line]
 
 
+class BusySlots(msgspec.Struct, array_like=True, frozen=True, tag=110):
+    """The sender is running long steps in these slots (core/replica/long_steps.py)."""
+
+    slots: list[int]
+
+
 class KeyCounts(msgspec.Struct, array_like=True, frozen=True, tag=75):
     """Asks an owner to count its share of the keys, or answers (core/coordinator/keyspace/key_counts.py)."""
 
@@ -528,6 +534,7 @@ Message: TypeAlias = (
     | Granted
     | Awaiting
     | Wake
+    | BusySlots
     | KeyCounts
     | RelayWrite
     | RelayReply

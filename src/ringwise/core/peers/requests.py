@@ -168,6 +168,13 @@ class Peers:
                 if not any(window or window.sent_bytes for window in self._windows[peer]):
                     self._with_windows.discard(peer)
 
+    def renew(self, peer: NodeId, request: Request) -> None:
+        """The peer is known to work on this request, so its deadline counts from now."""
+        request.started_ms = self.now.now_ms
+        if self._outstanding[peer].pop(request.id, None) is not None:
+            self._outstanding[peer][request.id] = request
+            self._windows[peer][request.nested].end(request.id)
+
     def waited_ms(self, peer: NodeId, since_ms: float) -> float:
         """For how long this node has had to wait for the peer since then, by its last slow answers and those that it owes."""
         oldest = next(iter(self._outstanding.get(peer, {}).values()), None)

@@ -163,7 +163,8 @@ class Reservations(NodeProtocol):
     def tick(self) -> None:
         late_ms = self._now.now_ms - self._timeout_ms
         if self._holders:
-            self._end_early(list(takewhile(lambda item: item[1][2] <= late_ms, self._holders.items())))
+            old = takewhile(lambda item: item[1][2] <= late_ms, self._holders.items())
+            self._end_early([item for item in old if self._long_steps.since_ms(*item[1][1:]) <= late_ms])
         for rkey, _ in list(takewhile(lambda item: item[1] <= late_ms, self._doubted.items())):
             del self._doubted[rkey]
 

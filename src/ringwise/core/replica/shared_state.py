@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import inf
 from typing import NamedTuple
 
@@ -18,8 +18,10 @@ from ringwise.core.peers import messages
 from ringwise.core.peers.requests import Peers
 from ringwise.core.replica.journal import Journal
 from ringwise.core.replica.late_writes import LateWrites
+from ringwise.core.replica.long_steps import LongSteps
 from ringwise.core.replica.record_loader import RecordLoader
 from ringwise.core.replica.store_interface import Store
+from ringwise.core.slices import Slices
 from ringwise.core.status_conditions import Conditions
 
 
@@ -42,6 +44,7 @@ class SharedState:
     config: NodeConfig
     rng: random.Random
     conditions: Conditions
+    slices: Slices = field(default_factory=Slices)
 
     def __post_init__(self) -> None:
         self.buckets = BucketCatalog(self.topology)
@@ -49,6 +52,7 @@ class SharedState:
         self.journal = Journal(self.store)
         self.loader = RecordLoader(self.store, self.dots, self.config, self.conditions, self.rng, self.journal)
         self.late_writes = LateWrites(self.store, self.journal, self.dots)
+        self.long_steps = LongSteps(self.slices, self.peers, self.topology, self.config)
         self.requests = 0  # grows while this node serves clients, or their coordinators
         self.keeps_records = False  # S8: a backup waits for this node's snapshot, so no record is deleted
 
@@ -71,6 +75,7 @@ class NodeProtocol:
         self._conditions = shared.conditions
         self._journal = shared.journal
         self._loader = shared.loader
+        self._long_steps = shared.long_steps
 
     def _refuse_epoch(self, epoch: int) -> int:
         """T5: the reason to refuse a question that needs the same epoch here, or 0."""

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from weakref import WeakKeyDictionary
 
 from ringwise.core.errors import Failure
-from ringwise.core.operations.group import Later
-from ringwise.core.peers.scripts import Scripts, digest_of
+from ringwise.core.peers.scripts import digest_of
 from ringwise.server.connection.clients import Client
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call
@@ -18,13 +16,13 @@ from ringwise.server.node_interface import Node, document_of
 from ringwise.server.scripting.calls import ScriptCalls
 from ringwise.server.scripting.lua.interpreter import ScriptLimit, interpreter
 from ringwise.server.scripting.lua.shebang import flags_of
-from ringwise.server.scripting.pacing import Pacing
 from ringwise.server.scripting.start import DIGEST_BYTES, ScriptFunction
 from ringwise.wire.replies import Encoded, Value
 from ringwise.wire.resp import Request
 
 NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL."
-_PACING: WeakKeyDictionary[Scripts, Pacing] = WeakKeyDictionary()  # for each node
+# T6: release 0.3.0 renews no reservation, so beside it a script has to end within one.
+UNRENEWED_MS, UNRENEWED_MS_MAX = 500, 750
 
 
 def _eval(view: GroupView, text: bytes, key_count: int, *arguments: bytes, read_only: bool = False) -> Value:
@@ -50,26 +48,17 @@ def run_script(
         if is_read_only and b"no-writes" not in flags:
             raise CommandError("ERR Can not execute a script with write flag using *_ro command.")
         is_read_only = b"no-writes" in flags
-    pacing = _PACING.get(node.scripts) or _PACING.setdefault(node.scripts, Pacing())
-    if view.scripts_ms:  # a transaction is put off as a whole, so its scripts share the time of one
-        allowance_ms = min(view.allowance_ms, node.config.script_ms_max) - view.scripts_ms
-    else:
-        allowance_ms = view.allowance_ms = pacing.allowance_ms(node, text, view.drafts.in_register)
-    if allowance_ms <= 0:
-        raise Later
+    if (limit_ms := node.config.script_ms_max) > UNRENEWED_MS_MAX and not document_of(node).is_upgraded:
+        limit_ms = UNRENEWED_MS
     lua, mark = interpreter(), view.begin_script()
     calls, seed = ScriptCalls(view, not is_read_only, lua.hold), node.rng.getrandbits(31)
     try:
-        reply = lua.run(
-            text, arguments, key_count, calls.run, protocol, seed, allowance_ms, function, node.config.script_ms_max
-        )
+        reply = lua.run(text, arguments, key_count, calls.run, protocol, seed, node.slices.check, function, limit_ms)
     except ScriptLimit:
         view.undo(mark)
         raise
     finally:
         view.arguments, view.protocol = line, protocol
-        view.scripts_ms += lua.spent_ms
-        pacing.count(node, text, lua.spent_ms, view.scripts_ms, view.allowance_ms)
     view.is_conditional |= calls.is_conditional
     return Encoded(reply)
 
@@ -99,14 +88,12 @@ def _check(client: Client, text: bytes) -> None:
 
 
 def _compile(node: Node, text: bytes) -> None:
-    """Within the share that scripts have of a turn. Raises CommandError, or Later."""
-    lua, pacing = interpreter(), _PACING.setdefault(node.scripts, Pacing())
-    if not (allowance_ms := pacing.allowance_ms(node, text, is_urgent=False)):
-        raise Later
+    """Raises CommandError, or Later."""
+    node.slices.begin()
     try:
-        lua.check(text, False, allowance_ms, node.config.script_ms_max)
+        interpreter().check(text, False, node.slices.check, node.config.script_ms_max)
     finally:
-        pacing.count(node, text, lua.spent_ms, lua.spent_ms, allowance_ms)
+        node.slices.end()
 
 
 eval_, evalsha = ScriptFunction(_eval, resolve=_noted), ScriptFunction(_eval, resolve=_with_text, by_digest=True)
@@ -163,7 +150,7 @@ def script_flush(call: Call) -> None:
 
 
 def script_kill(_call: Call) -> None:
-    """No command is read while a script runs."""
+    """A script ends by itself, at its time limit."""
     raise CommandError("NOTBUSY No scripts in execution right now.")
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from math import inf
+from itertools import chain
 from typing import Any, Concatenate, NamedTuple, ParamSpec, TypeVar, cast
 
 from msgspec import Struct, msgpack
@@ -15,7 +15,7 @@ from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, Refused
 from ringwise.core.operations.counters import increment
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.group import Drafts, Later, NeedsMore, NoStep, WideStep
+from ringwise.core.operations.group import Drafts, NeedsMore, NoStep, WideStep
 from ringwise.core.operations.table import COMMANDS, Arguments, Step
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import CommandTable
@@ -73,11 +73,6 @@ class TooLong(Refused):
     text = f"Transaction discarded because its replies and messages have more than {REPLIES_BYTES_MAX} bytes"
 
 
-class TooSlow(Refused):
-    code = "EXECABORT"
-    text = "Transaction discarded because its scripts together take longer than one script may"
-
-
 class GroupView(View):
     """Of all keys of a group."""
 
@@ -85,8 +80,6 @@ class GroupView(View):
     drafts: Drafts
     later: list[Request]  # commands without keys, which run once the step is stored
     is_conditional: bool = False  # a change rests on a condition that has to hold in a partition, too (R7)
-    scripts_ms: float = 0.0  # how long the scripts of the step have taken
-    allowance_ms: float = inf  # and may take
     time: Value = None  # that the present script was told
     counter: VisibleValue | None = None  # that its last INCR or DECR has added to
     pending_bytes: int = 0  # of its changes and messages
@@ -198,20 +191,21 @@ class GroupStep(WideStep):
         )  # by neither clock does a lock end early
         view = GroupView(self._node, [], 2, drafts.bucket, drafts.wall_ms, now_ms, NO_RECORDS, self._table, drafts, [])
         fingerprints = {key: _fingerprint(drafts.draft(key)) for key in task.watched} if task.watched else task.watched
-        room, replies, later = REPLIES_BYTES_MAX, [], []
-        for line in task.lines if fingerprints == task.watched or not any(task.watched.values()) else ():
-            view.later = []
-            try:
+        replies: list[bytes] = []
+        room, later, slices = REPLIES_BYTES_MAX, [], self._node.slices
+        slices.begin()
+        try:
+            for line in task.lines if fingerprints == task.watched or not any(task.watched.values()) else ():
+                if replies:
+                    slices.check()
+                view.later = []
                 replies.append(view.run(function_of(self._table, line), line, task.protocol))
-            except Later:
-                if view.allowance_ms < inf:
-                    raise
-                # It had all the time that it can get, and the earlier scripts of the transaction have left too little.
-                raise (NoStep(TooSlow.text) if task.is_optional else TooSlow()) from None
-            later.append(view.later)
-            room -= len(replies[-1]) + (sum([len(part) for each in view.later for part in each]) if view.later else 0)
-            if room < 0:
-                raise NoStep(TooLong.text) if task.is_optional and len(task.lines) == 1 else TooLong()
+                later.append(view.later)
+                room -= len(replies[-1]) + (sum(map(len, chain.from_iterable(view.later))) if view.later else 0)
+                if room < 0:
+                    raise NoStep(TooLong.text) if task.is_optional and len(task.lines) == 1 else TooLong()
+        finally:
+            slices.end()
         if view.is_conditional and drafts.bucket.rules.conditions == "agreed" and not drafts.in_register:
             self._ask_for_agreement(drafts, mark)
         if task.exclusion != AMONG_ALL and (any(later) or (task.publishes and replies)):

@@ -10,7 +10,8 @@ from typing import TypeAlias
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure
-from ringwise.core.operations.group import Later, NoStep, no_step
+from ringwise.core.operations.group import NoStep, no_step
+from ringwise.core.slices import Later
 from ringwise.server.commands import pubsub
 from ringwise.server.connection.command_queue import Watch
 from ringwise.server.connection.order import Order

@@ -9,7 +9,7 @@ resumed, and would do so when the garbage collector finds it.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from random import Random
 from types import GeneratorType
@@ -21,8 +21,10 @@ from ringwise.core.consistency import Level
 from ringwise.core.data import versions
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, WrongType
+from ringwise.core.operations.group import NeedsMore
 from ringwise.core.operations.table import DELETE, REPLYING, Step, name_of
 from ringwise.core.sink import Sink
+from ringwise.core.slices import Later
 from ringwise.server.errors import FailedAfterWrite
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import Call
@@ -136,6 +138,24 @@ class PlanView(View, Sink):
     def wait(self, call_back: Callable[[Callable[..., None]], object]) -> Plan[Any]:
         """Returns what the callback gets."""
         return (yield lambda _view, _index: call_back(self.resume))  # type: ignore[misc]
+
+    def at_length(self, work: Callable[[], T]) -> Plan[T]:
+        """Returns what the work returns, or raises what it raises. If it is long, it runs in slices (B6)."""
+        with suppress(Later):
+            return work()
+        outcomes: list[T | BaseException] = []
+
+        def in_slices() -> None:
+            try:
+                outcomes.append(work())
+            except (Exception, NeedsMore) as error:
+                outcomes.append(error)
+
+        self.call.hold_back_others()
+        yield from self.wait(partial(self.node.slices.run, in_slices))
+        if isinstance(outcome := outcomes.pop(), BaseException):
+            raise outcome
+        return outcome
 
     def hold_keys(self) -> None:
         """B2: later commands of the connection on its keys wait for it."""

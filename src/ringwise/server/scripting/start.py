@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from ringwise.core.cluster.ring import HASHTAG
 from ringwise.core.errors import Failure
-from ringwise.core.operations.group import Drafts, Later, NeedsMore, NoStep
+from ringwise.core.operations.group import Drafts, NeedsMore, NoStep
 from ringwise.core.sink import Sink
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import can_be
@@ -59,12 +59,7 @@ class ScriptFunction(Function):
             call.hold_back_others()
             yield from view.wait(partial(scripts.fetch, [name.lower()]))
         assert self.resolve is not None, "the node that runs a script gets its text"
-        while True:
-            try:
-                line = self.resolve(call.client, call.arguments)
-                break
-            except Later:
-                yield from _later(view)
+        line = yield from view.at_length(partial(self.resolve, call.client, call.arguments))
         if sum(map(len, line)) > BYTES_MAX:
             raise CommandError(f"ERR a script and its arguments have at most {BYTES_MAX} bytes")
         keys = keys_of(call)
@@ -116,23 +111,18 @@ def _on_group(view: PlanView, keys: list[bytes], line: Request, needed: int = NO
 def _on_first_key_used(view: PlanView, named: list[bytes], line: Request) -> Plan[None]:
     """The step begins here, without a reservation. If it needs a key, it begins again on the group of that one."""
     call, node, bucket = view.call, view.node, view.bucket
-    while True:
-        task = Task(
-            b"", False, view.protocol, view.now_ms, [line], {}, False
-        )  # without a key, it follows no other step
-        try:
-            outcome = GroupStep.of(node, call.table, task).run_in(Drafts(bucket, view.wall_ms, view.now_ms))
-        except Later:
-            yield from _later(view)
-        except NeedsMore as need:
-            # Its connection has kept other commands away only from the groups that it names (B1).
-            if not need.key or (named and bucket.group_of(need.key) not in map(bucket.group_of, named)):
-                raise need.refusal(bucket) from None
-            key = need.key
-            break
-        else:
-            _answer(call, line, True, result_of(outcome))
-            return
+    task = Task(b"", False, view.protocol, view.now_ms, [line], {}, False)  # without a key, it follows no other step
+    step = GroupStep.of(node, call.table, task)
+    try:
+        outcome = yield from view.at_length(lambda: step.run_in(Drafts(bucket, view.wall_ms, view.now_ms)))
+    except NeedsMore as need:
+        # Its connection has kept other commands away only from the groups that it names (B1).
+        if not need.key or (named and bucket.group_of(need.key) not in map(bucket.group_of, named)):
+            raise need.refusal(bucket) from None
+        key = need.key
+    else:
+        _answer(call, line, True, result_of(outcome))
+        return
     call.hold_back_others()
     yield from _on_group(view, [key], line)
 
@@ -152,10 +142,3 @@ def _answer(call: Call, line: Request, may_have_published: bool, result: Result)
         call.reply(reply)
 
     call.client.after_earlier(call.batch, call.index, publish)
-
-
-def _later(view: PlanView) -> Plan[None]:
-    """Waits until other clients have been served, and not only for the next turn of a pause."""
-    view.call.hold_back_others()
-    yield from view.wait(partial(view.node.after, 1))
-    yield from view.pause()

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from ringwise.core.operations.group import Later
+from ringwise.core.slices import Later
 from ringwise.server.errors import CommandError
 from ringwise.server.scripting.lua import interpreter as module
 from ringwise.server.scripting.lua.interpreter import ScriptLimit, interpreter

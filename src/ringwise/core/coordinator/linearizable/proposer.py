@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Collection, Sequence
 from functools import partial
+from math import inf
 
 from msgspec import structs
 
@@ -33,6 +34,7 @@ from ringwise.core.coordinator.linearizable.rounds import (
     LOADING,
     PAUSED,
     READY,
+    RUNNING,
     VOTING,
     Operation,
     PendingKey,
@@ -59,9 +61,11 @@ from ringwise.core.peers.messages import (
 from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.sink import NULL_SINK, Sink
+from ringwise.core.slices import Later
 
 PAUSE_MS = 2.0  # after the first failed round, at most; then twice as long each time
 PAUSE_MS_MAX = 200.0
+LONG_TRIES_MAX = 4  # of a long step. Two proposers with such steps could disturb each other for ever
 WAITING_MAX = 10_000  # operations on one key
 PROMISES_MAX = 100_000  # next ballots that are remembered, in 25 MB
 _NO_NODE = NO_BALLOT[:NODE_BYTES]
@@ -278,12 +282,66 @@ class RegisterProposer(NodeProtocol):
             if unknown:
                 key.runs = {}
         key.waiting = [] if ballot else [operation for operation in again if operation.number > known_upto]
-        stamp = self._clock.last
-        for operation in again:
-            if (ballot or operation.number <= known_upto) and operation not in unknown:
-                result = self._run_one(key, operation, new_state)
-                new_state = result.after
-                results.append(result)
+        stamp, earlier, before = self._clock.last, len(results), new_state
+        try:
+            for operation in again:
+                if (ballot or operation.number <= known_upto) and operation not in unknown:
+                    result = self._run_one(key, operation, new_state)
+                    new_state = result.after
+                    results.append(result)
+        except Later:
+            due = [operation for operation in again if operation not in unknown]
+            self._run_long(key, ballot, before, results[:earlier], due, len(results) - earlier + 1)
+        else:
+            self._propose(key, ballot, accepted, state, new_state, known_upto, record, results, stamp)
+        if unknown:
+            for operation in filter(unknown.__contains__, again):  # in their order, which a set has not
+                self._fail_one(key, operation, "another node has changed the key since")
+
+    def _run_long(
+        self, key: PendingKey, ballot: bytes, state: bytes, earlier: list[Result], due: list[Operation], count: int
+    ) -> None:
+        """B6: runs the first `count` operations in slices. If a greater ballot is promised meanwhile, the accept fails."""
+        ran = set(key.operations())
+        key.waiting = [operation for operation in due if operation not in ran]
+        due = [operation for at, operation in enumerate(due) if at < count or operation in ran]
+        results: list[Result] = []
+        epoch = self._topology.epoch
+
+        def work() -> None:
+            results.clear()
+            for operation in due:
+                results.append(self._run_one(key, operation, results[-1].after if results else state))
+
+        def propose() -> None:
+            if key.state is ENDED:
+                return
+            done = {*due, *(each.operation for each in earlier)}
+            if self._topology.changed[key.slot] > epoch or not done.issubset(key.operations()):
+                self.retry(key, at_once=True)
+                return
+            key.waiting = [operation for operation in key.waiting if operation not in done]
+            self._propose(key, ballot, b"", b"", results[-1].after, 0, None, earlier + results, 0)
+
+        if is_fast(ballot):  # nobody has promised it, so an ordinary write could come meanwhile
+            self.retry(key, at_once=True)
+        else:
+            key.enter(RUNNING)
+            self._long_steps.run(key.slot, work, propose)
+
+    def _propose(
+        self,
+        key: PendingKey,
+        ballot: bytes,
+        accepted: bytes,
+        state: bytes,
+        new_state: bytes,
+        known_upto: int,
+        record: bytes | None,
+        results: list[Result],
+        stamp: int,
+    ) -> None:
+        """`stamp`: of the clock, before the operations have run."""
         key.runs[ballot] = results
         # If a step has told the time, the next ballot brings the clock of the next proposer past it.
         is_same = new_state is state and not (ballot and self._clock.last > stamp)
@@ -297,9 +355,6 @@ class RegisterProposer(NodeProtocol):
             question = Question(key.slot, key.rkey, ballot, next_ballot, NO_BALLOT, new_state, base)
             if record is None or not self.batches.add(key, question, record):
                 self._ask(key, question, b"")
-        if unknown:
-            for operation in filter(unknown.__contains__, again):  # in their order, which a set has not
-                self._fail_one(key, operation, "another node has changed the key since")
 
     def _change(self, key: PendingKey) -> None:
         """A round without a ballot was not enough."""
@@ -394,7 +449,8 @@ class RegisterProposer(NodeProtocol):
         now_ms, timeout_ms = self._now.now_ms, self._timeout_ms
         for key in list(self.keys.values()):
             late = [operation for operation in key.operations() if operation.arrived_ms + timeout_ms <= now_ms]
-            if late:
+            may_wait = key.tries < LONG_TRIES_MAX and self._long_steps.since_ms(key.slot, -inf) + timeout_ms > now_ms
+            if late and not may_wait:
                 self._give_up(key, late)
             if key.state is PAUSED and now_ms >= key.not_before_ms:
                 self._begin_soon(key)

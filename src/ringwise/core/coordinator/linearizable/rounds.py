@@ -107,15 +107,17 @@ class KeyState(IntEnum):
     READY = auto()  # the end of the turn, when it begins a round
     LOADING = auto()  # its record
     VOTING = auto()  # the votes of its round
+    RUNNING = auto()  # the last slice of a long step (B6)
     PAUSED = auto()  # the end of the pause after a round that has failed
     ENDED = auto()  # nothing: the proposer has forgotten it, and a later operation makes another one
 
 
-READY, LOADING, VOTING, PAUSED, ENDED = KeyState  # a global is found faster than a member of an enum
+READY, LOADING, VOTING, RUNNING, PAUSED, ENDED = KeyState  # a global is found faster than a member of an enum
 _FOLLOWING = {
-    READY: {LOADING, VOTING, ENDED},
+    READY: {LOADING, VOTING, RUNNING, READY, ENDED},
     LOADING: {READY, ENDED},
-    VOTING: {VOTING, READY, PAUSED, ENDED},  # an accept follows its prepare at once
+    VOTING: {VOTING, READY, RUNNING, PAUSED, ENDED},  # an accept follows its prepare at once
+    RUNNING: {VOTING, READY, ENDED},
     PAUSED: {READY, ENDED},
     ENDED: set(),
 }

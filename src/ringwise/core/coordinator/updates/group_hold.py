@@ -19,9 +19,10 @@ from ringwise.core.data.record import CHECKSUM_BYTES, size_of
 from ringwise.core.data.register import is_register
 from ringwise.core.errors import Busy, Failure, Refused, as_unknown
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.group import Drafts, Later, NeedsMore, NoStep, Outcome, WideStep
+from ringwise.core.operations.group import Drafts, NeedsMore, NoStep, Outcome, WideStep
 from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
 from ringwise.core.replica.shared_state import SharedState
+from ringwise.core.slices import Later
 
 # Of one step. A hold takes no further step once it has so many, so its frame has at most twice as many.
 CHANGES_BYTES_MAX = 16 * 1024 * 1024
@@ -112,6 +113,16 @@ class GroupHold(Drafts):
     # -- running
 
     def run(self) -> None:
+        """B6: if a step is long, they begin again in slices, without those behind it. Nothing else is under way meanwhile."""
+        try:
+            self._run_steps()
+        except Later:
+            self._keep(len(self._outcomes) + 1)
+            self._shared.long_steps.run(self._hold.slot, self._run_steps, self._go_on)
+        else:
+            self._go_on()
+
+    def _run_steps(self) -> None:
         hold, wall_ms = self._hold, self._shared.now.wall_ms
         assert hold.state is HELD
         Drafts.__init__(self, hold.bucket, wall_ms, wall_ms)
@@ -122,33 +133,24 @@ class GroupHold(Drafts):
         self._size = 0
         for waiting in hold.running:
             self._is_guess = False
-            try:
-                self._outcomes.append(self._outcome(waiting))
-            except Later:
-                break
+            self._outcomes.append(self._outcome(waiting))
             if self._is_guess:
                 self._guesses.append(waiting)
             if self._size > CHANGES_BYTES_MAX:
                 break
-        count = len(self._outcomes)
-        if not count and hold.running and self._rounds and self._held.share_used(hold) < ROUNDS_SHARE:
-            self._holds.rest(self.run)  # a new reservation would have to read again, and be put off at the same point
-            return
+        self._keep(len(self._outcomes))
+
+    def _keep(self, count: int) -> None:
+        """The other steps wait for the next reservation."""
+        hold = self._hold
         hold.running, hold.waiting[:0] = hold.running[:count], hold.running[count:]
-        if count:
-            self._go_on()
-        else:
-            self._let_go()
-            self._holds.put_off(hold)
 
     def _outcome(self, waiting: Waiting) -> Outcome | Failure | None:
         mark, step = self.mark(), waiting.step
         try:
             outcome, size = self._run_wide(step, mark) if isinstance(step, WideStep) else self._run_on_key(waiting)
-        except (Failure, NeedsMore, Later, *MISTAKES) as error:
+        except (Failure, NeedsMore, *MISTAKES) as error:
             self.undo(mark)
-            if isinstance(error, Later):
-                raise
             if isinstance(error, NeedsMore):
                 may_move = error.in_register and error.key == waiting.key and not step.is_several
                 return None if may_move else error.refusal(self.bucket)

@@ -58,7 +58,7 @@ class HeldKeys(NodeProtocol):
 
     def share_used(self, hold: Hold) -> float:
         """Of the time for which its reservation lasts."""
-        return (self._now.now_ms - hold.began_ms) / self._timeout_ms
+        return (self._now.now_ms - self._long_steps.since_ms(hold.slot, hold.began_ms)) / self._timeout_ms
 
     def draft_of(self, held: HeldKey, record: bytes, is_merged: bool) -> Draft:
         """HOT"""

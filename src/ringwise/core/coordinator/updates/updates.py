@@ -13,7 +13,6 @@ Invariant: a step uses only a read that began after it arrived, because a plain 
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 from itertools import filterfalse
 
@@ -33,11 +32,12 @@ from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, UNKNOWN
 from ringwise.core.data.register import is_register
 from ringwise.core.errors import Busy, Failure, Overloaded, QuorumNotReached, UnknownOutcome, as_unknown
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.group import Later, NeedsMore, WideStep
-from ringwise.core.operations.table import COMMANDS, MISTAKES, Step, failure_of
+from ringwise.core.operations.group import NeedsMore, WideStep
+from ringwise.core.operations.table import COMMANDS, DELETE, MISTAKES, Step, failure_of
 from ringwise.core.replica.reservations import IN_REGISTER, Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import Sink
+from ringwise.core.slices import Later
 
 WAITING_MAX = 10_000  # steps on one key or group
 # Request timeouts until a step is refused: longer than a reservation lasts, and shorter than a forwarding node waits (R1).
@@ -66,7 +66,6 @@ class Updates(NodeProtocol):
         self._reservations = reservations
         self.reserving = Reserving(shared, reservations)
         self._holds: dict[bytes, Hold] = {}  # by the row key of their name
-        self._resting: list[Callable[[], None]] = []  # until the next tick
 
     def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
         """The sink gets `updated`, or `replied` for a step of commands. HOT"""
@@ -131,14 +130,6 @@ class Updates(NodeProtocol):
     def begin_again(self, hold: Hold, in_register: bool = False) -> None:
         self._release(hold)
         self.begin(hold, in_register)
-
-    def rest(self, go_on: Callable[[], None]) -> None:
-        self._resting.append(go_on)
-
-    def put_off(self, hold: Hold) -> None:
-        """No step can run now."""
-        self._release(hold)
-        self.rest(partial(self.begin, hold))
 
     def read(self, hold: Hold) -> None:
         """The key is reserved: finds its newest record. HOT"""
@@ -258,19 +249,20 @@ class Updates(NodeProtocol):
     def tick(self) -> None:
         """Refuses the steps that have waited past their deadline."""
         self.reserving.tick()
-        if self._resting:
-            resting, self._resting = self._resting, []
-            for go_on in resting:
-                go_on()
         late_ms = self._now.now_ms - DEADLINE_TIMEOUTS * self._config.request_timeout_ms
         for hold in [each for each in self._holds.values() if each.waiting and each.waiting[0].arrived_ms <= late_ms]:
-            late = list(filter(self._is_late, hold.waiting))
-            hold.waiting[:] = filterfalse(self._is_late, hold.waiting)
+            is_late = partial(self._is_late, hold.slot)
+            late = list(filter(is_late, hold.waiting))
+            hold.waiting[:] = filterfalse(is_late, hold.waiting)
             is_silent = hold.tries and not hold.running
             for each in late:
                 each.sink.failed(each.index, QuorumNotReached(len(hold.owners), 1) if is_silent else Busy(KEY_IS_BUSY))
 
-    def _is_late(self, waiting: Waiting) -> bool:
-        """A slow node waits longer (B3), but not with a DEL, which its sender may have given to another owner (R1)."""
-        timeout_ms = self._config.request_timeout_ms if waiting.step.name == "delete" else self._timeout_ms
-        return waiting.arrived_ms + DEADLINE_TIMEOUTS * timeout_ms <= self._now.now_ms
+    def _is_late(self, slot: int, waiting: Waiting) -> bool:
+        """A slow node waits longer (B3), and so does a step behind a long one (B6). But a forwarded DEL does not: its sender
+        may have given it to another owner (R1)."""
+        if waiting.step.name == DELETE.name and waiting.step is not DELETE:
+            since_ms, timeout_ms = waiting.arrived_ms, float(self._config.request_timeout_ms)
+        else:
+            since_ms, timeout_ms = self._long_steps.since_ms(slot, waiting.arrived_ms), self._timeout_ms
+        return since_ms + DEADLINE_TIMEOUTS * timeout_ms <= self._now.now_ms

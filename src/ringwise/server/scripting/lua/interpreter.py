@@ -1,4 +1,4 @@
-"""Runs scripts, one at a time, within limits of time, memory and reply depth.
+"""Runs scripts within limits of time, memory and reply depth.
 
     run ─▶ main.lua ─▶ the script, with the globals of globals.lua ─▶ redis.lua ─▶ `call`
     ticker.py ─▶ the hook of guard.lua ─▶ `_is_late`
@@ -9,18 +9,14 @@ exception enters Lua, and Lua's memory has no limit while Python pushes a string
 
 from __future__ import annotations
 
-import gc
 import os
 from collections.abc import Callable, Sequence
-from functools import cache
 from importlib import resources
-from math import inf
 from time import thread_time
 from typing import Any, TypeAlias
 
 from lupa.lua51 import LuaRuntime  # type: ignore[import-untyped]
 
-from ringwise.core.operations.group import Later
 from ringwise.core.peers.scripts import digest_of
 from ringwise.server.errors import CommandError
 from ringwise.server.scripting.lua.ticker import Ticker
@@ -30,8 +26,8 @@ from ringwise.wire.resp import Request
 # Runs a command line, and returns its encoded reply in this version of the protocol. An exception ends the script.
 RunCommand: TypeAlias = Callable[[Request, int], bytes]
 
-# A script holds the event loop. It is stopped after one more instruction, which takes longer the larger its strings are.
-TIME_MS_MAX = 100  # of the processor, so that a busy machine fails no script. A node has its own (core/config.py)
+# A script pauses or stops after one more instruction, which takes longer the larger its strings are.
+TIME_MS_MAX = 100  # of the processor, for code that cannot pause. Steps have the limit of their node (core/config.py)
 MEMORY_BYTES_MAX = 16 * 1024 * 1024
 REPLY_DEPTH_MAX = 128  # clients decode replies by recursion
 _KEPT_BYTES_MAX = 8 * 1024 * 1024  # between scripts: compiled ones, and garbage
@@ -53,17 +49,17 @@ class ScriptLimit(CommandError):
 
 
 class Interpreter:
-    """A script leaves nothing in it but its compiled form, so the nodes of a process share one."""
+    """Runs one script at a time, which leaves nothing in it but its compiled form. So the nodes of a process share it."""
 
     def __init__(self) -> None:
-        self._ticker = Ticker()
+        self.ticker = Ticker()
         self._text, self._digest = b"", digest_of(b"")  # of the last script
         self._arguments: Sequence[bytes] = ()
         self._call: RunCommand | None = None
-        self._raised: BaseException | None = None  # by `_call`
+        self._raised: BaseException | None = None  # by `_call` or `_check`
+        self._check: Callable[[], None] | None = None
         self._line: Request = []
         self._began_s = self._time_ms_max = 0.0
-        self.spent_ms = 0.0  # by the last script
         self._bytes_max = self._held_bytes = 0
         self._open()
 
@@ -75,7 +71,7 @@ class Interpreter:
         call: RunCommand | None,
         protocol: int,
         seed: int,
-        allowance_ms: float = inf,
+        check: Callable[[], None] | None = None,
         function: bytes | None = None,
         time_ms_max: int | None = None,
     ) -> bytes:
@@ -83,20 +79,18 @@ class Interpreter:
 
         `arguments`: KEYS, then ARGV. `seed`: of `math.random`. Without `call`, the script is only compiled.
         With `function`, the text is a library, and this function of it runs.
-        Raises ScriptLimit, Later after `allowance_ms`, or what `call` raises.
+        `check` is called every few milliseconds, and may pause. Raises ScriptLimit, or what `call` or `check` raises.
         """
-        assert not self._ticker.running, "a script runs no script"
+        assert not self.ticker.running, "a script runs no script"
         if len(text) + sum(map(len, arguments)) > MEMORY_BYTES_MAX:
             raise ScriptLimit(b"memory")
         if text != self._text:
             self._text, self._digest = text, digest_of(text)
-        self._arguments, self._call = arguments, call
+        self._arguments, self._call, self._check, self._raised = arguments, call, check, None
         self._bytes_max, self._held_bytes = self._lua.get_memory_used() + MEMORY_BYTES_MAX, 0
-        collects = gc.isenabled()
-        gc.disable()  # or a script could be stopped for the time of Python's garbage collector
         time_ms_max = time_ms_max or TIME_MS_MAX
-        self._began_s, self._time_ms_max = thread_time(), min(allowance_ms, time_ms_max)
-        self._ticker.start()
+        self._began_s, self._time_ms_max = thread_time(), time_ms_max
+        self.ticker.start()
         try:
             reply: bytes | None
             first = arguments[:_SLICE]
@@ -104,18 +98,13 @@ class Interpreter:
                 self._digest, call is not None, function, protocol, seed, key_count, len(arguments), *first
             )
         finally:
-            self._ticker.running = False
-            self.spent_ms = 1000 * (thread_time() - self._began_s)
-            if collects:
-                gc.enable()
-            self._arguments, self._call, self._line = (), None, []
+            self.ticker.running = False
+            self._arguments, self._call, self._check, self._line = (), None, None, []
         if self._lua.get_memory_used() > _KEPT_BYTES_MAX:
             self._collect()
         if reply is not None:
             return reply
         raised, self._raised = self._raised, None
-        if limit == b"time" and allowance_ms < time_ms_max:
-            raised = raised or Later()
         try:
             raise raised or ScriptLimit(limit, time_ms_max)
         finally:
@@ -128,10 +117,14 @@ class Interpreter:
             raise ScriptLimit(b"memory")
 
     def check(
-        self, text: bytes, is_library: bool = False, allowance_ms: float = inf, time_ms_max: int | None = None
+        self,
+        text: bytes,
+        is_library: bool = False,
+        check: Callable[[], None] | None = None,
+        time_ms_max: int | None = None,
     ) -> bytes:
-        """Raises CommandError if it cannot be compiled, or Later. Returns the functions of a library, as an encoded reply."""
-        reply = self.run(text, (), 0, None, 2, 0, allowance_ms, b"" if is_library else None, time_ms_max)
+        """Raises CommandError if it cannot be compiled. Returns the functions of a library, as an encoded reply."""
+        reply = self.run(text, (), 0, None, 2, 0, check, b"" if is_library else None, time_ms_max)
         if reply[:1] == b"-":
             raise CommandError(reply[1:-2].decode("utf-8", "backslashreplace"))
         return reply
@@ -164,7 +157,7 @@ class Interpreter:
             if file.name.endswith(".lua"):
                 package[b"preload"][file.name[:-4].encode()] = lua.compile(file.read_bytes(), name=b"=ringwise")
         enter, thread = lua.execute(b"local main = require 'main' return main.enter, main.thread")
-        self._ticker.watch(int(thread, 16))
+        self.ticker.watch(int(thread, 16))
         self._lua, self._enter = lua, enter
 
     def _collect(self) -> None:
@@ -181,8 +174,13 @@ class Interpreter:
         self._lua.set_max_memory(0)
 
     def _is_late(self) -> bool:
-        self._ticker.turn_hook_off()
-        return 1000 * (thread_time() - self._began_s) > self._time_ms_max
+        try:
+            if self._check is not None and self._raised is None:
+                self._check()
+        except BaseException as error:  # `run` raises it
+            self._raised = error
+        self.ticker.turn_hook_off()
+        return self._raised is not None or 1000 * (thread_time() - self._began_s) > self._time_ms_max
 
     def _command(self, protocol: int, *line: bytes) -> bytes | None:
         """None stops the script. HOT"""
@@ -219,5 +217,16 @@ class Interpreter:
         return Double(number).text if number == number else b"nan"
 
 
-interpreter = cache(Interpreter)
-os.register_at_fork(after_in_child=interpreter.cache_clear)  # a child has no ticker
+_INTERPRETERS: list[Interpreter] = []
+
+
+def interpreter() -> Interpreter:
+    """One in which no script has paused. HOT"""
+    for each in _INTERPRETERS:
+        if not each.ticker.running:
+            return each
+    _INTERPRETERS.append(Interpreter())
+    return _INTERPRETERS[-1]
+
+
+os.register_at_fork(after_in_child=_INTERPRETERS.clear)  # a child has no ticker

@@ -1,0 +1,132 @@
+"""Steps that run in slices (B6). Each look at the clock ends a slice here, so a step takes many request timeouts."""
+
+from dataclasses import replace
+from itertools import count
+from urllib.parse import quote
+
+import pytest
+from tests.server.racing import Grouped, says
+
+from ringwise.core import slices
+from ringwise.server.execute.threaded_slices import ThreadedSlices
+
+
+class ShortSlices(ThreadedSlices):
+    def __init__(self):
+        super().__init__()
+        self.clock_ms = count(0.0, slices.SLICE_MS).__next__
+
+
+class Sliced(Grouped):
+    def __init__(self, kind="tagged", count=5, rules=""):
+        super().__init__(kind, count, rules=rules)
+        self.outsider = next((each for each in self.nodes if each not in self.holders), None)
+
+    def new_slices(self):
+        return ShortSlices()
+
+    @property
+    def holders(self):
+        bucket = self.nodes[0].buckets.find("1" if self.selects else "0")
+        return [self.by_id[each] for each in self.nodes[0].topology.serving[bucket.slot_of(b"k")]]
+
+    def begin_long(self, line, node):
+        client = self.client(node).start(says(self.line(line)))
+        self.until(lambda: any(each.slices._under_way for each in self.nodes))
+        return client
+
+
+def script(text, arguments="1 k"):
+    return f"EVAL {quote(text)} {arguments}"
+
+
+def transaction(*lines):
+    return ";".join(["MULTI", *lines, "EXEC"])
+
+
+LONG = transaction(*["INCR k"] * 250)  # each takes a tick
+
+
+@pytest.mark.parametrize("kind", ["tagged", "grouped"])
+@pytest.mark.parametrize("is_forwarded", [False, True])
+def test_a_long_step_keeps_its_group_and_others_wait_for_it(kind, is_forwarded):
+    cluster = Sliced(kind)
+    waiting = [cluster.client(node) for node in cluster.nodes]
+    deleting = [cluster.client(node) for node in cluster.nodes]
+    long = cluster.begin_long(LONG, cluster.outsider if is_forwarded else cluster.holders[1])
+    for client in waiting:
+        client.start(says("INCR k"))
+    for client in deleting:
+        client.start(says(cluster.line("DEL {k}other")))
+    (exchange,) = cluster.finish([long])
+    assert exchange.reply == [*range(1, 251)] and exchange.ended - exchange.began > 2_000
+    assert sorted(each.reply for each in cluster.finish(waiting)) == [*range(251, 256)]
+    assert [each.reply for each in cluster.finish(deleting)] == [0] * 5
+    assert not any(node.reservations.ended_early or node.peers.late for node in cluster.nodes)
+
+
+def test_other_keys_are_served_meanwhile():
+    cluster = Sliced(count=3)
+    long = cluster.begin_long(LONG, cluster.nodes[0])
+    other = cluster.client(cluster.nodes[0])
+    assert other("INCR other") == 1 and other(script("return redis.call('incr', KEYS[1])", "1 other")) == 2
+    assert other("GET k") is None and long in cluster.busy
+    cluster.finish([long])
+
+
+@pytest.mark.parametrize("before", ["SET k 0 NX", "RW.CONSISTENCY linearizable"])
+@pytest.mark.parametrize("is_forwarded", [False, True])
+def test_a_long_step_on_a_linearizable_key(before, is_forwarded):
+    cluster = Sliced()
+    long = cluster.client(cluster.outsider if is_forwarded else cluster.holders[0])
+    long(before)
+    long.start(says(LONG))
+    cluster.until(lambda: any(each.slices._under_way for each in cluster.nodes))
+    others = cluster.race(says("INCR k") for _ in cluster.nodes)
+    assert cluster.finish([long])[-1].reply == [*range(1, 251)]
+    assert sorted(each.reply for each in others) == [*range(251, 256)]
+
+
+def test_the_others_go_on_if_the_node_of_a_long_step_hangs():
+    cluster = Sliced(count=3)
+    long = cluster.begin_long(LONG, cluster.nodes[0])
+    cluster.frozen.add(cluster.nodes[0].id)
+    other = cluster.client(cluster.nodes[1])
+    assert 1 in [other("INCR k") for _ in range(3)]
+    cluster.frozen.clear()
+    cluster.finish([long])
+
+
+@pytest.mark.parametrize("keys", ["1 k", "0"])
+def test_a_script_pauses_also_where_lua_cannot_yield(keys):
+    cluster = Sliced(count=3)
+    for node in cluster.nodes:
+        node.config = replace(node.config, script_ms_max=100)
+    text = "pcall(coroutine.wrap(function() table.sort({1, 2}, function() while true do end end) end))"
+    long = cluster.begin_long(script(text, keys), cluster.nodes[0])
+    assert "ran for more than 100 ms" in cluster.finish([long])[0].reply
+
+
+def test_scripts_that_have_paused_share_nothing(monkeypatch):
+    monkeypatch.setattr(slices, "UNDER_WAY_MAX", 2)
+    cluster = Sliced(count=3)
+    text = "local sum = 0 for at = 1, 3e6 do sum = sum + ARGV[1] end return redis.call('incrby', KEYS[1], sum)"
+    lines = [script(text, f"1 k{number} {number}") for number in range(4)]
+    history = cluster.race(map(says, lines), nodes=cluster.nodes[:1])
+    assert [each.reply for each in history] == [3_000_000 * number for number in range(4)]
+
+
+def test_work_waits_if_too_much_is_under_way(monkeypatch):
+    monkeypatch.setattr(slices, "UNDER_WAY_MAX", 1)
+    node, log = ShortSlices(), []
+
+    def work(name, pauses):
+        for _ in range(pauses):
+            slices.pause()
+            log.append(name)
+
+    for name, pauses in (("a", 5), ("b", 2), ("short", 0)):
+        node.run(lambda name=name, pauses=pauses: work(name, pauses), lambda name=name: log.append(name.upper()))
+    for _ in range(12):
+        node.tick()
+    assert log == ["a", "a", "SHORT", "a", "a", "a", "A", "b", "b", "B"]
