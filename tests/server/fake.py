@@ -213,7 +213,9 @@ class FakeNode:
         self.publishing_order = PublishingOrder(self.exclusions.enter, self.pubsub)
         self.member = MEMBERS[me]
         self.sentinel = Sentinel(peers, self.topology, self.now, self.pubsub, self.readiness)
-        self.waiters: Any = SimpleNamespace(is_late=lambda _: False, add=lambda _: None, remove=lambda _: None)
+        self.waiters: Any = SimpleNamespace(
+            is_late=lambda _: False, add_if_quiet=lambda _: False, add=lambda _: None, remove=lambda _: None
+        )
         self.linked_since = {member.id: 1_700_000_000_000 + i for i, member in enumerate(MEMBERS) if i != me}
         self.log: list[tuple[str, bytes, str]] = []  # operation, key, level
         self.fail: dict[bytes, Failure] = {}  # by key

@@ -8,7 +8,7 @@ import pytest
 from tests.server.fake import Connection
 from tests.server.racing import Racing, encoded, says
 
-from ringwise.core.coordinator.updates.waiters import TELL_MS
+from ringwise.core.coordinator.updates.awaited_keys import TELL_MS
 
 
 def blocked(cluster, node, line):

@@ -471,12 +471,14 @@ class Awaiting(msgspec.Struct, array_like=True, frozen=True, tag=60):
     """The sender's lines for keys of the receiver."""
 
     lines: list[Line]
+    digest: int = 0  # of all of them; it asks whether the receiver has the same
 
 
 class Wake(msgspec.Struct, array_like=True, frozen=True, tag=61):
     """The first commands in these lines may try again."""
 
     lines: list[Line]
+    digest: int = 0  # of an Awaiting, if the sender has the same lines
 
 
 class BusySlots(msgspec.Struct, array_like=True, frozen=True, tag=110):

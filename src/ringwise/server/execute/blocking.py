@@ -15,6 +15,7 @@ from math import inf
 from typing import NamedTuple
 
 from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.coordinator.updates.waiters import QUIET_MS
 from ringwise.core.data.or_map import Kind
 from ringwise.core.data.sorted_ranges import score_of
 from ringwise.core.errors import Busy, Failure, QuorumNotReached, UnknownOutcome, as_unknown
@@ -29,6 +30,7 @@ from ringwise.wire.resp import Request
 
 TIMER_MS_MAX = 1_000  # timers cannot be cancelled, so longer ones would keep the commands that were answered
 CONFIRM_PAUSE_MS = 100
+TIMEOUT_GRID_MS = 50  # long waits end together, so their replies and the next commands of their clients share turns
 _NOTHING = {NULL[2], NULL[3], NULL_ARRAY[2]}
 _PASSING = {Busy.code, QuorumNotReached.code, UnknownOutcome.code}
 
@@ -93,13 +95,21 @@ class Blocked(ReplyBatch):
         self._function, self._call, self._undo = function, call, wait.undo
         self.keys, self.kind, self.takes = list(wait.keys), wait.kind, wait.undo is not None
         self._end_ms = call.node.now.now_ms + wait.timeout_ms
-        self.is_waiting = self.is_trying = False
+        if QUIET_MS <= wait.timeout_ms < inf:
+            self._end_ms += -self._end_ms % TIMEOUT_GRID_MS
+        self.is_waiting = self.is_trying = self.has_tried = False
+        self._gave_way = False  # to earlier waiters, which may have gone
         self._is_woken = False  # during a try, which may have looked too early
         self._last_reply: bytes | None = None  # for the client, unless the try finds something
         self.read_bytes = 0  # of later commands (server/connection/session.py)
         call.hold_back_others()
         self.client.blocked = self
-        if call.node.waiters.is_late(self):
+        waiters = call.node.waiters
+        if wait.timeout_ms >= QUIET_MS and call.level.sloppy and waiters.add_if_quiet(self):
+            self._wait()
+        elif waiters.is_late(self):
+            self._gave_way = True
+            waiters.add(self)
             self._wait()
         else:
             self.wake()
@@ -113,7 +123,7 @@ class Blocked(ReplyBatch):
         if self.client.closing:
             self.end()
         elif not self.is_trying:
-            self.is_trying = True
+            self.is_trying = self.has_tried = True
             self._try()
 
     def _try(self) -> None:
@@ -140,13 +150,13 @@ class Blocked(ReplyBatch):
         elif self._last_reply is not None:
             self._answer(self._last_reply)
         elif not self.is_waiting:
+            self._call.node.waiters.add(self)
             self._wait()
         elif self._is_woken:
             self.wake()
 
     def _wait(self) -> None:
         self.is_waiting = True
-        self._call.node.waiters.add(self)
         if self._end_ms != inf:
             self._check_time()
 
@@ -154,6 +164,9 @@ class Blocked(ReplyBatch):
         node = self._call.node
         if self.is_waiting and (left_ms := self._end_ms - node.now.now_ms) > 0:
             node.after(min(left_ms, TIMER_MS_MAX), self._check_time)
+        elif self.is_waiting and self._gave_way and not self.has_tried:
+            self._last_reply = NULL_ARRAY[self.client.protocol]
+            self.wake()
         elif self.is_waiting:
             self.end()
 

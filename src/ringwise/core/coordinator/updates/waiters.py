@@ -1,32 +1,33 @@
 """Commands that wait until a key has a member, such as BLPOP (R14).
 
-    their node: a line for each key ── Awaiting: the ticket of the first in the line ──▶ each owner of the key
+    their node: a line for each key ── Awaiting: the ticket of the first in the line ──▶ each owner (awaited_keys.py)
     the first one tries again       ◀── Wake ── the owner has stored members, and knows no node with an earlier ticket
 
 A waiter holds no reservation, and gets no member here: it runs its command again, as any client would. So no data depend on these
-messages. Lines are told again each second, which makes up for lost messages, restarts and new owners.
+messages. Each second, a node sends an owner one digest of its lines. If the owner does not agree, the node tells them all again,
+which makes up for lost messages and restarts.
+
+A line is *quiet* when a command has waited in it for a while, and nobody has woken it. The next commands join it without a try,
+and the owners are not told who comes and goes. They have a ticket that is too early, so they wake this node, which then tells
+them the present one.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from functools import partial
-from itertools import takewhile
+from collections.abc import Sequence
+from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.data import versions
+from ringwise.core.coordinator.updates.awaited_keys import STIRRED, TELL_MS, AwaitedKeys, digest_of, send_lines
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.or_map import KINDS, Kind
-from ringwise.core.data.record import state_in_register
-from ringwise.core.data.register import is_register
+from ringwise.core.data.or_map import Kind
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Awaiting, Line, NodeId, Wake
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
-TELL_MS = 1_000
-FORGET_MS = 3 * TELL_MS
-LINES_MAX = 500  # in a frame (B3)
+QUIET_MS = 500  # far longer than a Wake takes
 
 Wanted: TypeAlias = tuple[int, bytes, str]  # slot, row key, and the content type of the collection
 
@@ -34,6 +35,7 @@ Wanted: TypeAlias = tuple[int, bytes, str]  # slot, row key, and the content typ
 class Waiter(Protocol):
     keys: list[bytes]
     kind: Kind
+    has_tried: bool
 
     @property
     def bucket(self) -> Bucket: ...
@@ -42,120 +44,149 @@ class Waiter(Protocol):
         """One of its keys may have a member now."""
 
 
-class _Heard(NamedTuple):
-    line: Line
-    at_ms: float
+@dataclass(eq=False, slots=True)
+class _Line:
+    wanted: Wanted
+    owners: Sequence[NodeId]
+    told: Line  # what they have
+    waiters: dict[Waiter, int] = field(default_factory=dict)  # with their tickets
+    is_quiet: bool = False
+    woken_ms: float = -1.0
+
+    @property
+    def truth(self) -> Line:
+        return Line(*self.wanted, next(iter(self.waiters.values()), 0), len(self.waiters))
+
+
+class _Place(NamedTuple):
+    ticket: int
+    lines: list[_Line]
+    since_ms: float
 
 
 class Waiters(NodeProtocol):
-    """The waiters of this node, and the lines of all nodes for the keys that it owns."""
+    """The waiters of this node."""
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
-        self._tickets: dict[Waiter, tuple[int, list[Wanted]]] = {}  # in the order of arrival
-        self._lines: dict[Wanted, dict[Waiter, int]] = {}
-        self._told_ms: dict[Wanted, float] = {}  # the oldest first
-        self.untold: dict[Wanted, None] = {}  # lines that have changed in this turn
+        self._places: dict[Waiter, _Place] = {}  # in the order of arrival
+        self._lines: dict[Wanted, _Line] = {}
+        self.untold: dict[_Line, None] = {}  # lines that have changed in this turn
+        self._vacant: dict[_Line, float] = {}  # quiet lines without a waiter, and since when
+        self._digests: dict[NodeId, int] = {}  # of what each other owner was told
+        self._asked: dict[NodeId, int] = {}  # the digests that they have yet to agree to
+        self._agreed: set[NodeId] = {self._peers.me}
         self._epoch = 0
-        # By row key, then by node and content type; the key that was heard of last is the last.
-        self._heard: dict[bytes, dict[tuple[NodeId, str], _Heard]] = {}
-        self._journal.watched = self._heard
-        self.changed = self._journal.changed  # of these keys, in this turn
-
-    # -- on the node of the client
+        self._review_ms = 0.0
+        self._owned = AwaitedKeys(shared, self._wake)
+        self.changed, self.receive = self._owned.changed, self._owned.receive
 
     def add(self, waiter: Waiter, ticket: int = 0) -> None:
-        ticket, wanted = self._tickets[waiter] = ticket or self._clock.issue(), _wanted_by(waiter)
-        for each in wanted:
-            self._lines.setdefault(each, {})[waiter] = ticket
-            self.untold[each] = None
+        lines = [self._lines.get(each) or self._open(each) for each in _wanted_by(waiter)]
+        self._enter(waiter, lines, ticket)
+
+    def add_if_quiet(self, waiter: Waiter) -> bool:
+        """Adds a newcomer that need not try, because the owners would have told of any change of its keys."""
+        lines = []
+        for wanted in _wanted_by(waiter):
+            line = self._lines.get(wanted)
+            if line is None or not line.is_quiet:
+                return False
+            lines.append(line)
+        self._enter(waiter, lines, 0)
+        return True
+
+    def _open(self, wanted: Wanted) -> _Line:
+        is_live = wanted[1][:BUCKET_BYTES] in self._live
+        line = _Line(wanted, self._topology.serving[wanted[0]] if is_live else (), Line(*wanted, 0, 0))
+        return self._lines.setdefault(wanted, line)
+
+    def _enter(self, waiter: Waiter, lines: list[_Line], ticket: int) -> None:
+        ticket = ticket or self._clock.issue()
+        self._places[waiter] = _Place(ticket, lines, self._now.now_ms)
+        for line in lines:
+            line.waiters[waiter] = ticket
+            if line.is_quiet:
+                self._vacant.pop(line, None)
+            else:
+                self.untold[line] = None
 
     def remove(self, waiter: Waiter) -> None:
-        for each in self._tickets.pop(waiter, (0, ()))[1]:
-            del self._lines[each][waiter]
-            self.untold[each] = None
+        _, lines, since_ms = self._places.pop(waiter)
+        now_ms = self._now.now_ms
+        for line in lines:
+            del line.waiters[waiter]
+            if not line.is_quiet and line.woken_ms < since_ms <= now_ms - QUIET_MS and line not in self.untold:
+                line.is_quiet = self._is_watched(line)
+            if not line.is_quiet:
+                self.untold[line] = None
+            elif not line.waiters:
+                self._vacant[line] = now_ms
+
+    def _is_watched(self, line: _Line) -> bool:
+        """Whether most owners have the line. The one that coordinates a plain SET does not look for waiters."""
+        return len(self._agreed.intersection(line.owners)) > max(1, len(line.owners) // 2)
 
     def is_late(self, waiter: Waiter) -> bool:
         """Whether this node owns a key of a newcomer, and all its members are for earlier waiters."""
-        for slot, rkey, role in _wanted_by(waiter) if self._heard else ():
-            earlier = sum(line.length for _, line in self._lines_for(rkey) if line.role == role)
-            if earlier and 0 < self._count(self._store.find(slot, rkey) or b"", role) <= earlier:
-                return True
-        return False
+        return bool(self._owned.heard) and any(self._owned.is_spoken_for(*each) for each in _wanted_by(waiter))
 
-    def woken(self, _link: Link | None, message: Wake) -> None:
+    # -- owners
+
+    def woken(self, link: Link, message: Wake) -> None:
+        if message.digest and self._asked.get(link.peer) == message.digest:
+            del self._asked[link.peer]
+            self._agreed.add(link.peer)
+        self._wake(message.lines)
+
+    def _wake(self, woken: list[Line]) -> None:
         """Each owner sends it, so the later ones may name a ticket that was served already."""
-        for line in message.lines:
-            for waiter, ticket in self._lines.get((line.slot, line.rkey, line.role), {}).items():
-                if ticket == line.ticket:
+        for slot, rkey, role, ticket, _ in woken:
+            if (line := self._lines.get((slot, rkey, role))) is None:
+                continue
+            self._end_quiet(line)
+            if ticket == STIRRED:
+                for waiter in [each for each in line.waiters if not each.has_tried]:
                     waiter.wake()
-                break
+            elif line.waiters and line.truth.ticket == ticket:
+                next(iter(line.waiters)).wake()
+
+    def _end_quiet(self, line: _Line) -> None:
+        line.woken_ms = self._now.now_ms
+        if line.is_quiet:
+            line.is_quiet = False
+            self._vacant.pop(line, None)
+            self.untold[line] = None
 
     def _tell(self) -> None:
         by_owner: defaultdict[NodeId, list[Line]] = defaultdict(list)
-        for wanted in self.untold:
-            waiters = self._lines.get(wanted, {})
-            self._told_ms.pop(wanted, None)
-            if waiters:
-                self._told_ms[wanted] = self._now.now_ms
-            else:
-                self._lines.pop(wanted, None)
-            if wanted[1][:BUCKET_BYTES] in self._live:
-                for owner in self._topology.serving[wanted[0]]:
-                    by_owner[owner].append(Line(*wanted, next(iter(waiters.values()), 0), len(waiters)))
+        for line in self.untold:
+            before, line.told = line.told, line.truth
+            difference = digest_of(before) ^ digest_of(line.told)
+            for owner in line.owners:
+                by_owner[owner].append(line.told)
+                self._digests[owner] = self._digests.get(owner, 0) ^ difference
+            if not line.waiters:
+                del self._lines[line.wanted]
         self.untold.clear()
-        self._note(self._peers.me, by_owner.pop(self._peers.me, []))
-        self._send(by_owner, Awaiting)
+        self._digests.pop(self._peers.me, None)
+        self._owned.note(self._peers.me, by_owner.pop(self._peers.me, []))
+        send_lines(self._peers, by_owner, Awaiting)
 
-    def _send(self, by_node: dict[NodeId, list[Line]], message: type[Awaiting | Wake]) -> None:
-        for node, lines in by_node.items():
-            for at in range(0, len(lines), LINES_MAX):
-                self._peers.post_over_any_link(node, message(lines[at : at + LINES_MAX]))
-
-    # -- on an owner
-
-    def receive(self, link: Link, message: Awaiting) -> None:
-        self._note(link.peer, message.lines)
-
-    def _note(self, node: NodeId, lines: list[Line]) -> None:
-        for line in lines:
-            heard = self._heard.pop(line.rkey, {})
-            heard.pop((node, line.role), None)
-            if line.length and line.role in KINDS:
-                heard[node, line.role] = _Heard(line, self._now.now_ms)
-            if heard:
-                self._heard[line.rkey] = heard
-                self.changed[line.rkey] = None
-
-    def _lines_for(self, rkey: bytes) -> list[tuple[NodeId, Line]]:
-        """Of the nodes that are up."""
-        old_ms, heard = self._now.now_ms - FORGET_MS, self._heard.get(rkey, {}).items()
-        return [(node, line) for (node, _), (line, at_ms) in heard if at_ms > old_ms and self._peers.is_up(node)]
-
-    def _count(self, record: bytes, role: str) -> int:
-        state, wall_ms = state_in_register(record) if is_register(record) else record, self._now.wall_ms
-        is_there = state and versions.allows_type(role, state, wall_ms)
-        return versions.fields_in(KINDS[role], state, wall_ms).count if is_there else 0
-
-    def _wake(self) -> None:
-        by_node: defaultdict[NodeId, list[Line]] = defaultdict(list)
-        changed = list(self.changed)
-        self.changed.clear()
-        for rkey in changed:
-            lines = self._lines_for(rkey)
-            if not lines or rkey[:BUCKET_BYTES] not in self._live:
-                continue
-            record = self._store.find(lines[0][1].slot, rkey)
-            if record is None:  # if it cannot be loaded, the other owners wake, and this one tries again in a second
-                self._loader.load(lines[0][1].slot, rkey, partial(self.changed.setdefault, rkey), lambda _error: None)
-                continue
-            roles = {role for role in {line.role for _, line in lines} if self._count(record, role)}
-            if served := [(line.ticket, node, line) for node, line in lines if line.role in roles]:
-                _, node, line = min(served)
-                by_node[node].append(line)
-        own = by_node.pop(self._peers.me, [])
-        self._send(by_node, Wake)
-        self.woken(None, Wake(own))
+    def _compare(self) -> None:
+        """Tells all lines to the owners that have not agreed to the last digest, and sends the next one. Those of release 0.3.0
+        never agree (T6)."""
+        self._digests = {owner: digest for owner, digest in self._digests.items() if digest}
+        doubtful, self._asked = self._asked.keys() & self._digests, dict(self._digests)
+        if lost := self._agreed & doubtful:
+            self._agreed -= lost
+            for line in [each for each in self._lines.values() if each.is_quiet and not self._is_watched(each)]:
+                self._end_quiet(line)
+        for owner, digest in self._digests.items():
+            if owner in doubtful and (owner in self._peers.links or owner in self._peers.incoming):
+                lines = [line.told for line in self._lines.values() if owner in line.owners]
+                send_lines(self._peers, {owner: lines}, Awaiting)
+            self._peers.post_over_any_link(owner, Awaiting([], digest))
 
     # -- turns
 
@@ -164,22 +195,32 @@ class Waiters(NodeProtocol):
         if self.untold:
             self._tell()
         if self.changed:
-            self._wake()
+            self._owned.wake()
 
     def tick(self) -> None:
-        if self._epoch != self._topology.epoch:  # keys may have other owners, or other row keys
+        if self._epoch != self._topology.epoch:
             self._epoch = self._topology.epoch
-            for waiter, (ticket, _) in list(self._tickets.items()):
-                self.remove(waiter)
-                self.add(waiter, ticket)
-            for waiter in [each for each in self._tickets if each.bucket.dropped]:
-                waiter.wake()
+            self._line_up_anew()
         now_ms = self._now.now_ms
-        if self._told_ms:
-            for wanted, _ in takewhile(lambda item: item[1] <= now_ms - TELL_MS, self._told_ms.items()):
-                self.untold[wanted] = None
-        while self._heard and not self._lines_for(oldest := next(iter(self._heard))):
-            del self._heard[oldest]
+        if now_ms >= self._review_ms:
+            self._review_ms = now_ms + TELL_MS
+            for line in [line for line, since_ms in self._vacant.items() if since_ms <= now_ms - TELL_MS]:
+                self._end_quiet(line)
+            self._compare()
+            self._owned.review()
+
+    def _line_up_anew(self) -> None:
+        """Keys may have other owners, or other row keys."""
+        places, self._places = self._places, {}
+        for line in self._lines.values():
+            line.waiters.clear()
+            self.untold[line] = None
+        self._vacant.clear()
+        self._tell()
+        for waiter, place in places.items():
+            self.add(waiter, place.ticket)
+        for waiter in [each for each in places if each.bucket.dropped]:
+            waiter.wake()
 
 
 def _wanted_by(waiter: Waiter) -> list[Wanted]:
