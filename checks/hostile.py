@@ -229,12 +229,12 @@ def clock_scene(title: str, fault: Fault, passing_fault: Fault | None = None) ->
 SCENES = {
     "hot": Scene("hot collections", 50, hot_collections, size=100_000, size_quick=5_000),
     "large": Scene(
-        "values of 1 MiB",
+        "values of 16 MiB",
         20,
         values,
-        size=50,
-        size_quick=5,
-        value_bytes=MEBIBYTE,
+        size=3,
+        size_quick=1,
+        value_bytes=16 * MEBIBYTE,
         one_node=True,
         refusals=("OOM ", "TRYAGAIN "),
     ),

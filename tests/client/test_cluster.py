@@ -122,9 +122,9 @@ def test_a_merge_that_somebody_disturbs_is_merged_again_within_bounds(shared: Cl
 def test_errors_say_what_was_wrong(shared: Cluster) -> None:
     with Client(addresses(shared)) as kv:
         for attempt, kind, words in (
-            (lambda: kv.put("k" * 257, "v"), InvalidRequest, "256"),
+            (lambda: kv.put("k" * 16385, "v"), InvalidRequest, "16384"),
             (lambda: kv.get(""), InvalidRequest, "empty"),
-            (lambda: kv.put("c:big", b"x" * (1024 * 1024 + 1)), InvalidRequest, "1048576"),
+            (lambda: kv.put("c:big", b"x" * (16 * 1024 * 1024 + 1)), InvalidRequest, "16777216"),
             (lambda: kv.put("c:k", "v", context=b"made up"), BadContext, "context"),
             (lambda: kv.get("c:k", level="most"), InvalidRequest, "level"),
         ):
@@ -145,9 +145,9 @@ def test_many_keys(shared: Cluster) -> None:
         assert sorted(kv.scan(prefix="c:many:[")) == sorted(key.encode() for key in items)
         assert list(kv.scan(prefix="c:many:[9]*")) == [b"c:many:[9]*"]
         with pytest.raises(PartialFailure) as failed:
-            kv.put_many({"c:many:good": "v", "k" * 257: "v"})
+            kv.put_many({"c:many:good": "v", "k" * 16385: "v"})
         assert set(failed.value.results) == {"c:many:good"}
-        assert isinstance(failed.value.errors["k" * 257], InvalidRequest)
+        assert isinstance(failed.value.errors["k" * 16385], InvalidRequest)
 
 
 def test_asyncio_on_any_loop(shared: Cluster) -> None:
@@ -173,8 +173,8 @@ def test_asyncio_on_any_loop(shared: Cluster) -> None:
         await kv.put("c:async:s", "right", context=seen)
         merged = await kv.get("c:async:s", resolve=lambda siblings: siblings[0].value + siblings[1].value)
         assert merged is not None and merged.value == b"rightleft"
-        with pytest.raises(InvalidRequest, match="256"):
-            await kv.get("k" * 257)
+        with pytest.raises(InvalidRequest, match="16384"):
+            await kv.get("k" * 16385)
 
     async def last() -> None:
         async with kv:

@@ -147,12 +147,12 @@ def test_truncated_requests_are_forgotten(watched: Cluster) -> None:
 @pytest.mark.parametrize(
     ("command", "error"),
     [
-        (["SET", "", "v"], b"-ERR the key is empty; a key has 1 to 256 bytes"),
-        (["SET", "k" * 257, "v"], b"-ERR the key has 257 bytes, the limit is 256"),
-        (["GET", "k" * 257], b"-ERR the key has 257 bytes, the limit is 256"),
-        (["SET", "big", "v" * (1024 * 1024 + 1)], b"-ERR the value has 1048577 bytes, the limit is 1048576"),
-        (["APPEND", "kept", "v" * 1024 * 1024], b"-ERR the value has 1048585 bytes, the limit is 1048576"),
-        (["SETRANGE", "kept", "1048576", "v"], b"-ERR the value has 1048577 bytes, the limit is 1048576"),
+        (["SET", "", "v"], b"-ERR the key is empty; a key has 1 to 16384 bytes"),
+        (["SET", "k" * 16385, "v"], b"-ERR the key has 16385 bytes, the limit is 16384"),
+        (["GET", "k" * 16385], b"-ERR the key has 16385 bytes, the limit is 16384"),
+        (["SET", "big", "v" * (2**24 + 1)], b"-ERR the value has 16777217 bytes, the limit is 16777216"),
+        (["APPEND", "kept", "v" * 2**24], b"-ERR the value has 16777225 bytes, the limit is 16777216"),
+        (["SETRANGE", "kept", "16777216", "v"], b"-ERR the value has 16777217 bytes, the limit is 16777216"),
         (["SETRANGE", "kept", "9223372036854775807", "v"], b"-ERR the value has"),
         (["GET"], b"-ERR wrong number of arguments for 'get' command"),
         (["GET", "a", "b"], b"-ERR wrong number of arguments for 'get' command"),

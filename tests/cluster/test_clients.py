@@ -74,8 +74,8 @@ def test_redis_py(shared: Cluster) -> None:
         large = b"x" * 1024 * 1024
         assert first.set("py:large", large)
         assert third.get("py:large") == large
-        with pytest.raises(redis.ResponseError, match="1048576"):
-            first.set("py:large", large + b"x")
+        with pytest.raises(redis.ResponseError, match="16777216"):
+            first.set("py:large", 16 * large + b"x")
 
 
 def test_redis_py_asyncio(shared: Cluster) -> None:

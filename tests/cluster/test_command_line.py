@@ -71,10 +71,10 @@ def test_a_value_goes_in_and_comes_out_byte_for_byte(shell: Shell) -> None:
     [
         (("put", "k", "v", "--level", "most"), "unknown consistency level 'most'"),
         (("get", "k", "--level", "r=9"), "needs 9 owners"),
-        (("put", "x" * 257, "v"), "the limit is 256"),
-        (("put", "", "v"), "a key has 1 to 256 bytes"),
+        (("put", "x" * 16385, "v"), "the limit is 16384"),
+        (("put", "", "v"), "a key has 1 to 16384 bytes"),
         (("put", "k", "v", "--context", "nonsense"), "pass back, unchanged, the context"),
-        (("explain", ""), "a key has 1 to 256 bytes"),
+        (("explain", ""), "a key has 1 to 16384 bytes"),
         (("dev", "partition", "9"), "there is no n9"),
     ],
 )

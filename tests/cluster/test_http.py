@@ -23,7 +23,7 @@ from tests.cluster.conftest import Cluster, until
 KEY = "/api/v1/kv/"
 MEBIBYTE = 1024 * 1024
 # How much a node may grow under input that is meant to make it grow.
-GROWTH_BYTES_MAX = 64 * MEBIBYTE
+GROWTH_BYTES_MAX = 96 * MEBIBYTE
 
 
 @contextlib.contextmanager

@@ -154,13 +154,13 @@ def test_databases_become_buckets(move: Move) -> None:
 
 
 def test_keys_over_limits_are_listed_and_leave_nothing_behind(move: Move) -> None:
-    move.source.mset({"value": "small", "fits": bytes(2**20), "no estimate": b"HYLL\1"})
+    move.source.mset({"value": "small", "fits": bytes(2**24), "no estimate": b"HYLL\1"})
     move.run()
-    move.source.mset({"": "v", "k" * 257: "v", "value": bytes(2**20 + 1)})
+    move.source.mset({"": "v", "k" * 16385: "v", "value": bytes(2**24 + 1)})
     move.source.sadd("huge", *(b"%0300d" % number for number in range(2000)))
     move.source.sadd("huge with its versions", *(b"%090d" % number for number in range(2000)))
     reasons = {each["key"]: each["reason"] for each in move.run(code=3)["keys"]}
-    assert "--key-bytes-max" in reasons["k" * 257] and "--value-bytes-max" in reasons["value"]
+    assert "--key-bytes-max" in reasons["k" * 16385] and "--value-bytes-max" in reasons["value"]
     assert "--collection-bytes-max" in reasons["huge"] and "200000" in reasons["huge with its versions"]
     assert move.differences() == {key.encode() for key in reasons}
     assert sorted(move.target.keys()) == [b"fits", b"no estimate"]

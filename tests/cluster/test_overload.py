@@ -49,7 +49,7 @@ def test_a_client_that_sends_too_much_reads_why(shared: Cluster) -> None:
         try:
             client.set("k", LARGE * 20)
         except redis.ResponseError as error:
-            assert "the value has 20971520 bytes, the limit is 1048576" in str(error)
+            assert "the value has 20971520 bytes, the limit is 16777216" in str(error)
         else:
             raise AssertionError("it was taken")
         assert client.ping()

@@ -84,10 +84,10 @@ def test_every_path_needs_the_password_but_probes_get_the_status_without_it(head
         (PUT + b"Content-Length: 600000000\r\nExpect: 100-continue\r\n\r\n", 413),
         (PUT + b"Content-Length: 3\r\nExpect: miracles\r\n\r\n", 417),
         (PUT + b"\r\n", 411),
-        (b"GET /" + b"x" * 9000 + b" HTTP/1.1\r\nHost: x\r\n\r\n", 431),
+        (b"GET /" + b"x" * 70_000 + b" HTTP/1.1\r\nHost: x\r\n\r\n", 431),
         (b"GET / HTTP/1.1\r\nX: " + b"x" * 9000 + b"\r\n\r\n", 431),
         (b"GET / HTTP/1.1\r\n" + b"X: y\r\n" * 100 + b"\r\n", 431),
-        (b"GET / HTTP/1.1\r\n" + b"".join(b"X%d: %s\r\n" % (n, b"y" * 4000) for n in range(20)), 431),
+        (b"GET / HTTP/1.1\r\n" + b"".join(b"X%d: %s\r\n" % (n, b"y" * 4000) for n in range(30)), 431),
     ],
 )
 def test_a_malformed_request_gets_an_error_in_json_and_ends_its_connection(sent: bytes, status: int) -> None:

@@ -53,11 +53,11 @@ class Difference:
     sent: bool = True
 
 
-LONG_KEY = b"k" * 257
-LONG_VALUE = b"v" * (1024 * 1024 + 1)
+LONG_KEY = b"k" * 16385
+LONG_VALUE = b"v" * (2**24 + 1)
 LAST = b"$4\r\nlast\r\n$0\r\n\r\n"  # the end of an empty message to this channel
 OWN = "it describes this node, and every server has its own"
-LIMITS = "keys have 1 to 256 bytes, values at most 1 MiB"
+LIMITS = "keys have 1 byte to 16 KiB, values at most 16 MiB"
 
 DIFFERENCES = (
     Difference(
@@ -74,9 +74,9 @@ DIFFERENCES = (
     Difference("Redis has it since 8.4", (b"DELEX", b"absent"), b":0", b"-ERR unknown command"),
     Difference("Valkey has it since 9.0", (b"DELIFEQ", b"absent", b"1"), b":0", b"-ERR unknown command"),
     Difference(LIMITS, (b"SET", b"", b"1"), b"-ERR the key is empty", sent=False),
-    Difference(LIMITS, (b"GET", LONG_KEY), b"-ERR the key has 257 bytes, the limit is 256"),
-    Difference(LIMITS, (b"SET", b"a", LONG_VALUE), b"-ERR the value has 1048577 bytes, the limit is 1048576", sent=False),
-    Difference(LIMITS, (b"SETRANGE", b"absent", b"1048576", b"x"), b"-ERR the value has 1048577 bytes", sent=False),
+    Difference(LIMITS, (b"GET", LONG_KEY), b"-ERR the key has 16385 bytes, the limit is 16384"),
+    Difference(LIMITS, (b"SET", b"a", LONG_VALUE), b"-ERR the value has 16777217 bytes, the limit is 16777216", sent=False),
+    Difference(LIMITS, (b"SETRANGE", b"absent", b"16777216", b"x"), b"-ERR the value has 16777217 bytes", sent=False),
     Difference("decimal sums are exact", (b"INCRBYFLOAT", b"big", b"123456789012345678901.5"), b"$", b"$"),
     Difference("it needs one order", (b"XLEN", b"stream"), b"-ERR XLEN is not served: it needs", sent=False),
     Difference(

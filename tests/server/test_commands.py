@@ -193,7 +193,7 @@ class TestSeveralKeys:
 
     def test_a_limit_is_checked_before_anything_is_written(self) -> None:
         client = Client()
-        assert client("MSET a 1", "k" * 257, "2").startswith("ERR the key has 257 bytes")
+        assert client("MSET a 1", "k" * 16385, "2").startswith("ERR the key has 16385 bytes")
         assert client.node.log == []
 
     def test_one_reply_has_a_limit_however_short_the_request(self) -> None:

@@ -76,9 +76,9 @@ def compare_bits(redis: Path, count: int) -> None:
 
 def test_bits_within_the_limits_of_ringwise() -> None:
     ours = Connection(FakeNode())
-    assert ours.run("SETBIT", "k", str(8 * 2**20), "1").startswith(b"-ERR the value has 1048577 bytes")
-    assert ours.run("SETBIT", "k", str(8 * 2**20 - 1), "1") == b":0\r\n"
-    assert ours.run("BITPOS", "k", "1") == b":8388607\r\n"
+    assert ours.run("SETBIT", "k", str(8 * 2**24), "1").startswith(b"-ERR the value has 16777217 bytes")
+    assert ours.run("SETBIT", "k", str(8 * 2**24 - 1), "1") == b":0\r\n"
+    assert ours.run("BITPOS", "k", "1") == b":134217727\r\n"
 
 
 def test_the_same_replies_as_redis_in_pipelines(redis: Path) -> None:

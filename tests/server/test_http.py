@@ -171,14 +171,14 @@ def test_keys_are_percent_decoded_bytes(http: Http, path: str, key: bytes) -> No
 
 
 def test_key_lengths(http: Http) -> None:
-    assert http("PUT", KEY + "k" * 256, b"x").status == 200
-    assert http("PUT", KEY + "%20" * 256, b"x").status == 200
-    for path, error in (("k" * 257, "key_too_long"), ("", "key_empty")):
+    assert http("PUT", KEY + "k" * 16384, b"x").status == 200
+    assert http("PUT", KEY + "%20" * 16384, b"x").status == 200
+    for path, error in (("k" * 16385, "key_too_long"), ("", "key_empty")):
         refused = http("PUT", KEY + path, b"x")
         assert (refused.status, told(refused)["error"], told(refused)["limit" if path else "error"]) == (
             400,
             error,
-            256 if path else error,
+            16384 if path else error,
         )
 
 
@@ -421,7 +421,7 @@ def test_batches(http: Http) -> None:
         ("get", {"keys": []}, "bad_batch_size"),
         ("get", {"keys": ["k"] * 257}, "bad_batch_size"),
         ("get", {"keys": [""]}, "key_empty"),
-        ("get", {"keys": ["k" * 257]}, "key_too_long"),
+        ("get", {"keys": ["k" * 16385]}, "key_too_long"),
         ("get", {"keys": [7]}, "bad_body"),
         ("put", {"items": [{"key": "a", "value": 1}, {"key": "b"}]}, "bad_body"),
         ("put", {"items": [{"value": 1}]}, "bad_body"),
@@ -536,7 +536,7 @@ def test_the_document_is_valid_and_describes_the_replies(http: Http) -> None:
         ("GET", "/api/v1/kv/{key}", KEY + "a", None, 200),
         ("GET", "/api/v1/kv/{key}", KEY + "cart", None, 300),
         ("GET", "/api/v1/kv/{key}", KEY + "none", None, 404),
-        ("PUT", "/api/v1/kv/{key}", KEY + "a", b"x" * 2_000_000, 413),
+        ("PUT", "/api/v1/kv/{key}", KEY + "a", b"x" * 17_000_000, 413),
         ("PUT", "/api/v1/kv/{key}", KEY + "down", b"x", 504),
         ("POST", "/api/v1/batch/put", "/api/v1/batch/put", {"items": items}, 200),
         ("POST", "/api/v1/batch/put", "/api/v1/batch/put", {"items": [{"key": ""}]}, 400),

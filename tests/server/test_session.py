@@ -26,9 +26,9 @@ def test_a_pipeline_is_answered_with_one_write() -> None:
 def test_a_value_that_is_too_long_is_refused_by_name_and_the_connection_goes_on() -> None:
     """It is read past: a client that is still sending could not read the error of a connection that is closed."""
     client = Connection(FakeNode())
-    size = 3 * 1024 * 1024
+    size = 18 * 1024 * 1024
     answer = client.send(request("SET", "k", b"x" * size) + request("PING"))
-    assert answer.startswith(b"-ERR the value has 3145728 bytes, the limit is 1048576") and answer.endswith(
+    assert answer.startswith(b"-ERR the value has 18874368 bytes, the limit is 16777216") and answer.endswith(
         b"+PONG\r\n"
     )
     many = request("MSET", *[b"x" * 1_000_000] * 40)
@@ -43,12 +43,12 @@ def test_a_value_that_is_too_long_is_refused_by_name_and_the_connection_goes_on(
 def test_what_cannot_be_a_key_is_absent_where_several_are_read() -> None:
     client = Connection(FakeNode())
     client.run("SET", "k", "v")
-    long = "x" * 10_000
+    long = "x" * 20_000
     assert client.run("MGET", "k", long, "") == b"*3\r\n$1\r\nv\r\n$-1\r\n$-1\r\n"
     assert client.run("EXISTS", "k", long) == b":1\r\n"
     assert client.run("SUNION", long, "") == b"*0\r\n"
     assert client.run("DEL", long, "k") == b":1\r\n"
-    assert client.run("MSET", "k", "v", long, "v").startswith(b"-ERR the key has 10000 bytes, the limit is 256")
+    assert client.run("MSET", "k", "v", long, "v").startswith(b"-ERR the key has 20000 bytes, the limit is 16384")
 
 
 def test_replies_leave_in_the_order_of_requests() -> None:
@@ -256,20 +256,20 @@ def test_a_connection_that_is_gone_is_answered_nothing() -> None:
 @pytest.mark.parametrize("name", ["GET", "get", "Get"])
 def test_limits_are_named(name: str) -> None:
     client = Connection(FakeNode())
-    assert client.run(name, "k" * 256) == b"$-1\r\n"
+    assert client.run(name, "k" * 16384) == b"$-1\r\n"
     assert (
-        client.run(name, "k" * 257)
-        == b"-ERR the key has 257 bytes, the limit is 256; use a shorter key, or raise --key-bytes-max\r\n"
+        client.run(name, "k" * 16385)
+        == b"-ERR the key has 16385 bytes, the limit is 16384; use a shorter key, or raise --key-bytes-max\r\n"
     )
-    assert client.run(name, "") == b"-ERR the key is empty; a key has 1 to 256 bytes\r\n"
+    assert client.run(name, "") == b"-ERR the key is empty; a key has 1 to 16384 bytes\r\n"
 
 
 @pytest.mark.parametrize("command", ["SET k", "MSET k", "RW.PUT k", "RW.AT all SET k"])
 def test_a_value_too_long_is_refused_and_the_connection_goes_on(command: str) -> None:
     client = Connection(FakeNode())
-    limit = 1024 * 1024
+    limit = 16 * 1024 * 1024
     reply = client.run(*command.split(), b"x" * (limit + 1))
-    assert reply == b"-ERR the value has 1048577 bytes, the limit is 1048576; split it over several keys\r\n"
+    assert reply == b"-ERR the value has 16777217 bytes, the limit is 16777216; split it over several keys\r\n"
     assert not client.run(*command.split(), b"x" * limit).startswith(b"-")
 
 

@@ -303,10 +303,8 @@ PORT = click.IntRange(1, 65535)
     show_default=True,
     help="Seconds between two comparisons with all peers; 0: none but those of 'ringwise repair'.",
 )
-@click.option("--key-bytes-max", type=click.IntRange(1, 16384), default=256, show_default=True, help="Longest key.")
-@click.option(
-    "--value-bytes-max", type=click.IntRange(1, 64 << 20), default=1 << 20, show_default=True, help="Longest value."
-)
+@click.option("--key-bytes-max", type=click.IntRange(1, 16384), help="Longest key.  [default: 16384]")
+@click.option("--value-bytes-max", type=click.IntRange(1, 64 << 20), help="Longest value.  [default: 16777216]")
 @click.option(
     "--collection-bytes-max",
     type=click.IntRange(1, 60 << 20),

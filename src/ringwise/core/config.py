@@ -14,9 +14,15 @@ class NodeConfig:
     request_timeout_ms: int = 1000  # a client rarely waits longer; after that, the outcome of a write is unknown
     flush_timeout_ms: int = 5_000  # flushes are rare, but several at once have to wait for one another
     hedge_ms: int = 30  # then a read asks one more owner: well past the usual p99, far below the deadline
-    key_bytes_max: int = 256
-    value_bytes_max: int = 1024 * 1024
-    collection_bytes_max: int = 32 * 1024 * 1024  # on disk it is one record, and a frame has at most 64 MiB
+    key_bytes_max: int = 16 * 1024
+    value_bytes_max: int = 16 * 1024 * 1024
+    # The same two while a member runs 0.3.0, whose clients could not read more (T6).
+    old_key_bytes_max: int = 256
+    old_value_bytes_max: int = 1024 * 1024
+    siblings_bytes_max: int = (
+        60 * 1024 * 1024
+    )  # a write adds no sibling beyond it, because a record travels in one frame
+    collection_bytes_max: int = 32 * 1024 * 1024  # on disk it is one record, and it may travel in one frame
     frame_bytes_max: int = 256 * 1024  # B3: a frame takes the event loop and the link about a millisecond
     # B3: other frames wait behind a large one. So a peer gets only so many bytes of them before it answers: some milliseconds of
     # its work, and enough to keep a link of 1 ms busy.

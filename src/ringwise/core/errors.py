@@ -191,6 +191,14 @@ class ValueTooLong(Refused):
         super().__init__(f"the value has {size_bytes} bytes, the limit is {limit_bytes}; split it over several keys")
 
 
+class SiblingsTooLarge(Refused):
+    def __init__(self, size_bytes: int, limit_bytes: int) -> None:
+        super().__init__(
+            f"the siblings of the key would have {size_bytes} bytes, the limit is {limit_bytes}; "
+            "read the key, and write with its context"
+        )
+
+
 class WrongType(Refused):
     """A command for one type met a key of another type. The text is that of Redis."""
 

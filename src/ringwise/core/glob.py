@@ -14,7 +14,7 @@ import re
 from collections.abc import Callable
 from functools import lru_cache
 
-PATTERN_BYTES_MAX = 4096  # enough for a class for each of a key's 256 bytes
+PATTERN_BYTES_MAX = 4096  # the work for a key grows with it
 
 Matches = Callable[[bytes], object]
 

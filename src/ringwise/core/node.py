@@ -56,7 +56,7 @@ from ringwise.core.peers.messages import Hello, Message, NodeId
 from ringwise.core.peers.requests import Peers
 from ringwise.core.peers.scripts import Scripts
 from ringwise.core.peers.topology_votes import TopologyVotes
-from ringwise.core.previous_release import PreviousRelease
+from ringwise.core.previous_release import PreviousRelease, config_in_force
 from ringwise.core.pubsub.broker import Broker
 from ringwise.core.pubsub.publishing_order import PublishingOrder
 from ringwise.core.pubsub.sentinel import Sentinel
@@ -118,7 +118,6 @@ class Node:
         topology.me = self.id
         topology.formats[self.id] = FORMAT
         self.store = store
-        self.config = config
         self.rng = rng
         self.clock = clock
         self.dots = dots
@@ -126,6 +125,7 @@ class Node:
         self.peers = peers = Peers(self.id, config, topology.distant)
         self.paxos = paxos = Paxos(self.id, topology, rng, saved_topology, peers.is_up)
         self.votes = TopologyVotes(paxos, topology, peers, self.conditions, save_topology, store.compute)
+        self.config = config_in_force(config, topology)
         self._epoch = topology.epoch  # of the document that the protocols know
         self._changed = topology.changed_max
         self.dirty: list[Flushable] = []  # sessions with replies; changed in place
@@ -483,6 +483,9 @@ class Node:
         if topology.epoch == self._epoch:
             return
         self._epoch = topology.epoch
+        self.config = config_in_force(self._shared.config, topology)
+        for view in self._views.values():
+            view.config = self.config
         ended, begun = buckets.apply_document()
         if ended or begun:
             self._views = {number: view for number, view in self._views.items() if not view.bucket.dropped}

@@ -7,9 +7,11 @@ A few places in server/, admin/ and cli/ read a field or a reply that 0.3.0 leav
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.topology import Topology
+from ringwise.core.config import NodeConfig
 from ringwise.core.coordinator.keyspace.key_counts import BucketKeys, KeyCounter
 from ringwise.core.gossip.readiness import SETTLED, STARTING
 from ringwise.core.gossip.ready_probes import ReadyProbes
@@ -18,6 +20,17 @@ from ringwise.core.peers.messages import KeyCounts, NodeId, ReadyProbe, Standing
 from ringwise.core.peers.requests import Peers
 
 FAULTS_UNKNOWN = 1_000  # more than any node has
+
+
+def config_in_force(config: NodeConfig, topology: Topology) -> NodeConfig:
+    """With the sizes that clients may write now. A node of 0.3.0 would tell its clients that a longer key does not exist."""
+    if topology.is_upgraded or topology.document is None:
+        return config
+    return replace(
+        config,
+        key_bytes_max=min(config.key_bytes_max, config.old_key_bytes_max),
+        value_bytes_max=min(config.value_bytes_max, config.old_value_bytes_max),
+    )
 
 
 class PreviousRelease:

@@ -39,23 +39,25 @@ from ringwise.server.node_interface import Node
 BACKLOG = 1024
 # Bodies of this size wait while the node's queues to its peers are full, as large senders do at the Redis port.
 LARGE_BODY_BYTES = 64 * 1024
+SMALL_BODY_BYTES = 8 * 1024  # less than its connection takes
 CONGESTED_PAUSE_S = 0.01
 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
     connections_max: int = 1000  # some 20 KiB each; HTTP clients pool connections, and the Redis port allows more
-    head_bytes_max: int = 32 * 1024  # one request's line and headers; a context may take 8 KiB of it
-    line_bytes_max: int = 8190  # as Apache and nginx
+    head_bytes_max: int = 96 * 1024  # one request's line and headers; a context may take 8 KiB of it
+    line_bytes_max: int = 64 * 1024  # the longest key, with three bytes for each of its own, and a context
+    header_bytes_max: int = 8190  # as Apache and nginx
     headers_max: int = 64
     # What a client may send behind an unanswered request. For honest clients aiohttp stops reading earlier: at 32 requests, or
     # while a body is not consumed.
     pipelined_bytes_max: int = 1024 * 1024
     # For the bodies and answers of all connections. Beyond it requests are refused, not queued; but first the node cuts off
     # bodies that have been arriving for longer than `body_yields_s`, so that slow senders do not keep out the others.
-    memory_bytes_max: int = 32 * 1024 * 1024
+    memory_bytes_max: int = 64 * 1024 * 1024
     body_yields_s: float = 2.0
-    body_timeout_s: float = 20.0  # the largest body in that time is 100 KiB a second
+    body_timeout_s: float = 20.0  # the largest body in that time is 2 MiB a second
     send_timeout_s: float = 20.0
     handshake_timeout_s: float = 10.0  # of TLS
     idle_timeout_s: float = 75.0  # between requests, and until the head of the first is complete; as nginx
@@ -167,7 +169,7 @@ class _Server(web.Server):
             keepalive_timeout=limits.idle_timeout_s,
             lingering_time=limits.linger_s,
             max_line_size=limits.line_bytes_max,
-            max_field_size=limits.line_bytes_max,
+            max_field_size=limits.header_bytes_max,
             max_headers=limits.headers_max,
             auto_decompress=False,  # values are stored as they were sent
         )
@@ -336,7 +338,7 @@ class _Memory:
     def reserve(self, size: int, *, may_refuse: bool = True) -> None:
         """Raises Refusal if there is no room. The answer to a write must not be refused: 503 says that nothing was applied."""
         server = self._server
-        while server._memory_bytes + size > server.limits.memory_bytes_max:
+        while not self._has_room(size):
             slowest = next(iter(server._arriving_bodies), self)
             if slowest is not self and slowest._cut_off():
                 continue
@@ -345,6 +347,11 @@ class _Memory:
             raise _overloaded("the memory for requests is full; try again after a pause")
         server._memory_bytes += size
         self._bytes += size
+
+    def _has_room(self, size: int) -> bool:
+        """Large requests keep out no small ones. And one that is nearly alone may be of any size, as many siblings are."""
+        taken, limit = self._server._memory_bytes, self._server.limits.memory_bytes_max
+        return taken + size <= limit or self._bytes + size <= SMALL_BODY_BYTES or taken - self._bytes <= limit // 16
 
     def _cut_off(self) -> bool:
         """Ends this body now, if it has been arriving for long enough."""
@@ -388,4 +395,4 @@ def _bare(refusal: Refusal) -> bytes:
 
 
 _TOO_MANY = _bare(_overloaded("this node has its maximum of HTTP connections; keep fewer open, or use another node"))
-_HEAD_TOO_LARGE = _bare(Refusal(431, "head_too_large", "the head of a request has at most 32 KiB"))
+_HEAD_TOO_LARGE = _bare(Refusal(431, "head_too_large", "the head of a request has at most 96 KiB"))

@@ -24,7 +24,7 @@ from ringwise.runtime import log
 from ringwise.runtime.peer_authentication import PREFIX, Authenticator, NotAMember
 from ringwise.runtime.sockets import address_text, keep_alive, send_at_once
 from ringwise.runtime.turn import Turn
-from ringwise.wire.frame import FrameDamaged, FrameReader
+from ringwise.wire.frame import MEMBER_FRAME_BYTES_MAX, FrameDamaged, FrameReader
 
 # A fast network sends this in a tenth of a second. Requests behind more data would miss their deadlines.
 SEND_BUFFER_BYTES_MAX = 8 * 1024 * 1024
@@ -101,15 +101,15 @@ class PeerLink(asyncio.Protocol):
             if self._peers.partition == "out":
                 self.has_gap = True
                 return True  # in a real partition, the sender does not notice either
-            data = b"".join(frames)
+            data, sent = b"".join(frames), 0
             if self._authenticator is not None:
                 data = self._authenticator.wrap(data)
             if not transport.get_write_buffer_size():
                 # The transport would wait for the end of the loop's iteration, but a long turn sends in between (`cut_turn`).
                 with suppress(OSError):  # if the socket is full or broken, the transport finds out
-                    data = data[os.write(self._file, data) :]
-            if data:
-                transport.write(data)
+                    sent = os.write(self._file, data)
+            if sent < len(data):
+                transport.write(memoryview(data)[sent:])
         return True
 
     def connected(self) -> bool:
@@ -205,6 +205,7 @@ class PeerLink(asyncio.Protocol):
     def accept(self, hello: Hello) -> None:
         self.hello = hello
         self.peer = hello.node
+        self._frames.frame_bytes_max = MEMBER_FRAME_BYTES_MAX
         self._hello_timer.cancel()
 
     def refuse(self, reason: str) -> None:

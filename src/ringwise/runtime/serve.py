@@ -455,6 +455,7 @@ def _node_config(settings: Settings) -> NodeConfig:
             level.check(settings.replicas)
     except (UnknownLevel, ImpossibleLevel) as error:
         raise StartError(str(error)) from error
+    usual = NodeConfig()
     return NodeConfig(
         replicas=settings.replicas,
         default_level=level.name if settings.level else "",
@@ -463,8 +464,10 @@ def _node_config(settings: Settings) -> NodeConfig:
         membership=settings.membership,
         hints_max=settings.hints_max,
         repair_interval_ms=settings.repair_interval_s * 1000,
-        key_bytes_max=settings.key_bytes_max,
-        value_bytes_max=settings.value_bytes_max,
+        key_bytes_max=settings.key_bytes_max or usual.key_bytes_max,
+        value_bytes_max=settings.value_bytes_max or usual.value_bytes_max,
+        old_key_bytes_max=settings.key_bytes_max or usual.old_key_bytes_max,
+        old_value_bytes_max=settings.value_bytes_max or usual.old_value_bytes_max,
         collection_bytes_max=settings.collection_bytes_max,
         script_ms_max=settings.script_ms_max,
         memtable_bytes=settings.memtable_mb * MEBIBYTE,

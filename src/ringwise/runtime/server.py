@@ -41,7 +41,7 @@ from ringwise.server.monitoring.hot_keys import Use
 from ringwise.server.monitoring.statistics import Durations
 from ringwise.server.node_interface import Node
 
-WRITE_BUFFER_BYTES_MAX = 4 * 1024 * 1024  # with more unsent bytes, a connection is not read; a few large values fit
+WRITE_BUFFER_BYTES_MAX = 4 * 1024 * 1024  # with more unsent bytes, a connection is not read
 SEND_BYTES = 1024 * 1024  # of unsent bytes are joined for one send: a subscriber may be far behind
 FREE_SHARE = 0.1  # of the connections; with so many free again, the condition `clients_refused` is cleared
 # The first size is enough for most pipelines. A connection that fills its reads gets larger ones.
@@ -73,7 +73,7 @@ class Connection:
         self.address = address
         self._read_bytes = READ_BYTES_MIN
         self.sends_much = False  # the last reads were full
-        self._write_buffer: deque[bytes] = deque()
+        self._write_buffer: deque[bytes | memoryview] = deque()
         self._write_buffer_bytes = 0
         self._session_paused = False  # by `pause_writing`
         self._closing = False  # it closes when everything is sent
@@ -104,6 +104,7 @@ class Connection:
         if self._socket is None or self._closing:
             return
         self._server.clients.sent_bytes += len(data)
+        sent = 0
         if not self._write_buffer:
             try:
                 sent = self._send(data)
@@ -114,9 +115,11 @@ class Connection:
                 return
             if sent == len(data):
                 return
-            data = data[sent:]
-        self._write_buffer.append(data)
-        self._write_buffer_bytes += len(data)
+        if len(data) <= SEND_BYTES:
+            self._write_buffer.append(data[sent:])
+        else:  # in pieces, or each send would copy all the rest
+            self._write_buffer += [memoryview(data)[at : at + SEND_BYTES] for at in range(sent, len(data), SEND_BYTES)]
+        self._write_buffer_bytes += len(data) - sent
         self._update_events()
         if self._write_buffer_bytes > WRITE_BUFFER_BYTES_MAX and not self._session_paused and self.session is not None:
             self._session_paused = True

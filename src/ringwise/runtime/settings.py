@@ -62,8 +62,8 @@ class Settings:
     cache_mb: int = 256
     hints_max: int = 1_000_000
     repair_interval_s: int = 10
-    key_bytes_max: int = 256
-    value_bytes_max: int = MEBIBYTE
+    key_bytes_max: int | None = None  # these two have their defaults in NodeConfig
+    value_bytes_max: int | None = None
     collection_bytes_max: int = 32 * MEBIBYTE
     multi: bool = True  # MULTI is served
     debug_commands: bool = False  # DEBUG SLEEP is served, for tests of clients

@@ -20,7 +20,8 @@ from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import compress, islice
+from itertools import accumulate, compress, islice
+from operator import itemgetter
 from typing import NamedTuple, Protocol
 
 from ringwise.core.cluster.ring import ALL_SLOTS
@@ -45,12 +46,14 @@ Table = dict[bytes, bytes]
 WAITING_MAX = 1000  # a walk takes the worker about a millisecond
 LARGE = 2000  # rows of a slot; to sort so many takes two milliseconds
 PAGE_ROWS_MAX = 2500  # that a page looks at in memory, with the removed ones: two milliseconds
+PAGE_KEYS_BYTES = 512 * 1024  # a page of long keys ends before its limit: a millisecond or two
 RECORDS_IN_MEMORY = 256  # for a page of records: most are on the disk, so the page ends long before more are needed
 INDEXES_MAX = 8  # each takes nine bytes a row
 INDEX_BITS = 12  # a million rows in groups of 250
 JUMPS_MAX = 1000  # over rows of other buckets, in one page; each takes as long as ten rows
 
 _POSITION_MASK = (1 << POSITION_BITS) - 1
+_row_key_in = itemgetter(1)
 
 
 class KeyIterator(Protocol):
@@ -144,7 +147,7 @@ class Walks:
         layers, end = self._layers(), walk.end
         first = walk.start >> POSITION_BITS
         rows: Rows = []
-        count = 0
+        count = size = 0
         for slot in _occupied(layers, *slots_of_range(walk.start, end), walk.wanted):
             records = newest = layers[0][slot]
             frozen = layers[1][slot] if len(layers) > 1 else {}
@@ -157,7 +160,8 @@ class Walks:
                 records = frozen | newest
             rows += _select(records if walk.removed else compress(records, records.values()), walk, slot)
             count += len(records)
-            if len(rows) >= walk.limit or count >= PAGE_ROWS_MAX:
+            size += sum(map(len, records))
+            if len(rows) >= walk.limit or count >= PAGE_ROWS_MAX or size >= 2 * PAGE_KEYS_BYTES:
                 end = min(end, (slot + 1) << POSITION_BITS)
                 break
         return cut(rows, end, walk.limit)
@@ -305,7 +309,12 @@ def _occupied(layers: Sequence[list[Table]], first: int, last: int, wanted: byte
 
 
 def cut(rows: Rows, upto: int, limit: int) -> tuple[Rows, int]:
-    """The first `limit` of the rows below `upto`, with all others of the last position; and the position behind them."""
+    """The first `limit` of the rows below `upto`, with all others of the last position; and the position behind them.
+
+    Fewer if their keys are long.
+    """
+    if sum(map(len, map(_row_key_in, rows))) > PAGE_KEYS_BYTES:
+        limit = min(limit, bisect_left(list(accumulate(map(len, map(_row_key_in, rows)))), PAGE_KEYS_BYTES) + 1)
     if len(rows) < limit:
         return rows, upto
     last = rows[limit - 1][0]
@@ -335,8 +344,8 @@ def walk_engine(
     rows: Rows = []
     slot = group = b""  # a group is the rows of one bucket in one slot
     jumps = room = count = 0
-    read = read_max = 0  # bytes of records: so far, and at the end of the group
-    bytes_max = room_bytes = page.bytes_max if page else 1
+    read = read_max = 0  # bytes of keys and records: so far, and at the end of the group
+    bytes_max = room_bytes = page.bytes_max if page else PAGE_KEYS_BYTES
     last = -1
     upto = end
     keys.seek(first_storage_key(prefixes[0], start))
@@ -373,8 +382,7 @@ def walk_engine(
         else:
             rkey = split_storage_key(stored)[1]
             rows.append((position, rkey))
-            if page is not None:
-                read += page.add(rkey, keys.value())
+            read += len(rkey) if page is None else len(rkey) + page.add(rkey, keys.value())
             count, last = count + 1, position
             keys.next()
     rows.sort()

@@ -17,7 +17,9 @@ T = TypeVar("T")
 
 _HEADER = struct.Struct(">II")
 _HEADER_BYTES, _pack_header, _unpack_header = _HEADER.size, _HEADER.pack, _HEADER.unpack_from
-FRAME_BYTES_MAX = 64 * 1024 * 1024  # no node sends so much, so the sender is no node, or has a bug
+FRAME_BYTES_MAX = 64 * 1024 * 1024  # of a sender that is not known to be a node
+# A record travels in one frame, with the siblings that each of its owners has added. More would be a bug.
+MEMBER_FRAME_BYTES_MAX = 1024 * 1024 * 1024
 # What a decoder of msgspec raises for bad bytes: its own errors, and those for invalid UTF-8 and for deep nesting.
 MALFORMED = (msgspec.MsgspecError, UnicodeError, RecursionError)
 
@@ -36,7 +38,7 @@ class FrameReader(Generic[T]):
 
     def __init__(self, decode: Callable[[memoryview], T], frame_bytes_max: int = FRAME_BYTES_MAX) -> None:
         self._decode = decode
-        self._frame_bytes_max = frame_bytes_max
+        self.frame_bytes_max = frame_bytes_max
         self._parts: list[bytes] = []  # joined when a whole frame is there, so that a large one is copied once
         self._missing = 0  # bytes, until then
 
@@ -52,8 +54,8 @@ class FrameReader(Generic[T]):
         messages: list[T] = []
         while rest:
             length, checksum = _unpack_header(rest) if len(rest) >= _HEADER_BYTES else (0, 0)
-            if length > self._frame_bytes_max:
-                raise FrameDamaged(f"a frame of {length} bytes; the limit is {self._frame_bytes_max}")
+            if length > self.frame_bytes_max:
+                raise FrameDamaged(f"a frame of {length} bytes; the limit is {self.frame_bytes_max}")
             end = _HEADER_BYTES + length
             if end > len(rest):
                 self._parts, self._missing = [bytes(rest)], end - len(rest)

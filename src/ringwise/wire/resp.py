@@ -30,6 +30,7 @@ _LENGTHS = [b"$%d" % length for length in range(16 * 1024)]
 _length_of = _LENGTHS.__getitem__
 _LINES = {b"*%d" % count: 1 + 2 * count for count in range(1, 10)}  # of a request, by its header
 _LINES_MAX = 8 * 1024  # a value with more line ends is left to the other parsers
+_LONG_BYTES = 64 * 1024  # of an argument
 _HEADER_BYTES_MAX = 32  # enough for a type byte and a 64-bit number
 ARGUMENT_OVERHEAD_BYTES = 48  # memory of an argument, beside its bytes
 _NUMBER = re.compile(rb"-?[1-9][0-9]{0,18}|0")
@@ -47,6 +48,7 @@ NOT_TLS = "Protocol error: this port has no TLS"
 _HTTP_WORDS = (b"post", b"host:")  # a browser sends one of them before anything that a page can choose
 _TLS_HELLO = b"\x16\x03"  # a page's server can choose parts of it, such as the session ticket
 
+SLACK_BYTES = 1024 * 1024  # an argument that is longer than a value by more than this is skipped, not kept
 SKIPPED_FACTOR = 3  # a request with so many times the allowed bytes is not even skipped, but ends the connection
 REDIS_BULK_BYTES_MAX = 512 * 1024 * 1024  # the limit of Redis, which clients may rely on
 
@@ -63,13 +65,19 @@ class Oversized(Request):
 class Limits:
     """Limits of a request. One with too many bytes is skipped. The limits of Redis end the connection, as there."""
 
-    bulk_bytes_max: int = 2 * 1024 * 1024
+    bulk_bytes_max: int = 16 * 1024 * 1024 + SLACK_BYTES
     elements_max: int = 1024 * 1024  # as Redis
     inline_bytes_max: int = 64 * 1024  # as Redis
     request_bytes_max: int = 32 * 1024 * 1024  # of the node's memory
 
 
 DEFAULT_LIMITS = Limits()
+
+
+def limits_for(value_bytes_max: int) -> Limits:
+    """Limits that let such a value pass. They are never below the default ones, so they hold when an upgrade has ended."""
+    bulk_bytes_max = max(DEFAULT_LIMITS.bulk_bytes_max, value_bytes_max + SLACK_BYTES)
+    return Limits(bulk_bytes_max, request_bytes_max=max(DEFAULT_LIMITS.request_bytes_max, bulk_bytes_max))
 
 
 class RequestParser:
@@ -248,6 +256,8 @@ class PureParser:
         self._size += len(data)
         if self._size < self._needed:
             return []
+        if self._length >= _LONG_BYTES and self._size - self._length <= len(data):
+            self._take_long_argument()
         buffer = b"".join(self._chunks)
         requests: list[Request] = []
         at = 0
@@ -264,6 +274,13 @@ class PureParser:
         self._chunks = [rest] if rest else []
         self._size = len(rest)
         return requests
+
+    def _take_long_argument(self) -> None:
+        """It ends in the last chunk. So it is copied once, and not cut out of all chunks together."""
+        last = self._chunks.pop()
+        end = len(last) - (self._size - self._length)
+        self._arguments.append(b"".join((*self._chunks, last[:end])))
+        self._chunks, self._length, self._to_skip = [last[end:]], -1, 2
 
     # Each step returns how many bytes it has used: 0 if there are too few, or after an error.
 

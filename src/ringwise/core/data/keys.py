@@ -25,6 +25,7 @@ BUCKET_NUMBER_BYTES = 2  # the first of them; the incarnation follows
 HASH_BYTES = 6
 POSITION_BITS = 39  # the lower bits of a position, which are from the hash; the slot is above them
 _CUT_BITS = 8 * HASH_BYTES - POSITION_BITS  # the bits of hash48 that a position does not have
+USUAL_KEY_BYTES = 256  # pages and queues are counted in such keys, and have room for fewer long ones
 KEY_BYTES_LIMIT = 0xFFFF  # of the length field; the configured limit is far below
 
 # The upper two bits of an incarnation name the bucket's engine (S6). So a row finds its engine without a topology document.
@@ -33,7 +34,7 @@ ENGINE_SHIFT = 30
 FLUSHES_MASK = (1 << ENGINE_SHIFT) - 1
 
 KEY_AT = BUCKET_BYTES + 2  # where the key begins in a row key
-_SIZES = [size.to_bytes(2, "big") for size in range(257)]  # of most keys
+_SIZES = [size.to_bytes(2, "big") for size in range(USUAL_KEY_BYTES + 1)]  # of most keys
 _HASH_AT = 2 + BUCKET_BYTES
 _REST_AT = _HASH_AT + HASH_BYTES
 _pack_head = Struct(f">H{BUCKET_BYTES}s{HASH_BYTES}s").pack  # it cuts longer bytes
@@ -87,6 +88,11 @@ def is_whole_slot(rkey: bytes) -> bool:
 def key_of(rkey: bytes) -> bytes:
     """The client's key in a row key."""
     return rkey[KEY_AT : KEY_AT + int.from_bytes(rkey[BUCKET_BYTES:KEY_AT], "big")]
+
+
+def extra_room_of(rkey: bytes) -> int:
+    """For how many further keys a long one counts, in a queue that is limited by their number."""
+    return max(0, len(rkey) - KEY_AT - 1) // USUAL_KEY_BYTES
 
 
 def hash48(key: bytes) -> bytes:

@@ -69,6 +69,8 @@ from ringwise.core.data.register import NO_BALLOT, Register, decode, is_register
 from ringwise.core.errors import NotHyperLogLog, WrongType
 from ringwise.core.hybrid_clock import stamp_at
 
+SIBLING_HEAD_BYTES = 1024  # more than a version takes beside its value
+
 
 class Write(msgspec.Struct, frozen=True, omit_defaults=True):
     """A new version, and the context that it replaces (None: everything that the coordinator has)."""
@@ -356,6 +358,11 @@ def registers(record: bytes) -> list[Sibling]:
 def values(record: bytes) -> list[Sibling]:
     """The living plain values and tombstones."""
     return [sibling for sibling in living_versions(record) if is_value(sibling)]
+
+
+def adds_sibling(before: bytes, after: bytes) -> bool:
+    """Whether a write has kept other values, and made the record longer by more than its dot. A deletion never does."""
+    return len(after) - records.size_of(before) > SIBLING_HEAD_BYTES and len(values(after)) > 1
 
 
 def version_at(record: bytes, actor: bytes, counter: int) -> Sibling | None:

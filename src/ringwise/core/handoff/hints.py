@@ -35,7 +35,15 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import SLOTS, slot_of, slot_of_row
 from ringwise.core.data import record, versions
 from ringwise.core.data.collection_sync import SENT_WHOLE_MAX
-from ringwise.core.data.keys import BUCKET_BYTES, HINTS, POSITION_BITS, WHOLE_SLOT, is_memory_row, is_whole_slot
+from ringwise.core.data.keys import (
+    BUCKET_BYTES,
+    HINTS,
+    POSITION_BITS,
+    WHOLE_SLOT,
+    extra_room_of,
+    is_memory_row,
+    is_whole_slot,
+)
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
@@ -109,6 +117,7 @@ class HintedHandoff(NodeProtocol):
         self._owners: dict[NodeId, OwnerHints] = {}  # by target
         self._late = shared.late_writes
         self._sequence = 0
+        self._extra_room = 0  # that the hints with long keys take
         self._loading = 0  # keys to hand over
         self._ticked_ms = 0.0
         # The index after a start.
@@ -145,8 +154,8 @@ class HintedHandoff(NodeProtocol):
 
     def room(self, count: int = 1) -> bool:
         """Whether so many more hints can be kept."""
-        store = self._store
-        return self.waiting + count <= self._config.hints_max and not (store.failed or store.overloaded)
+        store, taken = self._store, self.waiting + self._extra_room
+        return taken + count <= self._config.hints_max and not (store.failed or store.overloaded)
 
     def room_for(self, owner: NodeId, rkeys: Sequence[bytes]) -> bool:
         """Whether hints with these keys can be kept for an owner. Those that it has already need no room."""
@@ -212,6 +221,7 @@ class HintedHandoff(NodeProtocol):
             if void:
                 self._void.append((target, void))
                 self.waiting -= len(void)
+                self._extra_room -= sum(map(extra_room_of, void))
                 hints.sequences = {rkey: n for rkey, n in hints.sequences.items() if rkey[:BUCKET_BYTES] not in ended}
                 hints.queue = deque(rkey for rkey in hints.queue if rkey in hints.sequences)
 
@@ -227,6 +237,7 @@ class HintedHandoff(NodeProtocol):
         hints.sequences[rkey] = self._sequence
         hints.queue.append(rkey)
         self.waiting += 1
+        self._extra_room += extra_room_of(rkey)
 
     def _delete(self, hints: OwnerHints, rkey: bytes) -> None:
         """Deletes a hint. On a fallback node, its row stays until the copy of the key can be deleted, too."""
@@ -234,6 +245,7 @@ class HintedHandoff(NodeProtocol):
         if not hints.sequences:
             hints.whole_slots.clear()
         self.waiting -= 1
+        self._extra_room -= extra_room_of(rkey)
         if self._topology.stores(self._peers.me, slot_of_row(rkey)) or rkey[:BUCKET_BYTES] not in self._live:
             self._log(hints.target, rkey, _MARK_DIGEST, b"")
         else:

@@ -12,7 +12,7 @@ from operator import mul
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.deltas import is_delta
-from ringwise.core.data.keys import is_memory_row, slots_of_range
+from ringwise.core.data.keys import USUAL_KEY_BYTES, is_memory_row, slots_of_range
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import DIGEST_BYTES, DigestsReply, GetDigests, GetHashes, HashesReply, NodeId, encode
@@ -63,7 +63,7 @@ class HashResponder(NodeProtocol):
         self._shared_slots_epoch = 0
         self._waiting: list[tuple[Link, GetHashes, int]] = []  # for the tree; the number counts their ticks
         config = self._config
-        self.bulk_keys = max(1, min(BULK_KEYS, config.frame_bytes_max // (config.key_bytes_max + 2 * DIGEST_BYTES)))
+        self.bulk_keys = max(1, min(BULK_KEYS, config.frame_bytes_max // (USUAL_KEY_BYTES + 2 * DIGEST_BYTES)))
         self.page_keys = min(PAGE_KEYS, self.bulk_keys)
 
     def tick(self) -> None:

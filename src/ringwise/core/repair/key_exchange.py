@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row
+from ringwise.core.data.keys import BUCKET_BYTES, extra_room_of, is_memory_row
 from ringwise.core.data.record import size_of
 from ringwise.core.data.register import decode, is_register
 from ringwise.core.peers import messages
@@ -52,13 +52,14 @@ class KeyExchange(RecordFetch):
         self._settle_register = settle_register
         self._outgoing: deque[Row] = deque()
         self._not_before_ms = 0.0
+        self._room_of_key = 1  # of the longest one since `differing` was empty
 
     def __len__(self) -> int:
         return len(self.differing) + len(self._batch) + len(self._outgoing)
 
     @property
     def full(self) -> bool:
-        return len(self.differing) >= DIFFERING_MAX
+        return len(self.differing) * self._room_of_key >= DIFFERING_MAX
 
     @property
     def is_quiescent(self) -> bool:
@@ -69,6 +70,7 @@ class KeyExchange(RecordFetch):
         if is_memory_row(key.rkey) and not (key.local and key.remote):
             return  # S7: owners evict different keys
         self._tally.differing += 1
+        self._room_of_key = max(self._room_of_key if self.differing else 1, 1 + extra_room_of(key.rkey))
         self.differing.append(key)
 
     @property

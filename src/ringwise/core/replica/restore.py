@@ -23,9 +23,10 @@ from ringwise.core.errors import Failure, Overloaded, RecordDamaged, Refused
 from ringwise.core.hybrid_clock import STAMPS_END
 from ringwise.core.peers.messages import Row, encode_rows
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.wire.frame import MEMBER_FRAME_BYTES_MAX
 
 BATCH_ROWS_MAX = 1_000  # a millisecond or two of the event loop
-BATCH_BYTES_MAX = 64 * 1024 * 1024  # as a frame, so that the largest collection fits
+BATCH_BYTES_MAX = MEMBER_FRAME_BYTES_MAX  # so that the largest record fits
 
 _decoder = msgspec.msgpack.Decoder(Annotated[list[tuple[bytes, bytes]], msgspec.Meta(max_length=BATCH_ROWS_MAX)])
 

@@ -34,6 +34,7 @@ from enum import Enum
 from functools import partial
 from operator import and_
 
+from ringwise.core.data.keys import extra_room_of
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import (
     Answer,
@@ -86,9 +87,11 @@ class Candidates:
         self.epoch = epoch
         self.records: set[DeadRecord] = set()  # to which no owner has objected
         self.by_owner: dict[NodeId, list[DeadRecord]] = {}  # also the others
+        self.room = 0  # that they take, in usual keys
 
     def add(self, record: DeadRecord, owners: Iterable[NodeId]) -> None:
         self.records.add(record)
+        self.room += 1 + extra_room_of(record[0])
         for owner in owners:
             self.by_owner.setdefault(owner, []).append(record)
 
@@ -186,7 +189,7 @@ class TombstoneCollector(NodeProtocol):
 
     def _find(self) -> None:
         """Asks for the next page, if it is time."""
-        is_full = len(self._next.records) >= ROUND_KEYS or self._allowed <= 0
+        is_full = self._next.room >= ROUND_KEYS or self._allowed <= 0
         if (
             self.suspended
             or self._is_finding

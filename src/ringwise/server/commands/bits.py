@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import reduce
 from operator import and_, or_, xor
 from typing import Annotated, TypeAlias
 
@@ -17,6 +16,7 @@ from ringwise.server.execute.view import Ending, Plan, View
 from ringwise.wire.replies import Value
 
 OFFSET_MAX = 2**32 - 1  # as in Redis. A change is also limited by the size of a value
+_PAUSE_FROM_BYTES = 256 * 1024  # BITOP takes a millisecond for such a source
 _BAD_OFFSET = "ERR bit offset is not an integer or out of range"
 _BAD_TYPE = "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
 _ACTIONS = {b"GET": (bits.GET, 2), b"SET": (bits.SET, 3), b"INCRBY": (bits.INCRBY, 3)}  # and how many words follow
@@ -149,7 +149,11 @@ def bitop(view: View, combine: _Operator, target: Key, *sources: bytes) -> Plan[
     if combine is None:  # NOT
         combine, values = xor, [*values, b"\xff" * size]
     if size:
-        result = reduce(combine, (int.from_bytes(value, "little") for value in values))
+        result = int.from_bytes(values[0], "little")
+        for value in values[1:]:
+            if size > _PAUSE_FROM_BYTES:
+                yield from view.pause()
+            result = combine(result, int.from_bytes(value, "little"))
         yield from view.send(target, strings.set_, result.to_bytes(size, "little"))
     else:
         yield from view.send(target, strings.delete)

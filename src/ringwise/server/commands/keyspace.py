@@ -37,7 +37,7 @@ PAGE_NAMES_MAX = 1000  # of SCAN; the node gives about as many (core/coordinator
 SCAN_MS = 250.0
 SCAN_NAMES = 10_000
 # A reply is built in memory; clients that want more keys read them in pages.
-KEYS_MAX = 100_000
+KEYS_MAX, KEYS_BYTES_MAX = 100_000, 32 * 1024 * 1024
 READ_KEYS_MAX = 5_000  # that DBSIZE reads: a fraction of a second
 READ_RECORDS_MAX = 20_000  # with those of deleted and expired keys
 
@@ -116,8 +116,13 @@ def scan(call: Call) -> Pages:
 @_paged
 def keys(call: Call) -> Pages:
     matches, matching, walk = matcher_of(call.arguments[1]), list[bytes](), _Walk()
+    size = 0
     while page := (yield walk):
-        matching.extend(key for key, _ in page.found if matches is None or matches(key))
+        matching += (found := [key for key, _ in page.found if matches is None or matches(key)])
+        if (size := size + sum(map(len, found))) > KEYS_BYTES_MAX:
+            raise CommandError(
+                f"ERR keys of more than {KEYS_BYTES_MAX} bytes match; use SCAN, which returns them in pages"
+            )
         if len(matching) > KEYS_MAX:
             raise CommandError(f"ERR more than {KEYS_MAX} keys match; use SCAN, which returns them in pages")
     return Encoded(b"*%d\r\n%b" % (len(matching), b"".join(map(bulk, matching))))

@@ -29,7 +29,7 @@ Condition: TypeAlias = tuple[int, bytes]  # with the expected value
 _COMPARISONS = {"IFEQ": followed(EQUAL), "IFNE": followed(DIFFERENT)}
 _KEEP_TTL = ()
 
-# A request of a few bytes may name one large value a million times. 64 MiB is as much as 64 of the largest values, and far more
+# A request of a few bytes may name one large value a million times. 64 MiB is as much as four of the largest values, and far more
 # than clients ask for at once; the reply is built in memory, more than once.
 REPLY_BYTES_MAX = 64 * 1024 * 1024
 

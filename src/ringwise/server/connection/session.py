@@ -26,10 +26,8 @@ from ringwise.server.execute.call import Command, CommandTable
 from ringwise.server.execute.transaction import queue_up
 from ringwise.server.node_interface import Node
 from ringwise.wire.replies import error
-from ringwise.wire.resp import NOT_HTTP, NOT_TLS, Limits, Request, RequestParser
+from ringwise.wire.resp import NOT_HTTP, NOT_TLS, Request, RequestParser, limits_for
 
-# An argument that is longer than a value by more than this is skipped, not kept.
-VALUE_SLACK_BYTES = 1024 * 1024
 # Unanswered operations of a connection: as many as keep a pipeline busy, but few until its replies have proved small,
 # since 1,000 requests of 20 bytes may ask for 1,000 values of a megabyte.
 WINDOW_MIN = 32
@@ -107,7 +105,7 @@ class Session(Client):
         config = node.config
         self._table = table
         self._value_max = config.value_bytes_max
-        self._parser = RequestParser(Limits(bulk_bytes_max=config.value_bytes_max + VALUE_SLACK_BYTES))
+        self._parser = RequestParser(limits_for(config.value_bytes_max))
         self._write = write
         self._close = close
         self._unsent_bytes = unsent_bytes

@@ -20,7 +20,7 @@ from ringwise.server.connection.reply_batch import ReplyBatch
 from ringwise.server.errors import CommandError, wrong_arity
 from ringwise.server.node_interface import Node
 from ringwise.wire.replies import OK, Simple, Value, encode, error
-from ringwise.wire.resp import DEFAULT_LIMITS, Oversized, Request
+from ringwise.wire.resp import Oversized, Request, limits_for
 
 
 class Call(Struct, Sink, eq=False):
@@ -194,7 +194,7 @@ def misfit(client: Client, command: Command | None, arguments: Request) -> Failu
             return CommandError(unknown_command(arguments))
         if arguments.argument_bytes:
             return ValueTooLong(arguments.argument_bytes, client.node.config.value_bytes_max)
-        limit = DEFAULT_LIMITS.request_bytes_max
+        limit = limits_for(client.node.config.value_bytes_max).request_bytes_max
         return CommandError(f"ERR a request has at most {limit} bytes; send it in several")
     if command.name == "exec":  # ends the batch that is being queued; other commands spoil it
         client.queue = client.watch = None

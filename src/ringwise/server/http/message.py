@@ -22,6 +22,7 @@ from ringwise.core.errors import (
     KeyTooLong,
     Refused,
     Relayed,
+    SiblingsTooLarge,
     UnknownLevel,
     UnknownOutcome,
     ValueTooLong,
@@ -104,6 +105,7 @@ _BY_CODE = {
 _BY_KIND: list[tuple[type[Failure], int, str]] = [
     (KeyTooLong, 400, "key_too_long"),
     (ValueTooLong, 413, "value_too_large"),
+    (SiblingsTooLarge, 413, "value_too_large"),
     (UnknownLevel, 400, "bad_level"),
     (ImpossibleLevel, 400, "bad_level"),
     (BadContext, 409, "bad_context"),

@@ -30,7 +30,7 @@ from ringwise.core.consistency import Level
 from ringwise.core.coordinator.keyspace.verdicts import ByOwner, Names, agreed, verdict_on
 from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.data import versions
-from ringwise.core.data.keys import KEY_AT, POSITION_BITS, position_of
+from ringwise.core.data.keys import KEY_AT, POSITION_BITS, USUAL_KEY_BYTES, position_of
 from ringwise.core.data.outline import outline
 from ringwise.core.data.record import size_of
 from ringwise.core.data.register import decode
@@ -119,8 +119,8 @@ class ScanCoordinator(NodeProtocol):
         self._requests: dict[int, _NameRequest] = {}  # unanswered, by id
         self._resting: list[_PageInProgress] = []  # until the next tick, in the middle of keys with one position
         self._rotation = 0  # spreads the requests over the owners
-        # As many names as fit into a frame.
-        self.count_max = max(1, self._config.frame_bytes_max // (self._config.key_bytes_max + 8))
+        # As many names as fit into a frame. The store ends a page of long ones earlier.
+        self.count_max = max(1, self._config.frame_bytes_max // (USUAL_KEY_BYTES + 8))
 
     def scan(
         self,

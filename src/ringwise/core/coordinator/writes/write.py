@@ -39,6 +39,7 @@ from ringwise.core.errors import (
     Overloaded,
     QuorumNotReached,
     Replaced,
+    SiblingsTooLarge,
     UnknownOutcome,
     WritesStopped,
     as_unknown,
@@ -193,6 +194,9 @@ class WriteCoordinator(NodeProtocol):
         elif stamp <= greatest:
             stamp = self._clock.issue()
         record = self._dots.write(local_record, write, stamp)
+        if len(record) > (limit := self._config.siblings_bytes_max) and versions.adds_sibling(local_record, record):
+            sink.failed(index, SiblingsTooLarge(len(record), limit))
+            return
         self.batches.add(batch, slot, rkey, local_record, record, sink, index)
 
     # -- records that were read

@@ -1,0 +1,70 @@
+"""The longest keys and values on real nodes: each engine, HTTP, hints, a restart, a backup, an export, and twenty writers."""
+
+from __future__ import annotations
+
+import http.client
+from pathlib import Path
+from urllib.parse import quote
+
+import pytest
+import redis
+
+from .backup_commands import ringwise, running
+from .conftest import PATIENCE_S, until
+
+VALUE = bytes(range(256)) * 65536
+KEYS = [(b"%d\xff" % number).rjust(16 * 1024, b"\xfe") for number in range(100)]  # only their ends differ
+BUCKETS = {0: "lsm", 1: "btree", 2: "memory"}
+
+
+def connect(port: int, bucket: int = 0) -> redis.Redis:
+    return redis.Redis(port=port, db=bucket, socket_timeout=PATIENCE_S)
+
+
+def expect_all(port: int, buckets=BUCKETS) -> None:
+    for bucket in buckets:
+        with connect(port, bucket) as client:
+            assert sorted(client.scan_iter(count=1000)) == sorted(KEYS)
+            assert len(client.scan(0, count=1000)[1]) < 40, "a page of long keys is short"
+            assert client.mget(KEYS[1:]) == [b"small"] * 99
+            assert client.get(KEYS[0]) == VALUE
+
+
+@pytest.mark.long
+def test_they_pass_engines_hints_restarts_backups_and_exports(tmp_path: Path) -> None:
+    with running(tmp_path / "first", 3) as cluster:
+        for bucket in (1, 2):
+            ringwise("bucket", "set", bucket, "--engine", BUCKETS[bucket], "--port", cluster.port)
+        cluster.kill(3)
+        for bucket in BUCKETS:
+            with connect(cluster.port, bucket) as client:
+                client.mset(dict.fromkeys(KEYS[1:], "small"))
+                client.set(KEYS[0], VALUE)
+        cluster.command("dev", "start", "n3")
+        with connect(cluster.port) as client:
+            until(lambda: not client.info()["hints_waiting"], "the hints are handed over")
+        ringwise("backup", tmp_path / "backups", "--port", cluster.port)
+        ringwise("export", tmp_path / "export.jsonl", "--port", cluster.port)
+        cluster.stop()
+        cluster.start()
+        expect_all(cluster.port + 2)
+    with running(tmp_path / "second", 1) as cluster:
+        ringwise("restore", tmp_path / "backups", "--port", cluster.port)
+        expect_all(cluster.port)
+        with connect(cluster.port) as client:
+            client.flushall()
+        ringwise("import", tmp_path / "export.jsonl", "--port", cluster.port)
+        expect_all(cluster.port, [0])
+
+
+def test_http_takes_them_and_shows_several_siblings(shared) -> None:
+    connection = http.client.HTTPConnection("127.0.0.1", shared.port + 1000, timeout=PATIENCE_S)
+    path = f"/api/v1/kv/{quote(KEYS[0])}"
+    connection.request("PUT", path, VALUE, {"Content-Type": "application/octet-stream"})
+    with connection.getresponse() as answer:
+        assert answer.status == 200, answer.read(300)
+        answer.read()
+    connection.request("GET", f"{path}?raw")
+    with connection.getresponse() as answer:
+        assert answer.read() == VALUE
+    connection.close()
