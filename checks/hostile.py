@@ -289,6 +289,7 @@ class Result:
     idle_ms: float = 0.0  # the slowest answer before the crowd came
     slowest_ms: float = 0.0  # and while it was there
     slowest_by_node_ms: dict[str, int] = field(default_factory=dict)
+    memory_mb: int = 0  # the most that a node has used by then
     kept: int = 0  # keys and members whose last write was acknowledged
     lost: list[str] = field(default_factory=list)
     during: list[Status] = field(default_factory=list)
@@ -399,6 +400,7 @@ class Play:
             name: round(slowest_ms([each for each in during if each.port == port])) for port, name in names.items()
         }
         result.lost += seen.wrong
+        result.memory_mb = max((peak_mb(node) for node in site.nodes if node.answers()), default=0)
 
     def _afterwards(self, site: Site, works: list[Iterator[Write]]) -> None:
         result = self.result
@@ -439,6 +441,11 @@ class Play:
             failures.append(f"`ringwise status` still needs attention {CALM_S:g} s later: {result.after}")
 
 
+def peak_mb(node: servers.Node) -> int:
+    with client_of(node.port) as client:
+        return int(client.info("memory")["used_memory_peak"]) // MEBIBYTE
+
+
 def slowest_ms(operations: Sequence[Operation]) -> float:
     return max((each.seconds * 1000 for each in operations), default=0.0)
 
@@ -451,6 +458,7 @@ HEADINGS = (
     "bystander: slowest ms idle",
     "in the crowd",
     "errors",
+    "MiB of a node",
     "kept",
     "lost",
     "`status`",
@@ -469,6 +477,7 @@ def rows(results: list[Result]) -> list[list[str]]:
             f"{result.idle_ms:,.0f}",
             f"{result.slowest_ms:,.0f}",
             f"{sum(result.bystander_errors.values()):,}",
+            f"{result.memory_mb:,}",
             f"{result.kept:,}",
             f"{len(result.lost):,}",
             ", ".join(map(str, sorted({look.code for look in result.during}))),

@@ -5,6 +5,8 @@ Replies that Redis 7 has too are also compared with a real redis-server (test_di
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from tests.server.differential import (
     ADD,
@@ -165,7 +167,8 @@ def test_msetnx_takes_one_group() -> None:
 
 def test_a_value_beyond_the_limit_is_refused() -> None:
     node = FakeNode()
-    client, long = Client(node), b"v" * (node.config.value_bytes_max + 1)
+    node.config = replace(node.config, value_bytes_max=1000)
+    client, long = Client(node), b"v" * 1001
     assert "the limit is" in client("SETNX k", long)
     assert not node.log
     client("SET k old")

@@ -26,8 +26,9 @@ from ringwise.runtime.sockets import address_text, keep_alive, send_at_once
 from ringwise.runtime.turn import Turn
 from ringwise.wire.frame import MEMBER_FRAME_BYTES_MAX, FrameDamaged, FrameReader
 
-# A fast network sends this in a tenth of a second. Requests behind more data would miss their deadlines.
-SEND_BUFFER_BYTES_MAX = 8 * 1024 * 1024
+# Each of a peer's two windows may have sent one largest value (core/peers/window.py). If that filled the buffer, small requests
+# would have to wait behind all large ones.
+SEND_BUFFER_BYTES_MAX = 40 * 1024 * 1024
 HELLO_TIMEOUT_S = 2.0  # a node that accepts connections has recovered its log, and has no reason to be late
 SILENCE_MS_MAX = 10_000  # without acknowledgements, before TCP ends a connection; requests miss their deadlines earlier
 FULL_S = 2.0  # a buffer that is full for so long has more than a burst

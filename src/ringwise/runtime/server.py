@@ -104,8 +104,7 @@ class Connection:
         if self._socket is None or self._closing:
             return
         self._server.clients.sent_bytes += len(data)
-        sent = 0
-        if not self._write_buffer:
+        if not self._write_buffer and len(data) <= SEND_BYTES:
             try:
                 sent = self._send(data)
             except (BlockingIOError, InterruptedError):
@@ -115,11 +114,12 @@ class Connection:
                 return
             if sent == len(data):
                 return
+            data = data[sent:]
         if len(data) <= SEND_BYTES:
-            self._write_buffer.append(data[sent:])
+            self._write_buffer.append(data)
         else:  # in pieces, or each send would copy all the rest
-            self._write_buffer += [memoryview(data)[at : at + SEND_BYTES] for at in range(sent, len(data), SEND_BYTES)]
-        self._write_buffer_bytes += len(data) - sent
+            self._write_buffer += [memoryview(data)[at : at + SEND_BYTES] for at in range(0, len(data), SEND_BYTES)]
+        self._write_buffer_bytes += len(data)
         self._update_events()
         if self._write_buffer_bytes > WRITE_BUFFER_BYTES_MAX and not self._session_paused and self.session is not None:
             self._session_paused = True
@@ -456,13 +456,14 @@ class ClientServer:
         return max(READ_BYTES_MIN, int(TURN_READ_BYTES_MAX / self.node.now.slowness))
 
     def _read_large_senders(self, ready: list[Connection]) -> None:
-        """Reads from clients that send much. After a whole request, a client goes to the end of the queue."""
+        """Reads from clients that send much. The first one is read until it has sent a whole request, and then goes to the end of
+        the queue. So few requests are unfinished at a time."""
         if self._congested():
             for connection in ready:
                 connection.suspend(True)
             self._suspended_connections += ready
             return
-        ready.sort(key=lambda connection: connection.last_served)
+        ready.sort(key=lambda connection: (connection.last_served, connection.address))
         clients, budget_bytes = self.clients, self.turn_read_bytes
         for connection in ready:
             before = clients.commands_total

@@ -112,10 +112,11 @@ class Peers:
         Writes to another data centre do not count: clients here do not wait for it (R10).
         """
         high = self._config.queue_bytes_high
-        peers = self._queues - self._unavailable
-        for peer in peers:
-            ordinary, nested = self._windows[peer]
-            if nested.queued_bytes >= high or (ordinary.queued_bytes >= high and peer not in self._distant):
+        for peer in self._with_windows - self._unavailable:
+            ordinary, nested = self._windows.get(peer, (None, None))
+            if nested is not None and nested.is_congested(high):
+                return True
+            if ordinary is not None and ordinary.is_congested(high) and peer not in self._distant:
                 return True
         return False
 

@@ -35,6 +35,11 @@ class Window:
         """Whether one more request may be sent. Its size does not matter, because even the largest has to pass."""
         return self.sent_bytes < self._bytes_max
 
+    def is_congested(self, queued_bytes_high: int) -> bool:
+        """Whether so many bytes wait, or a request of several windows is unanswered. Each node works on such a one for tens of
+        milliseconds, so a small request must not meet one on each of its ways."""
+        return self.queued_bytes >= queued_bytes_high or self.sent_bytes >= 3 * self._bytes_max
+
     def has_keys(self, rkeys: Sequence[bytes]) -> bool:
         """Whether a request for one of these keys waits."""
         return not self._keys.keys().isdisjoint(rkeys)
