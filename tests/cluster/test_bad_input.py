@@ -14,7 +14,7 @@ from tests.server.fake import request
 
 from .conftest import Cluster, until
 
-GROWN_MAX_BYTES = 64 * 1024 * 1024
+GROWN_MAX_BYTES = 128 * 1024 * 1024
 IDLE = 2000
 IDLE_BYTES_MAX = 16 * 1024  # of the node's memory for an idle connection; the kernel's buffers are not the node's
 

@@ -32,7 +32,7 @@ def expect_all(port: int, buckets=BUCKETS) -> None:
 
 @pytest.mark.long
 def test_they_pass_engines_hints_restarts_backups_and_exports(tmp_path: Path) -> None:
-    with running(tmp_path / "first", 3) as cluster:
+    with running(tmp_path, 3) as cluster:
         for bucket in (1, 2):
             ringwise("bucket", "set", bucket, "--engine", BUCKETS[bucket], "--port", cluster.port)
         cluster.kill(3)
@@ -48,6 +48,7 @@ def test_they_pass_engines_hints_restarts_backups_and_exports(tmp_path: Path) ->
         cluster.stop()
         cluster.start()
         expect_all(cluster.port + 2)
+    (tmp_path / "second").mkdir()
     with running(tmp_path / "second", 1) as cluster:
         ringwise("restore", tmp_path / "backups", "--port", cluster.port)
         expect_all(cluster.port)
@@ -57,7 +58,7 @@ def test_they_pass_engines_hints_restarts_backups_and_exports(tmp_path: Path) ->
         expect_all(cluster.port, [0])
 
 
-def test_http_takes_them_and_shows_several_siblings(shared) -> None:
+def test_http_takes_them(shared) -> None:
     connection = http.client.HTTPConnection("127.0.0.1", shared.port + 1000, timeout=PATIENCE_S)
     path = f"/api/v1/kv/{quote(KEYS[0])}"
     connection.request("PUT", path, VALUE, {"Content-Type": "application/octet-stream"})
