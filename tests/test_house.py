@@ -169,8 +169,6 @@ def test_what_is_pure_stays_pure(room: str) -> None:
         assert not names & IMPURE, file.name
         tree = ast.parse(file.read_text())
         calls = {ast.unparse(node.func) for node in ast.walk(tree) if isinstance(node, ast.Call)}
-        if file.name == "shared_map.py":  # its hashes never leave the process
-            calls.discard("hash")
         assert not {
             call for call in calls if call == "hash" or (call.startswith("random.") and call != "random.Random")
         }

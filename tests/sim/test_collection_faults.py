@@ -4,18 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import replace
-from typing import Any
 
 import pytest
 from msgspec import structs
 from tests.sim.planted import SEEDS_MAX, Fault, Patch, expect_caught, planting_test, replace_operation, run_short
 from tests.sim.scenarios import ADDING, ADDING_MEMBERS, FIELDS, KILLS, NETWORK, SCORED
 
-from ringwise.core.data import collection_changes, collection_merge, collection_sync, versions
+from ringwise.core.data import collection_changes, collection_merge, collection_sync, deltas, versions
 from ringwise.core.data.causal_context import DotSet
-from ringwise.core.data.collection_changes import Covered
 from ringwise.core.data.deltas import Revisions
-from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.record import Dot
 from ringwise.core.operations.sets import set_add
 from ringwise.sim.scenario import LONG_TURN_MS, Scenario
@@ -36,7 +33,7 @@ RESTARTS = replace(KILLS, mix=ADDING_MEMBERS, memtable_bytes=4_000, segment_byte
 
 def many_steps(patch: Patch) -> None:
     """This is no fault: small collections remember their last changes as large ones do, and send those instead of everything."""
-    patch.setattr(collection_changes, "REVISIONS_SHARE", 0.01)
+    patch.setattr(deltas, "REVISIONS_SHARE", 0.01)
 
 
 def gap_taken_for_seen(patch: Patch) -> None:
@@ -58,12 +55,8 @@ def missing_change_taken_for_applied(patch: Patch) -> None:
 
 def removal_without_names(patch: Patch) -> None:
     """The delta of a removal does not name the members, so other owners do not find them."""
-    written = collection_changes.after_write
-
-    def nameless(state: IndexedCollection, made: Any, covered: Covered, generic: Any) -> bytes:
-        return written(state, made, structs.replace(covered, names=()), generic)
-
-    patch.setattr(collection_changes, "after_write", nameless)
+    delta_of = collection_changes.delta_of
+    patch.setattr(collection_changes, "delta_of", lambda *given: structs.replace(delta_of(*given), names=[]))
 
 
 def new_changes_not_sent(patch: Patch) -> None:

@@ -73,7 +73,7 @@ def test_the_log_gets_only_the_change(scene: Scene) -> None:
     scene.add(b"one more")
     assert scene.logged < 200
     assert (
-        is_delta(as_sent(scene.state.revisions[-1].base, scene.state)[1])
+        is_delta(as_sent(scene.state.revisions.last.base, scene.state)[1])
         if isinstance(scene.state, IndexedCollection)
         else False
     )

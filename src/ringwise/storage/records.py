@@ -21,6 +21,8 @@ from math import inf
 
 from ringwise.core.cluster.document import BucketRules
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
+from ringwise.core.data.collection_changes import after_own_delta
+from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES, key_of, storage_key
 from ringwise.core.data.record import CHECKSUM_BYTES, Indexed, size_of
 from ringwise.core.data.register import is_register
@@ -98,14 +100,17 @@ class Records:
         self._written_rkeys.append(rkey)
         self._written_before.append(before)
         self._written_records.append(record)
-        if type(record) is not bytes and isinstance(record, Indexed) and rkey not in table:
-            self._collection_bytes += record.memory_size
+        if type(record) is not bytes and isinstance(record, Indexed):
+            self._count_collection(table.get(rkey), record)
         elif not record and not rkey.startswith(HINTS.prefix):
             self._removed += 1
             self._removed_bytes += len(rkey) + size_of(before)
         table[rkey] = record
         if self._memory_buckets and (bucket := self._memory_buckets.get(rkey[:BUCKET_BYTES])):
             bucket.put(slot, rkey, record)
+
+    def _count_collection(self, replaced: bytes | None, record: Indexed) -> None:
+        self._collection_bytes += record.memory_size - (replaced.memory_size if isinstance(replaced, Indexed) else 0)
 
     def peek_many(self, slots: Sequence[int], rkeys: Sequence[bytes]) -> list[bytes | None]:
         """`find` for background work on many keys: it keeps none from being evicted, and asks no engine. HOT"""
@@ -135,10 +140,11 @@ class Records:
     def replace_many(
         self, slots: Sequence[int], rkeys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
     ) -> list[int]:
-        """Put each record that was made from the present one, by its base, or that has no present one. Returns the positions
-        of the others. HOT: `find` and `put` for a frame of writes, in one loop."""
+        """Put each record that was made from the present one, by its base, or that has no present one. A delta that was made
+        from the present state is applied. Returns the positions of the others. HOT: `find` and `put` for a frame, in one loop."""
         tables, has_older, note_before = self.tables, self._has_older, self._written_before.append
         others: list[int] = []
+        records = list(records)
         unlisted = b"?" if has_older else b""  # the first is no base
         for position, rkey in enumerate(rkeys):
             table = tables[slots[position]]
@@ -148,7 +154,9 @@ class Records:
                 found = self._find_older(slot, rkey) if present == b"?" else present
                 if found is None:
                     found = self._reads.read_now(slot, rkey, len(base) > CHECKSUM_BYTES)  # a delta needs it again
-                if found is None or (
+                if type(found) is IndexedCollection and (state := after_own_delta(found, base, records[position])):
+                    records[position] = state
+                elif found is None or (
                     found[:CHECKSUM_BYTES] != base
                     # Without a record here, it is taken unless it is a delta, or a state that the owners vote on.
                     and (found or len(base) > CHECKSUM_BYTES or is_register(records[position]))
@@ -157,13 +165,16 @@ class Records:
                     continue
                 present = found
             note_before(present)
-            table[rkey] = records[position]
+            record = records[position]
+            if type(record) is not bytes and isinstance(record, Indexed):
+                self._count_collection(table.get(rkey), record)
+            table[rkey] = record
         if others:
             replaced = bytearray(b"\x01") * len(rkeys)
             for position in others:
                 replaced[position] = 0
             slots, rkeys = tuple(compress(slots, replaced)), tuple(compress(rkeys, replaced))
-            records = tuple(compress(records, replaced))
+            records = list(compress(records, replaced))
         self._written_slots += slots
         self._written_rkeys += rkeys
         self._written_records += records

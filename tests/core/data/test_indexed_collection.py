@@ -27,7 +27,14 @@ from tests.core.data.map_changes import MEGABYTE, change
 from tests.core.data.replicas import NOW_MS, Replica, replicas
 from tests.core.forms import ALWAYS, NEVER, opening
 
-from ringwise.core.data import collection_changes, collection_excerpts, collection_sync, deltas, record, versions
+from ringwise.core.data import (
+    collection_excerpts,
+    collection_sync,
+    deltas,
+    in_place_map,
+    record,
+    versions,
+)
 from ringwise.core.data import counter as counters
 from ringwise.core.data import indexed_collection as rows
 from ringwise.core.data import or_map as maps
@@ -40,7 +47,6 @@ from ringwise.core.data.dots import DotSource
 from ringwise.core.data.hyperloglog import ESTIMATE
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.or_map import HASH, SORTED
-from ringwise.core.data.sorted_index import SortedIndex
 from ringwise.core.data.sorted_ranges import LEX, RANK, SCORE, Range, ranked
 from ringwise.core.errors import Failure, RecordDamaged, WrongType
 from ringwise.core.operations.copy import forget, read_context
@@ -391,10 +397,7 @@ def test_what_is_remembered_is_bounded() -> None:
         change(node, AddMembers((b"x%d" % each,), MEGABYTE))
     assert isinstance(node.state, IndexedCollection)
     assert 20 < len(node.state.revisions) < 200
-    assert (
-        sum(len(step.delta) for step in node.state.revisions)
-        <= node.state.totals.size // collection_changes.REVISIONS_SHARE
-    )
+    assert node.state.revisions.size <= 2 * deltas.RECENT_BYTES
     change(node, AddMembers((b"y" * 100_000,), MEGABYTE))
     change(node, AddMembers((b"z",), MEGABYTE))
     assert isinstance(node.state, IndexedCollection)
@@ -476,7 +479,7 @@ def test_what_was_deleted_once_is_no_dearer_for_ever() -> None:
     change(node, SetScores(tuple((b"m%d" % each, 1.0) for each in range(1000)), 0, MEGABYTE))
     change(node, AddToScore(b"new", 2.0, 0, MEGABYTE))
     state = rows.as_indexed(node.state)
-    assert state is not None and state.baseless
+    assert state is not None and state.totals.baseless
     fields = maps.Fields.of_rows(state, NOW_MS)
     assert fields is not None and fields.score(b"new") == 2.0 and fields.count == 1001
 
@@ -537,21 +540,6 @@ def test_a_value_written_beside_is_kept() -> None:
     assert len(versions.siblings(a.state, NOW_MS)) == 2
 
 
-PLACES = st.tuples(st.integers(0, 3).map(float), st.sampled_from([b"a", b"b", b"c", b"d"]))
-
-
-@given(st.lists(st.tuples(st.booleans(), PLACES, st.integers(0, 30)), max_size=40))
-def test_an_order_serves_every_state(steps: list[tuple[bool, tuple[float, bytes], int]]) -> None:
-    states: list[tuple[SortedIndex, set[tuple[float, bytes]]]] = [(SortedIndex(), set())]
-    for adds, place, at in steps:
-        order, model = states[at % len(states)]
-        if adds != (place in model):
-            changed = model ^ {place}
-            states.append((order.changed([] if adds else [place], [place] if adds else []), changed))
-        order, model = states[(at * 7) % len(states)]
-        assert list(order.members()) == sorted(model)
-
-
 def test_thousands_of_writes_are_what_they_are_as_bytes() -> None:
     """What the histories above are too short for: many rows, long chains of states, the order kept throughout."""
     rng = Random(7)
@@ -582,20 +570,19 @@ def test_steps_of_states_that_share_a_list_are_their_own(seed: int) -> None:
     """Beside tuples: whichever state is followed, and however much was forgotten."""
     rng = Random(seed)
     states = [(deltas.Revisions(), tuple[deltas.Revision, ...]())]
-    for number in range(3_000):
+    size = rng.choice((400, 90_000, 600_000))
+    for number in range(1_000):
         steps, model = states[-1] if rng.random() < 0.9 else rng.choice(states)
-        step = deltas.Revision(b"%08d" % number, Progress({}), (), bytes(rng.choice((1, 10, 200))))
-        size_max = rng.choice((400, 30_000, 2_000_000))
-        size = sum(len(each.delta) + deltas.REVISION_BYTES for each in (*model, step))
-        kept = list(model)
-        while kept and (len(kept) >= deltas.STEPS_MAX or size > size_max):
-            size -= len(kept.pop(0).delta) + deltas.REVISION_BYTES
-        states.append((steps.and_then(step, size_max), (*kept, step)))
+        stamp = number * deltas.RECENT_STAMPS
+        step = deltas.Revision(b"%08d" % number, Progress({}), (), bytes(rng.choice((1, 10, 200))), stamp)
+        states.append((steps.and_then(step, size), (*model, step)))
         del states[:-5]
-        assert len(states[-1][0]._all) <= 2 * deltas.STEPS_MAX + 1
-    for steps, model in states:
-        assert (len(steps), tuple(steps), steps[:], steps[-1]) == (len(model), model, list(model), model[-1])
+    size_max = max(size // deltas.REVISIONS_SHARE, deltas.REVISIONS_BYTES_MIN)
+    for steps, whole in states:
+        model = whole[-len(steps) :]
+        assert (tuple(steps), steps.last) == (model, model[-1])
         assert steps.size == sum(len(step.delta) + deltas.REVISION_BYTES for step in model)
+        assert size_max // 4 < steps.size <= size_max or model == whole
         at = rng.randrange(len(model))
         assert steps.after(model[at].base) == list(model[at:])
         assert steps.after(b"another") is None
@@ -612,15 +599,15 @@ def test_an_increment_is_refused_without_a_look_at_all_of_a_collection(monkeypat
             Increment(1).apply(replicas()[1].dots, held, 99, NOW_MS)
 
 
-def orders() -> int:
+def notes() -> int:
     """How many are alive."""
     gc.collect()
-    return sum(type(each) is SortedIndex for each in gc.get_objects())
+    return sum(type(each) is in_place_map._Note for each in gc.get_objects())
 
 
 def test_a_state_that_came_as_bytes_does_not_keep_what_came_since() -> None:
     with opening(ALWAYS):
-        dots, before = DotSource(b"nodeid", b"inca"), orders()
+        dots, before = DotSource(b"nodeid", b"inca"), notes()
         first = SetScores(((b"m", 1.0), (b"n", 2.0)), 0, MEGABYTE).apply(dots, b"", 1, NOW_MS)
         held = rows.indexed_if_large(record.encoded(first))
         for number in range(50):
@@ -628,13 +615,13 @@ def test_a_state_that_came_as_bytes_does_not_keep_what_came_since() -> None:
             assert state is not None
             assert len(state.in_order()) == number + 2
             held = SetScores(((b"n%d" % number, 1.0),), 0, MEGABYTE).apply(dots, held, number + 2, NOW_MS)
-        assert orders() - before < 5
+        assert notes() - before < 10
 
 
 def test_a_state_that_was_written_out_whole_does_not_keep_what_came_since() -> None:
     """A flush writes it out, and then a leaderboard may change a million times before the next one."""
     with opening(ALWAYS):
-        dots, before = DotSource(b"nodeid", b"inca"), orders()
+        dots, before = DotSource(b"nodeid", b"inca"), notes()
         held = b""
         for number in range(50):
             score = SetScores(((b"m", float(number)), (b"n%d" % number, 1.0)), 0, MEGABYTE)
@@ -644,4 +631,4 @@ def test_a_state_that_was_written_out_whole_does_not_keep_what_came_since() -> N
             assert len(state.in_order()) == number + 2
             if number < 10:
                 assert record.encoded(held)
-        assert orders() - before < 5
+        assert notes() - before < 10

@@ -12,7 +12,7 @@ from tests.core.forms import both_forms as both_forms
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import BucketRules
-from ringwise.core.data import collection_changes, list_rows, versions
+from ringwise.core.data import deltas, list_rows, versions
 from ringwise.core.data.collection_sync import as_sent
 from ringwise.core.data.or_list import elements
 from ringwise.core.data.or_map import LIST
@@ -102,7 +102,7 @@ def random_operation(rng, size):
 
 @pytest.mark.parametrize("late", [0, 0.02, 0.1])
 def test_deltas_in_any_order_give_what_the_merge_of_whole_states_gives(late, monkeypatch):
-    monkeypatch.setattr(collection_changes, "REVISIONS_SHARE", 0.01)
+    monkeypatch.setattr(deltas, "REVISIONS_SHARE", 0.01)
     rng, nodes = random.Random(late), replicas()
     unread = {node.name: [] for node in nodes}
     for _ in range(80):

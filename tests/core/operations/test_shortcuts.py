@@ -11,7 +11,6 @@ from ringwise.core.data import versions
 from ringwise.core.data.collection_changes import covering
 from ringwise.core.data.counter import VisibleValue
 from ringwise.core.data.dots import DotSource
-from ringwise.core.data.indexed_collection import ORDERED_FROM
 from ringwise.core.data.or_map import score_bytes
 from ringwise.core.errors import Failure
 from ringwise.core.hybrid_clock import stamp_at
@@ -80,6 +79,6 @@ def test_shortcuts_give_the_same_records_and_results(form, monkeypatch):
 def test_a_large_sorted_set_is_in_order_before_its_first_range_is_read(parts):
     draft = Draft(b"", 1000, 1000, DotSource(bytes(6), b"inc1"), Stopped(0, stamp_at(1000)), BUCKET)
     for number, part in enumerate(parts):
-        members = [(b"%d:%d" % (number, i), score_bytes(i)) for i in range(int(part * ORDERED_FROM) - 1)]
+        members = [(b"%d:%d" % (number, i), score_bytes(i)) for i in range(int(part * 500) - 1)]
         maps.score_set(draft, 0, 0, *(each for pair in members for each in pair))
     assert draft.record.sorted_index is not None

@@ -11,7 +11,7 @@ seen. Each context has exactly one token.
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterable, Mapping
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 import msgspec
 from xxhash import xxh32_digest
@@ -72,7 +72,7 @@ class HasDots(Protocol):
     def cloud(self) -> Iterable[Dot]: ...
 
 
-class Progress(NamedTuple):
+class Progress(msgspec.Struct, frozen=True, gc=False):
     """Which changes a state contains: all those of its vector and cloud, but for the missing ones.
 
     A change is *missing* if the state has seen its dot, but lacks some of its effects: a later change, which covers it, or an

@@ -1,14 +1,14 @@
-"""Changes of an indexed collection (indexed_collection.py): a delta makes the next state, which shares the rest (V3)."""
+"""Changes of an indexed collection (indexed_collection.py): a delta is applied in place (V3).
+
+`with_delta` does that for the coordinator and for the other owners. It gives exactly the state that `versions.merge_states`, the
+join of two complete states, would give: tests/core/data/test_in_place.py compares them.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
-from functools import reduce
-from operator import attrgetter, xor
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
+from operator import attrgetter
 from typing import TypeAlias
-
-from msgspec import structs
-from xxhash import xxh3_64_intdigest
 
 from ringwise.core.data import deltas
 from ringwise.core.data import record as records
@@ -17,19 +17,22 @@ from ringwise.core.data.counter import is_session
 from ringwise.core.data.deltas import Revision
 from ringwise.core.data.indexed_collection import (
     ELEMENT,
-    ORDERED_FROM,
     OTHERS_MAX,
-    ROLE_CHARS,
     IndexedCollection,
+    Rows,
     as_indexed,
     create,
     encode,
     name_of,
+    unshared,
 )
-from ringwise.core.data.list_rows import ListRows
-from ringwise.core.data.or_set import MARK
+from ringwise.core.data.list_rows import ListRows, Row
+from ringwise.core.data.or_map import score_in_row
 from ringwise.core.data.record import (
     CHECKSUM_BYTES,
+    DELTA,
+    FORM_AT,
+    ROW_TYPES,
     Delta,
     Dot,
     Record,
@@ -39,10 +42,11 @@ from ringwise.core.data.record import (
     is_row,
 )
 
-REVISIONS_SHARE = (
-    4  # revisions take at most this part of the versions' size: the complete state costs little more to send
-)
-_dot_of, _stamp_of = attrgetter("actor", "counter"), attrgetter("stamp")
+_dot_of = attrgetter("actor", "counter")
+_DELTA_FORM = bytes([DELTA])
+_NO_ROWS: Mapping[bytes, Row | None] = {}
+# What a delta means for a state: the progress after it, its complete changes, the versions that come, and the dots that go.
+_News: TypeAlias = tuple[Progress, tuple[Dot, ...], list[Sibling], Set[Dot]]
 Join: TypeAlias = Callable[[Record, Record], Record]  # `versions.merge_states`, which joins any two states
 
 
@@ -59,8 +63,20 @@ def covering(versions: Collection[Sibling]) -> Covered:
     """The context that covers exactly these versions."""
     if not versions:
         return _NOTHING_COVERED
-    names = {name_of(each) for each in versions if is_row(each)}
-    return Covered([], sorted(dots_in(versions)), names=tuple(sorted(names)))
+    delta = delta_of([], versions)
+    return Covered([], delta.covered, names=tuple(delta.names))
+
+
+def delta_of(new: list[Sibling], replaced: Collection[Sibling]) -> Delta:
+    """A write of new versions, whose dots are in ascending order, in the place of some. HOT"""
+    names, covered = [], []
+    for each in replaced:
+        covered.append((each.actor, each.counter))
+        if each.content_type.startswith(ROW_TYPES):
+            names.append(name_of(each))
+    if len(covered) > 1:
+        return Delta(sorted(set(names)), sorted(set(covered)), new)
+    return Delta(names, covered, new)
 
 
 def after_write(state: IndexedCollection, new: Sequence[Sibling], covered: Covered, generic: Join) -> bytes:
@@ -75,6 +91,20 @@ def after_delta(state: IndexedCollection, delta: Delta, generic: Join, encoded_d
     )
 
 
+def after_own_delta(state: IndexedCollection, base: bytes, record: bytes) -> IndexedCollection | None:
+    """The state after a row of a chunk (`collection_sync.as_sent`), if that is a delta which was made from this state, and
+    leaves nothing that could hide a write (V5). HOT"""
+    if base != state[:CHECKSUM_BYTES] + b"\1" or record[FORM_AT : FORM_AT + 1] != _DELTA_FORM:
+        return None
+    if state.progress.cloud or state.progress.missing:  # the replica asks for what it lacks
+        return None
+    try:
+        after = with_delta(state, deltas.decode_delta(record), record)
+    except records.UNDECODABLE:  # the merge raises it again, when the other rows of the chunk are stored
+        return None
+    return after if after is not None and (not after.others or after.is_pure) else None
+
+
 def merge_delta(record: bytes, encoded_delta: bytes, generic: Join) -> bytes:
     delta = deltas.decode_delta(encoded_delta)
     if deltas.is_delta(record):
@@ -87,91 +117,151 @@ def merge_delta(record: bytes, encoded_delta: bytes, generic: Join) -> bytes:
     return encode(generic(state, records.unpack(encoded_delta)), missing)
 
 
-def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> bytes | None:
-    """The join of a state and a delta; None if it is no single collection, or has too many other versions."""
-    if not state.content_type:
+def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> IndexedCollection | None:
+    """The join of a state and a delta; None if it is no single collection, or has too many other versions. HOT"""
+    role, before = state.content_type, state.progress
+    if not role:
         return None  # it has no members, so the delta decides its type
-    if type(state.rows) is ListRows and (changed_list := _list_after(state, state.rows, delta, encoded_delta)):
-        return changed_list
-    new_rows: dict[bytes, list[Sibling]] = {name: [] for name in delta.names}
-    new_others: list[Sibling] = []
-    for each in delta.siblings:
-        if each.content_type[:ROLE_CHARS] == state.content_type:
-            new_rows.setdefault(name_of(each), []).append(each)
-        elif is_row(each):
-            return None
-        else:
-            new_others.append(each)
-    join = _VersionJoin(state, delta)
-    others = join.of(state.others, new_others) if state.others or new_others else ()
-    rows = state.rows
-    changed: dict[bytes, tuple[Sibling, ...]] = {}
-    for name, versions in new_rows.items():
-        before = rows.get(name, ())
-        after = join.of(before, versions)
-        if after is not before:
-            changed[name] = after
-            rows = rows.set(name, after) if after else rows.delete(name)
-    if not rows or len(others) > OTHERS_MAX:
-        return None
-    dots, changes = DotSet(state.progress), delta.changes()
-    dots.add(sorted(join.dots))
-    progress = Progress(dots.vector, frozenset(dots.cloud), _missing_changes(state.progress, delta, changes))
-    joined = create(state.content_type, rows, others, join.totals, progress, state.world, state.partial)
-    if joined == state:
+    progress, changes, added, covered = _next_in_order(before, delta) or _in_any_order(state, delta)
+    names = delta.names if added is delta.siblings else [*delta.names, *_names_in(delta.siblings)]
+    is_known = not added and progress.vector == before.vector and progress.cloud == before.cloud
+    if is_known and covered.isdisjoint(dots_in(state.versions_of(names))):
         state.progress = progress  # a missing change came that has no further effects
         return state
-    joined.update_removed(state.removed, changed)
-    joined.sorted_index = None
-    if state.sorted_index is not None:
-        removed = [each for name in changed for each in state.ordered(name, state.rows.get(name, ()))]
-        added = [each for row in changed.items() for each in state.ordered(*row)]
-        joined.sorted_index = state.sorted_index.changed(removed, added)
-    elif len(rows) >= ORDERED_FROM:
-        joined.sort_members()
-    revision = Revision(state[:CHECKSUM_BYTES], state.progress, tuple(changes), encoded_delta)
-    joined.revisions = state.revisions.and_then(revision, state.totals.size // REVISIONS_SHARE)
-    return joined
-
-
-def _list_after(state: IndexedCollection, rows: ListRows, delta: Delta, encoded_delta: bytes) -> bytes | None:
-    """`with_delta` without Python for each element, for pushes and removals that come in their order; None for others. HOT"""
-    new, before, others = delta.siblings, state.progress, state.others
-    if not new or delta.repeated or before.cloud or before.missing:
-        return None
-    changes = sorted([*map(_dot_of, new), *delta.overwritten])
-    actor, last = changes[-1]
-    if changes[0] != (actor, last - len(changes) + 1) or last - len(changes) != before.vector.get(actor, 0):
-        return None
-    pushed, marks = [each for each in new if each.content_type == ELEMENT and not each.flags], []
-    if len(pushed) < len(new):
-        marks = [each for each in new if each.content_type == MARK]
-    after: ListRows | None = rows
+    if state.is_shared:
+        state = unshared(state)
     removed: list[Sibling] = []
-    if covered := set(delta.covered):
-        if others and (removed := [each for each in others if (each.actor, each.counter) in covered]):
-            others = () if len(removed) == len(others) else tuple([each for each in others if each not in removed])
-        after = rows.without(delta.names, covered, removed)
-    if after is None or len(removed) < len(covered) or len(pushed) + len(marks) < len(new):
+    new_others: Sequence[Sibling] = ()
+    new_rows, others = added, state.others
+    for each in added:
+        if each.content_type != role and not each.content_type.startswith(role):
+            new_rows = [each for each in added if each.content_type.startswith(role)]
+            new_others = [each for each in added if not each.content_type.startswith(role)]
+            if any(map(is_row, new_others)):
+                return None
+            break
+    if new_others or (others and covered):
+        others = _joined(others, new_others, covered, removed)
+    rows, changed = state.rows, _NO_ROWS
+    if type(rows) is ListRows and (at_ends := _list_after(rows, delta, new_rows, covered, removed)) is not None:
+        rows = at_ends
+    elif changed := _changed_rows(rows, names, new_rows, covered, removed):
+        rows = rows.changed(changed)
+    if not rows.size or len(others) > OTHERS_MAX:
         return None
-    totals = structs.replace(state.totals)
-    if pushed:
-        after = after.with_pushed(pushed)
-        totals.oldest_stamp = min(totals.oldest_stamp, *map(_stamp_of, pushed))
-    if marks:
-        others = tuple(sorted((*others, *marks), key=records.order) if others else marks)
-    if after is None or not after.size or len(others) > OTHERS_MAX:
+    totals = state.totals
+    revision = Revision(state[:CHECKSUM_BYTES], before, changes, encoded_delta, totals.stamp)
+    revisions = state.revisions.and_then(revision, totals.size)
+    after = create(role, rows, others, totals.after(added, removed), progress, state.world, state.partial, revisions)
+    after.removed, after.sorted_index = state.removed, state.sorted_index
+    if changed and state.kind is not None:
+        _update_indexes(after, changed)
+    return after
+
+
+def _next_in_order(before: Progress, delta: Delta) -> _News | None:
+    """For a delta whose changes are the next ones of their actors, and cover only what the state has seen. Most are. HOT"""
+    if before.cloud or before.missing or delta.repeated or not delta.siblings:
         return None
-    gained, lost = list(map(records.pack, new)), list(map(records.pack, removed))
-    totals.hash = reduce(xor, map(xxh3_64_intdigest, gained + lost), totals.hash)
-    totals.size += sum(map(len, gained)) - sum(map(len, lost))
-    totals.stamp = max(totals.stamp, *map(_stamp_of, new))
-    progress = Progress({**before.vector, actor: last}, before.cloud, before.missing)
-    joined = create(state.content_type, after, others, totals, progress, state.world, state.partial)
-    joined.removed, joined.sorted_index = state.removed, None
-    revision = Revision(state[:CHECKSUM_BYTES], before, tuple(changes), encoded_delta)
-    joined.revisions = state.revisions.and_then(revision, state.totals.size // REVISIONS_SHARE)
-    return joined
+    seen = before.vector
+    for actor, counter in delta.covered:
+        if actor not in seen or counter > seen[actor]:
+            return None
+    changes = tuple(map(_dot_of, delta.siblings))
+    if delta.overwritten:
+        changes = tuple(sorted((*changes, *delta.overwritten)))
+    vector = dict(seen)
+    for actor, counter in changes:
+        if counter != vector.get(actor, 0) + 1:
+            return None
+        vector[actor] = counter
+    return Progress(vector), changes, delta.siblings, set(delta.covered)
+
+
+def _in_any_order(state: IndexedCollection, delta: Delta) -> _News:
+    before, dots, changes = state.progress, DotSet(state.progress), delta.changes()
+    dots.add(delta.dots())
+    progress = Progress(dots.vector, frozenset(dots.cloud), _missing_changes(before, delta, changes))
+    added = [each for each in delta.siblings if not before.has_seen(each.dot) or _collides(state, each)]
+    return progress, tuple(changes), added, {*delta.covered, *delta.overwritten} - dots_in(delta.siblings)
+
+
+def _collides(state: IndexedCollection, version: Sibling) -> bool:
+    """A state that has seen a version has it, or has covered it. Or else it has the dot with another content, and keeps both."""
+    mine = state.rows.get(name_of(version), ()) if is_row(version) else state.others
+    if version in mine or version.dot not in dots_in(mine):
+        return False
+    alarms["dot_collision"] += not is_session(version.actor)
+    return True
+
+
+def _names_in(versions: Iterable[Sibling]) -> list[bytes]:
+    return [name_of(each) for each in versions if is_row(each)]
+
+
+def _joined(mine: Row, new: Sequence[Sibling], covered: Set[Dot], removed: list[Sibling]) -> Row:
+    """The versions of a member after a change. Those that go are added to `removed`. HOT"""
+    left = [*new]
+    for each in mine:
+        if (each.actor, each.counter) in covered:
+            removed.append(each)
+        else:
+            left.append(each)
+    if len(left) > 1:
+        left.sort(key=records.order)
+    return tuple(left)
+
+
+def _changed_rows(
+    rows: Rows, names: Iterable[bytes], new: Iterable[Sibling], covered: Set[Dot], removed: list[Sibling]
+) -> Mapping[bytes, Row | None]:
+    """The versions of the members that a change is about; None if one has none left. HOT"""
+    by_name: dict[bytes, list[Sibling]] = {}
+    for each in new:
+        by_name.setdefault(name_of(each), []).append(each)
+    for name in names:
+        if name not in by_name:
+            by_name[name] = []
+    changed: dict[bytes, Row | None] = {}
+    for name, versions in by_name.items():
+        if (mine := rows.get(name, ())) or versions:
+            changed[name] = _joined(mine, versions, covered, removed) or None
+    return changed
+
+
+def _list_after(
+    rows: ListRows, delta: Delta, new: list[Sibling], covered: Set[Dot], removed: list[Sibling]
+) -> ListRows | None:
+    """The rows without Python for each element, for pushes at the ends and for removals; None for other changes. HOT"""
+    for each in new:
+        if each.flags or each.content_type != ELEMENT:
+            return None
+    after: ListRows | None = rows
+    popped: list[Sibling] = []
+    if len(covered) > len(removed):
+        after = rows.without(delta.names, covered, popped)
+        if len(covered) > len(removed) + len(popped):
+            return None
+    if new and after is not None:
+        after = after.with_pushed(new)
+    if after is not None:
+        removed += popped
+    return after
+
+
+def _update_indexes(state: IndexedCollection, changed: Mapping[bytes, Row | None]) -> None:
+    """`removed` and `sorted_index` are still those of the state before. HOT"""
+    removed, stamps = state.removed, {}
+    for name, row in changed.items():
+        if (stamp := state.removal_stamp(row) if row else None) is not None or (removed.size and name in removed):
+            stamps[name] = stamp
+    if stamps:
+        state.removed = removed.changed(stamps)
+    if state.sorted_index is not None:
+        scores = {}
+        for name, row in changed.items():
+            scores[name] = score_in_row(row) if row else None
+        state.sorted_index = state.sorted_index.changed(scores)
 
 
 def _missing_changes(before: Progress, delta: Delta, changes: Collection[Dot]) -> frozenset[Dot]:
@@ -180,40 +270,3 @@ def _missing_changes(before: Progress, delta: Delta, changes: Collection[Dot]) -
     if not incomplete and not before.missing:
         return before.missing
     return before.missing.union(incomplete).difference(changes)
-
-
-class _VersionJoin:
-    """Joins the versions of a state with those of a delta, member by member."""
-
-    def __init__(self, state: IndexedCollection, delta: Delta) -> None:
-        self._alive = dots_in(delta.siblings)
-        self._progress = state.progress
-        self.dots = self._alive.union(delta.covered, delta.overwritten)  # all that the delta has seen
-        self.totals = structs.replace(state.totals)
-
-    def of(self, mine: tuple[Sibling, ...], theirs: Sequence[Sibling]) -> tuple[Sibling, ...]:
-        """The surviving versions (core/data/versions.py); `mine` itself if nothing changes. HOT: for each member of a write."""
-        left: list[Sibling] = []
-        for each in mine:
-            dot = each.actor, each.counter
-            if dot in self.dots and dot not in self._alive:
-                self.totals.remove(each)
-            else:
-                left.append(each)
-        for each in theirs:
-            if each not in mine and self._is_new(each, mine):
-                self.totals.add(each)
-                left.append(each)
-        joined = tuple(sorted(left, key=records.order) if len(left) > 1 else left)
-        return mine if joined == mine else joined
-
-    def _is_new(self, version: Sibling, mine: tuple[Sibling, ...]) -> bool:
-        """Whether the state has not seen a version. If it has, it covered the version, unless it has the dot with another
-        content."""
-        dot = version.actor, version.counter
-        if not self._progress.has_seen(dot):
-            return True
-        if dot not in dots_in(mine):
-            return False
-        alarms["dot_collision"] += not is_session(version.actor)
-        return True

@@ -30,7 +30,7 @@ def excerpt(state: IndexedCollection, names: Collection[bytes]) -> bytes:
     """If the state has none of these members, another one is added, so that the reader learns the type."""
     versions = state.versions_of(names)
     if len(versions) == len(state.others) and state.rows:
-        name, row = next(iter(state.rows.items()))
+        name, row = state.any_row()
         names, versions = [*names, name], [*versions, *row]
     versions.sort(key=records.order)
     return _encode_excerpt(list(names), state.with_siblings(versions))

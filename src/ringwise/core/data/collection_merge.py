@@ -45,7 +45,7 @@ def merge(a: bytes, b: bytes, generic: Join) -> bytes:
     if a[:CHECKSUM_BYTES] == b[:CHECKSUM_BYTES]:
         if mine is not None and mine.progress.missing:  # of two equal states, each has the changes of the other
             missing = mine.progress.missing & (theirs.progress.missing if theirs is not None else frozenset())
-            mine.progress = mine.progress._replace(missing=missing)
+            mine.progress = Progress(mine.progress.vector, mine.progress.cloud, missing)
         return mine or a
     if mine is not None and theirs is not None:
         missing = mine.progress.missing_in_join(theirs.progress)
@@ -61,7 +61,7 @@ def merge(a: bytes, b: bytes, generic: Join) -> bytes:
 
 def _merge_by_steps(mine: IndexedCollection, theirs: IndexedCollection) -> bytes | None:
     """The join by the revisions that one state lacks; None if the other one does not remember them."""
-    if theirs.revisions and theirs.revisions[-1].base == mine[:CHECKSUM_BYTES]:
+    if (last := theirs.revisions.last) is not None and last.base == mine[:CHECKSUM_BYTES]:
         return theirs  # the usual case: one revision ahead
     if mine.progress == theirs.progress:
         return None  # they differ nevertheless: release 0f4377a did not note which changes a state lacks

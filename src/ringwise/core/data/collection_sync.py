@@ -133,8 +133,8 @@ _stub_decoder = msgspec.msgpack.Decoder(_Stub)
 
 
 def stub(state: IndexedCollection) -> bytes:
-    revisions, (first, *_) = state.revisions, next(iter(state.rows.values()))
-    last = revisions[-1].changes[-1] if revisions and revisions[-1].changes else first.dot
+    revision = state.revisions.last
+    last = revision.changes[-1] if revision is not None and revision.changes else state.any_row()[1][0].dot
     noun = state.kind.noun if state.kind is not None else "set"
     text = f"a {noun} of {len(state.rows) - len(state.removed):,}".encode()
     content = _Stub(*state.progress.lists(), last, state.totals.stamp, text)
@@ -192,9 +192,14 @@ def as_sent(base: bytes, record: bytes) -> tuple[bytes, bytes]:
     last = record.revisions.last
     if last is not None and last.base == base and not record.confirmation:  # as most writes are
         return base + b"\1", last.delta
+    if record.sent[0] == base and record.sent[1] and not record.confirmation:
+        return base + b"\1", record.sent[1]
     changes = changes_since(base, record)
     if changes:
-        return base + b"\1", deltas.combine_encoded(changes)
+        delta = deltas.combine_encoded(changes)
+        if not record.confirmation:
+            record.sent = base, delta
+        return base + b"\1", delta
     if record[:CHECKSUM_BYTES] == base and is_excerpt(record.confirmation):
         return base + b"\1", record.confirmation
     return base, record.encoded()

@@ -7,18 +7,27 @@ A node that has nothing else of the key stores the delta as its record. It is th
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import NamedTuple, overload
+from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
+from xxhash import xxh3_64_digest
 
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import DotSet, Progress
-from ringwise.core.data.record import DELTA, FORM_AT, Delta, Dot, Sibling, dots_in
+from ringwise.core.data.record import COUNT_AT, DELTA, FORM_AT, Delta, Dot, Sibling, dots_in
 from ringwise.core.errors import RecordDamaged
+from ringwise.core.hybrid_clock import stamp_at
 
-STEPS_MAX = 4096
-REVISION_BYTES = 300  # of memory for a revision, beside its delta
+REVISION_BYTES = 500  # of memory for a revision, beside its delta
+REVISIONS_SHARE = (
+    3  # revisions take at most this part of the versions' size: the complete state costs little more to send
+)
+REVISIONS_BYTES_MIN, REVISIONS_BYTES_MAX = 4096, 3 * 1024 * 1024
+# However small a collection is, it keeps so much of its latest revisions: their changes may still be on their way.
+RECENT_STAMPS, RECENT_BYTES = stamp_at(50), 48 * 1024
+
+_FORM = bytes((DELTA,))
+_decode = msgspec.msgpack.Decoder(Delta).decode
 
 # Release 0f4377a logged an array of four: names, the vector and the cloud of all dots in the delta, and siblings.
 _FIRST_FORM = bytes((DELTA, 0x94))
@@ -27,14 +36,16 @@ _FIRST_FORM_DOTS_MAX = 2_000_000  # more than its largest collection had members
 
 
 def encode_delta(delta: Delta) -> bytes:
-    return records.with_checksum(bytes((DELTA,)) + records.pack(delta))
+    """HOT"""
+    body = _FORM + records.pack(delta)
+    return xxh3_64_digest(body) + body
 
 
 def decode_delta(record: bytes) -> Delta:
-    """Raises RecordDamaged."""
-    if not records.is_intact(record):
+    """Raises RecordDamaged. HOT"""
+    if xxh3_64_digest(record[FORM_AT:]) != record[:FORM_AT]:
         raise RecordDamaged("its checksum does not match")
-    return records.unpack_delta(record)
+    return _decode(record[COUNT_AT:])
 
 
 def is_delta(record: bytes) -> bool:
@@ -97,68 +108,48 @@ def combine(deltas: Iterable[Delta]) -> bytes:
 # -- the revisions to a state
 
 
-class Revision(NamedTuple):
+class Revision(msgspec.Struct, frozen=True, gc=False):
     """How a state was made from the one before."""
 
     base: bytes  # the checksum of the state before
     progress: Progress  # of the state before
     changes: tuple[Dot, ...]  # those that are complete in the delta; none if it only repeats versions
     delta: bytes
+    stamp: int  # the greatest one of the state before
 
 
-class Revisions(Sequence[Revision]):
+class Revisions(msgspec.Struct, gc=False):
     """The last revisions that led to a state.
 
-    The revisions of the next state are these and one more. Both use the same list, and each knows its own part.
+    The revisions of the next state are these and one more. Both use the same list, and each knows where its own part ends.
     """
 
-    __slots__ = ("_all", "_begin", "_end", "_forgotten", "size")
+    _all: list[Revision] = []
+    _end: int = 0
+    size: int = 0  # of memory, in bytes
+    _size_max: int = 0  # beyond it, the first ones are dropped
 
-    def __init__(self, revisions: Iterable[Revision] = ()) -> None:
-        self._all = list(revisions)
-        self._begin, self._end = 0, len(self._all)
-        self.size = sum(len(revision.delta) + REVISION_BYTES for revision in self._all)  # of memory, in bytes
-        self._forgotten = 0  # bytes of the revisions before the first one
-
-    def and_then(self, revision: Revision, size_max: int) -> Revisions:
-        """These revisions and one more. The first ones are dropped if there are too many revisions or bytes."""
-        revisions, begin, forgotten = self._all, self._begin, self._forgotten
-        size = self.size + len(revision.delta) + REVISION_BYTES
-        while begin < self._end and (self._end - begin >= STEPS_MAX or size > size_max):
-            dropped = len(revisions[begin].delta) + REVISION_BYTES
-            size -= dropped
-            forgotten += dropped
-            begin += 1
-        is_continued = self._end < len(revisions)  # by another state
-        if is_continued or begin > STEPS_MAX or forgotten > size_max:
-            revisions, begin, forgotten = revisions[begin : self._end], 0, 0
+    def and_then(self, revision: Revision, versions_size: int) -> Revisions:
+        """These revisions and one more, of a collection of this size. HOT"""
+        revisions, size = self._all, self.size + len(revision.delta) + REVISION_BYTES
+        if size > self._size_max or len(revisions) != self._end:  # or another state has continued the list
+            return _latest([*revisions[: self._end], revision], size, versions_size)
         revisions.append(revision)
-        following = Revisions.__new__(Revisions)
-        following._all, following._begin, following._end = revisions, begin, len(revisions)
-        following.size, following._forgotten = size, forgotten
-        return following
+        return Revisions(revisions, len(revisions), size, self._size_max)
 
     @property
     def last(self) -> Revision | None:
-        return self._all[self._end - 1] if self._begin < self._end else None
+        return self._all[self._end - 1] if self._end else None
 
     def __len__(self) -> int:
-        return self._end - self._begin
+        return self._end
 
-    @overload
-    def __getitem__(self, at: int) -> Revision: ...
-    @overload
-    def __getitem__(self, at: slice) -> list[Revision]: ...
-    def __getitem__(self, at: int | slice) -> Revision | list[Revision]:
-        if isinstance(at, slice):
-            return self._all[self._begin : self._end][at]
-        if not -len(self) <= at < len(self):
-            raise IndexError(at)
-        return self._all[at + (self._begin if at >= 0 else self._end)]
+    def __iter__(self) -> Iterator[Revision]:
+        return iter(self._all[: self._end])
 
     def after(self, checksum: bytes) -> list[Revision] | None:
         """The revisions since the state with this checksum; None if it is not among them. The search begins at the latest."""
-        for at in range(self._end - 1, self._begin - 1, -1):
+        for at in range(self._end - 1, -1, -1):
             if self._all[at].base == checksum:
                 return self._all[at : self._end]
         return None
@@ -171,7 +162,7 @@ class Revisions(Sequence[Revision]):
         """
         revisions = self._all
         # The reader includes the state before revision `low`, and not the one before revision `high`.
-        low, high = self._begin, self._end
+        low, high = 0, self._end
         if low == high or not reader.includes(revisions[low].progress):
             return None
         while high - low > 1:
@@ -181,7 +172,19 @@ class Revisions(Sequence[Revision]):
             else:
                 high = middle
         # Revisions without complete changes are in no progress, so nobody knows whether the reader has them.
-        while low > self._begin and not revisions[low - 1].changes:
+        while low and not revisions[low - 1].changes:
             low -= 1
         later = revisions[low : self._end]
         return [each for each in later if not (each.changes and all(map(reader.contains, each.changes)))]
+
+
+def _latest(revisions: list[Revision], size: int, versions_size: int) -> Revisions:
+    """Drops so many of the first ones that there is room for several more."""
+    size_max = min(max(versions_size // REVISIONS_SHARE, REVISIONS_BYTES_MIN), REVISIONS_BYTES_MAX)
+    dropped, recent = 0, revisions[-1].stamp - RECENT_STAMPS
+    for first in revisions:
+        if 2 * size <= size_max or first is revisions[-1] or (size <= RECENT_BYTES and first.stamp > recent):
+            break
+        dropped, size = dropped + 1, size - len(first.delta) - REVISION_BYTES
+    del revisions[:dropped]
+    return Revisions(revisions, len(revisions), size, max(size_max, 2 * min(size, RECENT_BYTES)))

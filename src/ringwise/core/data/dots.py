@@ -25,7 +25,7 @@ from ringwise.core.data import collection_changes, collection_merge, indexed_col
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, DotSet
 from ringwise.core.data.collection_changes import Covered, covering
-from ringwise.core.data.indexed_collection import as_indexed
+from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed
 from ringwise.core.data.record import (
     COUNT_AT,
     COUNTER_AT,
@@ -228,15 +228,16 @@ class DotSource:
         tombstone: bool = False,
     ) -> bytes:
         """`write_each` in the place of some versions of the record, or of all. It has seen their dots already. HOT"""
-        indexed = as_indexed(old)
-        state = records.unpack(old) if indexed is None else indexed.with_siblings([])
+        if (indexed := as_indexed(old)) is not None:
+            return self._replace_rows(indexed, new, replaced, stamp, flags, expiry_ms, tombstone)
+        state = records.unpack(old)
         actor, last = dot = self._last_dot(state.vector)
-        if state.cloud or last + len(new) > COUNTER_MAX or not new or (indexed and replaced is None):
+        if state.cloud or last + len(new) > COUNTER_MAX or not new:
             context = None if replaced is None else covering(replaced)
             return self.write_each(old, new, context, stamp, flags, expiry_ms, tombstone)
         while not last and (not actor or (old and actor in dict(state.vector))):
             actor = self._new_actor()
-        siblings, greatest = state.siblings, 0 if indexed is None else indexed.totals.stamp
+        siblings, greatest = state.siblings, 0
         for each in siblings:
             if each.stamp > greatest:
                 greatest = each.stamp
@@ -246,8 +247,6 @@ class DotSource:
         for role, value in new:
             last += 1
             added.append(Sibling(actor, last, stamp, expiry_ms, flags, role, tombstone, value))
-        if indexed is not None:
-            return collection_changes.after_write(indexed, added, covering(replaced or ()), versions.merge_states)
         vector = [(actor, last)]
         if len(state.vector) > (dot[1] > 0):  # it has other actors
             vector = sorted((dict(state.vector) | {actor: last}).items())
@@ -263,6 +262,30 @@ class DotSource:
         after = Record(vector, [], kept, state.world, state.partial)
         checksum = records.rows_checksum_after(old, state, after, changed) if old and old[FORM_AT] == ROWS else b""
         return indexed_collection.encode_sorted(after, (), checksum)
+
+    def _replace_rows(
+        self,
+        old: IndexedCollection,
+        new: Sequence[tuple[str, bytes]],
+        replaced: Collection[Sibling] | None,
+        stamp: int,
+        flags: int,
+        expiry_ms: int,
+        tombstone: bool,
+    ) -> bytes:
+        """HOT"""
+        progress = old.progress
+        actor, last = self._last_dot(progress.vector.items())
+        if replaced is None or progress.cloud or not (last and new) or last + len(new) > COUNTER_MAX:
+            context = None if replaced is None else covering(replaced)
+            return self.write_each(old, new, context, stamp, flags, expiry_ms, tombstone)
+        if stamp <= old.totals.stamp:
+            stamp = stamp_above(old.totals.stamp, stamp)
+        added = []
+        for role, value in new:
+            last += 1
+            added.append(Sibling(actor, last, stamp, expiry_ms, flags, role, tombstone, value))
+        return collection_changes.after_delta(old, collection_changes.delta_of(added, replaced), versions.merge_states)
 
     def write_each(
         self,
@@ -296,6 +319,8 @@ class DotSource:
 
     def last_actor(self, record: bytes) -> bytes:
         """The actor of the next dot of this key; b"" if that will be a new one."""
+        if type(record) is IndexedCollection and not record.progress.cloud:
+            return self._last_dot(record.progress.vector.items())[0]
         state = (record and record[FORM_AT] >= ROWS and as_indexed(record)) or records.unpack(record)
         if isinstance(state, Record) and not state.cloud:
             return self._last_dot(state.vector)[0]

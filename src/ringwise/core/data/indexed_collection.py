@@ -1,8 +1,9 @@
 """Large collections, indexed by member (V3, V4). So the cost of a change does not depend on the size of the collection.
 
-A record of 4 KiB or more with members or fields is decoded once, and kept as an `IndexedCollection`: a hash array mapped trie
-with the versions of each member, or the chunks of a list (core/data/list_rows.py). It is never changed. A write makes the next
-state, which shares nearly all of it, and a *delta* (core/data/deltas.py). The log and the other owners get only the delta:
+A record of 4 KiB or more with members or fields is decoded once, and kept as an `IndexedCollection`: a dict with the versions of
+each member (core/data/in_place_map.py), or the chunks of a list (core/data/list_rows.py). A write is a *delta*
+(core/data/deltas.py), which each owner applies in place. Whoever holds the state before still sees that, in any thread. The log
+and the other owners get only the delta:
 
     SADD k m   state ──▶ state'   delta: dot 7, m          the hash of the new version is added to the checksum (record.py)
     SREM k m   state' ─▶ state''  delta: dot 7, dot 8, m   the version with dot 7 goes; dot 8 is the mark of the removal
@@ -17,11 +18,12 @@ behaves as the bytes of the same state do: tests/core/data/test_indexed_collecti
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
-from importlib.util import find_spec
 from itertools import chain
-from typing import TYPE_CHECKING, TypeAlias
+from struct import Struct
+from typing import TypeAlias
 
 import msgspec
 from xxhash import xxh3_64_intdigest
@@ -29,8 +31,9 @@ from xxhash import xxh3_64_intdigest
 from ringwise.core.data import or_map as maps
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Progress
-from ringwise.core.data.counter import EXPIRY, cut_in
+from ringwise.core.data.counter import EXPIRY
 from ringwise.core.data.deltas import Revisions
+from ringwise.core.data.in_place_map import InPlaceMap
 from ringwise.core.data.list_rows import ListRows
 from ringwise.core.data.or_map import Field, Kind
 from ringwise.core.data.or_set import MARK, MEMBER
@@ -47,34 +50,33 @@ from ringwise.core.data.record import (
     Record,
     Sibling,
     is_row,
+    pack,
 )
 from ringwise.core.data.sorted_index import ScoredMember, SortedIndex, sorted_in_runs
 
-if TYPE_CHECKING or find_spec("immutables") is None:
-    from ringwise.core.data.shared_map import SharedMap as Map
-else:
-    from immutables import Map
-
 INDEX_FROM_BYTES_DEFAULT = 4096  # with fewer bytes, a look at all members is faster than an index
 INDEX_FROM_BYTES = INDEX_FROM_BYTES_DEFAULT  # the simulator and the tests change it
+SORTED_SHARE = 8  # the store indexes sorted sets from this part of that size on, since each range needs their order
 OTHERS_MAX = 64  # versions that belong to no member: marks, registers, values that were written at the same time
 ROLE_CHARS = (
     2  # of the content type of a member or an entry; contributions and removals have a third (core/data/or_map.py)
 )
 ROW_BYTES = 200  # of memory for each member, beside its versions as bytes
-ORDERED_FROM = 500  # members of a sorted set: from here on it has a sorted index
+STATE_BYTES = 1500  # of memory for a collection without members
 ENCODED_MAX = 4  # encoded states that are kept
 DECODED_MAX = 4  # indexed collections that are kept, of records that the store has as bytes
 _WITH_MISSING = WITH_MISSING[0]
 _NEVER = 1 << 64  # above any stamp
 _VERSION_BYTES_MIN = 40
+_as_bytes = Struct(">QB").pack
 CONTRIBUTIONS = {kind.contribution for kind in maps.KINDS.values()}
 ELEMENT = maps.LIST.entry
+_SORTED_ROLES = re.compile(b"|".join(re.escape(pack(role)) for role in (maps.SORTED.entry, maps.SORTED.contribution)))
 
-Rows: TypeAlias = "Map[tuple[Sibling, ...]] | ListRows"
+Rows: TypeAlias = InPlaceMap[tuple[Sibling, ...]] | ListRows
 
 
-class Totals(msgspec.Struct):
+class Totals(msgspec.Struct, gc=False):
     """Sums and limits over all versions of a collection, which a change updates without a look at the other versions."""
 
     hash: int = 0  # XOR of the hashes of all versions
@@ -84,28 +86,25 @@ class Totals(msgspec.Struct):
     baseless: int = 0  # contributions that name a cut (core/data/or_map.py)
     oldest_cut: int = _NEVER  # none of them names a smaller one
 
-    def add(self, version: Sibling) -> None:
-        code, stamp = records.pack(version), version.stamp
-        self.hash ^= xxh3_64_intdigest(code)
-        self.size += len(code)
-        if stamp > self.stamp:
-            self.stamp = stamp
-        if stamp < self.oldest_stamp and is_row(version):
-            self.oldest_stamp = stamp
-        if version.content_type in CONTRIBUTIONS and (cut := _cut_of(version)) is not None:
-            self.baseless += 1
-            self.oldest_cut = min(self.oldest_cut, cut)
-
-    def remove(self, version: Sibling) -> None:
-        code = records.pack(version)
-        self.hash ^= xxh3_64_intdigest(code)
-        self.size -= len(code)
-        if version.content_type in CONTRIBUTIONS and _cut_of(version) is not None:
-            self.baseless -= 1
-
-
-def _cut_of(contribution: Sibling) -> int | None:
-    return cut_in(maps.unpack_field(contribution.value)[1])
+    def after(self, added: Iterable[Sibling], removed: Iterable[Sibling]) -> Totals:
+        """HOT"""
+        checksum, size, stamp, oldest = self.hash, self.size, self.stamp, self.oldest_stamp
+        baseless, oldest_cut = self.baseless, self.oldest_cut
+        for each in added:
+            checksum ^= xxh3_64_intdigest(code := pack(each))
+            size += len(code)
+            if each.stamp > stamp:
+                stamp = each.stamp
+            if each.stamp < oldest and is_row(each):
+                oldest = each.stamp
+            if each.content_type in CONTRIBUTIONS and (cut := maps.cut_of(each)) is not None:
+                baseless, oldest_cut = baseless + 1, min(oldest_cut, cut)
+        for each in removed:
+            checksum ^= xxh3_64_intdigest(code := pack(each))
+            size -= len(code)
+            if each.content_type in CONTRIBUTIONS and maps.cut_of(each) is not None:
+                baseless -= 1
+        return Totals(checksum, size, stamp, oldest, baseless, oldest_cut)
 
 
 class IndexedCollection(Indexed):
@@ -120,9 +119,11 @@ class IndexedCollection(Indexed):
     world: int
     partial: int
     # Fields that do not exist, but of which a removal has left versions: the greatest stamp of these.
-    removed: Map[int]
-    sorted_index: SortedIndex | None
+    removed: InPlaceMap[int]
+    sorted_index: SortedIndex | None  # of a sorted set
     revisions: Revisions
+    is_shared: bool = False  # by all threads that have decoded the same bytes, so a change begins with a copy
+    sent: tuple[bytes, bytes] = (b"", b"")  # a base, and the delta since (`collection_sync.as_sent`)
     question: bytes = b""  # of a reader with this state that asks about all members (core/data/collection_sync.py)
     confirmation: bytes = (
         b""  # the versions that `with_confirmation` sends again: a delta, or an excerpt if there are none
@@ -139,21 +140,17 @@ class IndexedCollection(Indexed):
         return self.progress.cloud
 
     @property
-    def oldest_stamp(self) -> int:
-        return self.totals.oldest_stamp
-
-    @property
-    def baseless(self) -> int:
-        return self.totals.baseless
-
-    @property
-    def oldest_cut(self) -> int:
-        return self.totals.oldest_cut
-
-    @property
     def is_pure(self) -> bool:
-        """Whether the key has nothing but this collection."""
-        return all(each.content_type in (MARK, EXPIRY) for each in self.others)
+        """Whether the key has nothing but this collection. HOT"""
+        for each in self.others:  # noqa: SIM110 - a generator takes twice as long
+            if each.content_type != MARK and each.content_type != EXPIRY:
+                return False
+        return True
+
+    def any_row(self) -> tuple[bytes, tuple[Sibling, ...]]:
+        """Of a collection that has rows."""
+        name = self.rows.any_name() if isinstance(self.rows, InPlaceMap) else next(iter(self.rows))
+        return name, self.rows[name]
 
     def versions(self) -> Iterator[Sibling]:
         return chain(chain.from_iterable(self.rows.values()), self.others)
@@ -177,7 +174,7 @@ class IndexedCollection(Indexed):
 
     def encoded(self) -> bytes:
         """The bytes of the record. The last ones are kept, since each owner and the disk asks for them. They are kept by
-        checksum: to keep a state of a sorted set would keep all later differences, too (core/data/sorted_index.py)."""
+        checksum: to keep a state would keep later differences, too (core/data/in_place_map.py)."""
         checksum = self[:CHECKSUM_BYTES]
         record = _encoded.get(checksum)
         if record is None:
@@ -189,39 +186,24 @@ class IndexedCollection(Indexed):
 
     def in_order(self) -> Sequence[ScoredMember]:
         """The members of a sorted set, not to be kept (core/data/sorted_index.py)."""
-        self.sort_members()
+        if self.sorted_index is None:
+            self.sort_members()
         assert self.sorted_index is not None
-        members: Sequence[ScoredMember] = self.sorted_index.members()
-        return members
+        return self.sorted_index.members()
 
     def sort_members(self) -> None:
-        """Makes their index. With 100,000 members this takes a quarter of a second. So the worker that loads such
-        a set does it, and others get their index when they are made, or while they are small."""
-        if self.sorted_index is None and self.kind is maps.SORTED:
-            self.sorted_index = SortedIndex.of(chain.from_iterable(self.ordered(*row) for row in self.rows.items()))
+        """Makes the index of a sorted set. With 100,000 members this takes a quarter of a second, so the worker that loads such
+        a set does it."""
+        if self.kind is maps.SORTED:
+            scores = {name: score for name, row in self.rows.items() if (score := maps.score_in_row(row)) is not None}
+            self.sorted_index = SortedIndex(scores)
 
-    def ordered(self, name: bytes, versions: tuple[Sibling, ...]) -> list[ScoredMember]:
-        """A member as the index has it; nothing if it does not exist."""
-        if not versions:
-            return []
-        if self._is_simple(versions):
-            return [(maps.score_in(versions[0]), name)]
-        assert self.kind is not None
-        field = Field(self.kind, versions, 0)
-        return [(field.score, name)] if field.exists else []
-
-    def _is_simple(self, versions: tuple[Sibling, ...]) -> bool:
-        """Whether a field has an entry and nothing else, as most have."""
-        return len(versions) == 1 and versions[0].content_type == self.content_type
-
-    def update_removed(self, removed: Map[int], changed: Mapping[bytes, tuple[Sibling, ...]]) -> None:
-        """Sets `removed` from that of an earlier state, and the versions of the fields that have changed since."""
-        for name, versions in changed.items():
-            if versions and not self._is_simple(versions) and self.kind and not Field(self.kind, versions, 0).exists:
-                removed = removed.set(name, max(each.stamp for each in versions))
-            elif name in removed:
-                removed = removed.delete(name)
-        self.removed = removed
+    def removal_stamp(self, row: tuple[Sibling, ...]) -> int | None:
+        """The value of a field with these versions in `removed`. HOT"""
+        for each in row:
+            if each.content_type == self.content_type:
+                return None
+        return max([each.stamp for each in row]) if row and self.kind and not Field(self.kind, row, 0).exists else None
 
 
 _encoded: dict[bytes, bytes] = {}
@@ -247,7 +229,27 @@ def as_indexed(record: bytes) -> IndexedCollection | None:
 
 @lru_cache(maxsize=DECODED_MAX)
 def _decode(record: bytes) -> IndexedCollection | None:
+    return shared(_index_bytes(record))
+
+
+def _index_bytes(record: bytes) -> IndexedCollection | None:
     return index_state(*records.decode_rows(record)) if records.is_intact(record) else None
+
+
+def shared(state: IndexedCollection | None) -> IndexedCollection | None:
+    """For a cache that several threads use."""
+    if state is not None:
+        state.is_shared = True
+    return state
+
+
+def is_worth_an_index(record: bytes) -> bool:
+    """Whether the store keeps these bytes as an indexed collection, if they are one."""
+    size = len(record)
+    if size <= ROWS_BODY_AT or record[FORM_AT] != ROWS:
+        return False
+    is_large = size >= INDEX_FROM_BYTES or record[ROWS_BODY_AT] == _WITH_MISSING
+    return is_large or (size * SORTED_SHARE >= INDEX_FROM_BYTES and bool(_SORTED_ROLES.search(record)))
 
 
 def indexed_if_large(record: bytes) -> bytes:
@@ -260,13 +262,11 @@ def indexed_if_large(record: bytes) -> bytes:
         head = record[: len(record) - len(state)]
         has_base = len(head) > REGISTER_BASE_AT
         return records.with_collection(head, collection) if isinstance(collection, Indexed) and not has_base else record
-    indexed = as_indexed(record)
+    indexed = _index_bytes(record) if type(record) is bytes and is_worth_an_index(record) else None
     if indexed is None:
         return record
-    own = copy_of(indexed)  # `_decode` keeps the other one, and must not keep the sorted index with it
-    own.sorted_index = None
-    own.sort_members()
-    return own
+    indexed.sort_members()
+    return indexed
 
 
 def index_state(state: Record, missing: Iterable[Dot] = ()) -> IndexedCollection | None:
@@ -277,19 +277,19 @@ def index_state(state: Record, missing: Iterable[Dot] = ()) -> IndexedCollection
     if len(types) != 1 or len(others) > OTHERS_MAX:
         return None
     rows: dict[bytes, tuple[Sibling, ...]] = {}
-    totals = Totals()
+    totals = Totals().after(state.siblings, ())
     for each in state.siblings:
-        totals.add(each)
         if is_row(each):
             name = name_of(each)
             rows[name] = tuple(sorted((*rows[name], each), key=records.order)) if name in rows else (each,)
     others.sort(key=records.order)
     progress = Progress.of(state, missing)
     role = types.pop()
-    by_name = ListRows.of(list(sorted_in_runs(rows.items()))) if role == ELEMENT else Map(rows)
-    indexed = create(role, by_name, tuple(others), totals, progress, state.world, state.partial)
-    indexed.update_removed(Map(), rows)
-    indexed.sorted_index, indexed.revisions = None, Revisions()
+    by_name = ListRows.of(list(sorted_in_runs(rows.items()))) if role == ELEMENT else InPlaceMap(rows)
+    indexed = create(role, by_name, tuple(others), totals, progress, state.world, state.partial, Revisions())
+    stamps = zip(rows, map(indexed.removal_stamp, rows.values()), strict=True)
+    indexed.removed = InPlaceMap({name: stamp for name, stamp in stamps if stamp is not None})
+    indexed.sorted_index = None
     return indexed
 
 
@@ -301,16 +301,18 @@ def create(
     progress: Progress,
     world: int,
     partial: int,
+    revisions: Revisions,
 ) -> IndexedCollection:
-    """A collection that still lacks `removed`, `sorted_index` and `revisions`."""
-    vector, cloud = sorted(progress.vector.items()), sorted(progress.cloud) if progress.cloud else []
-    checksum = totals.hash ^ records.head_hash(vector, cloud, world, partial)
-    created = IndexedCollection(checksum.to_bytes(CHECKSUM_BYTES, "big") + b"\x03")
+    """A collection that still lacks `removed` and `sorted_index`. HOT"""
+    vector, cloud = sorted(progress.vector.items()), sorted(progress.cloud) if progress.cloud else ()
+    checksum = totals.hash ^ xxh3_64_intdigest(pack((vector, cloud, world, partial)))  # as `record.head_hash`
+    created = IndexedCollection(_as_bytes(checksum, ROWS))
     created.content_type, created.kind = content_type, maps.KINDS.get(content_type)
     created.rows, created.others, created.totals = rows, others, totals
     created.progress, created.world, created.partial = progress, world, partial
-    created.encoded_size = totals.size + 64 + records.ENTRY_BYTES * (len(vector) + len(cloud))
-    created.memory_size = created.encoded_size + ROW_BYTES * len(rows)
+    created.revisions = revisions
+    created.encoded_size = size = totals.size + 64 + records.ENTRY_BYTES * (len(vector) + len(cloud))
+    created.memory_size = size + STATE_BYTES + ROW_BYTES * rows.size + revisions.size
     return created
 
 
@@ -318,6 +320,16 @@ def copy_of(state: IndexedCollection) -> IndexedCollection:
     same = IndexedCollection(bytes(state))
     same.__dict__.update(state.__dict__)
     return same
+
+
+def unshared(state: IndexedCollection) -> IndexedCollection:
+    """The same state, with dicts of its own."""
+    own = copy_of(state)
+    own.is_shared, own.removed = False, InPlaceMap(state.removed.snapshot())
+    if isinstance(state.rows, InPlaceMap):
+        own.rows = InPlaceMap(state.rows.snapshot())
+    own.sort_members()
+    return own
 
 
 def encode(state: Record, missing: Collection[Dot] = ()) -> bytes:
@@ -330,9 +342,9 @@ def encode_sorted(state: Record, missing: Collection[Dot] = (), rows_checksum: b
     record = b""
     if not missing and len(state.siblings) * _VERSION_BYTES_MIN < INDEX_FROM_BYTES:
         record = records.encode(state, rows_checksum)
-        if len(record) < INDEX_FROM_BYTES:
+        if len(record) * SORTED_SHARE < INDEX_FROM_BYTES or not is_worth_an_index(record):
             return record
     indexed = index_state(state, missing)
-    if indexed is not None and len(indexed.rows) >= ORDERED_FROM:
+    if indexed is not None:
         indexed.sort_members()
     return indexed or record or records.encode(state)

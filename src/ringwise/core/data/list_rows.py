@@ -120,8 +120,12 @@ class ListRows(Mapping[Position, Row]):
         chunks = _with_chunk(self.chunks, number, chunk[:at] + shown + chunk[at + was_there :])
         return ListRows(chunks, self.size + len(shown) - was_there, several)
 
-    def delete(self, name: Position) -> ListRows:
-        return self.set(name, ())
+    def changed(self, changes: Mapping[Position, Row | None]) -> ListRows:
+        """The same for several positions."""
+        rows = self
+        for name, row in changes.items():
+            rows = rows.set(name, row or ())
+        return rows
 
     def without(self, names: Sequence[Position], dots: Set[Dot], removed: list[Sibling]) -> ListRows | None:
         """The state without the entries with these dots, which are added to `removed`. `names`: their positions, sorted. None if

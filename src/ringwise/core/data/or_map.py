@@ -54,7 +54,8 @@ KINDS = {kind.entry: kind for kind in (HASH, SORTED, LIST)}
 ROLES = {kind.entry: frozenset([kind.entry, kind.contribution, kind.removal, MARK, EXPIRY]) for kind in KINDS.values()}
 ROLES[MEMBER] = frozenset([MEMBER, MARK, EXPIRY])
 
-_LENGTH_BYTES = 4
+_LENGTH_BYTES, _SCORE_BYTES = 4, 8
+_FAR_FROM_OVERFLOW = 1e300
 _ADDED_TO, _PLAIN = b"\1", b"\0"
 _double, _length = Struct(">d"), Struct(">I")
 
@@ -77,6 +78,13 @@ def amount_of(contribution: Sibling) -> Payload:
     return amount_in(unpack_field(contribution.value)[1])
 
 
+def cut_of(contribution: Sibling) -> int | None:
+    """None if it names a base. HOT"""
+    value = contribution.value
+    at = _LENGTH_BYTES + _length.unpack_from(value)[0]
+    return None if value[at : at + 1] != b"\0" else cut_in(value[at:])
+
+
 def entry_of(name: bytes, payload: Payload, field: Field | None = None) -> bytes:
     """The value of a new entry, which covers the versions of `field`."""
     return pack_field(name, (_ADDED_TO if field is not None and field.was_added_to else _PLAIN) + payload)
@@ -93,7 +101,16 @@ def score_from(payload: Payload) -> float:
 
 def score_in(entry: Sibling) -> float:
     """The score in an entry of a sorted set."""
-    return score_from(entry.value[-_double.size :])
+    score: float = _double.unpack_from(entry.value, -_SCORE_BYTES)[0]
+    return score
+
+
+def score_in_row(versions: Sequence[Sibling]) -> float | None:
+    """The score of a member of a sorted set whose key has no later cut; None if it does not exist. HOT"""
+    if len(versions) == 1 and versions[0].content_type == SORTED.entry:
+        return score_in(versions[0])
+    field = Field(SORTED, versions, 0)
+    return field.score if field.base is not None or field.counted else None
 
 
 class Field:
@@ -102,22 +119,30 @@ class Field:
     __slots__ = ("_contributions", "_kind", "base", "counted", "tag", "versions")
 
     def __init__(self, kind: Kind, versions: Sequence[Sibling], cut: int) -> None:
-        """`cut`: that of the key."""
-        self._kind = kind
-        self.versions = versions
-        entries = [each for each in versions if each.content_type == kind.entry]
-        self.base = max(entries, key=age_key, default=None)
-        added = [(each, unpack_field(each.value)[1]) for each in versions if each.content_type == kind.contribution]
-        if self.base is not None:
-            self.tag = counters.base_tag(self.base)
+        """`cut`: that of the key. HOT"""
+        self._kind, self.versions = kind, versions
+        base, added, contributions = None, [], []
+        for each in versions:
+            role = each.content_type
+            if role == kind.contribution:
+                added.append(each)
+            elif role == kind.entry:
+                base = each if base is None else max(base, each, key=age_key)
+            elif role == kind.removal and each.stamp > cut:
+                cut = each.stamp
+        if base is not None:
+            tag = counters.base_tag(base)
         else:
-            removals = [each.stamp for each in versions if each.content_type == kind.removal]
-            cut = max([cut, *removals, *(cut_in(tagged) or 0 for _, tagged in added)])
-            self.tag = counters.cut_tag(cut)
-        self._contributions = [
-            each for each, tagged in added if tagged.startswith(self.tag) or (not entries and each.flags > cut)
-        ]
-        self.counted = counters.last_of_each_actor(self._contributions)
+            for each in added:
+                cut = max(cut, cut_of(each) or 0)
+            tag = counters.cut_tag(cut)
+        if added:
+            at = _LENGTH_BYTES + _length.unpack_from(added[0].value)[0]
+            for each in added:
+                if each.value.startswith(tag, at) or (base is None and each.flags > cut):
+                    contributions.append(each)  # noqa: PERF401 - a comprehension is a call
+        self.base, self.tag, self._contributions = base, tag, contributions
+        self.counted = counters.last_of_each_actor(contributions) if len(contributions) > 1 else contributions
 
     def of_actor(self, actor: bytes) -> list[Sibling]:
         """The contributions of one actor to the present base."""
@@ -149,16 +174,19 @@ class Field:
 
     @property
     def score(self) -> float:
-        payload = self.payload
-        return sum_of_scores(
-            [score_from(each) for each in (payload, *map(amount_of, self.counted)) if each is not None]
-        )
+        """HOT"""
+        scores = [] if self.base is None else [score_in(self.base)]
+        for each in self.counted:
+            scores += _double.unpack_from(each.value, -_SCORE_BYTES)
+        return sum_of_scores(scores)
 
 
 def sum_of_scores(scores: Sequence[float]) -> float:
     """The exact sum, rounded once, so that the order does not matter. As in Redis, infinities that cancel are 0."""
     if len(scores) == 1:
         return scores[0]
+    if sum(map(abs, scores)) < _FAR_FROM_OVERFLOW:
+        return fsum(scores)
     infinities = {score for score in scores if score in (inf, -inf)}
     if infinities:
         return infinities.pop() if len(infinities) == 1 else 0.0
@@ -178,13 +206,8 @@ class FieldRows(Rows, Protocol):
     @property
     def kind(self) -> Kind | None: ...
     @property
-    def baseless(self) -> int:
-        """How many contributions name a cut."""
-        ...
-
-    @property
-    def oldest_cut(self) -> int:
-        """A cut that none of them is below."""
+    def sorted_index(self) -> Mapping[bytes, float] | None:
+        """The scores of a sorted set, if it has them at hand."""
         ...
 
     @property
@@ -203,7 +226,7 @@ class Fields(Members):
     Most fields have a single version, an entry. Such a *simple* field is read without a `Field`, since collections have many.
     """
 
-    __slots__ = ("_rows", "cut", "kind")
+    __slots__ = ("_rows", "kind")
 
     def __init__(self, kind: Kind, siblings: Sequence[Sibling], wall_ms: int) -> None:
         self.kind = kind
@@ -252,14 +275,11 @@ class Fields(Members):
     def of_rows(cls, rows: FieldRows, wall_ms: int) -> Self | None:  # type: ignore[override]  # of rows with a kind
         """The same for a large collection, without a look at its fields; None if some of their versions do not count."""
         fields = super().of_rows(rows, wall_ms)
-        if fields is None:
+        if fields is None or (fields.cut and rows.totals.baseless and fields.cut > rows.totals.oldest_cut):
             return None
         assert rows.kind is not None
         fields.kind, fields._rows = rows.kind, rows
-        fields.cut = max([expired_stamp(rows.others, wall_ms), *map(cut_of_mark, fields.marks)]) if rows.others else 0
-        if rows.baseless and fields.cut > rows.oldest_cut:
-            return None
-        if fields.registers and not fields.exists():
+        if fields.registers and len(rows.rows) == len(rows.removed):
             fields.obsolete = fields.registers
         return fields
 
@@ -305,6 +325,8 @@ class Fields(Members):
 
     def score(self, name: bytes) -> float | None:
         """The score of a member in a sorted set."""
+        if self._rows is not None and (index := self._rows.sorted_index) is not None:
+            return index.get(name)
         versions = self.by_name.get(name)
         if versions is None:
             return None

@@ -25,6 +25,7 @@ from ringwise.core.hybrid_clock import stamp_above, stamp_at
 MEMBER = "\0s"
 MARK = "\0S"
 _STAMP_BYTES = 8
+_new = object.__new__
 
 
 class Rows(Protocol):
@@ -38,20 +39,21 @@ class Rows(Protocol):
         ...
 
     @property
-    def is_pure(self) -> bool:
-        """Whether the key has nothing but this collection."""
-        ...
+    def totals(self) -> Limits: ...
 
-    @property
-    def oldest_stamp(self) -> int:
-        """A stamp that no row is below."""
-        ...
+
+class Limits(Protocol):
+    """What is known of all rows without a look at them."""
+
+    oldest_stamp: int  # no row has a smaller one
+    baseless: int  # contributions that name a cut (core/data/or_map.py)
+    oldest_cut: int  # none of them names a smaller one
 
 
 class Members:
     """The members of a set at `wall_ms`, and the versions of the key that belong to none."""
 
-    __slots__ = ("by_name", "marks", "obsolete", "registers")
+    __slots__ = ("by_name", "cut", "marks", "obsolete", "registers")
 
     def __init__(self, siblings: Iterable[Sibling], wall_ms: int) -> None:
         by_name: dict[bytes, list[Sibling]] = {}
@@ -59,6 +61,7 @@ class Members:
         self.marks: list[Sibling] = []
         self.registers: list[Sibling] = []
         self.obsolete: list[Sibling] = []  # versions without any effect, which the next write covers
+        self.cut = 0  # only hashes and sorted sets use it (core/data/or_map.py)
         expired_below = expired_stamp(siblings, wall_ms)
         for each in siblings:
             if each.content_type == MEMBER and each.stamp >= expired_below:
@@ -90,24 +93,39 @@ class Members:
 
     @classmethod
     def of_rows(cls, rows: Rows, wall_ms: int) -> Self | None:
-        """The same for a large collection, without a look at its members; None if some of them have expired or were deleted."""
-        members = cls.__new__(cls)
-        members.by_name, members.marks, members.registers, members.obsolete = rows.rows, [], [], []
-        if not rows.others:
-            return members
-        if not rows.is_pure or max(expired_stamp(rows.others, wall_ms), deleted_below(rows.others)) > rows.oldest_stamp:
-            return None
-        members.marks = [each for each in rows.others if each.content_type == MARK]
-        members.registers = [each for each in rows.others if each.content_type == EXPIRY]
-        members.obsolete = obsolete_registers(members.registers, True, wall_ms)
-        return members
+        """The same for a large collection, without a look at its members; None if some of them have expired or were deleted, or
+        the key has another type, too. HOT"""
+        members = _new(cls)
+        members.by_name, members.obsolete = rows.rows, []
+        members.marks, members.registers = marks, registers = [], []
+        cut = ended = 0
+        for each in rows.others:
+            if each.content_type == MARK:
+                marks.append(each)
+                if each.value:
+                    cut = max(cut, cut_of_mark(each))
+                    ended = max(ended, int.from_bytes(each.value[_STAMP_BYTES:], "big"))
+            elif each.content_type == EXPIRY:
+                registers.append(each)
+                if 0 < each.expiry_ms <= wall_ms:
+                    members.obsolete.append(each)
+                    cut, ended = max(cut, stamp := expired_stamp([each], wall_ms)), max(ended, stamp)
+            else:
+                return None
+        members.cut = cut
+        return members if ended <= rows.totals.oldest_stamp else None
 
     def mark(self, cut: int = 0, *, always: bool = False) -> tuple[list[tuple[str, bytes]], list[Sibling]]:
         """(a version that keeps the cut and the last DEL, the marks that it replaces); nothing if a mark has them already."""
-        value = mark_value([*self.obsolete, *self.marks], cut) if cut or self.obsolete or always else b""
-        if not always and (not value or any(each.value == value for each in self.marks)):
+        marks = self.marks
+        if not (cut or self.obsolete or always):
             return [], []
-        return [(MARK, value)], self.marks
+        if len(marks) == 1 and not self.obsolete and cut <= cut_of_mark(marks[0]):  # as in most collections
+            return ([(MARK, marks[0].value)], marks) if always else ([], [])
+        value = mark_value([*self.obsolete, *marks], cut)
+        if not always and (not value or any(each.value == value for each in marks)):
+            return [], []
+        return [(MARK, value)], marks
 
     def expiries(self) -> list[Sibling]:
         """The registers that have not passed. One that has goes only with the members that it has ended, or they are back."""

@@ -1,25 +1,25 @@
-"""The members of a sorted set in order, so that ranks and ranges do not need a look at all members.
+"""The scores of a sorted set, and its members in order, so that ranks and ranges do not need a look at all members.
 
-A state never changes, and the next one differs by a member or two. So all states share one sorted list (Baker 1978, shallow
-binding). It is in the order of the state that was asked last. Each other state knows the difference to its neighbour:
-
-    older ──(removed, added)──▶ newer: the list        ask older ─▶        older: the list ◀──(added, removed)── newer
-
-To read an older state while newer ones are written costs as much as they differ.
+The order changes in place with the scores (in_place_map.py). To read it in an earlier state costs as much as that differs from
+the newest one, and is only for the thread that changes it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from bisect import bisect_left, insort
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from heapq import merge
 from itertools import islice
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, Self, TypeAlias, TypeVar
 
 from sortedcontainers import SortedList  # type: ignore[import-untyped]
+
+from ringwise.core.data.in_place_map import InPlaceMap, Table
 
 ScoredMember: TypeAlias = tuple[float, bytes]
 T = TypeVar("T", bound=tuple[Any, ...])
 RUN = 1_000  # members that are sorted in one call
+LIST_MAX = 5_000  # members: up to here, to shift a plain list is faster than a SortedList
 
 
 def sorted_in_runs(items: Iterable[T]) -> Iterator[T]:
@@ -27,54 +27,53 @@ def sorted_in_runs(items: Iterable[T]) -> Iterator[T]:
     left, runs = iter(items), []
     while run := sorted(islice(left, RUN)):
         runs.append(run)
-    return merge(*runs)
+    return iter(runs[0]) if len(runs) == 1 else merge(*runs)
 
 
-class SortedIndex:
-    """The members of one state in order."""
+class _Scores(Table, gc=False):
+    order: Any = None  # a list or a SortedList; None in a snapshot, until somebody needs it
 
-    __slots__ = ("_added", "_list", "_next", "_removed")
+    def in_order(self) -> Any:
+        if self.order is None:
+            members = sorted_in_runs(zip(self.entries.values(), self.entries, strict=True))
+            self.order = SortedList(members) if len(self.entries) > LIST_MAX else list(members)
+        return self.order
 
-    def __init__(self, members: Iterable[ScoredMember] = ()) -> None:
-        self._list: SortedList | None = SortedList(members)
-        self._next: SortedIndex | None = None  # the neighbour on the way to the list
-        self._removed: Sequence[ScoredMember] = ()  # from this state's order, to get that of the neighbour
-        self._added: Sequence[ScoredMember] = ()
+    def put(self, changes: Mapping[bytes, float | None]) -> None:
+        """HOT"""
+        scores, order = self.entries, self.order or self.in_order()
+        if type(order) is list and len(order) + len(changes) > LIST_MAX:
+            order = self.order = SortedList(order)
+        is_list = type(order) is list
+        for name, score in changes.items():
+            if (old := scores.get(name)) is not None:
+                if is_list:
+                    del order[bisect_left(order, (old, name))]
+                else:
+                    order.remove((old, name))
+            if score is not None:
+                scores[name] = score
+                if is_list:
+                    insort(order, (score, name))
+                else:
+                    order.add((score, name))
+            elif old is not None:
+                del scores[name]
 
-    @classmethod
-    def of(cls, members: Iterable[ScoredMember]) -> SortedIndex:
-        """The index of many members."""
-        return cls(sorted_in_runs(members))
+    def copy(self) -> Self:
+        return type(self)(self.entries.copy(), order=self.in_order().copy())
 
-    def changed(self, removed: Sequence[ScoredMember], added: Sequence[ScoredMember]) -> SortedIndex:
-        """The index of the next state."""
-        self.members()  # so that this state has the list
-        newer = SortedIndex.__new__(SortedIndex)
-        newer._take_list_from(self, removed, added)
-        return newer
 
-    def members(self) -> SortedList:
-        """The members in order. Other states change this list, so callers must not keep it."""
-        path: list[SortedIndex] = []
-        state: SortedIndex = self
-        while state._next is not None:
-            path.append(state)
-            state = state._next
-        for older in reversed(path):
-            older._take_list_from(state, older._added, older._removed)
-            state = older
-        assert self._list is not None
-        return self._list
+class SortedIndex(InPlaceMap[float]):
+    """The score of each member in one state."""
 
-    def _take_list_from(
-        self, neighbour: SortedIndex, removed: Sequence[ScoredMember], added: Sequence[ScoredMember]
-    ) -> None:
-        """The list of a neighbour becomes that of this state, which differs by these members."""
-        members = neighbour._list
-        assert members is not None
-        for member in removed:
-            members.remove(member)
-        for member in added:
-            members.add(member)
-        self._list, self._next, self._removed, self._added = members, None, (), ()
-        neighbour._list, neighbour._next, neighbour._removed, neighbour._added = None, self, removed, added
+    __slots__ = ()
+
+    def __init__(self, scores: dict[bytes, float]) -> None:
+        super().__init__(table := _Scores(scores))
+        table.in_order()
+
+    def members(self) -> Sequence[ScoredMember]:
+        """In order. Other states change this list, so callers must not keep it."""
+        members: Sequence[ScoredMember] = self._newest().table.in_order()  # type: ignore[attr-defined]
+        return members

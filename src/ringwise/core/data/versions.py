@@ -505,7 +505,7 @@ def _index(record: bytes) -> IndexedCollection | None:
 
 @lru_cache(maxsize=4)  # callers ask about the members of a collection one after another
 def _index_small(record: bytes) -> IndexedCollection | None:
-    return indexed_collection.index_state(records.unpack(record))
+    return indexed_collection.shared(indexed_collection.index_state(records.unpack(record)))
 
 
 def is_live(sibling: Sibling, wall_ms: int) -> bool:

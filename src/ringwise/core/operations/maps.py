@@ -11,6 +11,7 @@ from math import inf, isnan
 from ringwise.core.data import or_map as maps
 from ringwise.core.data import versions
 from ringwise.core.data.counter import amount_text, checked_sum, decimal_of, last_of_each_actor, total_of
+from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.or_map import HASH, SORTED, Fields, Kind, Payload, pack_field, score_bytes, score_from
 from ringwise.core.data.or_set import MARK, mark_value
 from ringwise.core.data.sorted_ranges import Range, Ranked, ranked
@@ -23,7 +24,10 @@ COUNTS_CHANGED = 16  # ZADD with CH
 def _fields(kind: Kind, draft: Draft, names: Iterable[bytes] = ()) -> Fields:
     """With `names`, it may lack other fields. Raises WrongType."""
     record = draft.record
-    if names:
+    if type(record) is IndexedCollection:
+        if record.kind is kind and (fields := Fields.of_rows(record, draft.wall_ms)) is not None:
+            return fields
+    elif names:
         some = versions.versions_for(kind.entry, record, draft.wall_ms, tuple(map(pack_field, names)))
         if some is not None:
             return Fields(kind, some, draft.wall_ms)

@@ -22,7 +22,7 @@ from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data import collection_excerpts, collection_sync, deltas, versions
 from ringwise.core.data import indexed_collection as rows
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, is_whole_slot
-from ringwise.core.data.record import UNKNOWN, size_of
+from ringwise.core.data.record import FORM_AT, REGISTER, ROWS, UNKNOWN, size_of
 from ringwise.core.data.register import NO_BALLOT, decode, is_register
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.peers import messages
@@ -35,6 +35,8 @@ from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 GAP_DOTS = 64  # changes beyond a gap; fewer are probably on their way, and each of them makes every write slower
+_INDEXED_FORMS = frozenset([bytes([ROWS]), bytes([REGISTER])])
+_form_of: Callable[[Any], bytes] = itemgetter(slice(FORM_AT, FORM_AT + 1))
 _checksum_of: Callable[[Any], bytes] = itemgetter(slice(8))
 
 
@@ -70,10 +72,7 @@ class Replica(NodeProtocol):
         """Merges the records of a frame into this node's own. HOT"""
         self._shared.requests += 1
         chunk = messages.decode_chunk(message.chunk)
-        if (
-            len(message.chunk) >= rows.INDEX_FROM_BYTES
-            and max(map(len, chunk.records), default=0) >= rows.INDEX_FROM_BYTES
-        ):
+        if len(message.chunk) * rows.SORTED_SHARE >= rows.INDEX_FROM_BYTES and _may_be_large(chunk.records):
             chunk = structs.replace(chunk, records=list(map(rows.indexed_if_large, chunk.records)))
         refusal = messages.STALE if link.peer in self._topology.former else self._refusal(message)
         slots, rkeys = chunk.slots, chunk.rkeys
@@ -352,6 +351,12 @@ class Replica(NodeProtocol):
             for late_read in self.late_reads.values():
                 self._reply_in_frames(*late_read)
             self.late_reads = {}
+
+
+def _may_be_large(records: Sequence[bytes]) -> bool:
+    """Whether the store may want an index of one of them."""
+    is_long = max(map(len, records), default=0) * rows.SORTED_SHARE >= rows.INDEX_FROM_BYTES
+    return is_long and not _INDEXED_FORMS.isdisjoint(map(_form_of, records))
 
 
 def _overwrites(record: bytes, local: bytes) -> bool:

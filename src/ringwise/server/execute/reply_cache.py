@@ -15,8 +15,8 @@ Decoder = Callable[[bytes, int], V | None]
 
 
 class ReplyCache:
-    """Shared by all sessions of a node, and emptied at the end of the turn: a decoded sorted set that stays also keeps what has
-    changed since (core/data/sorted_index.py)."""
+    """Shared by all sessions of a node, and emptied at the end of the turn: a collection that stays also keeps what has
+    changed since (core/data/in_place_map.py)."""
 
     def __init__(self) -> None:
         self.flush()
