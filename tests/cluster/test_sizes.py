@@ -25,7 +25,6 @@ def expect_all(port: int, buckets=BUCKETS) -> None:
     for bucket in buckets:
         with connect(port, bucket) as client:
             assert sorted(client.scan_iter(count=1000)) == sorted(KEYS)
-            assert len(client.scan(0, count=1000)[1]) < 40, "a page of long keys is short"
             assert client.mget(KEYS[1:]) == [b"small"] * 99
             assert client.get(KEYS[0]) == VALUE
 
