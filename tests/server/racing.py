@@ -19,6 +19,7 @@ from tests.core.rebalancing.moves import Moves
 from tests.server.fake import Connection, request
 
 from ringwise.core.consistency import QUORUM
+from ringwise.core.data.register import is_register
 
 TICK_MS = 10
 PATIENCE_MS = 30_000
@@ -116,6 +117,11 @@ class Racing(Moves):
         self.until(lambda: heard.outcomes)
         assert heard.outcomes[0][0] == "found", heard.outcomes
         return heard.outcomes[0][1]
+
+    def is_linearizable(self, key):
+        bucket = self.nodes[0].bucket
+        place = bucket.slot_of(key.encode()), bucket.row_key(key.encode())
+        return any(is_register(node.store.find(*place) or b"") for node in self.nodes)
 
     def join(self):
         """A new member, which is about to get its slots."""

@@ -12,7 +12,7 @@ from ringwise.core.cluster.bucket_catalog import BucketCatalog
 from ringwise.core.data.keys import ENGINES
 from ringwise.core.data.register import is_register
 
-RULES = ["ENGINE btree", "CONDITIONS ordered", "N 1", "N 5 ENGINE btree CONDITIONS ordered"]
+RULES = ["ENGINE btree", "N 1", "N 5 ENGINE btree CONDITIONS ordered"]
 
 
 def replies(cluster, clients):
@@ -46,6 +46,21 @@ def test_only_an_empty_bucket_takes_the_rules_and_its_connections_go_on(rules):
     assert run(cluster, first, f"RW.BUCKET SET 1 {rules}") == shown, "it has them already"
     assert run(cluster, first, "RW.BUCKET LIST").startswith(b"*16\r\n")
     assert b"always there" in run(cluster, first, "RW.BUCKET DROP 1")
+
+
+def test_a_bucket_with_keys_can_become_ordered_and_its_linearizable_keys_stay_so():
+    cluster = Racing(5)
+    ask = cluster.client(cluster.owners[0])
+    ask("SET k mine NX; SET {k}plain 1")
+    assert "ordered" in ask("RW.BUCKET SET 0 CONDITIONS ordered")
+    cluster.run()
+    assert ask("SET {k}new 2 NX; SET k yours NX; MGET {k}plain {k}new k") == ["1", "2", "mine"]
+    assert cluster.is_linearizable("k") and not cluster.is_linearizable("{k}new")
+    assert "bucket 0 has keys" in ask("RW.BUCKET SET 0 CONDITIONS agreed")
+    for owner in cluster.owners[1:]:
+        cluster.die(cluster.nodes.index(owner))
+    assert ask("RW.CONSISTENCY one; SET k yours XX").startswith("-NOQUORUM")
+    assert ask("SET {k}new 3 XX") == "OK"
 
 
 def test_a_bucket_does_not_count_as_empty_while_an_owner_is_away():

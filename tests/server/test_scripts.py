@@ -6,14 +6,12 @@ from hashlib import sha1
 from urllib.parse import quote
 
 import pytest
-from tests.server.differential import ADD, ADD_TO_PRESENT, RELEASE_LOCK, REPLACE
 from tests.server.fake import FakeNode
 from tests.server.racing import Grouped, Racing, says
 from tests.server.redis_client import Client
 
 from ringwise.core.coordinator.updates import group_hold, updates
 from ringwise.core.data.record import unpack
-from ringwise.core.data.register import is_register
 from ringwise.core.peers import scripts
 from ringwise.server.scripting.lua import interpreter
 
@@ -39,7 +37,7 @@ def give_time(cluster, limit_ms):
 def test_scripts_run_one_after_another(cluster):
     counts = [each.reply for each in cluster.race(says(*[line(LIMIT, "1 k")] * 4) for _ in range(5))]
     assert sorted(counts) == [*range(1, 21)]
-    assert not is_register(cluster.record("k"))
+    assert not cluster.is_linearizable("k")
     totals = cluster.race(says(*[line(TRANSFER, f"2 {{k}}a {{k}}b {amount}")] * 3) for amount in range(5))
     assert {each.reply for each in totals} == {0}
 
@@ -239,58 +237,6 @@ def test_scripts_of_eval_displace_no_loaded_one(monkeypatch):
     for number in range(1, 9):
         assert Client(node)("EVAL", f"return {number}", "0") == number
     assert len(node.scripts) == 3 and node.scripts.get(scripts.digest_of(b"return 0"))
-
-
-def test_a_script_that_compares_and_sets_makes_its_key_linearizable(cluster):
-    client = cluster.client()
-    client("SET k old")
-    winners = cluster.race(says(line(REPLACE, f"1 k new{number} old")) for number in range(5))
-    assert [each.reply for each in winners].count("OK") == 1
-    assert any(
-        is_register(node.store.find(node.bucket.slot_of(b"k"), node.bucket.row_key(b"k")) or b"")
-        for node in cluster.nodes
-    )
-
-
-@pytest.mark.parametrize("before", ["PING", "SET k 0", "SET k 0 EX 300", "SET k 0; EXPIRE k 300", "INCR k; DEL k"])
-def test_a_script_that_only_draws_a_number_is_linearizable(cluster, before):
-    first, second = map(cluster.client, cluster.owners[:2])
-    first(before)
-    assert [first(line(ADD, "1 k 5")), second("EXPIRE k 60; " + line(ADD, "1 k 1"))] == [5, 6]
-    for owner in cluster.owners[1:]:
-        cluster.die(cluster.nodes.index(owner))
-    assert first(line(ADD, "1 k 1")).startswith("-NOQUORUM")
-    assert first("GET k").startswith("-NOQUORUM")
-
-
-@pytest.mark.parametrize("key", ["k", "{k}a"])
-def test_a_low_level_does_not_weaken_a_condition(cluster, key):
-    ask = cluster.client(cluster.owners[0])
-    ask(f"SET {key} 1; RW.CONSISTENCY one")
-    for owner in cluster.owners[1:]:
-        cluster.die(cluster.nodes.index(owner))
-    for script, arguments in ((RELEASE_LOCK, "other"), (REPLACE, "2 1"), (ADD, "1"), (ADD_TO_PRESENT, "1")):
-        assert ask(line(script, f"1 {key} {arguments}")).startswith("-NOQUORUM")
-    assert ask(line("return redis.call('get', KEYS[1])", f"1 {key}", "EVAL_RO")) == "1"
-    assert ask(line(LIMIT, "1 {k}window")) == 1
-
-
-def test_a_rate_limiter_goes_on_without_its_owners(cluster):
-    ask = cluster.client(cluster.owners[0])
-    assert [ask(each) for each in [line(LIMIT, "1 k"), line(LIMIT, "1 k"), "DEL k", line(LIMIT, "1 k")]] == [1, 2, 1, 1]
-    for owner in cluster.owners[1:]:
-        cluster.die(cluster.nodes.index(owner))
-    assert ask(line(LIMIT, "1 k")) == 2
-
-
-def test_a_key_with_a_hash_tag_is_not_compared_and_set_without_its_owners(cluster):
-    ask = cluster.client(cluster.owners[0])
-    assert ask(f"SET {{k}}a old; {line(REPLACE, '1 {k}a new old')}") == "OK"
-    assert not is_register(cluster.record("{k}a"))
-    for owner in cluster.owners[1:]:
-        cluster.die(cluster.nodes.index(owner))
-    assert ask("SET {k}a newer; GET {k}a") == "newer"  # by fallback nodes
-    assert ask(line(REPLACE, "1 {k}a newest newer")).startswith("-NOQUORUM")
 
 
 def test_a_pipeline_keeps_its_order_around_keys_that_a_script_does_not_name(cluster):

@@ -12,7 +12,6 @@ from tests.server.race_cases import CASES
 from tests.server.racing import Racing, encoded, says
 
 from ringwise.core.cluster.ring import slot_of_row
-from ringwise.core.data.register import is_register
 from ringwise.core.operations.group import NeedsMore
 from ringwise.core.slices import Later
 from ringwise.server.commands.table import TABLE
@@ -162,10 +161,3 @@ def test_s7_a_key_that_is_evicted_between_two_parts_is_gone_as_a_whole(monkeypat
 
     monkeypatch.setattr("ringwise.server.execute.shapes.split", evict_after_the_first)
     assert writer(f"SADD q {MANY}") == 3000 and writer("SCARD q") == 0
-
-
-@pytest.mark.parametrize("rules", ["", "TTL 1000"])
-def test_a_script_that_only_increments_is_agreed(rules):
-    cluster, client, _ = in_bucket(rules)
-    assert [client("EVAL return%20redis.call('incr',KEYS[1]) 1 k") for _ in range(2)] == [1, 2]
-    assert is_register(cluster.stores[0].records[client.session.node.bucket.row_key(b"k")])

@@ -42,7 +42,8 @@ def _rules(command: F) -> F:
         click.option(
             "--conditions",
             type=click.Choice(["agreed", "ordered"]),
-            help="Of an empty bucket. SET NX and its kin: agreed by Paxos, for locks; or ordered, for sessions and caches.",
+            help="agreed: SET NX and scripts that write need a majority, as locks do. ordered: they follow their level, "
+            "for sessions and caches. Only an empty bucket can go back to agreed.",
         ),
         click.option(
             "--grouped/--no-grouped",

@@ -109,6 +109,18 @@ class Level(msgspec.Struct, frozen=True):
             raise ImpossibleLevel(self.name, asked, n)
 
 
+@lru_cache(maxsize=256)
+def with_majority(level: Level, n: int) -> Level:
+    """The weakest level that has the R and W of this one, and needs a majority of all `n` owners."""
+
+    def raised(count: int, scope: int) -> bytes:
+        if scope == EACH:
+            return b"each_quorum"
+        return b"all" if count == ALL_OWNERS else b"%d" % count if count > needed(MAJORITY, n) else b"strong"
+
+    return Level.of(raised(level.r, level.read_scope), raised(level.w, level.write_scope))
+
+
 level_named = lru_cache(maxsize=256)(Level.parse)  # for the names in messages, which come with each operation
 
 ONE = Level(r=1, w=1, repair=False, name="one", sloppy=True)

@@ -55,6 +55,16 @@ class QuorumNotReached(Refused):
         return f"{acknowledged} of {needed} needed owners answered, nothing was changed; {_or_less(needed)}"
 
 
+class ScriptNeedsMajority(Refused):
+    code = QuorumNotReached.code
+
+    def __init__(self, bucket: str) -> None:
+        super().__init__(
+            "a script that writes needs a majority of all owners at any level, nothing was changed; try again, or let the "
+            f"scripts and conditions of this bucket follow their level: ringwise bucket set {bucket} --conditions ordered"
+        )
+
+
 class ReadNotAnswered(QuorumNotReached):
     """Too few owners answered a read."""
 

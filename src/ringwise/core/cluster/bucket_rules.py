@@ -176,8 +176,9 @@ def change(document: Document, label: str, settings: Settings, is_empty: bool = 
     anew = "an N of its own" if needs_slots else "another engine" if changed.engine != rules.engine else ""
     anew = "another grouping" if regroups else anew
     anew = anew or ("this level, since a write may be in one data centre only" if skips_writes else "")
-    if not is_empty and (anew or changed.conditions != rules.conditions):
-        what = anew or "other conditions"
+    # Linearizable keys stay so in an ordered bucket. The other way, SET NX would take keys out of the steps that they share.
+    if not is_empty and (anew or (rules.conditions, changed.conditions) == ("ordered", "agreed")):
+        what = anew or "agreed conditions"
         raise NeedsEmpty(
             f"bucket {label} has keys, so it cannot take {what}: empty it with FLUSHDB, or create a new bucket"
         )

@@ -16,6 +16,7 @@ from ringwise.server.node_interface import Node, document_of
 from ringwise.server.scripting.calls import ScriptCalls
 from ringwise.server.scripting.lua.interpreter import ScriptLimit, interpreter
 from ringwise.server.scripting.lua.shebang import flags_of
+from ringwise.server.scripting.previous_release import WatchedCalls
 from ringwise.server.scripting.start import DIGEST_BYTES, ScriptFunction
 from ringwise.wire.replies import Encoded, Value
 from ringwise.wire.resp import Request
@@ -52,14 +53,18 @@ def run_script(
         limit_ms = UNRENEWED_MS
     lua, mark = interpreter(), view.begin_script()
     calls, seed = ScriptCalls(view, not is_read_only, lua.hold), node.rng.getrandbits(31)
+    watched = None if node.topology.is_upgraded or is_read_only else WatchedCalls(view, calls.run)
+    run = (watched or calls).run
     try:
-        reply = lua.run(text, arguments, key_count, calls.run, protocol, seed, node.slices.check, function, limit_ms)
+        reply = lua.run(text, arguments, key_count, run, protocol, seed, node.slices.check, function, limit_ms)
     except ScriptLimit:
         view.undo(mark)
         raise
     finally:
         view.arguments, view.protocol = line, protocol
-    view.is_conditional |= calls.is_conditional
+    view.script_has_written |= calls.has_written
+    if watched is not None and view.bucket.rules.conditions == "agreed":
+        view.is_conditional |= watched.is_conditional
     return Encoded(reply)
 
 

@@ -82,6 +82,7 @@ def run_group(
     messages: Sequence[Request] = (),
     publish: Callable[[Result], object] | None = None,
     needed: int = NO_EXCLUSION,
+    scripts_may_write: bool = True,
 ) -> Plan[Result]:
     """Raises NoStep if the lines are none. `is_optional`: they can also run one after another, so fallback nodes may serve them.
     `publish` sends the `messages`, and those of the result. `needed`: the exclusion that it is known to need."""
@@ -92,6 +93,7 @@ def run_group(
     task = Task(
         key, len(keys) > 1, view.protocol, view.now_ms, lines, watched or {}, is_optional, exclusion, bool(messages)
     )
+    task.scripts_may_write = scripts_may_write
     writes = not call.command.only_reads if writes is None else writes
     if writes and not call.updating:
         call.begin_update(keys)

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from itertools import chain
-from typing import Any, Concatenate, NamedTuple, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, NamedTuple, ParamSpec, TypeVar
 
 from msgspec import Struct, msgpack
 from xxhash import xxh3_128_digest
 
 from ringwise.core.data import versions
-from ringwise.core.data.counter import VisibleValue
 from ringwise.core.data.versions import Write
-from ringwise.core.errors import Failure, Refused
-from ringwise.core.operations.counters import increment
+from ringwise.core.errors import Failure, Refused, ScriptNeedsMajority
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, NeedsMore, NoStep, WideStep
 from ringwise.core.operations.table import COMMANDS, Arguments, Step
@@ -50,6 +48,7 @@ class Task(Struct, array_like=True, gc=False):
     is_optional: bool  # the lines can also run one after another
     exclusion: int = AMONG_ALL  # release 0.3.0 sends none, and does not know NEEDS_EXCLUSION (T6)
     publishes: bool = False  # the node of the client has messages of its own to send with it
+    scripts_may_write: bool = True  # False: no majority of the owners has answered (scripting/majority.py)
 
 
 class Result(NamedTuple):
@@ -81,7 +80,7 @@ class GroupView(View):
     later: list[Request]  # commands without keys, which run once the step is stored
     is_conditional: bool = False  # a change rests on a condition that has to hold in a partition, too (R7)
     time: Value = None  # that the present script was told
-    counter: VisibleValue | None = None  # that its last INCR or DECR has added to
+    script_has_written: bool = False
     pending_bytes: int = 0  # of its changes and messages
     _record_bytes: dict[bytes, int] = {}  # noqa: RUF012 - by key, of the records that count in `pending_bytes`
 
@@ -115,8 +114,6 @@ class GroupView(View):
         draft = self.drafts.draft(key, True)
         before = draft.written
         result = draft.apply(operation, *given, **named)
-        if operation is increment and not named:
-            self.counter = cast("VisibleValue", result)
         if draft.sum is not None:
             self.pending_bytes += sum(map(len, self.arguments))
         elif (after := draft.written) is not before:
@@ -154,8 +151,8 @@ class GroupView(View):
 
     def begin_script(self) -> tuple[int, int]:
         """Returns the mark for `undo`."""
-        if self.time or self.pending_bytes or self.counter is not None:
-            self.counter, self.time, self.pending_bytes, self._record_bytes = None, None, 0, {}
+        if self.time or self.pending_bytes:
+            self.time, self.pending_bytes, self._record_bytes = None, 0, {}
         return self.drafts.mark(), len(self.later)
 
     def undo(self, mark: tuple[int, int]) -> None:
@@ -206,6 +203,8 @@ class GroupStep(WideStep):
                     raise NoStep(TooLong.text) if task.is_optional and len(task.lines) == 1 else TooLong()
         finally:
             slices.end()
+        if view.script_has_written and not task.scripts_may_write:
+            raise ScriptNeedsMajority(drafts.bucket.label)
         if view.is_conditional and drafts.bucket.rules.conditions == "agreed" and not drafts.in_register:
             self._ask_for_agreement(drafts, mark)
         if task.exclusion != AMONG_ALL and (any(later) or (task.publishes and replies)):

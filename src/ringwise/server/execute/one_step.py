@@ -25,6 +25,7 @@ from ringwise.server.execute.group_step import ABSENT, Result
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, BYTES_MAX, COMMANDS_MAX, reply_to
 from ringwise.server.execute.plan import ANSWERED, PlanView
 from ringwise.server.execute.view import Plan, view_of
+from ringwise.server.scripting.majority import run_scripts
 from ringwise.wire.replies import NULL_ARRAY, Value, error, integer
 from ringwise.wire.resp import Request
 
@@ -53,7 +54,7 @@ class OneStep:
         self._replies: dict[int, Callable[[], bytes]] = {}
         self._names: list[str] = []
         self._count = self._arguments = self._bytes = 0
-        self._writes = self._has_script = False
+        self._writes = self._has_script = self._script_may_write = False
 
     def add(self, level: Level, line: Request) -> bool:
         """Takes the next command. Returns whether they can still be one step."""
@@ -83,6 +84,7 @@ class OneStep:
         self._levels[level.code] = level
         self._writes |= "write" in command.flags
         self._has_script |= command.is_script
+        self._script_may_write |= command.is_script and not command.only_reads
         return is_one_group(self._call.node.bucket, {*keys, *islice(self._keys, 1)}) and len(self._levels) == 1
 
     def refusal(self, watched: Bucket) -> Failure:
@@ -144,18 +146,20 @@ class OneStep:
                 self._count_calls()
                 done(self._replies | self._finished(result))
 
+        run = partial(
+            run_group,
+            view,
+            keys,
+            list(self._lines.values()),
+            writes=self._writes,
+            is_optional=self._watch is None,
+            watched=watched,
+            messages=list(self._messages.values()),
+            publish=publish,
+        )
         try:
-            result = yield from run_group(
-                view,
-                keys,
-                list(self._lines.values()),
-                level=level,
-                writes=self._writes,
-                is_optional=self._watch is None,
-                watched=watched,
-                messages=list(self._messages.values()),
-                publish=publish,
-            )
+            needs_majority = self._script_may_write and keys
+            result = yield from run_scripts(view.node, keys[0], level, run) if needs_majority else run(level=level)
         except NoStep:
             if self._watch is not None:
                 raise

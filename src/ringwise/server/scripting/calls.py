@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ringwise.core.cluster.ring import tag_of
 from ringwise.core.errors import Failure
 from ringwise.server.commands import clock, pubsub
 from ringwise.server.commands.key_info import type_of
@@ -22,7 +21,6 @@ WRONG_ARITY = error("ERR Wrong number of args calling Redis command from script"
 NOT_ALLOWED = error("ERR This Redis command is not allowed from script")
 READ_ONLY = error("ERR Write commands are not allowed from read-only scripts.")
 PENDING_BYTES_MIN = 4096  # fewer are not worth a look at Lua's memory
-_COLLECTIONS = frozenset(("hash", "list", "set", "sorted-set"))
 
 
 class ScriptCalls:
@@ -30,27 +28,7 @@ class ScriptCalls:
 
     def __init__(self, view: GroupView, may_write: bool, hold: Callable[[int], None]) -> None:
         self._view, self._may_write, self._hold = view, may_write, hold
-        self._first: Request | None = None  # of the commands on keys
-        self._has_written = self._has_several = self._has_collection = False
-
-    @property
-    def is_conditional(self) -> bool:
-        """Whether it began by looking at a value, as those of locks and compare-and-set do, or only drew a number (R7).
-
-        A counter that began at zero and expires is the window of a rate limiter, whose script mostly does nothing but count, too.
-        A linearizable key shares no step with others. So a collection, or a key with a hash tag, asks for agreement only if no
-        majority holds it.
-        """
-        first, view, counter = self._first, self._view, self._view.counter
-        if first is None or not self._may_write:
-            return False
-        if counter is not None and not self._has_several:
-            if counter.expiry_ms and (counter.base is None or counter.base.tombstone):
-                return False
-        elif first[0].lower() not in (b"get", b"exists"):
-            return False
-        may_share = self._has_collection or (self._has_written and tag_of(first[1]) != first[1])
-        return view.sloppy or not view.drafts.is_reserved or not may_share
+        self.has_written = False  # or has tried to
 
     def run(self, line: Request, protocol: int) -> bytes:
         """Returns the encoded reply. HOT"""
@@ -67,10 +45,7 @@ class ScriptCalls:
             if "write" in command.flags:
                 if not self._may_write:
                     return READ_ONLY
-                self._has_written = True
-                self._has_collection |= command.group in _COLLECTIONS
-            self._has_several = self._first is not None
-            self._first = self._first or line
+                self.has_written = True
             reply = view.run(function, line, protocol)
         if view.pending_bytes > PENDING_BYTES_MIN:
             self._hold(view.pending_bytes)

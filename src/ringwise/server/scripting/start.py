@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
 from msgspec import Struct
 
 from ringwise.core.cluster.ring import HASHTAG
-from ringwise.core.errors import Failure
+from ringwise.core.consistency import Level
+from ringwise.core.errors import Failure, QuorumNotReached
 from ringwise.core.operations.group import Drafts, NeedsMore, NoStep
 from ringwise.core.sink import Sink
 from ringwise.server.errors import CommandError
@@ -29,6 +31,7 @@ from ringwise.server.execute.group_step import (
 from ringwise.server.execute.key_step import BYTES_MAX
 from ringwise.server.execute.plan import ANSWERED, PlanView
 from ringwise.server.execute.view import Plan
+from ringwise.server.scripting.majority import level_to_write, run_scripts, run_without_majority
 from ringwise.wire.replies import Value
 from ringwise.wire.resp import Request
 
@@ -47,7 +50,8 @@ class ScriptFunction(Function):
             is_usual = HASHTAG not in key and not (call.command.only_reads or node.scripts.has_published(text))
             if is_usual and can_be(call, key) and sum(map(len, line)) <= BYTES_MAX:
                 task = Task(key, False, call.client.protocol, node.now.wall_ms, [line], {}, False, NO_EXCLUSION)
-                call.begin_step(key, GroupStep.of(node, call.table, task), call.level, _Usual(call, task))
+                level = level_to_write(node, key, call.level)
+                call.begin_step(key, GroupStep.of(node, call.table, task), level, _Usual(call, task, level))
                 return
         view = PlanView.of(call)
         view.run(self._run(view, call))
@@ -80,6 +84,7 @@ class _Usual(Struct, Sink):
 
     call: Call
     task: Task
+    level: Level
 
     def replied(self, index: int, reply: bytes) -> None:
         if reply[0] not in NO_REPLY:
@@ -89,7 +94,16 @@ class _Usual(Struct, Sink):
             view.run(self._publish(view, reply))
 
     def failed(self, index: int, error: Failure) -> None:
-        self.call.fail(error)
+        if self.level is self.call.level or error.code != QuorumNotReached.code:
+            self.call.fail(error)
+        else:
+            view = PlanView.of(self.call)
+            view.run(self._read_only(view))
+
+    def _read_only(self, view: PlanView) -> Plan[Value]:
+        run = _runner(view, [self.task.key], self.task.lines[0], NO_EXCLUSION)
+        yield from run_without_majority(view.node, self.call.level, run)
+        return ANSWERED
 
     def _publish(self, view: PlanView, outcome: bytes) -> Plan[Value]:
         (line,) = self.task.lines
@@ -101,11 +115,17 @@ class _Usual(Struct, Sink):
 
 
 def _on_group(view: PlanView, keys: list[bytes], line: Request, needed: int = NO_EXCLUSION) -> Plan[Result]:
+    call, run = view.call, _runner(view, keys, line, needed)
+    return run_scripts(view.node, keys[0], call.level, run) if keys and not call.command.only_reads else run()
+
+
+def _runner(view: PlanView, keys: list[bytes], line: Request, needed: int) -> Callable[..., Plan[Result]]:
     call = view.call
     if not call.updating and (not keys or HASHTAG in keys[0]):
         call.hold_back_others()
     needed = needed or (AMONG_LOCAL if view.node.scripts.has_published(line[1]) else NO_EXCLUSION)
-    return run_group(view, keys, [line], publish=partial(_answer, call, line, needed != NO_EXCLUSION), needed=needed)
+    publish = partial(_answer, call, line, needed != NO_EXCLUSION)
+    return partial(run_group, view, keys, [line], publish=publish, needed=needed)
 
 
 def _on_first_key_used(view: PlanView, named: list[bytes], line: Request) -> Plan[None]:
