@@ -293,6 +293,7 @@ def cases(only: Collection[str] = ()) -> dict[str, Case]:
         "EXPIRE": Case("aging", command("EXPIRE", 600), before=put),
         "DEL": Case("gone", command("DEL"), before=put),
         "RPUSH": Case("list", lambda key, _: encoded("RPUSH", key[:-1], value)),
+        "XADD": Case("log", lambda key, _: encoded("XADD", key[:-1], "*", "f", value)),
         "LPOP": Case("queue", command("LPOP"), before=command("RPUSH", *[value] * 6)),
         "script": Case("limit", limit("EVALSHA", digest_of(LIMITER)), before=limit("EVAL", LIMITER)),
         "SET, 12 nodes": Case("key", put, nodes=LARGE),

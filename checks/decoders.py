@@ -26,11 +26,12 @@ from xxhash import xxh3_64_digest, xxh32_digest, xxh32_intdigest
 
 from ringwise.admin.autoscaling.provider import Drain, decode_drain
 from ringwise.admin.supervision.dev_layout import ClusterState, Layout
-from ringwise.admin.transfer.entry import TransferError
+from ringwise.admin.transfer.entry import TransferError, members_of
 from ringwise.admin.transfer.json_lines import FileSource
 from ringwise.client import connection
+from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.copies import parse_copies
-from ringwise.core.cluster.document import Document, Member, TopologyDamaged, TopologyTooNew, epoch_of
+from ringwise.core.cluster.document import BucketRules, Document, Member, TopologyDamaged, TopologyTooNew, epoch_of
 from ringwise.core.cluster.document_changes import first_document, form, join
 from ringwise.core.cluster.paxos import Paxos, PaxosStateDamaged
 from ringwise.core.cluster.ring import ALL_SLOTS
@@ -44,20 +45,26 @@ from ringwise.core.data import (
     indexed_collection,
     register,
     register_changes,
+    stream_rows,
     versions,
 )
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, Progress
 from ringwise.core.data.collection_supplement import merge_supplement, supplement
 from ringwise.core.data.counter import number_of
+from ringwise.core.data.dots import DotSource
 from ringwise.core.data.hyperloglog import as_redis_dense
 from ringwise.core.data.keys import ENGINE_SHIFT, ENGINES, BucketIncarnation, split_storage_key, storage_key
 from ringwise.core.data.or_map import entry_of, score_bytes
 from ringwise.core.data.record import Delta, Record, Sibling
 from ringwise.core.data.sorted_ranges import score_of
+from ringwise.core.data.validation import check_record
 from ringwise.core.errors import BadContext, NotANumber, RecordDamaged, UnknownLevel
 from ringwise.core.glob import matcher
 from ringwise.core.gossip import packets
+from ringwise.core.hybrid_clock import HybridClock
+from ringwise.core.operations import stream_groups, streams
+from ringwise.core.operations.draft import Draft
 from ringwise.core.peers import messages
 from ringwise.core.repair.hash_responder import unpack_slots
 from ringwise.core.replica import restore
@@ -441,6 +448,32 @@ def restored_record() -> Decoder:
     return Decoder([*RECORDS, DELTA], decode, (RecordDamaged,), True, _repair_record)
 
 
+@covers("core/data/stream_rows.py")
+def stream_row() -> Decoder:
+    """As RW.XLOAD takes it. All readers must be able to use a row that it accepts."""
+    entry = stream_rows.make_id(5, 1)
+
+    def decode(data: bytes) -> object:
+        _present(stream_rows.is_valid(data))
+        draft = Draft(b"", 1, 1, DotSource(b"n" * 6, b"i" * 4), HybridClock(500), Bucket(BucketRules()))
+        streams.stream_load(draft, 1 << 20, [*samples, data])
+        delivered = [
+            stream_groups.group_read(draft, 1 << 20, b"g", b"c", at, 0, True) for at in (entry, stream_groups.NEW)
+        ]
+        copied = members_of("stream", streams.copied_rows(streams.stream_of(draft)))
+        check_record(records.encoded(draft.record))
+        return delivered, copied, stream_rows.described(data), versions.siblings(draft.record, 1)
+
+    samples = [
+        stream_rows.ENTRIES + entry + b"tag..tag\0" + stream_rows.pack_fields([b"field", b"value"]),
+        stream_rows.Head(entry, 1).value(),
+        stream_rows.Group(b"g", 1, [stream_rows.Cursor(entry, stream_rows.NO_EPOCH, [(ACTOR, 2)], [])]).value(),
+        stream_rows.Consumer(b"c", 7).value(b"g"),
+        stream_rows.Pending(entry, b"c", 7, 1).value(b"g"),
+    ]
+    return Decoder(samples, decode, (Dropped,), cost=2)
+
+
 @covers("admin/transfer/json_lines.py")
 def export_line() -> Decoder:
     def decode(data: bytes) -> object:
@@ -451,6 +484,8 @@ def export_line() -> Decoder:
     samples = [
         b'{"bucket":"0","key":"k","type":"string","value":"a","siblings":[{"value":"b"}],"expires_at_ms":4102444800000}',
         b'{"bucket":"0","key":{"base64":"/wA="},"type":"zset","value":[["ann",1.5],["ben","inf"]]}',
+        b'{"key":"k","type":"stream","value":{"entries":[["1-0",["f","v"]]],"last_id":"2-0","entries_added":2,'
+        b'"groups":[{"name":"g","last_id":"1-0","entries_read":1,"consumers":["c"],"pending":[["1-0","c",1]]}]}}',
         b'{"bucket":"sessions","rules":{"policy":"lww","ttl":3600}}',
     ]
     return Decoder(samples, decode, (TransferError,), cost=2)

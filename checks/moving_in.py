@@ -24,7 +24,6 @@ from harness.trials import Parser, Trial
 
 DATABASES = (0, 3)
 KINDS = {"string": 700, "counter": 100, "hash": 80, "set": 55, "zset": 55, "hll": 5, "list": 4, "stream": 1}
-UNSUPPORTED = (b"stream",)
 DAY_S = 86_400
 
 Contents = dict[bytes, tuple[bytes, Any, int]]  # by key: type, value, expiry in wall ms or -1
@@ -98,6 +97,7 @@ def contents(client: Any) -> Contents:
     reads = {b"string": pipe.get, b"hash": pipe.hgetall, b"set": pipe.smembers}
     reads[b"zset"] = lambda key: pipe.zrange(key, 0, -1, withscores=True)
     reads[b"list"] = lambda key: pipe.lrange(key, 0, -1)
+    reads[b"stream"] = pipe.xrange
     for start in range(0, len(keys), 200):
         page = keys[start : start + 200]
         for key in page:
@@ -114,11 +114,10 @@ def contents(client: Any) -> Contents:
 
 def differences(source: Contents, target: Contents) -> set[bytes]:
     """The keys that only one side has, or whose type, value or expiry (by over a second) differs."""
-    wanted = {key: state for key, state in source.items() if state[0] not in UNSUPPORTED}
-    return (wanted.keys() ^ target.keys()) | {
+    return (source.keys() ^ target.keys()) | {
         key
-        for key in wanted.keys() & target.keys()
-        if wanted[key][:2] != target[key][:2] or abs(wanted[key][2] - target[key][2]) > 1000
+        for key in source.keys() & target.keys()
+        if source[key][:2] != target[key][:2] or abs(source[key][2] - target[key][2]) > 1000
     }
 
 
@@ -159,16 +158,8 @@ def run(directory: Path, source_port: int, ports: list[int], keys: int) -> None:
         last = run_import(directory, source_port, ports[0])
         if count_different() or last["different"]:
             raise servers.BenchmarkError("keys differ after the last catch-up")
-    unsupported = {
-        (str(db), key.decode())
-        for db, each in zip(DATABASES, wanted, strict=True)
-        for key, state in each.items()
-        if state[0] in UNSUPPORTED
-    }
-    listed = {(each["bucket"], each["key"]) for each in last["keys"]}
-    if listed != unsupported:
-        raise servers.BenchmarkError(f"wrongly listed, or not listed: {sorted(listed ^ unsupported)[:10]}")
-    report.say(f"exactly the {len(unsupported):,} streams are listed")
+    if last["keys"]:
+        raise servers.BenchmarkError(f"wrongly listed: {last['keys'][:10]}")
 
 
 def check(trial: Trial, keys: int) -> None:

@@ -137,7 +137,7 @@ SMALL = NodeConfig(key_bytes_max=100, value_bytes_max=6_000, collection_bytes_ma
         (f"RPUSH k {' '.join(['v' * 5_000] * 3)}", "collection_size", "(--collection-bytes-max): RPUSH 1"),
         (f"KEYS {'x' * 5_000}", "size", "too large: KEYS 1"),
         (script("while true do end", "k"), "script_time", "(--script-ms-max): EVAL 1"),
-        (script("return redis.call('xadd', KEYS[1])", "k"), "command_in_script", "a script calls a command"),
+        (script("return redis.call('geoadd', KEYS[1])", "k"), "command_in_script", "a script calls a command"),
     ],
     ids=lambda value: value[:16],
 )
@@ -159,7 +159,7 @@ def test_mistakes_that_redis_refuses_too_are_not_listed(site):
 
 
 def test_scripts_of_an_earlier_version_are_not_called_not_served(site, monkeypatch):
-    earlier = {"refused_commands": "evalsha=3,xadd=1"}
+    earlier = {"refused_commands": "evalsha=3,geoadd=1"}
     info = NodeClient.info
 
     def of_earlier_version(node):
@@ -167,7 +167,7 @@ def test_scripts_of_an_earlier_version_are_not_called_not_served(site, monkeypat
 
     monkeypatch.setattr(NodeClient, "info", of_earlier_version)
     not_served, across_keys = refusals(site)
-    assert not_served.endswith("not served: XADD 3") and "different groups: EVALSHA 9" in across_keys
+    assert not_served.endswith("not served: GEOADD 3") and "different groups: EVALSHA 9" in across_keys
 
 
 # -- export

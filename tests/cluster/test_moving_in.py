@@ -82,6 +82,7 @@ def values(salt: int) -> list[tuple[Any, ...]]:
         ("RPUSH", b"", salt, b"\xfe", salt),
         ("RPUSH", *range(salt, 501)),
         ("PFADD", *range(50 - 20 * salt)),
+        ("XADD", "*", b"\xfe", salt),
     ]
 
 
@@ -93,21 +94,44 @@ def test_a_catch_up_follows_every_change_of_type_and_expiry(move: Move) -> None:
     count = len(values(0)) + 2
     for step in range(3):
         move.source.flushall()
-        commands = [*values(step), ("XADD", "*", "a", "b"), ("DEL",)]
+        commands = [*values(step), ("SADD", *(bytes([at]) * 101_000 for at in range(2))), ("DEL",)]
         for number in range(2 * count * count):
             name, *arguments = commands[(number // count if step == 1 else number) % count]
             move.source.execute_command(name, number, *arguments)
             if (number // count**2 + step) % 2:
                 move.source.expire(number, 5000)
         assert move.run(code=3)["left_out"] == 2 * count
-        assert not move.differences()
+        assert len(move.differences()) == 2 * count
     assert move.run(code=3)["written"] == 0
+
+
+def test_a_stream_moves_in_and_out_with_its_groups(move: Move) -> None:
+    source = move.source
+    ids = [source.xadd("log", {"n": number, b"\xfe": b""}) for number in range(620)]
+    source.xgroup_create("log", b"\xff", "0")
+    source.xgroup_create("empty", "g", "$", mkstream=True)
+    source.xreadgroup(b"\xff", "ann", {"log": ">"}, count=510)
+    source.xgroup_createconsumer("log", b"\xff", "idle")
+    source.xdel("log", ids[0], ids[-1])
+    assert (move.run()["written"], move.run()["written"]) == (2, 0)
+    exported = move.command("export")
+    move.target.flushall()
+    move.command("import", "-", stdin=exported)
+    assert not move.differences()
+    for ask in (
+        lambda client: client.xpending("log", b"\xff"),
+        lambda client: [client.xinfo_stream("log")[name] for name in ("last-generated-id", "entries-added")],
+        lambda client: [each["name"] for each in client.xinfo_consumers("log", b"\xff")],
+        lambda client: client.xreadgroup(b"\xff", "ben", {"log": ">"}),
+        lambda client: client.xautoclaim("log", b"\xff", "ben", 0, count=3),
+    ):
+        assert ask(move.target) == ask(source)
 
 
 def test_changes_in_the_cluster_survive_a_catch_up(move: Move) -> None:
     move.source.mset(dict.fromkeys(["both", "changed", "deleted", "extended", "changed here, deleted there"], "redis"))
-    move.source.xadd("stream", {"a": "b"})
-    move.target.mset(dict.fromkeys(["both", "unrelated", "stream"], "ours"))
+    move.source.sadd("too large", "x" * 200_001)
+    move.target.mset(dict.fromkeys(["both", "unrelated", "too large"], "ours"))
     assert move.run(code=4)["different"] == 1
     move.target.mset({"changed": "ours", "changed here, deleted there": "ours"})
     move.target.delete("deleted")
@@ -117,7 +141,7 @@ def test_changes_in_the_cluster_survive_a_catch_up(move: Move) -> None:
     assert move.run(code=4)["different"] == move.run("--replace", "--compare-only", code=4)["different"] == 5
     assert contents(move.target) == before and move.target.get("both") == b"ours"
     assert move.run("--replace", code=3)["only_in_cluster"] == 1
-    assert move.differences() == {b"unrelated", b"stream"}
+    assert move.differences() == {b"unrelated", b"too large"}
 
 
 def test_a_key_that_expired_in_the_cluster_comes_again(move: Move) -> None:

@@ -2,6 +2,7 @@
 
     .venv/bin/python -m tests.server.compare_replies --commands 100000 --nodes 1 3 --protocols 2 3
     .venv/bin/python -m tests.server.compare_replies --commands 50000 --nodes 4 --kinds steps grouped
+    .venv/bin/python -m tests.server.compare_replies --commands 50000 --nodes 3 --kinds streams
 
 Each pipeline goes to one of the nodes, chosen at random, and to the connection of the redis-server that belongs to it. Where the
 replies are not equal the difference must be one of `DIFFERENCES`, each with its reason; test_differences.py has a test for each.
@@ -21,6 +22,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import cache
 from itertools import product, zip_longest
 from pathlib import Path
 from typing import Self
@@ -38,6 +40,7 @@ from tests.server.differential import (
 from tests.server.fake import request
 from tests.server.map_commands import random_unordered_hash_command, random_unordered_sorted_command
 from tests.server.step_commands import LOADS, SUBSCRIPTIONS, random_pipeline
+from tests.server.stream_commands import StreamCommands, are_alike
 
 Arguments = list[bytes]
 
@@ -78,7 +81,7 @@ DIFFERENCES = (
     Difference(LIMITS, (b"SET", b"a", LONG_VALUE), b"-ERR the value has 16777217 bytes, the limit is 16777216", sent=False),
     Difference(LIMITS, (b"SETRANGE", b"absent", b"16777216", b"x"), b"-ERR the value has 16777217 bytes", sent=False),
     Difference("decimal sums are exact", (b"INCRBYFLOAT", b"big", b"123456789012345678901.5"), b"$", b"$"),
-    Difference("it needs one order", (b"XLEN", b"stream"), b"-ERR XLEN is not served: it needs", sent=False),
+    Difference("the client can sort", (b"SORT", b"a"), b"-ERR SORT is not served: it sorts", sent=False),
     Difference(
         "keys are not tracked", (b"CLIENT", b"TRACKING", b"on"), b"-ERR client-side caching is not served", sent=False
     ),
@@ -139,7 +142,13 @@ KINDS = {
     "all": random_steps,
     "steps": lambda rng: list(map(Case, random_pipeline(rng, grouped=False))),
     "grouped": lambda rng: list(map(Case, random_pipeline(rng, grouped=True))),
+    "streams": lambda rng: list(map(Case, _stream_commands(rng).pipeline())),
 }
+
+
+@cache
+def _stream_commands(rng: random.Random) -> StreamCommands:
+    return StreamCommands(rng, b"v=7.0." not in subprocess.check_output(["redis-server", "--version"]))
 
 
 def _random_step(rng: random.Random) -> Case:
@@ -266,6 +275,8 @@ def explained(step: Case, ours: bytes, theirs: bytes) -> bool:
         some_ms = 10_000 if name.startswith(b"P") else 10
         positive = ours[:1] == theirs[:1] == b":" and ours[1:2] != b"-" != theirs[1:2]
         return positive and abs(int(ours[1:]) - int(theirs[1:])) <= some_ms
+    if name in (b"XINFO", b"XPENDING"):
+        return are_alike(ours, theirs)
     if name == b"RANDOMKEY":  # any will do
         return ours[:1] == theirs[:1] == b"$" and b"$-1\r\n" not in (ours, theirs)
     if name == b"SCAN":  # one page has all keys
@@ -376,7 +387,7 @@ def main() -> int:
         nargs="+",
         default=["all"],
         choices=KINDS,
-        help="steps: those of step_commands.py; grouped: in such a bucket",
+        help="steps: those of step_commands.py; grouped: in such a bucket; streams: those of stream_commands.py",
     )
     options = parser.parse_args()
     for kind, count, protocol in product(options.kinds, options.nodes, options.protocols):

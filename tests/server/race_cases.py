@@ -13,6 +13,7 @@ from urllib.parse import quote
 from redis.lock import Lock
 
 from ringwise.core.data import hyperloglog
+from ringwise.core.data.stream_rows import Head, make_id
 
 TEXT, NUMBER, EXPIRING, ABSENT = "SET $k v", "SET $k 5", "SET $k v EX 9000", "PING"
 SET, HASH, SORTED = "SADD $k m1 m2 m3 m4", "HSET $k m1 1 m2 2 m3 3", "ZADD $k 1 m1 2 m2 3 m3 4 m4"
@@ -20,10 +21,13 @@ SETS, SORTED_SETS = f"{SET}; SADD $a m1 m2; SADD $b m2 m5", f"{SORTED}; ZADD $a 
 _TWELVE = range(1, 13)  # one for each client, so that none blocks
 LIST, SHORT_LIST = (f"{name} $k {' '.join(f'm{at}' for at in _TWELVE)}" for name in ("RPUSH", "LPUSH"))
 RANKING = "ZADD $k " + " ".join(f"{at} m{at}" for at in _TWELVE)
+STREAM = "; ".join(f"XADD $k {at} f v" for at in _TWELVE) + "; XGROUP CREATE $k g 0"
+DELIVERED = f"{STREAM}; XREADGROUP GROUP g c STREAMS $k >"
 _NAMES = [f"p{number:0>200}" for number in range(24)]
 PADDING = {  # that makes a collection an indexed one
     "SADD": " ".join(_NAMES),
     "RPUSH": " ".join(_NAMES),
+    "XADD": "20 " + " ".join(_NAMES),
     "HSET": " ".join(f"{name} v" for name in _NAMES),
     "ZADD": " ".join(f"50 {name}" for name in _NAMES),
 }
@@ -108,6 +112,7 @@ CASES = {
     "rw.incr": [(NUMBER, "RW.INCR $k 1 SESSION s$i SEQ 1"), (NUMBER, "RW.INCR $k 1 SESSION s SEQ 1")],
     "rw.pfload": [(ABSENT, f"RW.PFLOAD $k {DENSE}", *["PFADD $k e$j"] * 4)],
     "rw.put": [(TEXT, "RW.PUT $k $i CONTEXT $context IFCURRENT")],
+    "rw.xload": [(STREAM, f"RW.XLOAD $k {quote(Head(make_id(50, 0)).value())}", *["XADD $k 50-* f v"] * 4)],
     "sadd": [(SET, "SADD $k n$j"), (ABSENT, "SADD $k n")],
     "sdiffstore": [(SETS, "SDIFFSTORE $k $a $b", "SADD $k n"), (SETS, "SDIFFSTORE $k $k $a", "SADD $k n$j")],
     "set": [
@@ -126,6 +131,15 @@ CASES = {
     "srem": [(SET, "SREM $k m$j"), (SET, "SREM $k m1", "SADD $k m1")],
     "sunionstore": [(SETS, "SUNIONSTORE $k $a $b", "SADD $k n"), (SETS, "SUNIONSTORE $k $k $b", "SADD $k n$j")],
     "unlink": [(HASH, "UNLINK $k")],
+    "xack": [(DELIVERED, "XACK $k g $j")],
+    "xadd": [(STREAM, "XADD $k MAXLEN 13 30-* f $i"), (ABSENT, "XADD $k $j f $i")],
+    "xautoclaim": [(f"{STREAM}; XCLAIM $k g c 0 1 2 3 FORCE TIME 1", "XAUTOCLAIM $k g c$i 900000 0 COUNT 1")],
+    "xclaim": [(f"{STREAM}; XCLAIM $k g c 0 1 2 3 FORCE TIME 1", "XCLAIM $k g c$i 900000 $j")],
+    "xdel": [(STREAM, "XDEL $k $j")],
+    "xgroup": [(ABSENT, "XGROUP CREATE $k g$j $j MKSTREAM"), (DELIVERED, "XGROUP DELCONSUMER $k g c")],
+    "xreadgroup": [(STREAM, "XREADGROUP GROUP g c$j COUNT 1 STREAMS $k >")],
+    "xsetid": [(STREAM, "XSETID $k 30", *["XADD $k 30-* f v"] * 4)],
+    "xtrim": [(STREAM, "XTRIM $k MAXLEN $j")],
     "zadd": [(SORTED, "ZADD $k NX $i n"), (SORTED, "ZADD $k GT CH $j m1"), (SORTED, "ZADD $k INCR 1 m1")],
     "zdiffstore": [
         (SORTED_SETS, "ZDIFFSTORE $k 2 $a $b", "ZINCRBY $k 1 n"),

@@ -12,7 +12,9 @@ from urllib.parse import quote
 from tests.server.fake import Connection, FakeNode
 from tests.server.racing import encoded, parsed, says
 
+from ringwise.admin.transfer.entry import members_of
 from ringwise.core.data import versions
+from ringwise.core.data.or_map import STREAM
 from ringwise.core.operations.copy import copied_values
 
 CLIENTS = 12
@@ -22,7 +24,10 @@ KEYS = "kab"
 def shown(record, wall_ms):
     """The value, and its expiry in thousands of seconds."""
     version = versions.visible_version(record, wall_ms)
-    return version and (tuple(copied_values(record, version, wall_ms)), round(version.expiry_ms, -6))
+    values = version and copied_values(record, version, wall_ms)
+    if version and version.content_type == STREAM.entry:  # without its tags and times
+        values = members_of("stream", values).items()
+    return version and (tuple(values), round(version.expiry_ms, -6))
 
 
 def prepared(ask, case, keys):
@@ -42,6 +47,8 @@ def comparable(line, reply):
         return reply[:16]
     if reply and line.startswith(("BLPOP", "BRPOP ", "BZ", "BLMPOP", "LMPOP", "ZMPOP")):
         return repr(reply[1:])
+    if reply and line.startswith("XREAD"):
+        return repr(reply[0][1])
     return bool(reply) if line.startswith(("RW.CAS", "RW.PUT", "RW.DEL")) else repr(reply)
 
 

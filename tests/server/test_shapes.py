@@ -34,6 +34,7 @@ MORE_LINES = {
     "rw.del": ["RW.DEL k"],
     "rw.put": ["RW.PUT k v"],
     "unlink": ["UNLINK k a"],
+    "xread": ["XREAD STREAMS k 0"],
 }
 
 
@@ -104,9 +105,10 @@ def test_it_runs_once_in_the_whole_cluster_if_another_node_owns_its_key(runs, li
     assert set(runs.values()) == {1}
 
 
-def test_the_commands_that_only_read_are_reads_or_scripts():
+def test_the_commands_that_only_read_are_reads_unless_they_are_scripts_or_may_block():
     for name, row in ROWS.items():
-        assert isinstance(row.handler, ReadFunction) == (row.only_reads and not row.is_script), name
+        is_read = row.only_reads and not row.is_script and "blocking" not in row.flags
+        assert isinstance(row.handler, ReadFunction) == is_read, name
 
 
 def test_two_exceptions_steer_a_step():

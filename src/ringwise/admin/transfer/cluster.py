@@ -29,6 +29,7 @@ from ringwise.core.errors import RECOVER
 
 PATIENCE_S = 60.0  # for a cluster that is overloaded or has lost its quorum: enough for the restart of a node
 PAUSE_S = 0.5
+READ_AT_ONCE: dict[str, Words] = {"list": (b"0", b"-1"), "stream": ()}  # with these arguments
 ONE_COPY = ("one", "local_one")  # levels
 NEEDS_MAJORITY = f"a linearizable key, such as one made by SET NX, needs a majority of its owners: {RECOVER}"
 EXPORT_ONE = "'ringwise export --level one' saves what the members that are up have"
@@ -161,11 +162,11 @@ class BucketClient(Client):
         members: Members = {}
         cursor = b""
         while cursor != b"0":
-            words = (b"0", b"-1") if kind == "list" else (cursor or b"0", b"COUNT", b"%d" % PAGE_MEMBERS)
+            words = READ_AT_ONCE.get(kind, (cursor or b"0", b"COUNT", b"%d" % PAGE_MEMBERS))
             (reply,) = self._ask([(COLLECTIONS[kind].scan, key, *words)])
             if isinstance(reply, InvalidRequest) and str(reply).startswith("WRONGTYPE"):
                 return {}
-            cursor, page = (b"0", self._checked(reply)) if kind == "list" else self._checked(reply)
+            cursor, page = (b"0", self._checked(reply)) if kind in READ_AT_ONCE else self._checked(reply)
             members |= members_of(kind, page)
         return members
 
@@ -207,6 +208,9 @@ class BucketClient(Client):
                 yield (b"RW.PFLOAD", key, visible.value)
             elif visible.type == "list":
                 yield from _element_commands(key, visible.value)
+            elif visible.type == "stream":
+                rows = ((name + rest,) for name, rest in visible.value.items())
+                yield from _in_parts((COLLECTIONS["stream"].add, key), rows)
             else:
                 yield from _member_commands(key, visible.type, members, visible.value)
             if visible.expiry_ms:
@@ -271,7 +275,7 @@ def _cause(error: object) -> str:
 def _reusable_members(old: Entry, kind: str) -> Members:
     """The members that need not be written again. A collection with an expiry has none: it could expire during the write."""
     match old.versions:
-        case [Version(type=old_kind, value=dict(members), expiry_ms=0)] if old_kind == kind != "list":
+        case [Version(type=old_kind, value=dict(members), expiry_ms=0)] if old_kind == kind not in READ_AT_ONCE:
             return members
     return {}
 

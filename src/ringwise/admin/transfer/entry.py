@@ -9,6 +9,7 @@ from typing import NamedTuple, Protocol, TypeAlias
 import msgspec
 from xxhash import xxh3_128_digest
 
+from ringwise.admin.transfer import streams
 from ringwise.runtime.settings import StartError
 
 PAGE_KEYS = 256  # a page takes a node or a Redis a few milliseconds
@@ -37,6 +38,7 @@ COLLECTIONS = {
     "hash": CollectionCommands(b"HSCAN", b"HSET", b"HDEL"),
     "zset": CollectionCommands(b"ZSCAN", b"ZADD", b"ZREM"),
     "list": CollectionCommands(b"LRANGE", b"RPUSH", b"LTRIM"),
+    "stream": CollectionCommands(b"RW.XDUMP", b"RW.XLOAD", b"DEL"),
 }
 
 
@@ -126,7 +128,9 @@ class Source(Protocol):
 
 
 def members_of(kind: str, page: list[bytes], first: int = 0) -> Members:
-    """The members in a reply of SSCAN, HSCAN or ZSCAN, or of LRANGE from the index `first`."""
+    """The members in a reply of SSCAN, HSCAN or ZSCAN, of RW.XDUMP, or of LRANGE from the index `first`."""
+    if kind == "stream":
+        return streams.members_in(streams.value_of(page, bytes), bytes) if page else {}
     if kind == "list":
         return {at.to_bytes(4, "big"): element for at, element in enumerate(page, first)}
     if kind == "set":

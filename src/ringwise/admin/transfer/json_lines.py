@@ -12,6 +12,7 @@ import msgspec
 from msgspec import Meta
 
 from ringwise.admin.node_client import json_value
+from ringwise.admin.transfer import streams
 from ringwise.admin.transfer.entry import (
     PAGE_KEYS,
     Entry,
@@ -60,7 +61,7 @@ class _Sibling(_Object, kw_only=True):
 class _KeyLine(_Sibling):
     key: _Text
     bucket: str = "0"
-    type: Literal["string", "hyperloglog", "set", "hash", "zset", "list"] = "string"
+    type: Literal["string", "hyperloglog", "set", "hash", "zset", "list", "stream"] = "string"
     siblings: tuple[_Sibling, ...] = ()
 
 
@@ -90,6 +91,8 @@ def _fields_of(version: Version) -> dict[str, object]:
         value = sorted(version.value)
     elif version.type == "list":
         value = list(version.value.values())
+    elif version.type == "stream":
+        value = streams.value_of([name + rest for name, rest in version.value.items()], json_value)
     elif version.type == "hash":
         value = sorted(map(list, version.value.items()))
     else:  # JSON has no infinity
@@ -234,6 +237,8 @@ def _value_of(kind: str, value: object) -> bytes | Members:
         if checked is None:
             raise ValueError("it is not in the encoding of Redis")
         return checked
+    if kind == "stream":
+        return streams.members_in(msgspec.convert(value, streams.StreamValue[_Text]), _bytes_of)
     if value == []:
         raise ValueError("it has no members")
     if kind == "set":

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from ringwise.admin.transfer import streams
 from ringwise.admin.transfer.entry import (
     COLLECTIONS,
     PAGE_MEMBERS,
@@ -116,7 +117,7 @@ class RedisSource:
     def _first_read(self, key: bytes, kind: str) -> Words:
         if kind == "string":  # one byte over the limit is enough to refuse it
             return (b"GETRANGE", key, b"0", b"%d" % self._limits.value_bytes)
-        return _scan(key, kind, b"0") if kind in COLLECTIONS else (b"EXISTS", key)
+        return _scan(key, kind, b"0") if kind in COLLECTIONS and kind != "stream" else (b"EXISTS", key)
 
     def _entry(self, bucket: str, key: bytes, kind: str, first: Answer) -> Entry | None:
         """The entry that begins with the answer to `_first_read`; None if the key has changed its type or its server."""
@@ -131,6 +132,9 @@ class RedisSource:
             return Entry(key, [Version("hyperloglog" if dense else kind, dense or reply, expiry_ms)])
         if kind not in COLLECTIONS:
             return Entry(key, refusal=f"the type {kind} is not supported")
+        if kind == "stream":
+            rows = self._stream(bucket, key)
+            return Entry(key, [Version(kind, rows, expiry_ms)]) if rows else None
         (cursor, members), size_bytes = _page(kind, b"0", reply), 0
         while cursor != b"0" and size_bytes <= self._limits.collection_bytes:  # a larger one is refused anyway
             ((server, (kind_now, _, _, reply)),) = self._ask([_scan(key, kind, cursor)], bucket)
@@ -142,6 +146,18 @@ class RedisSource:
                     members[name] = value
                     size_bytes += len(name) + len(value)
         return Entry(key, [Version(kind, members, expiry_ms)]) if members else None
+
+    def _stream(self, bucket: str, key: bytes) -> Members:
+        """None at all if the stream or one of its groups has gone meanwhile."""
+        reads, reply = streams.read_from_redis(key, PAGE_MEMBERS, self._limits.collection_bytes), None
+        while True:
+            try:
+                read = reads.send(reply)
+            except StopIteration as end:
+                return streams.members_in(end.value, bytes)
+            (answer,) = self.router.ask(bucket, [(key, [(b"MULTI",), read, (b"EXEC",)])])
+            if isinstance(reply := answer.reply[0], Exception):
+                return {}
 
     def _infos(self) -> list[dict[str, str]]:
         return self.router.on_primaries(lambda primary: primary.server.info())

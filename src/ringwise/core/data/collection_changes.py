@@ -16,7 +16,7 @@ from ringwise.core.data.causal_context import Context, DotSet, Progress
 from ringwise.core.data.counter import is_session
 from ringwise.core.data.deltas import Revision
 from ringwise.core.data.indexed_collection import (
-    ELEMENT,
+    IN_ORDER,
     OTHERS_MAX,
     IndexedCollection,
     Rows,
@@ -27,7 +27,8 @@ from ringwise.core.data.indexed_collection import (
     unshared,
 )
 from ringwise.core.data.list_rows import ListRows, Row
-from ringwise.core.data.or_map import score_in_row
+from ringwise.core.data.or_map import STREAM, score_in_row
+from ringwise.core.data.stream_rows import NAME
 from ringwise.core.data.record import (
     CHECKSUM_BYTES,
     DELTA,
@@ -234,8 +235,10 @@ def _list_after(
 ) -> ListRows | None:
     """The rows without Python for each element, for pushes at the ends and for removals; None for other changes. HOT"""
     for each in new:
-        if each.flags or each.content_type != ELEMENT:
+        if each.flags or each.content_type not in IN_ORDER:
             return None
+    if len(new) > 1 and new[0].content_type == STREAM.entry and len({each.value[NAME] for each in new}) < len(new):
+        return None  # concurrent versions of one row
     after: ListRows | None = rows
     popped: list[Sibling] = []
     if len(covered) > len(removed):

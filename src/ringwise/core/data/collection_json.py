@@ -12,7 +12,7 @@ from math import isinf
 import msgspec
 from msgspec import structs
 
-from ringwise.core.data import hyperloglog
+from ringwise.core.data import hyperloglog, stream_rows
 from ringwise.core.data import or_map as maps
 from ringwise.core.data import or_set as sets
 from ringwise.core.data.record import Sibling
@@ -21,8 +21,9 @@ SET_TYPE = "application/vnd.ringwise.set+json"
 HASH_TYPE = "application/vnd.ringwise.hash+json"
 SORTED_TYPE = "application/vnd.ringwise.sorted-set+json"
 LIST_TYPE = "application/vnd.ringwise.list+json"
+STREAM_TYPE = "application/vnd.ringwise.stream+json"
 ESTIMATE_TYPE = "application/vnd.ringwise.hyperloglog"
-COLLECTION_TYPES = (SET_TYPE, HASH_TYPE, SORTED_TYPE, LIST_TYPE)
+COLLECTION_TYPES = (SET_TYPE, HASH_TYPE, SORTED_TYPE, LIST_TYPE, STREAM_TYPE)
 
 
 def as_json(collection: Sibling, siblings: Sequence[Sibling], wall_ms: int) -> Sibling:
@@ -59,7 +60,20 @@ def _list(siblings: Sequence[Sibling], wall_ms: int) -> tuple[str, bytes]:
     return LIST_TYPE, msgspec.json.encode([_text(element) for _, element in sorted(by_position.items())])
 
 
-_ENCODERS = {sets.MEMBER: _set, maps.HASH.entry: _hash, maps.SORTED.entry: _sorted_set, maps.LIST.entry: _list}
+def _stream(siblings: Sequence[Sibling], wall_ms: int) -> tuple[str, bytes]:
+    """Its entries: [id, [field, value, …]]."""
+    values = sorted(row[0].value for row in maps.Fields(maps.STREAM, siblings, wall_ms).by_name.values())
+    entries = map(stream_rows.entry_in, [each for each in values if each.startswith(stream_rows.ENTRIES)])
+    return STREAM_TYPE, msgspec.json.encode([(_text(id_), list(map(_text, fields))) for id_, fields in entries])
+
+
+_ENCODERS = {
+    sets.MEMBER: _set,
+    maps.HASH.entry: _hash,
+    maps.SORTED.entry: _sorted_set,
+    maps.LIST.entry: _list,
+    maps.STREAM.entry: _stream,
+}
 
 
 def _text(value: bytes) -> str | dict[str, bytes]:

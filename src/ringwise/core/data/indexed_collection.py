@@ -70,7 +70,7 @@ _NEVER = 1 << 64  # above any stamp
 _VERSION_BYTES_MIN = 40
 _as_bytes = Struct(">QB").pack
 CONTRIBUTIONS = {kind.contribution for kind in maps.KINDS.values()}
-ELEMENT = maps.LIST.entry
+IN_ORDER = maps.LIST.entry, maps.STREAM.entry  # their rows are a `ListRows`
 _SORTED_ROLES = re.compile(b"|".join(re.escape(pack(role)) for role in (maps.SORTED.entry, maps.SORTED.contribution)))
 
 Rows: TypeAlias = InPlaceMap[tuple[Sibling, ...]] | ListRows
@@ -285,7 +285,7 @@ def index_state(state: Record, missing: Iterable[Dot] = ()) -> IndexedCollection
     others.sort(key=records.order)
     progress = Progress.of(state, missing)
     role = types.pop()
-    by_name = ListRows.of(list(sorted_in_runs(rows.items()))) if role == ELEMENT else InPlaceMap(rows)
+    by_name = ListRows.of(list(sorted_in_runs(rows.items()))) if role in IN_ORDER else InPlaceMap(rows)
     indexed = create(role, by_name, tuple(others), totals, progress, state.world, state.partial, Revisions())
     stamps = zip(rows, map(indexed.removal_stamp, rows.values()), strict=True)
     indexed.removed = InPlaceMap({name: stamp for name, stamp in stamps if stamp is not None})

@@ -22,6 +22,7 @@ Row: TypeAlias = tuple[Sibling, ...]  # the versions of a position: several only
 Chunks: TypeAlias = tuple[tuple[Sibling, ...], ...]  # only a list without entries has an empty one
 
 CHUNK_MAX = 512  # a change copies one chunk and the tuple of all: with 100,000 entries both are about as long
+_SEARCH_STEPS = 32  # to find an entry in a chunk costs as much as a look at so many
 
 value_of = attrgetter("value")
 _dot_of = attrgetter("actor", "counter")
@@ -69,6 +70,16 @@ def _with_chunk(chunks: Chunks, number: int, entries: tuple[Sibling, ...]) -> Ch
     else:
         del changed[number]
     return tuple(changed)
+
+
+def _without_few(chunk: Row, names: Sequence[Position], dots: Set[Dot]) -> tuple[Row, Row]:
+    """The entries at these positions that have one of the dots, and the others."""
+    gone: Row = ()
+    for name in names:
+        at = bisect_left(chunk, name, key=position_of)
+        if at < len(chunk) and _dot_of(chunk[at]) in dots:
+            gone, chunk = (*gone, chunk[at]), chunk[:at] + chunk[at + 1 :]
+    return gone, chunk
 
 
 class ListRows(Mapping[Position, Row]):
@@ -141,6 +152,8 @@ class ListRows(Mapping[Position, Row]):
                 left = chunk[count:]
             elif all(map(dots.__contains__, map(_dot_of, gone := chunk[-count:]))):
                 left = chunk[:-count]
+            elif count * _SEARCH_STEPS < len(chunk):  # as when a stream has groups before its entries
+                gone, left = _without_few(chunk, names[end - count : end], dots)
             else:
                 gone = tuple([each for each in chunk if (each.actor, each.counter) in dots])
                 left = tuple([each for each in chunk if (each.actor, each.counter) not in dots])

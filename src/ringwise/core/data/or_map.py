@@ -49,7 +49,8 @@ class Kind(msgspec.Struct, frozen=True):
 HASH = Kind("hash", "\0h", "\0hc", "\0hg", "hash")
 SORTED = Kind("zset", "\0z", "\0zc", "\0zg", "sorted set")
 LIST = Kind("list", "\0l", "\0lc", "\0lg", "list")  # it has only entries (or_list.py)
-KINDS = {kind.entry: kind for kind in (HASH, SORTED, LIST)}
+STREAM = Kind("stream", "\0x", "\0xc", "\0xg", "stream")  # the same (or_stream.py)
+KINDS = {kind.entry: kind for kind in (HASH, SORTED, LIST, STREAM)}
 # By the content type of a collection: the content types in its record, if the key has nothing of another type.
 ROLES = {kind.entry: frozenset([kind.entry, kind.contribution, kind.removal, MARK, EXPIRY]) for kind in KINDS.values()}
 ROLES[MEMBER] = frozenset([MEMBER, MARK, EXPIRY])

@@ -49,7 +49,7 @@ WITH_MISSING = b"\x96"  # the first byte of an array of six in msgpack: a rows r
 # switch only between two calls, so one long call would stop the event loop.
 PIECE = 500
 REMEMBERED_BYTES_MAX = 16 * 1024  # of the rows record whose state is kept
-ROW_TYPES = "\0s", "\0h", "\0z", "\0l"  # the content types of members and fields begin with these
+ROW_TYPES = "\0s", "\0h", "\0z", "\0l", "\0x"  # the content types of members and fields begin with these
 
 PLAIN = 1
 GENERAL = 2

@@ -6,7 +6,7 @@ Nodes trust a record whose checksum is right. But a client can compute checksums
 import struct
 from math import isnan
 
-from ringwise.core.data import counter, hyperloglog, or_list, or_map, or_set, register, versions
+from ringwise.core.data import counter, hyperloglog, or_list, or_map, or_set, register, stream_rows, versions
 from ringwise.core.data import record as records
 from ringwise.core.data.record import COUNT_AT, DELTA, FORM_AT, GENERAL, PLAIN, REGISTER_BASE_AT, ROWS, Sibling
 from ringwise.core.errors import NotANumber, RecordDamaged
@@ -60,6 +60,8 @@ def _is_valid(version: Sibling) -> bool:
         return False
     if role == or_map.LIST.entry:
         return or_list.is_position(name, version.flags) and rest.startswith(b"\0")
+    if role == or_map.STREAM.entry:
+        return not version.flags and stream_rows.is_valid(value)
     if role == or_map.HASH.contribution:
         counter.number_of(counter.amount_in(rest))
         return True

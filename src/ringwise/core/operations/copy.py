@@ -19,13 +19,15 @@ from ringwise.core.data.causal_context import Context, DotSet
 from ringwise.core.data.counter import CONTRIBUTION, is_value
 from ringwise.core.data.hyperloglog import ESTIMATE
 from ringwise.core.data.or_list import elements
-from ringwise.core.data.or_map import HASH, LIST, SORTED
+from ringwise.core.data.or_map import HASH, LIST, SORTED, STREAM
+from ringwise.core.data.or_stream import stream_in
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.versions import Write, unseen
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.lists import list_store
 from ringwise.core.operations.maps import store_all
 from ringwise.core.operations.sets import set_store
+from ringwise.core.operations.streams import copied_rows, stream_store
 from ringwise.core.operations.strings import delete
 
 _INCREMENTS = CONTRIBUTION, HASH.contribution, SORTED.contribution
@@ -39,6 +41,8 @@ def copied_values(record: bytes, version: Sibling, wall_ms: int) -> list[bytes]:
         return [part for pair in sorted((versions.fields(record, wall_ms) or {}).items()) for part in pair]
     if version.content_type == LIST.entry:
         return list(elements(record, wall_ms) or ())
+    if version.content_type == STREAM.entry:
+        return copied_rows(stream) if (stream := stream_in(record, wall_ms)) else []
     if version.content_type == SORTED.entry:
         scores = sorted((versions.scores(record, wall_ms) or {}).items())
         return [part for name, score in scores for part in (name, maps.score_bytes(score))]
@@ -59,6 +63,8 @@ def place(
         set_store(draft, bytes_max, *values)
     elif role == LIST.entry:
         list_store(draft, bytes_max, values)
+    elif role == STREAM.entry:
+        stream_store(draft, bytes_max, values)
     elif role in maps.KINDS:
         store_all(draft, maps.KINDS[role], bytes_max, *values)
     else:

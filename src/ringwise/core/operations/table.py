@@ -23,6 +23,8 @@ from ringwise.core.operations import (
     lists,
     maps,
     sets,
+    stream_groups,
+    streams,
     strings,
 )
 from ringwise.core.operations.draft import Draft
@@ -46,6 +48,7 @@ def name_of(operation: Callable[..., object]) -> str:
 _REPLYING: Sequence[Callable[..., object]] = (
     *(lists.list_push, lists.list_pop, lists.list_trim, lists.list_set, lists.list_insert, lists.list_remove),
     *(lists.list_peek, lists.list_put, lists.list_drop, maps.score_take),
+    *(streams.stream_trim, stream_groups.group_read),
 )
 REPLYING = {
     name_of(each) for each in _REPLYING

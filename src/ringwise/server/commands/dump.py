@@ -1,22 +1,31 @@
-"""RW.DUMP and RW.DUMPCOPY: all that `ringwise export` and `ringwise import` need to know of a key, from one read."""
+"""RW.DUMP and RW.DUMPCOPY: all that `ringwise export` and `ringwise import` need to know of a key, from one read.
+
+RW.XDUMP and RW.XLOAD carry the rows of a stream (core/data/stream_rows.py), since XADD and XCLAIM cannot make every state again.
+"""
 
 from __future__ import annotations
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.data import versions
+from ringwise.core.data import stream_rows, versions
 from ringwise.core.data.hyperloglog import ESTIMATE
 from ringwise.core.data.indexed_collection import as_indexed
 from ringwise.core.data.or_list import elements
+from ringwise.core.data.or_stream import stream_in
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.register import decode
+from ringwise.core.operations.streams import copied_rows, stream_load
 from ringwise.server.commands.key_info import type_of
+from ringwise.server.commands.lists import READ_AT_ONCE
+from ringwise.server.commands.stream_parts import check_upgraded, stream_of
+from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import check_key
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.gather import Gather
 from ringwise.server.execute.parser import Key
-from ringwise.server.execute.shapes import read
-from ringwise.server.execute.view import View
-from ringwise.wire.replies import Value
+from ringwise.server.execute.plan import split
+from ringwise.server.execute.shapes import read, step
+from ringwise.server.execute.view import DONE, Plan, View
+from ringwise.wire.replies import LongArray, Value
 
 
 @read
@@ -24,7 +33,7 @@ def rw_dump(view: View, key: Key) -> Value:
     """Replies with the context, the visible version if the key exists, and its older siblings.
 
     A version is [type, value, expiry in wall ms or 0, content type, flags]. The value of a collection is a list as in the reply
-    of its scan command, or of LRANGE. For an indexed collection it is null, and the client reads the members in pages.
+    of its scan command, of LRANGE or of RW.XDUMP. For an indexed collection it is null, and the client reads the members apart.
     """
     return _dumped(key, view.read(key), view.bucket, view.wall_ms, whole=False)
 
@@ -40,6 +49,24 @@ def rw_dumpcopy(call: Call) -> None:
         call.answer(_dumped(key, decode(gather.records[0]).state, node.bucket, node.now.wall_ms, whole=True))
 
     node.reads.get(key, call.level, Gather(call, 1, found), 0, node.bucket, raw=True)
+
+
+@read
+def rw_xdump(view: View, key: Key) -> Plan[Value]:
+    values, reply = copied_rows(stream) if (stream := stream_of(view, key)) else [], LongArray()
+    for part in split(view, len(values), READ_AT_ONCE):
+        yield from view.pause()
+        reply.add_strings(values[part.start : part.stop])
+    return reply.reply()
+
+
+@step
+def rw_xload(view: View, key: Key, *values: bytes) -> Value:
+    check_upgraded(view)
+    if not all(map(stream_rows.is_valid, values)):
+        raise CommandError("ERR an argument is no row of a stream, as RW.XDUMP returns them")
+    view.apply(key, stream_load, view.node.config.collection_bytes_max, values)
+    return DONE
 
 
 def _dumped(key: bytes, record: bytes, bucket: Bucket, wall_ms: int, *, whole: bool) -> Value:
@@ -72,6 +99,8 @@ def _members(kind: str, record: bytes, wall_ms: int) -> list[Value]:
         return list(versions.members(record, wall_ms) or ())
     if kind == "list":
         return list(elements(record, wall_ms) or ())
+    if kind == "stream":
+        return [*copied_rows(stream)] if (stream := stream_in(record, wall_ms)) else []
     if kind == "hash":
         return [part for pair in (versions.fields(record, wall_ms) or {}).items() for part in pair]
     return [part for name, score in (versions.scores(record, wall_ms) or {}).items() for part in (name, repr(score))]

@@ -16,12 +16,12 @@ from ringwise.core.cluster.bucket_catalog import context_key
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import ALL, LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG, ONE, QUORUM, STRONG
 from ringwise.core.coordinator.reads.explain import ANSWERED, Copy, Explanation
-from ringwise.core.data import hyperloglog, versions
+from ringwise.core.data import hyperloglog, stream_rows, versions
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.counter import CONTRIBUTION, EXPIRY, amount_in, is_value
 from ringwise.core.data.list_rows import position_of
-from ringwise.core.data.or_map import KINDS, LIST, as_text
+from ringwise.core.data.or_map import KINDS, LIST, STREAM, as_text
 from ringwise.core.data.or_set import MARK, MEMBER
 from ringwise.core.data.record import Sibling
 from ringwise.server.commands.clock_text import Names
@@ -80,9 +80,11 @@ def explanation_reply(explanation: Explanation, topology: Topology, wall_ms: int
 
 
 def _in_order(siblings: list[Sibling]) -> list[Sibling]:
-    """The newest first; behind them the elements of a list, from the left."""
+    """The newest first; behind them the elements of a list or the rows of a stream, in their order."""
     by_age = sorted(siblings, key=lambda each: (each.stamp, each.actor), reverse=True)
-    return sorted(by_age, key=lambda each: position_of(each) if each.content_type == LIST.entry else b"")
+    return sorted(
+        by_age, key=lambda each: position_of(each) if each.content_type in (LIST.entry, STREAM.entry) else b""
+    )
 
 
 def _merged(copies: Iterable[bytes]) -> bytes:
@@ -119,6 +121,8 @@ def _sibling(sibling: Sibling, names: Names, wall_ms: int) -> Value:
         state, value, content_type = "elements", b"about %d" % hyperloglog.count(value), ""
     elif content_type in _ROLES:
         state, value, content_type = _ROLES[content_type], b"" if content_type == MARK else value, ""
+    elif content_type == STREAM.entry:
+        (state, value), content_type = stream_rows.described(value), ""
     elif content_type in _MAP_ROLES:
         state, kind = _MAP_ROLES[content_type]
         value, content_type = as_text(kind, sibling), ""

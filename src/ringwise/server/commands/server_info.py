@@ -150,6 +150,8 @@ ENCODING_SETTINGS = {
     "set-max-listpack-entries": "128",
     "set-max-listpack-value": "64",
     "hll-sparse-max-bytes": "3000",
+    "stream-node-max-entries": "100",
+    "stream-node-max-bytes": "4096",
 }
 
 

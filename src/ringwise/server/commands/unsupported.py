@@ -6,7 +6,6 @@ from ringwise.server.commands.redis_commands import GROUPS
 from ringwise.server.errors import printable
 from ringwise.wire.resp import Request
 
-_ORDER = "needs one order of all changes; Ringwise keeps such an order only for linearizable keys (docs/use/locks.md)"
 _SORT = "sorts in the node; read the members, and sort them in the client"
 _REPLICATION = (
     "belongs to replication from a primary; here every node is a replica and `ringwise status` shows the cluster"
@@ -22,7 +21,6 @@ def _groups(reason: str, *groups: str) -> dict[str, str]:
 
 NEVER: dict[str, str] = {
     "acl": "manages users, and there are only passwords for applications and for admins (docs/operate/security.md)",
-    **_groups(_ORDER, "stream"),
     "monitor": "shows the commands of all clients, which no single node sees",
     **dict.fromkeys(("sort", "sort_ro"), _SORT),
     **dict.fromkeys(("pfdebug", "pfselftest"), "tests the HyperLogLogs of Redis itself"),

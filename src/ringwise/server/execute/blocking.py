@@ -42,6 +42,7 @@ class Wait(NamedTuple):
     kind: Kind
     timeout_ms: float
     undo: Callable[[bytes], Request] | None = None  # the command that puts back what a reply has
+    wanted: Callable[[], Sequence[str]] | None = None  # of each stream; it is known after the first try
 
 
 def timeout_in(text: bytes) -> float:
@@ -93,7 +94,7 @@ class Blocked(ReplyBatch):
     def __init__(self, function: Callable[[Call], object], call: Call, wait: Wait) -> None:
         super().__init__(call.client, 1)
         self._function, self._call, self._undo = function, call, wait.undo
-        self.keys, self.kind, self.takes = list(wait.keys), wait.kind, wait.undo is not None
+        self.keys, self._wait_for, self.takes = list(wait.keys), wait, wait.undo is not None
         self._end_ms = call.node.now.now_ms + wait.timeout_ms
         if QUIET_MS <= wait.timeout_ms < inf:
             self._end_ms += -self._end_ms % TIMEOUT_GRID_MS
@@ -105,7 +106,9 @@ class Blocked(ReplyBatch):
         call.hold_back_others()
         self.client.blocked = self
         waiters = call.node.waiters
-        if wait.timeout_ms >= QUIET_MS and call.level.sloppy and waiters.add_if_quiet(self):
+        if wait.wanted is not None:
+            self.wake()
+        elif wait.timeout_ms >= QUIET_MS and call.level.sloppy and waiters.add_if_quiet(self):
             self._wait()
         elif waiters.is_late(self):
             self._gave_way = True
@@ -117,6 +120,10 @@ class Blocked(ReplyBatch):
     @property
     def bucket(self) -> Bucket:
         return self.client.node.bucket
+
+    def roles(self) -> Sequence[str]:
+        wait = self._wait_for
+        return [wait.kind.entry] * len(self.keys) if wait.wanted is None else wait.wanted()
 
     def wake(self) -> None:
         self._is_woken = self.is_trying

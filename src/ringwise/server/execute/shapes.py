@@ -177,13 +177,14 @@ class PlanFunction(Function):
     excludes: bool = (
         False  # as one step on a hash tag, too, it excludes the others that move something out of its first key
     )
-    waits_for: Callable[..., Wait] | None = None  # it blocks while it finds nothing (R14)
+    waits_for: Callable[..., Wait | None] | None = None  # it blocks while it finds nothing (R14)
 
     def __call__(self, call: Call) -> None:
         view = PlanView.of(call)
         values = self.parse(view)
-        if self.waits_for is not None and call.order is call.client.order:  # in a MULTI, it is tried once
-            Blocked(lambda attempt: self._begin(PlanView.of(attempt), values), call, self.waits_for(*values))
+        # In a MULTI, it is tried once.
+        if self.waits_for is not None and call.order is call.client.order and (wait := self.waits_for(*values)):
+            Blocked(lambda attempt: self._begin(PlanView.of(attempt), values), call, wait)
         else:
             self._begin(view, values)
 

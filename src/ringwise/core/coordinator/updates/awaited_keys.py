@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
-from ringwise.core.data import versions
+from ringwise.core.data import or_stream, versions
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.or_map import KINDS
 from ringwise.core.data.record import state_in_register
@@ -68,7 +68,7 @@ class AwaitedKeys(NodeProtocol):
     def note(self, node: NodeId, lines: list[Line]) -> None:
         for line in lines:
             self._forget(node, line)
-            if line.length and line.role in KINDS:
+            if line.length and (line.role in KINDS or line.role.startswith(or_stream.ROW)):
                 self.heard.setdefault(line.rkey, {})[node, line.role] = _Heard(line, self._now.now_ms)
                 self._digests[node] = self._digests.get(node, 0) ^ digest_of(line)
             if line.rkey in self.heard:
@@ -117,7 +117,27 @@ class AwaitedKeys(NodeProtocol):
             self._loader.load(slot, rkey, partial(self.changed.setdefault, rkey), lambda _error: None)
             return []
         state, lines = _state_in(record), self._lines_for(rkey)
-        if not state or versions.visible_version(state, self._now.wall_ms) is None:
+        of_streams = [each for each in lines if each[1].role not in KINDS]
+        others = [each for each in lines if each[1].role in KINDS]
+        return self._for_entries(rkey, state, of_streams) + self._for_members(rkey, record, others)
+
+    def _for_entries(self, rkey: bytes, state: bytes, lines: list[tuple[NodeId, Line]]) -> list[tuple[NodeId, Line]]:
+        """All readers of a stream, and the first consumer of each group. An expiry ends the wait of a consumer, too."""
+        roles = {
+            role for role in {line.role for _, line in lines} if or_stream.has_wanted(state, self._now.wall_ms, role)
+        }
+        if roles or (lines and versions.registers(state)):
+            self._unsettled[rkey] = None
+        woken = {}
+        for node, line in sorted(lines, key=lambda each: each[1].ticket, reverse=True):
+            if line.role in roles:
+                woken[line.role, or_stream.is_for_all(line.role) and node] = node, line
+        return list(woken.values())
+
+    def _for_members(self, rkey: bytes, record: bytes, lines: list[tuple[NodeId, Line]]) -> list[tuple[NodeId, Line]]:
+        if not lines:
+            return []
+        if not (state := _state_in(record)) or versions.visible_version(state, self._now.wall_ms) is None:
             return [(node, line._replace(ticket=STIRRED)) for node, line in lines] if is_register(record) else []
         self._unsettled[rkey] = None
         roles = {role for role in {line.role for _, line in lines} if self._count(state, role)}

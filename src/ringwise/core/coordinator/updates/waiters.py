@@ -22,23 +22,25 @@ from typing import NamedTuple, Protocol, TypeAlias
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.coordinator.updates.awaited_keys import STIRRED, TELL_MS, AwaitedKeys, digest_of, send_lines
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.or_map import Kind
+from ringwise.core.data.or_stream import is_for_all
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Awaiting, Line, NodeId, Wake
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 QUIET_MS = 500  # far longer than a Wake takes
 
-Wanted: TypeAlias = tuple[int, bytes, str]  # slot, row key, and the content type of the collection
+Wanted: TypeAlias = tuple[int, bytes, str]  # slot, row key, and the role of the waiter
 
 
 class Waiter(Protocol):
     keys: list[bytes]
-    kind: Kind
     has_tried: bool
 
     @property
     def bucket(self) -> Bucket: ...
+
+    def roles(self) -> Sequence[str]:
+        """For each key: the content type of the collection, or what is wanted of a stream (core/data/or_stream.py)."""
 
     def wake(self) -> None:
         """One of its keys may have a member now."""
@@ -148,6 +150,9 @@ class Waiters(NodeProtocol):
             if ticket == STIRRED:
                 for waiter in [each for each in line.waiters if not each.has_tried]:
                     waiter.wake()
+            elif is_for_all(role):
+                for waiter in list(line.waiters):
+                    waiter.wake()
             elif line.waiters and line.truth.ticket == ticket:
                 next(iter(line.waiters)).wake()
 
@@ -225,4 +230,5 @@ class Waiters(NodeProtocol):
 
 def _wanted_by(waiter: Waiter) -> list[Wanted]:
     bucket = waiter.bucket
-    return [(bucket.slot_of(key), bucket.row_key(key), waiter.kind.entry) for key in dict.fromkeys(waiter.keys)]
+    pairs = dict.fromkeys(zip(waiter.keys, waiter.roles(), strict=True))
+    return [(bucket.slot_of(key), bucket.row_key(key), role) for key, role in pairs]

@@ -1,0 +1,251 @@
+"""Streams that merge (V9): a hash (or_map.py) whose fields are its entries and its groups (stream_rows.py).
+
+A partition loses no entry. When it heals, entries appear below ids that readers have passed. A group still delivers them: its
+cursor has the dots that the record had seen, so it can tell which entries it has left out. It looks for these only when the head
+has another epoch than its cursor.
+
+    side A   1  2  5  6      group: up to 6, of those that A has seen
+    side B   1  3  4  6'     then the group delivers 3, 4 and 6'
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain, islice
+from operator import itemgetter
+
+from xxhash import xxh3_64_digest
+
+from ringwise.core.data import record as records
+from ringwise.core.data import stream_rows as rows
+from ringwise.core.data import versions
+from ringwise.core.data.causal_context import Progress
+from ringwise.core.data.counter import EXPIRY, has_expired
+from ringwise.core.data.indexed_collection import as_indexed
+from ringwise.core.data.list_rows import ListRows, Position, Row, value_of
+from ringwise.core.data.or_list import Elements
+from ringwise.core.data.or_map import STREAM
+from ringwise.core.data.or_set import MARK
+from ringwise.core.data.record import Sibling
+from ringwise.core.data.stream_rows import (
+    BEYOND,
+    ENTRIES,
+    ENTRY_ID,
+    GREATEST_ID,
+    HEAD,
+    LEAST_ID,
+    NAME,
+    UNKNOWN,
+    Consumer,
+    Group,
+    Head,
+    Id,
+)
+
+ROW = STREAM.entry
+_AFTER, _FOR_GROUP = ROW + "$", ROW + ">"  # begin what a blocked command waits for
+_NONE: Mapping[Position, Row] = {}
+_name_in = itemgetter(NAME)
+
+
+def _last_value(chunk: Sequence[Sibling]) -> bytes:
+    return chunk[-1].value
+
+
+class Stream(Elements):
+    """One state of a stream. Its elements are all its rows, so it has none only if the key is absent."""
+
+    __slots__ = ()
+
+    def _locate(self, start: bytes) -> tuple[int, int]:
+        """The chunk, and the place in it, of the first row whose value is not before these bytes."""
+        chunks = self._chunks
+        last = len(chunks) - 1
+        number = bisect_left(chunks, start, 1, last, key=_last_value) if last and chunks[0][-1].value < start else 0
+        return number, bisect_left(chunks[number], start, key=value_of)
+
+    def rank(self, start: bytes) -> int:
+        """How many rows are before these bytes."""
+        number, at = self._locate(start)
+        return at + sum(map(len, self._chunks[:number])) if number else at
+
+    def count(self, start: bytes) -> int:
+        """How many rows begin with these bytes."""
+        return self.rank(start + BEYOND) - self.rank(start)
+
+    def rows(self, low: bytes, high: bytes, backwards: bool = False) -> Iterator[Sibling]:
+        """The rows from one beginning to another."""
+        if low >= (high := high + BEYOND):
+            return iter(())
+        (first, start), (last, end), chunks = self._locate(low), self._locate(high), self._chunks
+        numbers = range(last, first - 1, -1) if backwards else range(first, last + 1)
+
+        def part(number: int) -> Iterator[Sibling]:
+            places = range(start if number == first else 0, end if number == last else len(chunks[number]))
+            return map(chunks[number].__getitem__, reversed(places) if backwards else places)
+
+        return chain.from_iterable(map(part, numbers))
+
+    def row(self, start: bytes) -> Sibling | None:
+        """The first one that begins with these bytes."""
+        number, at = self._locate(start)
+        chunk = self._chunks[number]
+        return chunk[at] if at < len(chunk) and chunk[at].value.startswith(start) else None
+
+    def versions_of(self, row: Sibling) -> Row:
+        return self._several.get(row.value[4 : NAME.stop], (row,))
+
+    # -- entries
+
+    def head_row(self) -> Sibling | None:
+        """A DEL or an expiry at the same time may have left a stream without one."""
+        return row if self.size and (row := self._chunks[-1][-1]).value.startswith(HEAD) else None
+
+    def head(self) -> Head:
+        """HOT"""
+        if (row := self.head_row()) is None:
+            return Head(self.last_id(), self.length())
+        if not self._several or len(concurrent := self.versions_of(row)) == 1:
+            return Head.of(row.value)
+        heads = [Head.of(each.value) for each in concurrent]
+        epoch = xxh3_64_digest(records.pack(sorted(records.dots_in(concurrent))))
+        added = max(self.length(), *(each.added for each in heads))
+        return Head(max(each.last for each in heads), added, max(each.deleted for each in heads), epoch)
+
+    def length(self) -> int:
+        return self.size - self.rank(ENTRIES) - (self.head_row() is not None)
+
+    def between_ids(self, low: Id = LEAST_ID, high: Id = GREATEST_ID, backwards: bool = False) -> Iterator[Sibling]:
+        return self.rows(ENTRIES + low, ENTRIES + high, backwards)
+
+    def after(self, id_: Id) -> Iterator[Sibling]:
+        return self.rows(ENTRIES + id_ + BEYOND, ENTRIES)
+
+    def first_id(self) -> Id:
+        """This and the next are 0-0 if there is no entry."""
+        return row.value[ENTRY_ID] if (row := self.row(ENTRIES)) else LEAST_ID
+
+    def last_id(self) -> Id:
+        return row.value[ENTRY_ID] if (row := next(self.between_ids(backwards=True), None)) else LEAST_ID
+
+    # -- groups
+
+    def group(self, name: bytes) -> Group | None:
+        return self.group_of(row) if (row := self.row(rows.group_name(name))) else None
+
+    def group_of(self, row: Sibling) -> Group:
+        """After concurrent reads, it has delivered what any of them has."""
+        group = rows.group_in(row.value)
+        if len(concurrent := self.versions_of(row)) == 1:
+            return group
+        return Group(
+            group.name, UNKNOWN, [cursor for each in concurrent for cursor in rows.group_in(each.value).cursors]
+        )
+
+    def groups(self) -> list[Group]:
+        return sorted(map(self.group_of, self.rows(rows.GROUPS, rows.GROUPS)), key=lambda each: each.name)
+
+    def consumers(self, group: bytes) -> list[Consumer]:
+        section = rows.section_of(rows.CONSUMERS, group)
+        return sorted(map(rows.consumer_in, map(value_of, self.rows(section, section))), key=lambda each: each.name)
+
+    def pending(
+        self, group: bytes, low: Id = LEAST_ID, high: Id = GREATEST_ID, consumer: bytes | None = None
+    ) -> Iterator[Sibling]:
+        section = rows.section_of(rows.PENDING, group)
+        found, at = self.rows(section + low, section + high), rows.CONSUMER_AT
+        return found if consumer is None else (each for each in found if each.value[at:] == consumer)
+
+    def is_caught_up(self, group: Group) -> bool:
+        """Whether it is known to have delivered all entries up to its last id."""
+        return len(group.cursors) == 1 and group.cursors[0].epoch == self.head().epoch
+
+    def undelivered(self, group: Group) -> Iterator[Sibling]:
+        epoch = self.head().epoch
+        start = max([each.id for each in group.cursors if each.epoch == epoch], default=LEAST_ID)
+        found = self.after(start)
+        for cursor in group.cursors:
+            if cursor.id > start:
+                found = _left_out(found, cursor.id, Progress.of(cursor))
+        return found
+
+
+def _left_out(entries: Iterable[Sibling], last: Id, seen: Progress) -> Iterator[Sibling]:
+    vector, cloud = seen.vector, seen.cloud
+    return (
+        each
+        for each in entries
+        if (each.counter > vector.get(each.actor, 0) and each.dot not in cloud) or each.value[ENTRY_ID] > last
+    )
+
+
+def page(entries: Iterator[Sibling], count: int) -> list[Sibling]:
+    """The first entries; all if `count` is 0. It never ends between twins, because the next page begins behind their id."""
+    found = list(islice(entries, count or None))
+    while count and found and (twin := next(entries, None)) and twin.value[ENTRY_ID] == found[-1].value[ENTRY_ID]:
+        found.append(twin)
+    return found
+
+
+def stream_in(record: bytes, wall_ms: int) -> Stream | None:
+    """Without rows if the key is absent; None if it is no stream. HOT"""
+    others: Sequence[Sibling]
+    if (indexed := as_indexed(record)) is None:
+        siblings = records.unpack(record).siblings
+        own = sorted([each for each in siblings if each.content_type == ROW], key=value_of)
+        others = [each for each in siblings if each.content_type != ROW] if len(own) < len(siblings) else ()
+        if len(set(map(_name_in, map(value_of, own)))) < len(own):
+            return _by_fields(record, wall_ms)
+        found = Stream((own,), len(own), _NONE, others)
+    elif indexed.kind is STREAM and type(index := indexed.rows) is ListRows:
+        found = Stream(index.chunks, index.size, index.several, others := indexed.others)
+    else:
+        return _by_fields(record, wall_ms)
+    for each in others:
+        role = each.content_type
+        if each.value if role == MARK else role != EXPIRY or not found.size or has_expired(each.expiry_ms, wall_ms):
+            return _by_fields(record, wall_ms)
+    return found
+
+
+def _by_fields(record: bytes, wall_ms: int) -> Stream | None:
+    """The same for any record."""
+    if not versions.allows_type(ROW, record, wall_ms):
+        return None
+    fields = versions.fields_in(STREAM, record, wall_ms)
+    index = fields.by_name
+    if not isinstance(index, ListRows):
+        index = ListRows.of(sorted(index.items(), key=itemgetter(0)))
+    return Stream(index.chunks, index.size, index.several, (), fields)
+
+
+# -- what blocked commands wait for (R14), as text
+
+
+def wanted_after(id_: Id) -> str:
+    return _AFTER + id_.hex()
+
+
+def wanted_by(group: bytes) -> str:
+    return _FOR_GROUP + rows.group_name(group).hex()
+
+
+def is_for_all(wanted: str) -> bool:
+    """Whether one entry serves all that wait for this."""
+    return wanted.startswith(_AFTER)
+
+
+def has_wanted(record: bytes, wall_ms: int, wanted: str) -> bool:
+    """Whether a blocked command would get a reply. If its group is gone, that is an error."""
+    stream = stream_in(record, wall_ms)
+    try:
+        subject = bytes.fromhex(wanted[len(_AFTER) :])
+    except ValueError:  # from a peer
+        return False
+    if is_for_all(wanted):
+        return stream is not None and stream.last_id() > subject
+    if stream is None or not subject.startswith(rows.GROUPS) or (row := stream.row(subject)) is None:
+        return True
+    group = stream.group_of(row)
+    return not stream.is_caught_up(group) or stream.last_id() > group.last

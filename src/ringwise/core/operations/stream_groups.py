@@ -1,0 +1,248 @@
+"""The consumer groups of streams (V9): XGROUP, XREADGROUP, XACK, XCLAIM and XAUTOCLAIM."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import islice, pairwise
+from typing import NamedTuple, TypeAlias
+
+from ringwise.core.data import stream_rows as rows
+from ringwise.core.data.or_stream import Stream, page
+from ringwise.core.data.record import Sibling
+from ringwise.core.data.stream_rows import (
+    COUNT_MAX,
+    ENTRIES,
+    ENTRY_ID,
+    GREATEST_ID,
+    LEAST_ID,
+    NAME,
+    PENDING,
+    UNKNOWN,
+    Consumer,
+    Group,
+    Head,
+    Id,
+    Pending,
+    section_of,
+)
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.streams import cursor_at, stream_of, write
+
+NEW = GREATEST_ID  # XREADGROUP with `>`
+TRIES_PER_CLAIM = 10  # XAUTOCLAIM looks at so many pending entries for each that it may claim
+SEEN_STEP_MS = 50  # a read that finds nothing is noted only so often, because its write may wake it again (R14)
+
+Delivered: TypeAlias = list[bytes]  # the values of entries; one that was deleted ends behind its id
+
+
+class Counts(NamedTuple):
+    """What tells how far a group has read, as far as deletions let it be known."""
+
+    head: Head
+    length: int
+    first: Id
+
+    @classmethod
+    def of(cls, stream: Stream) -> Counts:
+        return cls(stream.head(), stream.length(), stream.first_id())
+
+    def has_gap_from(self, id_: Id) -> bool:
+        return self.length > 0 and LEAST_ID != self.head.deleted >= id_
+
+    def added_upto(self, id_: Id) -> int:
+        """How many entries were ever added up to an id, or UNKNOWN."""
+        head = self.head
+        if not head.added or id_ == head.last or (id_ < head.last and not self.length):
+            return head.added
+        if id_ > head.last or id_ > self.first or head.deleted >= self.first:
+            return UNKNOWN
+        return max(UNKNOWN, head.added - self.length + (id_ == self.first))
+
+    def read_with(self, read: int, last: Id, id_: Id) -> int:
+        """How many entries a group has read when it moves on from `last`."""
+        if read != UNKNOWN and last >= self.first and not self.has_gap_from(last):
+            return min(read + 1, COUNT_MAX)
+        return self.added_upto(id_) if self.head.added else read
+
+    def lag_of(self, group: Group) -> int | None:
+        head, last = self.head, group.last
+        if not (head.added and self.length):
+            return 0
+        if max(last, head.deleted) < self.first:
+            return self.length
+        read = group.read if group.read != UNKNOWN and not self.has_gap_from(last) else self.added_upto(last)
+        return None if read == UNKNOWN else head.added - read
+
+
+class _Visit:
+    """The changes of a command in which a consumer takes part."""
+
+    def __init__(self, draft: Draft, stream: Stream, group: Group, consumer: bytes) -> None:
+        self.draft, self.stream, self.group, self.consumer = draft, stream, group, consumer
+        self.is_active = False
+        self._changed: dict[bytes, bytes | None] = {}  # values, by name
+        self._section = section_of(PENDING, group.name)
+        self._pending: dict[Id, Pending | None] = {}  # that have changed
+
+    def pending(self, id_: Id) -> Pending | None:
+        if id_ in self._pending:
+            return self._pending[id_]
+        return Pending.of(row.value) if (row := self.stream.row(self._section + id_)) else None
+
+    def give(self, id_: Id, delivered_ms: int, deliveries: int) -> None:
+        self._pending[id_] = pending = Pending(id_, self.consumer, delivered_ms, deliveries)
+        self._changed[self._section + id_] = pending.value(self.group.name)
+
+    def drop(self, id_: Id) -> None:
+        self._pending[id_] = self._changed[self._section + id_] = None
+
+    def advance(self, id_: Id, read: int) -> None:
+        """The group has delivered all entries up to an id."""
+        ahead = [each for each in self.group.cursors if each.id > id_]
+        value = Group(self.group.name, read, [cursor_at(self.draft, self.stream.head().epoch, id_), *ahead]).value()
+        self._changed[value[NAME]] = value
+
+    def end(self, bytes_max: int) -> None:
+        """A stream that is full can still be read, up to half as much again."""
+        stream, now_ms = self.stream, self.draft.now_ms
+        row = stream.row(rows.consumer_name(self.group.name, self.consumer))
+        before = rows.consumer_in(row.value) if row else None
+        if before and not self._changed and 0 <= now_ms - before.seen_ms < SEEN_STEP_MS:
+            return
+        active_ms = now_ms if self.is_active else before.active_ms if before else UNKNOWN
+        added = [
+            Consumer(self.consumer, now_ms, active_ms).value(self.group.name),
+            *filter(None, self._changed.values()),
+        ]
+        write(self.draft, stream, added, [row, *map(stream.row, self._changed)], bytes_max * 3 // 2)
+
+
+def _rows_of(stream: Stream, group: bytes) -> list[Sibling]:
+    sections = [section_of(section, group) for section in (rows.CONSUMERS, rows.GROUPS, PENDING)]
+    return [row for section in sections for row in stream.rows(section, section)]
+
+
+def group_set(draft: Draft, bytes_max: int, stream: Stream, name: bytes, last: Id, read: int) -> None:
+    """Creates a group, or moves it. A new one replaces what a partition may have left of an earlier one."""
+    old, head = stream.row(rows.group_name(name)), stream.head()
+    added = [Group(name, read, [cursor_at(draft, head.epoch, last)]).value()]
+    if stream.head_row() is None:
+        added.append(head.value())
+    write(draft, stream, added, [old] if old else _rows_of(stream, name), 0 if old else bytes_max)
+
+
+def group_destroy(draft: Draft, stream: Stream, name: bytes) -> None:
+    write(draft, stream, (), _rows_of(stream, name))
+
+
+def consumer_create(draft: Draft, bytes_max: int, stream: Stream, group: Group, name: bytes) -> bool:
+    if is_new := stream.row(rows.consumer_name(group.name, name)) is None:
+        _Visit(draft, stream, group, name).end(bytes_max)
+    return is_new
+
+
+def consumer_delete(draft: Draft, stream: Stream, group: Group, name: bytes) -> int | None:
+    """Returns how many entries were pending for it; None if there is no such consumer."""
+    if (row := stream.row(rows.consumer_name(group.name, name))) is None:
+        return None
+    pending = list(stream.pending(group.name, consumer=name))
+    write(draft, stream, (), [row, *pending])
+    return len(pending)
+
+
+def group_read(
+    draft: Draft, bytes_max: int, name: bytes, consumer: bytes, after: Id, count: int, awaits_ack: bool
+) -> Delivered | None:
+    """Delivers NEW entries, or again those behind an id that are pending for the consumer. None if there is no such group."""
+    stream = stream_of(draft)
+    if (group := stream.group(name)) is None:
+        return None
+    visit = _Visit(draft, stream, group, consumer)
+    delivered = _deliver(visit, count, awaits_ack) if after == NEW else _deliver_again(visit, after, count)
+    visit.end(bytes_max)
+    return delivered
+
+
+def _deliver(visit: _Visit, count: int, awaits_ack: bool) -> Delivered:
+    stream, group = visit.stream, visit.group
+    found, is_caught_up = page(stream.undelivered(group), count), stream.is_caught_up(group)
+    ids, read, counts = [each.value[ENTRY_ID] for each in found], group.read, Counts.of(stream)
+    for last, id_ in pairwise([group.last, *ids]):
+        read = counts.read_with(read if is_caught_up else UNKNOWN, last, id_)
+        if awaits_ack:
+            visit.give(id_, visit.draft.now_ms, 1)
+            visit.is_active = True
+    if found or not is_caught_up:
+        visit.advance(ids[-1] if len(found) >= count > 0 else max([group.last, *ids]), read)
+    return [each.value for each in found]
+
+
+def _deliver_again(visit: _Visit, after: Id, count: int) -> Delivered:
+    stream, delivered = visit.stream, []
+    pending = stream.pending(visit.group.name, rows.shifted(after, 1) or after, consumer=visit.consumer)
+    for id_, _, _, deliveries in (Pending.of(row.value) for row in islice(pending, count or None)):
+        if twins := [each.value for each in stream.between_ids(id_, id_)]:
+            visit.give(id_, visit.draft.now_ms, deliveries + 1)
+        delivered += twins or [ENTRIES + id_]
+    return delivered
+
+
+def group_acknowledge(draft: Draft, stream: Stream, group: bytes, ids: Iterable[Id]) -> int:
+    section = section_of(PENDING, group)
+    if found := [row for id_ in dict.fromkeys(ids) if (row := stream.row(section + id_))]:
+        write(draft, stream, (), found)
+    return len(found)
+
+
+class Claim(NamedTuple):
+    consumer: bytes
+    idle_ms: int  # that an entry has to be pending
+    delivered_ms: int
+    is_delivery: bool  # False: JUSTID
+    deliveries: int = UNKNOWN  # UNKNOWN: they are counted on
+    forces: bool = False
+    last: Id = LEAST_ID  # the group moves on to it
+
+
+def _claim(visit: _Visit, claim: Claim, id_: Id) -> Delivered | None:
+    """None if the entry was deleted; then it is no longer pending."""
+    pending, twins = visit.pending(id_), [each.value for each in visit.stream.between_ids(id_, id_)]
+    if not twins:
+        if pending is not None:
+            visit.drop(id_)
+        return None
+    if not (claim.forces if pending is None else claim.idle_ms <= max(0, visit.draft.now_ms - pending.delivered_ms)):
+        return []
+    counted = (1 if pending is None else pending.deliveries) + claim.is_delivery
+    visit.give(id_, claim.delivered_ms, counted if claim.deliveries < 0 else claim.deliveries)
+    visit.is_active = True
+    return twins if claim.is_delivery else twins[:1]
+
+
+def group_claim(
+    draft: Draft, bytes_max: int, stream: Stream, group: Group, claim: Claim, ids: Sequence[Id]
+) -> Delivered:
+    visit = _Visit(draft, stream, group, claim.consumer)
+    if claim.last > group.last:
+        visit.advance(claim.last, group.read)
+    claimed = [value for id_ in ids for value in _claim(visit, claim, id_) or ()]
+    visit.end(bytes_max)
+    return claimed
+
+
+def group_claim_idle(
+    draft: Draft, bytes_max: int, stream: Stream, group: Group, claim: Claim, start: Id, count: int
+) -> tuple[Id, Delivered, list[Id]]:
+    """Returns where to go on, the claimed entries, and the pending ids that were deleted."""
+    visit, deleted = _Visit(draft, stream, group, claim.consumer), []
+    claimed: Delivered = []
+    ids = (row.value[rows.PENDING_ID] for row in stream.pending(group.name, start))
+    for id_ in islice(ids, count * TRIES_PER_CLAIM):
+        if (found := _claim(visit, claim, id_)) is None:
+            deleted.append(id_)
+        claimed += found or ()
+        if not (count := count - (found != [])):
+            break
+    following = next(ids, LEAST_ID)
+    visit.end(bytes_max)
+    return following, claimed, deleted

@@ -1,0 +1,205 @@
+"""The entries of streams (V9): XADD, XTRIM, XDEL and XSETID. Successive additions become one write (B5)."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from ringwise.core.data import or_stream, versions
+from ringwise.core.data import stream_rows as rows
+from ringwise.core.data.or_list import tag_of
+from ringwise.core.data.or_map import STREAM
+from ringwise.core.data.or_stream import ROW, Stream
+from ringwise.core.data.record import Sibling, size_of
+from ringwise.core.data.stream_rows import BEYOND, ENTRIES, ENTRY_ID, GREATEST_ID, PART_MAX, Head, Id, make_id
+from ringwise.core.errors import CollectionTooLarge, Refused, WrongType
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.maps import replace_all
+
+ROW_BYTES = 40  # of the record for each row, beside its value
+BLOCK = 100  # entries that an approximate trim removes together, as Redis does by default
+ANY = -1  # a part of an id that the stream chooses
+
+
+class Trim(NamedTuple):
+    """Removes the oldest entries."""
+
+    length: int = ANY  # that may stay; ANY: those `below` go
+    below: bytes = b""  # an id, or the beginning of one
+    block: int = 1
+    limit: int = 0  # of removed entries; 0: none
+
+
+def stream_of(draft: Draft) -> Stream:
+    if (stream := or_stream.stream_in(draft.record, draft.wall_ms)) is None:
+        raise WrongType
+    return stream
+
+
+def write(
+    draft: Draft, stream: Stream, added: Iterable[bytes], removed: Sequence[Sibling | None], bytes_max: int = 0
+) -> None:
+    """New rows, by their values, in the place of others."""
+    new = [(ROW, value) for value in added]
+    marks, replaced = stream.change(bool(new), list(filter(None, removed)))
+    draft.write_each(marks + new, replaced, bytes_max, STREAM.noun)
+
+
+class _Ends:
+    """A stream with changes at its ends that are not in the record yet: `trimmed` | the other stored entries | `new`."""
+
+    __slots__ = ("added", "head", "last", "new", "number", "size", "start", "stored", "tag", "trimmed")
+
+    def __init__(self, draft: Draft) -> None:
+        self.stored = stored = stream_of(draft)
+        self.head = head = stored.head()
+        self.last, self.added = head.last, head.added
+        self.start = stored.rank(ENTRIES)
+        self.number = stored.size - self.start - (stored.head_row() is not None)  # of its entries
+        self.trimmed: list[Sibling] = []
+        self.new: list[bytes] = []
+        self.size = size_of(draft.written)  # in bytes, about
+        self.tag = b""
+
+    def next_id(self, now_ms: int, ms: int, sequence: int) -> Id:
+        last = self.last
+        if last == GREATEST_ID:
+            raise Refused("The stream has exhausted the last possible ID, unable to add more items")
+        if ms == ANY:
+            return id_ if (id_ := make_id(now_ms, 0)) > last else (int.from_bytes(last, "big") + 1).to_bytes(16, "big")
+        if sequence == ANY:
+            last_ms, last_sequence = rows.parts_of(last)
+            sequence = min(last_sequence + 1, PART_MAX) if ms == last_ms else 0
+        if (id_ := make_id(ms, sequence)) <= last:
+            raise Refused("The ID specified in XADD is equal or smaller than the target stream top item")
+        return id_
+
+    def excess(self, trim: Trim, coming: Sequence[bytes] = ()) -> int:
+        """How many entries a trim removes, once these are added. Blocks count from the first entry that there ever was."""
+        length, below = self.number + len(coming), ENTRIES + trim.below
+        if trim.length == ANY:
+            count = max(0, self.stored.rank(below) - self.start - len(self.trimmed))
+            count += bisect_left(self.new, below) + bisect_left(coming, below)
+        else:
+            count = length - trim.length
+        if count <= 0:
+            return 0
+        if count > trim.limit > 0:
+            count = trim.limit
+        return count if count == length else max(0, count - (self.added - self.number + count) % trim.block)
+
+    def oldest(self, count: int) -> Sequence[Sibling]:
+        """Of the stored entries that are left."""
+        first = self.start + len(self.trimmed)
+        return self.stored.entries(first, first + count) if (count := min(count, self.number - len(self.new))) else ()
+
+    def remove(self, count: int, oldest: Sequence[Sibling]) -> None:
+        self.trimmed += oldest
+        del self.new[: count - len(oldest)]
+        self.number -= count
+
+    def write(self, draft: Draft) -> None:
+        head = Head(self.last, self.added, self.head.deleted, self.head.epoch)
+        write(draft, self.stored, [*self.new, head.value()], [*self.trimmed, self.stored.head_row()])
+
+
+def stream_add(
+    draft: Draft, bytes_max: int, creates: bool, ms: int, sequence: int, payload: bytes, trim: Trim | None
+) -> tuple[Id, int] | None:
+    """Returns the id, and how many entries were removed; None if the key stays absent. HOT"""
+    ends = draft.sum if type(draft.sum) is _Ends else _Ends(draft)
+    if not (creates or ends.stored.size or draft.sum):
+        return None
+    id_ = ends.next_id(draft.now_ms, ms, sequence)
+    ends.tag = ends.tag or tag_of(draft.dots.prefix, draft.clock.issue()) + b"\0"
+    value = b"".join((ENTRIES, id_, ends.tag, payload))
+    size = ends.size + len(value) + ROW_BYTES
+    if count := ends.excess(trim, (value,)) if trim else 0:
+        oldest = ends.oldest(count)
+        gone = [each.value for each in oldest] + [*ends.new, value][: count - len(oldest)]
+        size -= sum(map(len, gone)) + ROW_BYTES * count
+    if size > bytes_max:
+        raise CollectionTooLarge(size, bytes_max, STREAM.noun)
+    ends.new.append(value)
+    ends.last, ends.added, ends.number, ends.size = id_, min(ends.added + 1, rows.COUNT_MAX), ends.number + 1, size
+    if count:
+        ends.remove(count, oldest)
+    draft.sum = ends
+    return id_, count
+
+
+def stream_trim(draft: Draft, most: int, length: int, below: bytes, block: int, limit: int) -> tuple[int, bytes]:
+    """Removes up to `most` entries. Returns how many; and if the trim has more to remove, the `below` with which it goes on."""
+    ends = _Ends(draft)
+    if not (count := ends.excess(Trim(length, below, block, limit))):
+        return 0, b""
+    rest = ends.stored.entry(ends.start + count - 1).value[ENTRY_ID.start : rows.NAME.stop] + BEYOND
+    oldest = ends.oldest(min(count, most))
+    ends.remove(len(oldest), oldest)
+    ends.write(draft)
+    return len(oldest), rest if count > most else b""
+
+
+def stream_delete(draft: Draft, stream: Stream, ids: Iterable[Id]) -> int:
+    """Returns how many of the ids there were."""
+    found = {id_: twins for id_ in ids if (twins := list(stream.between_ids(id_, id_)))}
+    if found:
+        head = stream.head()
+        removed = [each for twins in found.values() for each in twins]
+        write(draft, stream, [head._replace(deleted=max(head.deleted, *found)).value()], [*removed, stream.head_row()])
+    return len(found)
+
+
+def stream_set_head(draft: Draft, stream: Stream, head: Head) -> None:
+    write(draft, stream, [head.value()], [stream.head_row()])
+
+
+def cursor_at(draft: Draft, epoch: bytes, id_: Id) -> rows.Cursor:
+    """Of a group that has delivered all entries of the draft up to an id."""
+    return rows.Cursor(id_, epoch, *versions.seen_dots(draft.record).lists())
+
+
+def copied_rows(stream: Stream) -> list[bytes]:
+    """The arguments of `stream_store`. The entries of a copy have new dots, so a group that has yet to catch up begins again
+    at the first entry that it has left out."""
+    groups = []
+    for group in stream.groups():
+        last, read, left_out = group.last, group.read, next(stream.undelivered(group), None)
+        if left_out is not None and left_out.value[ENTRY_ID] <= last:
+            last, read = rows.shifted(left_out.value[ENTRY_ID], -1) or rows.LEAST_ID, rows.UNKNOWN
+        groups.append(rows.Group(group.name, read, [rows.Cursor(last, rows.NO_EPOCH, [], [])]).value())
+    others = [*stream.rows(rows.CONSUMERS, rows.CONSUMERS), *stream.rows(rows.PENDING, ENTRIES)]
+    return [*groups, *[each.value for each in others], stream.head()._replace(epoch=rows.NO_EPOCH).value()]
+
+
+def stream_store(draft: Draft, bytes_max: int, values: Sequence[bytes]) -> None:
+    """Replaces everything that is known by this stream."""
+    replace_all(draft, STREAM, bytes_max, [(ROW, value) for value in values if not value.startswith(rows.GROUPS)])
+    _put_groups(draft, bytes_max, values)
+
+
+def stream_load(draft: Draft, bytes_max: int, values: Sequence[bytes]) -> None:
+    """Puts rows in the place of those with their names. Their idle times begin now, and the last id does not fall."""
+    stream, new = stream_of(draft), {}
+    head = stream.head()
+    for value in values:
+        if value.startswith(ENTRIES):
+            head = head._replace(last=max(head.last, value[ENTRY_ID]))
+            new[value[rows.NAME]] = value
+        elif value.startswith(rows.HEAD):
+            given = Head.of(value)
+            head = Head(max(head.last, given.last), given.added, given.deleted, head.epoch)
+        elif not value.startswith(rows.GROUPS):
+            new[value[rows.NAME]] = rows.with_time(value, draft.now_ms)
+    write(draft, stream, [*new.values(), head.value()], [*map(stream.row, new), stream.head_row()], bytes_max)
+    _put_groups(draft, bytes_max, values)
+
+
+def _put_groups(draft: Draft, bytes_max: int, values: Iterable[bytes]) -> None:
+    """They come in a write of their own, because their cursors need the dots of the entries."""
+    if groups := {value[rows.NAME]: rows.group_in(value) for value in values if value.startswith(rows.GROUPS)}:
+        stream = stream_of(draft)
+        epoch = stream.head().epoch
+        moved = [rows.Group(each.name, each.read, [cursor_at(draft, epoch, each.last)]) for each in groups.values()]
+        write(draft, stream, [each.value() for each in moved], list(map(stream.row, groups)), bytes_max)

@@ -1,0 +1,133 @@
+"""What the commands on streams share: ids in their arguments, and entries in their replies."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Annotated, TypeAlias
+
+import hiredis
+
+from ringwise.core.data.or_stream import Stream, stream_in
+from ringwise.core.data.stream_rows import (
+    ENTRY_ID,
+    GREATEST_ID,
+    LEAST_ID,
+    PART_MAX,
+    PAYLOAD,
+    Group,
+    Id,
+    make_id,
+    shifted,
+    text_of,
+    unpack_fields,
+)
+from ringwise.server.errors import CommandError
+from ringwise.server.execute.plan import split
+from ringwise.server.execute.view import Plan, View
+from ringwise.wire.replies import NULL_ARRAY, Encoded
+
+BAD_ID = "ERR Invalid stream ID specified as stream command argument"
+NO_KEY = "ERR no such key"
+NOT_UPGRADED = "ERR streams can be used once all members run release 0.4.0 or later; finish the upgrade"
+ENCODED_AT_ONCE = 1_000  # entries: a few milliseconds of the event loop
+
+_ID = re.compile(rb"\s*\+?(\d{1,100})(?:-\s*\+?(\d{1,100}))?")  # as C reads numbers
+_ENDS = {b"-": LEAST_ID, b"+": GREATEST_ID}
+
+
+def parsed_id(text: bytes, sequence: int = 0) -> Id | None:
+    """None if it is no id. `sequence`: that of an id which has only its milliseconds."""
+    if not (match := _ID.fullmatch(text)):
+        return None
+    parts = int(match[1]), int(match[2] or sequence)
+    return make_id(*parts) if max(parts) <= PART_MAX else None
+
+
+def id_in(text: bytes, sequence: int = 0) -> Id:
+    if (id_ := parsed_id(text, sequence)) is None:
+        raise CommandError(BAD_ID)
+    return id_
+
+
+def bound_in(text: bytes, sequence: int = 0) -> Id:
+    """An id, `-` or `+`."""
+    return _ENDS.get(text) or id_in(text, sequence)
+
+
+def _included(text: bytes, sequence: int, inward: int, side: str) -> Id:
+    if not text.startswith(b"("):
+        return bound_in(text, sequence)
+    if (id_ := shifted(id_in(text[1:], sequence), inward)) is None:
+        raise CommandError(f"ERR invalid {side} ID for the interval")
+    return id_
+
+
+def start_in(text: bytes) -> Id:
+    return _included(text, 0, 1, "start")
+
+
+def end_in(text: bytes) -> Id:
+    return _included(text, PART_MAX, -1, "end")
+
+
+EntryId: TypeAlias = Annotated[bytes, lambda _view, text: id_in(text)]
+
+
+def stream_of(view: View, key: bytes) -> Stream:
+    return view.decode(stream_in, view.read(key))
+
+
+def existing(view: View, key: bytes, trouble: str = NO_KEY) -> Stream:
+    if not (stream := stream_of(view, key)):
+        raise CommandError(trouble)
+    return stream
+
+
+def check_upgraded(view: View) -> None:
+    """T6: release 0.3.0 cannot read a stream."""
+    if not view.node.topology.is_upgraded:
+        raise CommandError(NOT_UPGRADED)
+
+
+def shown(name: bytes) -> str:
+    return name[:1024].decode("utf-8", "backslashreplace")
+
+
+def no_group(key: bytes, group: bytes, where: str = "") -> CommandError:
+    return CommandError(f"NOGROUP No such key '{shown(key)}' or consumer group '{shown(group)}'{where}")
+
+
+def with_group(view: View, key: bytes, name: bytes) -> tuple[Stream, Group]:
+    stream = stream_of(view, key)
+    if (group := stream.group(name)) is None:
+        raise no_group(key, name)
+    return stream, group
+
+
+def group_of(stream: Stream, key: bytes, name: bytes) -> Group:
+    """The same, with the error of XGROUP and XINFO."""
+    if (group := stream.group(name)) is None:
+        raise CommandError(f"NOGROUP No such consumer group '{shown(name)}' for key name '{shown(key)}'")
+    return group
+
+
+def wrong_options(view: View) -> CommandError:
+    subcommand, name = shown(view.arguments[1][:128]), view.name.upper()
+    return CommandError(f"ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {name} HELP.")
+
+
+def entry_reply(view: View, value: bytes) -> Encoded:
+    """For the value of its row. An entry that was deleted has null in the place of its fields."""
+    text, payload = text_of(value[ENTRY_ID]), value[PAYLOAD]
+    fields = hiredis.pack_command(unpack_fields(payload)) if payload else NULL_ARRAY[view.protocol]  # type: ignore[arg-type]  # its stub has one element
+    return Encoded(b"*2\r\n$%d\r\n%b\r\n%b" % (len(text), text, fields))
+
+
+def entries_reply(view: View, values: Sequence[bytes]) -> Plan[Encoded]:
+    pieces = [b"*%d\r\n" % len(values)]
+    for part in split(view, len(values), ENCODED_AT_ONCE):
+        if part.start:
+            yield from view.pause()
+        pieces += [entry_reply(view, value) for value in values[part.start : part.stop]]
+    return Encoded(b"".join(pieces))
