@@ -16,6 +16,19 @@ from .conftest import Cluster
 pytestmark = [pytest.mark.cluster, pytest.mark.xdist_group("cluster")]
 
 
+def test_a_stream(shared: Cluster) -> None:
+    with Client(addresses(shared)) as kv:
+        log = kv.stream("t:log")
+        assert (log.create_group("g"), log.create_group("g"), log.read(wait=0.01)) == (True, False, [])
+        ids = [log.add({"n": str(number)}, keep=3) for number in range(4)]
+        assert len(log) == 3 and log.read(ids[2]) == [(ids[3], {b"n": b"3"})]
+        assert [each.id for each in log.take("g", "ann", 2)] == ids[1:3]
+        assert log.acknowledge("g", ids[1]) == 1 and log.claim("g", "ben", 1000) == []
+        assert [each.id for each in log.claim("g", "ben", 0) + log.take("g", "ben", 5, wait=1)] == ids[2:]
+        with pytest.raises(InvalidRequest, match="NOGROUP"):
+            log.take("other", "ann")
+
+
 def test_a_counter(shared: Cluster) -> None:
     with Client(addresses(shared)) as kv:
         views = kv.counter("t:views")

@@ -6,10 +6,17 @@ that differs between the two.
 """
 
 from ringwise.client.asynchronous.client import AsyncClient
-from ringwise.client.asynchronous.handles import AsyncCounter, AsyncLeaderboard, AsyncList, AsyncMap, AsyncSet
+from ringwise.client.asynchronous.handles import (
+    AsyncCounter,
+    AsyncLeaderboard,
+    AsyncList,
+    AsyncMap,
+    AsyncSet,
+    AsyncStream,
+)
 from ringwise.client.asynchronous.lock import AsyncKeyLock
 from ringwise.client.blocking.client import Client
-from ringwise.client.blocking.handles import Counter, Leaderboard, List, Map, Set
+from ringwise.client.blocking.handles import Counter, Leaderboard, List, Map, Set, Stream
 from ringwise.client.blocking.lock import KeyLock
 from ringwise.client.errors import (
     BadContext,
@@ -31,6 +38,7 @@ from ringwise.client.errors import (
     WriteTimedOut,
 )
 from ringwise.client.results import Reply, Sibling, Written
+from ringwise.client.streams import StreamEntry
 
 __all__ = [
     "AsyncClient",
@@ -40,6 +48,7 @@ __all__ = [
     "AsyncList",
     "AsyncMap",
     "AsyncSet",
+    "AsyncStream",
     "BadContext",
     "Client",
     "ConnectionFailed",
@@ -63,6 +72,8 @@ __all__ = [
     "Set",
     "Sibling",
     "StillConflicting",
+    "Stream",
+    "StreamEntry",
     "TimedOut",
     "UnknownOutcome",
     "WriteTimedOut",

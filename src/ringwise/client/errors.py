@@ -102,6 +102,8 @@ _BY_CODE: dict[str, type[RingwiseError]] = {
     "TOOLATE": NotReady,
     "MOVED": NotReady,  # the client was given a cluster port; it goes on with the ordinary ones
     "WRONGTYPE": InvalidRequest,
+    "NOGROUP": InvalidRequest,
+    "BUSYGROUP": InvalidRequest,
     "BADCONTEXT": BadContext,
     "OVERTAKEN": ContextOvertaken,
     "NOBUCKET": NoSuchBucket,

@@ -12,7 +12,14 @@ import hiredis
 
 from ringwise.client import commands
 from ringwise.client.access import Access, AccessOptions
-from ringwise.client.asynchronous.handles import AsyncCounter, AsyncLeaderboard, AsyncList, AsyncMap, AsyncSet
+from ringwise.client.asynchronous.handles import (
+    AsyncCounter,
+    AsyncLeaderboard,
+    AsyncList,
+    AsyncMap,
+    AsyncSet,
+    AsyncStream,
+)
 from ringwise.client.asynchronous.lock import AsyncKeyLock
 from ringwise.client.asynchronous.pool import AsyncPool
 from ringwise.client.backends.asynchronous import MAX_CONNECTIONS, Connection, current_owner, sleep
@@ -224,6 +231,10 @@ class AsyncClient:
     def leaderboard(self, key: Text) -> AsyncLeaderboard:
         """Members ranked by their scores."""
         return AsyncLeaderboard(self._one, self._stored(key), self._level)
+
+    def stream(self, key: Text) -> AsyncStream:
+        """A log of entries, which groups of consumers can share."""
+        return AsyncStream(self._one, self._stored(key), self._level)
 
     async def close(self) -> None:
         """Closes the connections; those in use are closed when their calls end. Calls after it raise ValueError."""

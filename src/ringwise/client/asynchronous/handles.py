@@ -1,4 +1,4 @@
-"""Counters, sets, maps, lists and leaderboards: each handle is a key, and what can be done with it.
+"""Counters, sets, maps, lists, leaderboards and streams: each handle is a key, and what can be done with it.
 
 A handle holds no state of the key; every call asks the cluster. `timeout` and `level` are as for the client's own methods.
 Operators cannot be awaited, so only the blocking handles have them.
@@ -10,10 +10,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Protocol, TypeVar
 
-from ringwise.client import types
+from ringwise.client import streams, types
 from ringwise.client.backends.asynchronous import Lock
 from ringwise.client.commands import Command, Text, as_bytes, checked_count
-from ringwise.client.errors import after_write
+from ringwise.client.errors import InvalidRequest, after_write
+from ringwise.client.streams import StreamEntry
 from ringwise.client.types import Numbering
 
 T = TypeVar("T")
@@ -184,7 +185,7 @@ class AsyncList(AsyncHandle):
         Without a `timeout`, a call that waits may take five seconds more than `wait`.
         """
         command = types.pop_element(self._key, last, wait, level or self._level)
-        return await self._run(command, wait + types.WAIT_SLACK_S if timeout is None and wait > 0 else timeout)
+        return await self._run(command, _timeout_for(wait, timeout))
 
     async def items(
         self, first: int = 0, last: int = -1, *, level: str | None = None, timeout: float | None = None
@@ -257,3 +258,92 @@ class AsyncLeaderboard(AsyncHandle):
 
     # blocking: def __len__(self) -> int:
     # blocking:     return self.size()
+
+
+class AsyncStream(AsyncHandle):
+    """A log that any node adds to: a partition loses no entry, and a group may then deliver one twice.
+
+    Without a `timeout`, a call that waits may take five seconds more than `wait`.
+    """
+
+    async def add(
+        self,
+        fields: Mapping[str, Text] | Mapping[bytes, Text],
+        *,
+        keep: int | None = None,
+        level: str | None = None,
+        timeout: float | None = None,
+    ) -> str:
+        """Adds an entry, and returns its id. With `keep`, only so many of the newest entries stay."""
+        return await self._run(streams.add(self._key, fields, keep, level or self._level), timeout)
+
+    async def read(
+        self,
+        after: str = "0",
+        count: int = 100,
+        *,
+        wait: float = 0,
+        level: str | None = None,
+        timeout: float | None = None,
+    ) -> list[StreamEntry]:
+        """The entries behind an id; none if there is none within `wait` seconds."""
+        command = streams.read(self._key, after, count, wait, level or self._level)
+        return await self._run(command, _timeout_for(wait, timeout))
+
+    async def create_group(
+        self, group: Text, after: str = "0", *, level: str | None = None, timeout: float | None = None
+    ) -> bool:
+        """Creates a group that delivers the entries behind an id. Returns False if it exists."""
+        try:
+            await self._run(streams.create_group(self._key, group, after, level or self._level), timeout)
+        except InvalidRequest as error:
+            if not str(error).startswith("BUSYGROUP"):
+                raise
+            return False
+        return True
+
+    async def take(
+        self,
+        group: Text,
+        consumer: Text,
+        count: int = 1,
+        *,
+        wait: float = 0,
+        level: str | None = None,
+        timeout: float | None = None,
+    ) -> list[StreamEntry]:
+        """Entries that the group has given to no consumer yet. They are pending until they are acknowledged."""
+        command = streams.take(self._key, group, consumer, count, wait, level or self._level)
+        return await self._run(command, _timeout_for(wait, timeout))
+
+    async def acknowledge(self, group: Text, *ids: str, level: str | None = None, timeout: float | None = None) -> int:
+        """Returns how many of them were pending."""
+        return await self._run(streams.acknowledge(self._key, group, ids, level or self._level), timeout)
+
+    async def claim(
+        self,
+        group: Text,
+        consumer: Text,
+        idle: float,
+        count: int = 100,
+        *,
+        level: str | None = None,
+        timeout: float | None = None,
+    ) -> list[StreamEntry]:
+        """Takes over up to `count` entries that have been pending for `idle` seconds; none only if there is none."""
+        start = b"0"
+        while True:
+            command = streams.claim(self._key, group, consumer, idle, start, count, level or self._level)
+            start, entries = await self._run(command, timeout)
+            if entries or start == b"0-0":
+                return entries
+
+    async def size(self, *, level: str | None = None, timeout: float | None = None) -> int:
+        return await self._run(streams.size(self._key, level or self._level), timeout)
+
+    # blocking: def __len__(self) -> int:
+    # blocking:     return self.size()
+
+
+def _timeout_for(wait: float, timeout: float | None) -> float | None:
+    return wait + types.WAIT_SLACK_S if timeout is None and wait > 0 else timeout

@@ -14,7 +14,14 @@ import hiredis
 from ringwise.client import commands
 from ringwise.client.access import Access, AccessOptions
 from ringwise.client.backends.blocking import MAX_CONNECTIONS, Connection, current_owner, sleep
-from ringwise.client.blocking.handles import Counter, Leaderboard, List, Map, Set
+from ringwise.client.blocking.handles import (
+    Counter,
+    Leaderboard,
+    List,
+    Map,
+    Set,
+    Stream,
+)
 from ringwise.client.blocking.lock import KeyLock
 from ringwise.client.blocking.pool import Pool
 from ringwise.client.commands import Command, Text
@@ -225,6 +232,10 @@ class Client:
     def leaderboard(self, key: Text) -> Leaderboard:
         """Members ranked by their scores."""
         return Leaderboard(self._one, self._stored(key), self._level)
+
+    def stream(self, key: Text) -> Stream:
+        """A log of entries, which groups of consumers can share."""
+        return Stream(self._one, self._stored(key), self._level)
 
     def close(self) -> None:
         """Closes the connections; those in use are closed when their calls end. Calls after it raise ValueError."""

@@ -28,7 +28,6 @@ from ringwise.core.data.indexed_collection import (
 )
 from ringwise.core.data.list_rows import ListRows, Row
 from ringwise.core.data.or_map import STREAM, score_in_row
-from ringwise.core.data.stream_rows import NAME
 from ringwise.core.data.record import (
     CHECKSUM_BYTES,
     DELTA,
@@ -42,6 +41,7 @@ from ringwise.core.data.record import (
     dots_in,
     is_row,
 )
+from ringwise.core.data.stream_rows import NAME
 
 _dot_of = attrgetter("actor", "counter")
 _DELTA_FORM = bytes([DELTA])
