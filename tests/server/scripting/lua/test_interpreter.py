@@ -3,11 +3,13 @@
 import time
 
 import pytest
+from msgspec import json
 
 from ringwise.core.slices import Later
 from ringwise.server.errors import CommandError
 from ringwise.server.scripting.lua import interpreter as module
-from ringwise.server.scripting.lua.interpreter import ScriptLimit, interpreter
+from ringwise.server.scripting.lua.interpreter import Interpreter, ScriptLimit, interpreter
+from ringwise.server.scripting.lua.readers import JsonReader
 
 
 def run(text, *arguments, call=lambda _line, _protocol: b"+OK\r\n", protocol=2):
@@ -151,6 +153,12 @@ SLOW = [
     "local t = {} for i = 1, 60 do t = {t, t} end return t",
     "local t = {} for i = 1, 60 do t = {t, t} end return cjson.encode(t)",
     "local s = ('\"'):rep(3e6) return cjson.encode(s)",
+    "local s = '[' .. ('[],'):rep(1e6) .. '1]' while true do cjson.decode(s) end",
+    "local s = '[' .. ('1.5,'):rep(29e4) .. '1]' while true do cjson.decode(s) end",
+    "local s = '\"' .. ('a\\\\n'):rep(1e6) .. '\"' while true do cjson.decode(s) end",
+    "local s = ('1'):rep(4e6) while true do pcall(cjson.decode, s) end",
+    "local s = ('\\145'):rep(4e6) while true do cmsgpack.unpack(s) end",
+    "local s = ('\\221\\255\\255\\255\\255'):rep(3e3) while true do pcall(cmsgpack.unpack, s) end",
     "loadstring('return ' .. ('a or '):rep(2e5) .. 'a')",
     "local t = {} while true do t = {t} end",
     "while true do redis.call('ping') end",
@@ -165,3 +173,22 @@ def test_no_script_holds_the_processor_for_a_quarter_of_a_second(text):
     with pytest.raises(ScriptLimit):
         run(text)
     assert time.thread_time() - began < 0.25
+
+
+def test_a_job_of_half_a_megabyte_is_decoded_by_msgspec(monkeypatch):
+    monkeypatch.setattr(JsonReader, "_next", None)
+    job = {"attempts": 1, "items": [{"id": n, "url": f"a/{n}", "note": 'say "é"', "tags": [1.5]} for n in range(9000)]}
+    script = b"local job = cjson.decode(ARGV[1]) job.attempts = job.attempts + 1 return cjson.encode(job)"
+    reply = interpreter().run(script, [json.encode(job)], 0, lambda *_: b"", 2, 0, time_ms_max=5000)
+    assert len(reply) > 500_000 and json.decode(reply.split(b"\r\n")[1]) == job | {"attempts": 2}
+
+
+@pytest.mark.parametrize(
+    "text", ["cjson.decode('[' .. ('{},'):rep(4e4) .. '1]')", "cmsgpack.unpack(('\\145'):rep(4e4))"]
+)
+def test_what_is_decoded_counts_towards_the_memory(monkeypatch, text):
+    monkeypatch.setattr("ringwise.server.scripting.lua.interpreter.MEMORY_BYTES_MAX", 2**20)
+    lua = Interpreter()
+    with pytest.raises(ScriptLimit, match="memory"):
+        lua.run(f"pcall(function() {text} end)".encode(), (), 0, lambda *_: b"", 2, 0, time_ms_max=5000)
+    assert lua.run(b"return cjson.decode('[7]')", (), 0, lambda *_: b"", 2, 0) == b"*1\r\n:7\r\n"

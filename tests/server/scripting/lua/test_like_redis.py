@@ -7,7 +7,9 @@ from contextlib import ExitStack
 
 import pytest
 from harness import servers
+from msgspec import msgpack
 
+from ringwise.server.scripting.lua import readers, values
 from ringwise.server.scripting.lua.interpreter import interpreter
 from ringwise.wire.replies import encode
 
@@ -65,7 +67,7 @@ def compare(tmp_path_factory):
 
         def compare(text, *arguments, protocol=2):
             ask("HELLO", str(protocol))
-            ours = interpreter().run(text.encode(), arguments, 0, lambda *_: b"", protocol, 0)
+            ours = interpreter().run(text.encode(), arguments, 0, lambda *_: b"", protocol, 0, time_ms_max=5000)
             assert ours.split(b"\r\n") == ask("EVAL", text, "0", *arguments).split(b"\r\n"), (text, arguments)
 
         yield compare
@@ -87,3 +89,118 @@ def test_random_numbers_as_bits_and_bytes(compare):
     for _ in range(200):
         number = rng.uniform(-1, 1) * 2.0 ** rng.choice((0, 20, 128, 129, -130, -149, -1060, 1000))
         compare(NUMBERS, *(repr(each).encode() for each in (rng.randint(-(2**33), 2**33), rng.getrandbits(32), number)))
+
+
+# Shows a value with its types, the bits of its numbers, and the order of its keys.
+SHOW = """
+local function show(value, depth)
+  if type(value) == 'number' then return value ~= value and 'nan' or ('%.17g'):format(value) end
+  if type(value) == 'string' then return #value .. ':' .. value end
+  if type(value) ~= 'table' then return value == cjson.null and 'null' or tostring(value) end
+  local parts = {}
+  for key, item in pairs(value) do parts[#parts + 1] = show(key) .. '=' .. show(item) end
+  return '{' .. table.concat(parts, ',') .. '}'
+end
+local function tried(...)
+  local result = {pcall(...)}
+  return result[1] and show(result) or (result[2]:gsub('^user_script:%d+: ', ''))
+end
+"""
+JSON = f"""{SHOW}
+local function again(pack) return pack(cjson.decode(ARGV[1])) end
+cjson.decode_invalid_numbers(ARGV[2] == 'on') cjson.decode_max_depth(ARGV[3] + 0)
+local reply = {{tried(cjson.decode, ARGV[1]), tried(again, cjson.encode), tried(again, cmsgpack.pack)}}
+cjson.decode_invalid_numbers(true) cjson.decode_max_depth(1000)
+return reply"""
+MSGPACK = f"""{SHOW}
+return {{tried(cmsgpack.unpack, ARGV[1]), tried(cmsgpack.unpack_one, ARGV[1]), tried(cmsgpack.unpack_limit, ARGV[1], 2, 1),
+  tried(function() return cjson.encode((cmsgpack.unpack(ARGV[1]))) end)}}"""
+USUAL = b'0 -0 -0.0 1 -33 300 70000 1.5 0.1 -2e3 1E+2 1e-400 9007199254740993 18446744073709551616 true false null ""'.split()
+ODD = [*b"1e999 0x1F 0x1p9999 0x.8 0x 01 +1 -.5 1. 1e - inf -Infinity NaN nul truex .5 1_0".split(), b"9" * 400]
+CHARACTERS = [
+    *r"a b / \" \\ \/ \n \t \b \u0000 \u00e9 \u20AC \ud83d\ude00 é 😀 -0,".encode().split(),
+    b"\x7f",
+    b"x" * 40,
+]
+ODD_CHARACTERS = [
+    *rb"\ud800 \udc00 \ud800\u0041 \u12 \x \U0041".split(),
+    b"\xff",
+    b"\xed\xa0\x80",
+    b"\n",
+    b"\x01",
+    b"\x00",
+]
+
+
+def random_json(rng, oddness, depth=0):
+    def string(is_key=False):
+        """Redis hashes strings of over 31 bytes in another way than Lua, so such keys would have another order."""
+        usual = CHARACTERS[:-1] if is_key else CHARACTERS
+        return b'"%b"' % b"".join(rng.choice(ODD_CHARACTERS if rng.random() < oddness else usual) for _ in count())
+
+    def count():
+        return range(rng.choice((0, 1, 2, 3, 6)))
+
+    kind, comma = rng.randrange(2 * (depth == 0), 4 if depth < 3 else 2), rng.choice((b",", b", ", b"\r\n\t,"))
+    if kind < 2:
+        return string() if kind else rng.choice(ODD if rng.random() < oddness else USUAL)
+    items = [(string(is_key=True) + b":") * (kind == 3) + random_json(rng, oddness, depth + 1) for _ in count()]
+    return (b"[%b]" if kind == 2 else b"{%b}") % comma.join(items)
+
+
+def random_msgpack(rng, oddness, depth=0):
+    kind, count = rng.randrange(2 * (depth == 0), 4 if depth < 3 else 2), rng.choice((0, 1, 2, 3, 6))
+    if rng.random() < oddness:
+        return rng.choice((b"\xa2\xff\0", b"\xc4\1x", b"\xd6\xff\0\0\0\1", b"\xd4\1x", b"\xc1", b"\xca\x3f\xc0\0\0"))
+    if kind < 2:
+        number = rng.choice((-1, 1)) * rng.getrandbits(rng.choice((4, 8, 16, 32, 63)))
+        return msgpack.encode(rng.choice((number, number / 7, 2**64 - 1, None, True, False, "", "é/" * 20, "x" * 300)))
+    keys = [*"abcdefg", *[1, 2, 3, 12, 1.5, True, None] * bool(oddness)]
+    items = [
+        msgpack.encode(rng.choice(keys)) * (kind == 3) + random_msgpack(rng, oddness, depth + 1) for _ in range(count)
+    ]
+    short, long = (0x90, 0xDC) if kind == 2 else (0x80, 0xDE)
+    return bytes(rng.choice(([short + count], [long, 0, count], [long + 1, 0, 0, 0, count]))) + b"".join(items)
+
+
+@pytest.fixture(params=["by msgspec", "in small pieces"])
+def reading(request, monkeypatch):
+    if request.param != "by msgspec":
+        monkeypatch.setattr(values, "JSON_BYTES_MAX", 0)
+        monkeypatch.setattr(values, "MSGPACK_BYTES_MAX", 0)
+        monkeypatch.setattr(readers, "PIECE_BYTES", 13)
+    monkeypatch.setattr(values, "BATCH_TOKENS", 7)
+
+
+@pytest.mark.usefixtures("reading")
+def test_random_json(compare):
+    rng = random.Random(2)
+    for _ in range(600):
+        text = random_json(rng, rng.choice((0, 0, 0.03, 0.3)))
+        if rng.random() < 0.25:
+            at = rng.randrange(len(text) + 1)
+            text = (
+                text[:at]
+                + rng.choice((b"", *(bytes([each]) for each in b'[]{}:,"\\\0 1')))
+                + text[at + rng.choice((0, 1, 999)) :]
+            )
+        compare(JSON, text, rng.choice((b"on", b"on", b"off")), rng.choice((b"1000", b"1000", b"1000", b"2")))
+
+
+@pytest.mark.usefixtures("reading")
+def test_random_messagepack(compare):
+    rng = random.Random(3)
+    for _ in range(400):
+        text = b"".join(random_msgpack(rng, rng.choice((0, 0.001, 0.1))) for _ in range(rng.choice((1, 1, 1, 3))))
+        compare(MSGPACK, text[: rng.randrange(len(text))] if rng.random() < 0.1 else text)
+
+
+@pytest.mark.parametrize("depth", [999, 1000, 1001])
+def test_deep_json(compare, depth):
+    compare(
+        f"{SHOW} return tried(function() return cjson.encode(cjson.decode(ARGV[1])) end)", b"[" * depth + b"]" * depth
+    )
+
+
+def test_every_byte_in_a_long_string(compare):
+    compare("local text = cjson.encode(ARGV[1]) return {text, cjson.decode(text) == ARGV[1]}", bytes(range(256)) * 4200)

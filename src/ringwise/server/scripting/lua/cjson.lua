@@ -1,9 +1,11 @@
 -- The library `cjson`, with the results and errors of Lua CJSON 2.1. Its settings last until the script ends.
 
-local guard, bounded = require "guard", require "bounded"
-local gsub = require("patterns").gsub
-local byte, char, find, format, match, sub = string.byte, string.char, string.find, string.format, string.match, string.sub
-local floor, next, rawget, tonumber, type = math.floor, next, rawget, tonumber, type
+local guard, bounded, host, read_values = require "guard", require "bounded", require "host", require "values"
+local escaped, limit_memory = host.escaped, host.limit_memory
+local concat, find, format, sub, next, rawget, type = table.concat, string.find, string.format, string.sub, next, rawget, type
+
+local PIECE_BYTES = 1024 * 1024 -- of a string, which Python escapes at once
+local PARTS_MAX = 1000
 
 local DEFAULTS = {
   encode_sparse_array = { false, 2, 10 }, -- whether a sparse array becomes an object; its ratio of holes; a length that is safe
@@ -44,18 +46,15 @@ for name, defaults in next, DEFAULTS do
   end
 end
 
--- Encoding
-
-local ESCAPES = { ['"'] = '\\"', ["\\"] = "\\\\", ["/"] = "\\/", ["\b"] = "\\b", ["\f"] = "\\f", ["\n"] = "\\n", ["\r"] = "\\r", ["\t"] = "\\t" }
-local UNESCAPED = {}
-for plain, escape in next, ESCAPES do UNESCAPED[sub(escape, 2)] = plain end
-
-local function escaped(mark)
-  return ESCAPES[mark] or format("\\u%04x", byte(mark))
-end
-
 local function encode_string(text)
-  return '"' .. ((#text > 1000 or find(text, '[%c"\\/]')) and gsub(text, '[%c"\\/]', escaped) or text) .. '"'
+  if #text <= 100 and find(text, '^[^%c"\\/]*$') then return '"' .. text .. '"' end
+  local pieces = '"'
+  for first = 1, #text, PIECE_BYTES do
+    local piece = escaped(sub(text, first, first + PIECE_BYTES - 1))
+    limit_memory()
+    pieces = pieces .. piece
+  end
+  return pieces .. '"'
 end
 
 local function encode_number(number)
@@ -66,6 +65,12 @@ local function encode_number(number)
   return settings == DEFAULTS and number .. "" or format("%." .. settings.encode_number_precision[1] .. "g", number)
 end
 
+local function encode_key(key)
+  local kind = type(key)
+  if kind ~= "string" and kind ~= "number" then error("Cannot serialise " .. kind .. ": table key must be a number or string") end
+  return encode_string(kind == "number" and encode_number(key) or key) .. ":"
+end
+
 -- 0 if it is to be an object.
 local function array_length(table)
   local count, greatest = 0, 0
@@ -73,6 +78,7 @@ local function array_length(table)
     if type(key) ~= "number" or key < 1 or key % 1 ~= 0 then return 0 end
     count, greatest = count + 1, key > greatest and key or greatest
   end
+  if count == greatest then return count end
   local converts, ratio, safe = unpack(settings.encode_sparse_array)
   if ratio > 0 and greatest > count * ratio and greatest > safe then
     return converts and 0 or error("Cannot serialise table: excessively sparse array")
@@ -80,142 +86,55 @@ local function array_length(table)
   return greatest
 end
 
-local function encode(value, depth)
-  local kind = type(value)
-  if kind == "string" then return encode_string(value) end
-  if kind == "number" then return encode_number(value) end
-  if kind == "boolean" then return tostring(value) end
-  if value == nil or value == null then return "null" end
-  if kind ~= "table" then error("Cannot serialise " .. kind .. ": type not supported") end
-  if depth > settings.encode_max_depth[1] then error("Cannot serialise, excessive nesting (" .. depth .. ")") end
-  local parts, length = {}, array_length(value)
-  for index = 1, length do parts[index] = encode(rawget(value, index), depth + 1) end
-  if length > 0 then return "[" .. bounded.concat(parts, ",") .. "]" end
-  for key, item in next, value do
-    kind = type(key)
-    if kind ~= "string" and kind ~= "number" then error("Cannot serialise " .. kind .. ": table key must be a number or string") end
-    length = length + 1
-    parts[length] = encode_string(kind == "number" and encode_number(key) or key) .. ":" .. encode(item, depth + 1)
+-- Adds the text of a value to the first `count` parts, and returns their new number. A part takes 16 bytes besides its text, so
+-- many are joined early. `keys` has the texts of the keys that were met since.
+local function add(parts, count, keys, value, depth)
+  if count > PARTS_MAX then
+    parts.joined[#parts.joined + 1], count = concat(parts, "", 1, count), 0
+    for key in next, keys do keys[key] = nil end
   end
-  return "{" .. bounded.concat(parts, ",") .. "}"
+  local kind, last = type(value), nil
+  if kind == "string" then
+    last = encode_string(value)
+  elseif kind == "number" then
+    last = encode_number(value)
+  elseif kind == "table" then
+    if depth > settings.encode_max_depth[1] then error("Cannot serialise, excessive nesting (" .. depth .. ")") end
+    local length, mark = array_length(value), "{"
+    for index = 1, length do
+      parts[count + 1] = index == 1 and "[" or ","
+      count = add(parts, count + 1, keys, rawget(value, index), depth + 1)
+    end
+    if length == 0 then
+      for key, item in next, value do
+        keys[key] = keys[key] or encode_key(key)
+        parts[count + 1], parts[count + 2], mark = mark, keys[key], ","
+        count = add(parts, count + 2, keys, item, depth + 1)
+      end
+    end
+    last = length > 0 and "]" or mark == "," and "}" or "{}"
+  elseif kind == "boolean" then
+    last = value and "true" or "false"
+  else
+    last = (value == nil or value == null) and "null" or error("Cannot serialise " .. kind .. ": type not supported")
+  end
+  parts[count + 1] = last
+  return count + 1
 end
 
 function cjson.encode(...)
   if select("#", ...) ~= 1 then guard.bad_argument(1, "encode", "expected 1 argument") end
-  return encode(..., 1)
-end
-
--- Decoding
-
-local MARKS = {
-  [byte("{")] = "T_OBJ_BEGIN", [byte("}")] = "T_OBJ_END", [byte("[")] = "T_ARR_BEGIN", [byte("]")] = "T_ARR_END",
-  [byte(":")] = "T_COLON", [byte(",")] = "T_COMMA", [0] = "T_END",
-}
-local WORDS = { ["true"] = true, ["false"] = false, null = null }
-local QUOTE, BACKSLASH = byte('"\\', 1, 2)
-
-local function utf8(code)
-  if code < 0x80 then return char(code) end
-  local tail, room = "", 0x40
-  repeat
-    tail, code, room = char(0x80 + code % 0x40) .. tail, floor(code / 0x40), room / 2
-  until code < room
-  return char(256 - 2 * room + code) .. tail
-end
-
-local function code_at(text, at)
-  local digits = match(text, "^\\u(%x%x%x%x)", at)
-  return digits and tonumber(digits, 16) or -1
-end
-
--- This and the next two return the kind of a token, its position, the position after it, and its value. A mistake is a kind.
-local function read_string(text, first)
-  local parts, at = nil, first + 1
-  while true do
-    local stop = find(text, '["\\%z]', at) or #text + 1
-    local mark, part = byte(text, stop), sub(text, at, stop - 1)
-    if mark == QUOTE then return "T_STRING", first, stop + 1, parts and bounded.concat(parts) .. part or part end
-    if mark ~= BACKSLASH then return "unexpected end of string", stop end
-    local letter = sub(text, stop + 1, stop + 1)
-    local plain = UNESCAPED[letter]
-    at = stop + 2
-    if letter == "u" then
-      local code, low = code_at(text, stop), code_at(text, stop + 6)
-      at = stop + 6
-      if code >= 0xD800 and code < 0xDC00 and low >= 0xDC00 and low < 0xE000 then
-        code, at = 0x10000 + (code - 0xD800) * 0x400 + low - 0xDC00, at + 6
-      end
-      if code < 0 or (code >= 0xD800 and code < 0xE000) then return "invalid unicode escape code", stop end
-      plain = utf8(code)
-    end
-    if not plain then return "invalid escape code", stop end
-    parts = parts or {}
-    parts[#parts + 1] = part .. plain
-  end
-end
-
-local function read_word(text, first)
-  local word = match(text, "^[%w.+-]*", first)
-  local value = WORDS[word]
-  if value ~= nil then return value == null and "T_NULL" or "T_BOOLEAN", first, first + #word, value end
-  value = byte(word) ~= byte(".") and tonumber(word)
-  if not value then return find(word, "^[%d+-]") and "invalid number" or "invalid token", first end
-  if not settings.decode_invalid_numbers[1] and (not find(word, "^-?%d") or find(word, "^-?0[%dxX]")) then
-    return "invalid number", first
-  end
-  return "T_NUMBER", first, first + #word, value
-end
-
-local function token(text, at)
-  local mark = byte(text, at) or 0
-  if mark <= 32 then
-    at = find(text, "[^ \t\r\n]", at) or #text + 1
-    mark = byte(text, at) or 0
-  end
-  if MARKS[mark] then return MARKS[mark], at, at + 1 end
-  return (mark == QUOTE and read_string or read_word)(text, at)
-end
-
-local function expected(what, kind, at)
-  error("Expected " .. what .. " but found " .. kind .. " at character " .. at)
-end
-
--- Returns the value that begins with a token, and the position after it.
-local function decode(text, depth, kind, first, at, value)
-  if value ~= nil then return value, at end
-  if kind ~= "T_OBJ_BEGIN" and kind ~= "T_ARR_BEGIN" then expected("value", kind, first) end
-  if depth > settings.decode_max_depth[1] then
-    error("Found too many nested data structures (" .. depth .. ") at character " .. first)
-  end
-  local is_object, table, key = kind == "T_OBJ_BEGIN", {}, 0
-  local closing = is_object and "T_OBJ_END" or "T_ARR_END"
-  kind, first, at, value = token(text, at)
-  if kind == closing then return table, at end
-  while true do
-    if is_object then
-      if kind ~= "T_STRING" then expected("object key string", kind, first) end
-      key, kind, first, at = value, token(text, at)
-      if kind ~= "T_COLON" then expected("colon", kind, first) end
-      kind, first, at, value = token(text, at)
-    else
-      key = key + 1
-    end
-    table[key], at = decode(text, depth + 1, kind, first, at, value)
-    kind, first, at = token(text, at)
-    if kind == closing then return table, at end
-    if kind ~= "T_COMMA" then expected(is_object and "comma or object end" or "comma or array end", kind, first) end
-    kind, first, at, value = token(text, at)
-  end
+  local joined = {}
+  local parts = { joined = joined }
+  local rest = concat(parts, "", 1, add(parts, 0, {}, ..., 1))
+  joined[#joined + 1] = rest
+  return joined[2] and bounded.concat(joined) or rest
 end
 
 function cjson.decode(...)
   if select("#", ...) ~= 1 then guard.bad_argument(1, "decode", "expected 1 argument") end
   local text = guard.string(..., 1, "decode")
-  if #text >= 2 and find(sub(text, 1, 2), "%z") then error("JSON parser does not support UTF-16 or UTF-32") end
-  local value, at = decode(text, 1, token(text, 1))
-  local kind, first = token(text, at)
-  if kind ~= "T_END" then expected("the end", kind, first) end
-  return value
+  return read_values(null, host.read_json, text, settings.decode_max_depth[1], settings.decode_invalid_numbers[1])[1]
 end
 
 return cjson

@@ -20,6 +20,7 @@ from lupa.lua51 import LuaRuntime  # type: ignore[import-untyped]
 from ringwise.core.peers.scripts import digest_of
 from ringwise.server.errors import CommandError
 from ringwise.server.scripting.lua.ticker import Ticker
+from ringwise.server.scripting.lua.values import Values
 from ringwise.wire.replies import Double
 from ringwise.wire.resp import Request
 
@@ -147,6 +148,7 @@ class Interpreter:
             b"limit_memory": self._limit_memory,
             b"lift_limit": self._lift_limit,
             b"is_late": self._is_late,
+            **Values(self._lift_limit).functions(),
             b"MEMORY_BYTES_MAX": MEMORY_BYTES_MAX,
             b"REPLY_DEPTH_MAX": REPLY_DEPTH_MAX,
             b"SLICE": _SLICE,
