@@ -42,7 +42,7 @@ from ringwise.core.repair.bootstrap import Donor
 from ringwise.core.repair.tally import RepairTally
 from ringwise.core.replica.store_interface import Backlog
 from ringwise.core.sink import Sink
-from ringwise.core.slices import Slices
+from ringwise.core.slices import Later, Slices
 from ringwise.core.status_conditions import Conditions
 from ringwise.core.topology_requests import LostMember
 from ringwise.core.turn_clock import TurnClock
@@ -260,7 +260,7 @@ class FakeNode:
             wall_ms = self.now.wall_ms
             draft = Draft(before, wall_ms, wall_ms, self._dots, self._clock, self.bucket)
             try:
-                reply = step.run(draft)
+                reply = self._to_its_end(partial(step.run, draft), draft)
             except Failure as refusal:
                 sink.failed(index, refusal)
                 return
@@ -271,6 +271,16 @@ class FakeNode:
             sink.updated(index, before, draft.record) if reply is None else sink.replied(index, reply)
 
         self._answer(second)
+
+    def _to_its_end(self, run, draft):
+        before, replies = draft.record, []
+        try:
+            return run()
+        except Later:
+            draft.record = before
+        self.slices.run(lambda: replies.append(run()), lambda: None)
+        self.slices.tick()
+        return replies[0]
 
     def scan(self, cursor: int, count: int, level: Level, done: Done, names_only=False) -> None:
         self.log.append(("scan", b"%d" % cursor, level.name))

@@ -209,9 +209,9 @@ def test_the_refusal_names_the_remedy(line):
 
 
 @pytest.mark.long
-def test_what_is_too_large_for_a_step_runs_in_parts(cluster, monkeypatch):
+def test_what_is_too_large_for_a_step(cluster, monkeypatch):
     monkeypatch.setattr(group_hold, "CHANGES_BYTES_MAX", 300)
-    assert cluster.ask(f"MSET {{k}}a {'x' * 200} {{k}}b {'y' * 200}; STRLEN {{k}}b") == 200
+    assert cluster.ask(f"SET {{k}}a {'x' * 200}; SET {{k}}b {'y' * 200}; STRLEN {{k}}b") == 200
     assert "may change 300 bytes" in cluster.ask("WATCH {k}a; MULTI; APPEND {k}a x; APPEND {k}b y; EXEC")
     assert cluster.ask("STRLEN {k}a") == 200
     assert cluster.ask("DEL " + " ".join(f"{{k}}{n}" for n in [*range(key_step.ARGUMENTS_MAX), "a", "b"])) == 2
@@ -258,14 +258,12 @@ def test_no_command_leaves_its_connection_waiting():
     [
         ("WATCH k; MULTI; INCR j; EXEC", "across_keys"),
         ("WATCH k; WATCH j", "across_keys"),
-        ("WATCH k; MULTI;" + "INCR k;" * 300 + "EXEC", "one_step"),
-        ("WATCH k; MULTI;" + f"SET k {'x' * 1_000_000};" * 9 + "EXEC", "one_step"),
         ("WATCH k; MULTI; INCR k; RW.AT one GET k; EXEC", "one_step"),
         ("WATCH k; MULTI; SELECT 1; EXEC", "one_step"),
         ("WATCH k; SELECT 1; WATCH k", "one_step"),
         ("RW.CONSISTENCY linearizable; WATCH {k}a {k}b", "one_step"),
     ],
-    ids=["keys", "watched keys", "commands", "bytes", "levels", "buckets", "watched buckets", "linearizable"],
+    ids=["keys", "watched keys", "levels", "buckets", "watched buckets", "linearizable"],
 )
 def test_after_watch_a_grouped_bucket_is_advised_only_for_keys_of_different_groups(lines, reason):
     reply = Grouped("tagged", 3).client()(lines)

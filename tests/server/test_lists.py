@@ -17,6 +17,8 @@ from tests.server.redis_client import Client
 
 from ringwise.core.data import list_rows
 from ringwise.core.errors import QuorumNotReached, WrongType, as_unknown
+from ringwise.core.operations import lists as list_operations
+from ringwise.core.operations import long_change
 from ringwise.server.commands import lists
 
 
@@ -25,6 +27,8 @@ def small_parts(monkeypatch):
     monkeypatch.setattr(list_rows, "CHUNK_MAX", 4)
     for name, small in (("CHANGED_AT_ONCE", 3), ("READ_AT_ONCE", 3)):
         monkeypatch.setattr(lists, name, small)
+    for module in (long_change, list_operations):
+        monkeypatch.setattr(module, "AT_ONCE", 4)
 
 
 @pytest.mark.parametrize(("protocol", "form"), [(2, NEVER), (3, ALWAYS)])
@@ -131,23 +135,13 @@ def test_a_long_range_is_of_one_moment_and_lets_others_in():
     assert len(cluster.finish(turns)) >= 9
 
 
-def pop_whose_second_part_fails(failure):
+def test_a_long_pop_is_one_step_so_no_error_comes_after_it_has_taken_a_part():
     connection = Connection(node := FakeNode())
-    connection.run("RPUSH", "k", *"abcdefg")
+    connection.run("RPUSH", "k", *"x" * 2_500)
     node.delay = True
-    connection.run("LPOP", "k", "10")
-    node.fail[b"k"] = failure
-    return parsed(connection.finish())[0]
-
-
-@pytest.mark.usefixtures("small_parts")
-def test_a_pop_whose_later_part_fails_replies_with_what_it_has_taken():
-    assert pop_whose_second_part_fails(QuorumNotReached(2, 1)) == ["a", "b", "c"]
-
-
-@pytest.mark.usefixtures("small_parts")
-def test_a_pop_does_not_hide_that_a_later_part_may_have_taken_elements():
-    assert pop_whose_second_part_fails(as_unknown(QuorumNotReached(2, 1))).startswith("-UNKNOWN")
+    connection.run("LPOP", "k", "9999")
+    node.fail[b"k"] = as_unknown(QuorumNotReached(2, 1))
+    assert parsed(connection.finish()) == [["x"] * 2_500]
 
 
 @pytest.mark.parametrize("length", [1_000, pytest.param(100_000, marks=pytest.mark.long)])

@@ -8,6 +8,7 @@ import pytest
 from tests.server.racing import Grouped, says
 
 from ringwise.core import slices
+from ringwise.core.operations import lists, long_change, maps, sets
 from ringwise.server.execute.threaded_slices import ThreadedSlices
 
 
@@ -30,9 +31,13 @@ class Sliced(Grouped):
         bucket = self.nodes[0].buckets.find("1" if self.selects else "0")
         return [self.by_id[each] for each in self.nodes[0].topology.serving[bucket.slot_of(b"k")]]
 
+    @property
+    def has_long_step(self):
+        return any(each._shared.long_steps.busy_ms for each in self.nodes)
+
     def begin_long(self, line, node):
         client = self.client(node).start(says(self.line(line)))
-        self.until(lambda: any(each.slices._under_way for each in self.nodes))
+        self.until(lambda: self.has_long_step or (line.endswith(" 0") and node.slices._under_way))
         return client
 
 
@@ -81,7 +86,7 @@ def test_a_long_step_on_a_linearizable_key(before, is_forwarded):
     long = cluster.client(cluster.outsider if is_forwarded else cluster.holders[0])
     long(before)
     long.start(says(LONG))
-    cluster.until(lambda: any(each.slices._under_way for each in cluster.nodes))
+    cluster.until(lambda: cluster.has_long_step)
     others = cluster.race(says("INCR k") for _ in cluster.nodes)
     assert cluster.finish([long])[-1].reply == [*range(1, 251)]
     assert sorted(each.reply for each in others) == [*range(251, 256)]
@@ -130,3 +135,48 @@ def test_work_waits_if_too_much_is_under_way(monkeypatch):
     for _ in range(12):
         node.tick()
     assert log == ["a", "a", "SHORT", "a", "a", "a", "A", "b", "b", "B"]
+
+
+MANY = " ".join(map(str, range(12)))
+PAIRS = " ".join(f"{number} {number}" for number in range(12))
+
+
+@pytest.mark.parametrize(
+    ("before", "line", "after"),
+    [
+        (f"RPUSH k {MANY}", "LTRIM k 5 5", "LRANGE k 0 -1"),
+        (f"RPUSH k {MANY}; EXPIRE k 99", "LTRIM k 1 0; RPUSH k x", "TTL k"),
+        (f"RPUSH k x {'y x ' * 9}", "LREM k -7 x", "LRANGE k 0 -1"),
+        (f"RPUSH k {MANY}", "LPUSH k a; RPOP k 7; LPOP k 9", "EXISTS k"),
+        ("RPUSH k a", f"LPUSH k {MANY}; RPUSH k {MANY}", "LRANGE k 0 -1"),
+        (f"RPUSH k {MANY}; RPUSH {{k}}b x", "COPY k {k}b REPLACE", "LRANGE {k}b 0 -1"),
+        (f"HSET k {PAIRS}", "RENAME k {k}b", "HGETALL {k}b"),
+        (f"ZADD k {PAIRS}; EXPIRE k 99", "COPY k {k}b; TTL {k}b", "ZRANGE {k}b 0 -1 WITHSCORES"),
+        (f"SADD k {MANY}", "SUNIONSTORE {k}b k", "SCARD {k}b"),
+        ("HSET k 3 x", f"HSET k {PAIRS} {PAIRS}; HDEL k 1 {MANY}", "EXISTS k"),
+        ("SADD k 3", f"SADD k {MANY} {MANY}; SREM k 1 {MANY}", "EXISTS k"),
+        ("ZADD k 9 3", f"ZADD k GT CH {PAIRS}; ZREMRANGEBYRANK k 1 -3", "ZRANGE k 0 -1"),
+    ],
+)
+def test_a_command_on_many_members_pauses_and_gives_the_same(monkeypatch, before, line, after):
+    def replies(cluster):
+        client = cluster.client(cluster.holders[0])
+        client(before)
+        return client(transaction(line, after)), client(after)
+
+    expected, parts = replies(Sliced(count=3)), []
+    for module in (long_change, lists, maps, sets):
+        monkeypatch.setattr(module, "AT_ONCE", 4)
+    monkeypatch.setattr(long_change, "pause", lambda: parts.append(slices.pause()))
+    assert replies(Sliced(count=3)) == expected and len(parts) > 1
+
+
+def test_a_command_that_fails_in_a_later_part_has_changed_nothing(monkeypatch):
+    for module in (long_change, maps):
+        monkeypatch.setattr(module, "AT_ONCE", 4)
+    cluster = Sliced(count=3)
+    for node in cluster.nodes:
+        node.config = replace(node.config, collection_bytes_max=400)
+    client = cluster.client(cluster.nodes[0])
+    assert client(f"HSET k a b; HSET k {PAIRS}").startswith("-ERR the hash would take")
+    assert client("HGETALL k") == ["a", "b"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from tests.server.racing import Racing, says
 
-from ringwise.server.execute import group_step, key_step
+from ringwise.server.execute import group_step
 
 
 @pytest.fixture
@@ -80,25 +80,14 @@ def test_too_long_replies_undo_all(ask, monkeypatch):
 
 
 @pytest.mark.usefixtures("kind")
-def test_the_largest_steps_run(ask):
-    assert ask("WATCH k; MULTI;" + "INCR k;" * key_step.COMMANDS_MAX + "EXEC")[-1] == key_step.COMMANDS_MAX
-    members = range(key_step.ARGUMENTS_MAX - 4)
-    assert ask(f"WATCH k; MULTI; DEL k; SADD k {' '.join(map(str, members))}; EXEC") == [1, len(members)]
-    value = "x" * (key_step.BYTES_MAX // 8 - 10)
-    assert ask("WATCH k; MULTI; DEL k;" + f"GETSET k {value};" * 8 + "EXEC") == [1, None, *[value] * 7]
+def test_large_steps_run(ask):
+    assert ask("WATCH k; MULTI;" + "INCR k;" * 300 + "EXEC")[-1] == 300
+    assert ask(f"WATCH k; MULTI; DEL k; SADD k {' '.join(map(str, range(2_100)))}; EXEC") == [1, 2_100]
+    value = "x" * 2**20
+    assert ask("WATCH k; MULTI; DEL k;" + f"GETSET k {value};" * 9 + "EXEC") == [1, None, *[value] * 8]
 
 
-@pytest.mark.parametrize(
-    "more",
-    [
-        "INCR k;" * key_step.COMMANDS_MAX,
-        "EXISTS" + " k" * key_step.ARGUMENTS_MAX + ";",
-        "INCR j;",
-        "RW.AT one GET k;",
-        "SELECT 1;",
-    ],
-    ids=["commands", "arguments", "keys", "levels", "buckets"],
-)
+@pytest.mark.parametrize("more", ["INCR j;", "RW.AT one GET k;", "SELECT 1;"], ids=["keys", "levels", "buckets"])
 def test_what_is_no_step_is_refused_after_watch_and_a_batch_otherwise(ask, more):
     assert ask(f"WATCH k; MULTI; INCR k; {more} EXEC").startswith("-EXECABORT")
     assert ask(f"MULTI; INCR k; {more} EXEC")[0] == 1

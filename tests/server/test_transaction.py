@@ -10,7 +10,7 @@ from tests.server.fake import Connection, FakeNode, request
 from ringwise.core.cluster.ring import slot_of
 from ringwise.server.connection.clients import Clients
 from ringwise.server.connection.command_queue import BYTES_MAX
-from ringwise.server.execute.transaction import REPLY_BYTES_MAX, UNDER_WAY_MAX
+from ringwise.server.execute.batch import REPLY_BYTES_MAX, UNDER_WAY_MAX
 
 
 def test_the_replies_of_a_batch_are_bounded_together() -> None:
@@ -31,15 +31,15 @@ def test_a_command_waits_for_the_one_before_it_on_the_same_key_and_for_no_other(
         ["MULTI"],
         ["SET", "k", "1"],
         ["APPEND", "k", "2"],
-        ["GET", "k"],
+        ["MGET", "k", "k2"],
         ["GET", "other"],
         ["EXEC"],
         ["GET", "k"],
     ]
     connection.send(b"".join(request(*command) for command in commands))
-    assert [entry[:2] for entry in node.log] == [("write", b"k"), ("commands", b"k")]
-    assert connection.finish().endswith(b"*4\r\n+OK\r\n:2\r\n$2\r\n12\r\n$-1\r\n$2\r\n12\r\n")
-    assert [entry[:2] for entry in node.log[2:]] == [("get", b"k"), ("get", b"other"), ("get", b"k")]
+    assert [entry[:2] for entry in node.log] == [("commands", b"k")]
+    assert connection.finish().endswith(b"*4\r\n+OK\r\n:2\r\n*2\r\n$2\r\n12\r\n$-1\r\n$-1\r\n$2\r\n12\r\n")
+    assert [entry[:2] for entry in node.log[1:]] == [("get", key) for key in (b"k", b"k2", b"other", b"k")]
 
 
 def test_an_update_sent_before_the_batch_is_done_before_it() -> None:

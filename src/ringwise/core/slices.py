@@ -52,9 +52,9 @@ class Slices:
         self._end_ms = 0.0  # of the present slice
         self._has_room = True  # for the present job to go on later
 
-    # -- for work whose length only the clock can tell
+    # -- for work whose length only the clock can tell: `with slices: … slices.check() …`
 
-    def begin(self) -> None:
+    def __enter__(self) -> None:
         """Raises Later if other work has used up the time. HOT"""
         if _pause.get() is None:
             if self._left_ms <= 0:
@@ -62,11 +62,11 @@ class Slices:
             self._end_ms = self.clock_ms() + self._left_ms
 
     def check(self) -> None:
-        """Between `begin` and `end`: pauses if the time is used up."""
+        """Within `with`: pauses if the time is used up."""
         if self.clock_ms() >= self._end_ms:
             pause()
 
-    def end(self) -> None:
+    def __exit__(self, *_raised: object) -> None:
         """HOT"""
         self._left_ms = self._end_ms - self.clock_ms()
 

@@ -35,7 +35,7 @@ REASONS = {
     "value_size": Reason(r"the value has \d+ bytes", "a value is too long (--value-bytes-max)"),
     "collection_size": Reason(r"--collection-bytes-max", "a collection would grow too large (--collection-bytes-max)"),
     "size": Reason(
-        r"^-CROSSSLOT a step may change|(?:ha(?:s|ve)|take|request of) more than \d+ bytes|a request has at most"
+        r"^-\w+ a step may change|(?:ha(?:s|ve)|take|request of) more than \d+ bytes|a request has at most"
         r"|the pattern has \d+ bytes|more than \d+ keys match",
         "a request, its changes or its reply are too large",
     ),

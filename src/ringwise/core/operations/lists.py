@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
+from functools import partial
 from itertools import islice
 from typing import TypeAlias
 
@@ -14,6 +15,7 @@ from ringwise.core.data.or_map import LIST, entry_of, unpack_field
 from ringwise.core.data.record import Sibling, size_of
 from ringwise.core.errors import CollectionTooLarge, Refused, WrongType
 from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.long_change import AT_ONCE, in_parts
 from ringwise.core.operations.maps import replace_all
 
 ELEMENT_BYTES = 64  # of the record for each element, beside its own
@@ -42,6 +44,8 @@ class _Ends:
 
     def pop(self, draft: Draft, left: bool, count: int) -> list[bytes]:
         """`count` is from 1 to the number of elements."""
+        if count > AT_ONCE:
+            return _pop_many(draft, left, count)
         self.number -= count
         popped = []
         if near := self.pushed.get(left):
@@ -93,6 +97,25 @@ def _write(
     draft.write_each(new + added, replaced, bytes_max, LIST.noun, flags)
 
 
+def _add(draft: Draft, bytes_max: int, left: bool, new: Sequence[bytes]) -> None:
+    elements = _elements(draft)
+    _write(draft, elements, _pushed(draft, elements, left, new), [], bytes_max)
+
+
+def _remove(draft: Draft, entries: Sequence[Sibling]) -> None:
+    if len(entries) > AT_ONCE:
+        in_parts(draft, entries, partial(_remove, draft))
+    else:
+        _write(draft, _elements(draft), [], entries)
+
+
+def _pop_many(draft: Draft, left: bool, count: int) -> list[bytes]:
+    elements = _elements(draft)
+    start, end = (0, count) if left else (elements.size - count, elements.size)
+    _remove(draft, elements.entries(start, end))
+    return list(elements.between(start, end))[:: 1 if left else -1]
+
+
 def list_push(draft: Draft, bytes_max: int, left: bool, creates: bool, *elements: bytes) -> int:
     """Returns the length. HOT"""
     ends = draft.sum if type(draft.sum) is _Ends else _Ends(draft)
@@ -100,6 +123,9 @@ def list_push(draft: Draft, bytes_max: int, left: bool, creates: bool, *elements
         size = ends.size + sum(map(len, elements)) + ELEMENT_BYTES * len(elements)
         if size > bytes_max:
             raise CollectionTooLarge(size, bytes_max, LIST.noun)
+        if len(elements) > AT_ONCE:
+            in_parts(draft, elements, partial(_add, draft, bytes_max, left))
+            return ends.number + len(elements)
         if left in ends.pushed:
             ends.pushed[left] += elements
         else:
@@ -126,7 +152,7 @@ def list_trim(draft: Draft, start: int, stop: int, most: int = 0) -> list[tuple[
         entry, stamp = _elements(draft).entry, versions.max_stamp(draft.record)
         return [(left, (position_of(entry(low)), position_of(entry(high - 1)), stamp)) for left, low, high in sides]
     for left, low, high in sides:
-        ends.pop(draft, left, high - low)
+        list_pop(draft, left, high - low)
     return []
 
 
@@ -149,7 +175,7 @@ def list_insert(draft: Draft, bytes_max: int, before: bool, pivot: bytes, elemen
         position = inside(lower, upper, tag_of(draft.dots.prefix, draft.clock.issue()))
         _write(draft, elements, [(ENTRY, entry_of(position, element))], [], bytes_max, EDITED)
     else:
-        _write(draft, elements, _pushed(draft, elements, not at, [element]), [], bytes_max)
+        _add(draft, bytes_max, not at, [element])
     return len(elements) + 1
 
 
@@ -167,7 +193,7 @@ def list_remove(
     else:
         found = list(reversed(elements.entries(max(start, end - most), end)))
     if removed := [each for each in found if each.stamp <= stamp]:
-        _write(draft, elements, [], removed)
+        _remove(draft, removed)
     if len(found) < most:
         return len(removed), None
     at = elements.index_of(position_of(found[-1])) + (1 if left else -1)
@@ -179,6 +205,9 @@ def list_remove(
 
 def list_store(draft: Draft, bytes_max: int, elements: Sequence[bytes]) -> None:
     """Replaces everything that is known by this list."""
+    if len(elements) > AT_ONCE:
+        in_parts(draft, elements, partial(_add, draft, bytes_max, False), partial(list_store, draft, bytes_max))
+        return
     stamp = draft.clock.issue()
     replace_all(draft, LIST, bytes_max, pushed(None, False, stamp, tag_of(draft.dots.prefix, stamp), elements))
 

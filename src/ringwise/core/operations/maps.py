@@ -5,7 +5,8 @@ A change writes a version for each field. If that replaces a version on which a 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from math import inf, isnan
 
 from ringwise.core.data import or_map as maps
@@ -17,6 +18,7 @@ from ringwise.core.data.or_set import MARK, mark_value
 from ringwise.core.data.sorted_ranges import Range, Ranked, ranked
 from ringwise.core.errors import FieldNotANumber, ScoreNotANumber, WrongType
 from ringwise.core.operations.draft import GT, LT, NX, XX, Draft
+from ringwise.core.operations.long_change import AT_ONCE, in_parts
 
 COUNTS_CHANGED = 16  # ZADD with CH
 
@@ -38,6 +40,8 @@ def _fields(kind: Kind, draft: Draft, names: Iterable[bytes] = ()) -> Fields:
 
 def hash_set(draft: Draft, bytes_max: int, *pairs: bytes) -> int:
     """`pairs`: field, value, … Returns how many fields are new."""
+    if len(pairs) > AT_ONCE:
+        return in_parts(draft, pairs, lambda part: hash_set(draft, bytes_max, *part))
     fields, added = _fields(HASH, draft, pairs[::2]), 0
     values: dict[bytes, Payload] = {}
     for at in range(0, len(pairs), 2):
@@ -49,6 +53,8 @@ def hash_set(draft: Draft, bytes_max: int, *pairs: bytes) -> int:
 
 def score_set(draft: Draft, bytes_max: int, conditions: int, *pairs: bytes) -> int:
     """`pairs`: member, score, … Returns how many members are new, or have another score if that counts."""
+    if len(pairs) > AT_ONCE:
+        return in_parts(draft, pairs, lambda part: score_set(draft, bytes_max, conditions, *part))
     fields, count = _fields(SORTED, draft, pairs[::2]), 0
     chosen: dict[bytes, Payload] = {}
     for at in range(0, len(pairs), 2):
@@ -145,9 +151,11 @@ def score_remove_range(draft: Draft, by: bytes, start: bytes, stop: bytes) -> in
     return _remove(draft, fields, [member for _, member in Range(by, start, stop).of(ranked(fields.scores()))])
 
 
-def _remove(draft: Draft, fields: Fields, names: Iterable[bytes]) -> int:
+def _remove(draft: Draft, fields: Fields, names: Sequence[bytes]) -> int:
     """Returns how many there were. If a field was incremented, a version of it stays, so that no late contribution brings its
     total back."""
+    if len(names) > AT_ONCE:
+        return in_parts(draft, names, lambda part: _remove(draft, _fields(fields.kind, draft), part))
     removed = {name: field for name in names if (field := fields.of(name)).exists}
     if not removed:
         return 0
@@ -163,6 +171,10 @@ def _remove(draft: Draft, fields: Fields, names: Iterable[bytes]) -> int:
 
 
 def store_all(draft: Draft, kind: Kind, bytes_max: int, *pairs: bytes) -> None:
+    if len(pairs) > AT_ONCE:
+        add = partial(hash_set, draft, bytes_max) if kind is HASH else partial(score_set, draft, bytes_max, 0)
+        in_parts(draft, pairs, lambda part: add(*part), lambda part: store_all(draft, kind, bytes_max, *part))
+        return
     payloads = dict(zip(pairs[::2], pairs[1::2], strict=True))
     replace_all(draft, kind, bytes_max, [(kind.entry, maps.entry_of(*each)) for each in payloads.items()])
 

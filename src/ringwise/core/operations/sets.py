@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
 from random import Random
 
 from ringwise.core.data import versions
 from ringwise.core.data.or_set import MARK, MEMBER, Members, deleted_below, mark_value
 from ringwise.core.errors import WrongType
 from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.long_change import AT_ONCE, in_parts
 from ringwise.core.operations.strings import delete
 
 
@@ -19,6 +21,8 @@ def _members(draft: Draft) -> Members:
 
 def set_add(draft: Draft, bytes_max: int, *members: bytes) -> int:
     """A version for each new member; those that have expired go. Returns how many are new."""
+    if len(members) > AT_ONCE:
+        return in_parts(draft, members, lambda part: set_add(draft, bytes_max, *part))
     some = versions.versions_for(MEMBER, draft.record, draft.wall_ms, members)
     present = _members(draft) if some is None else Members(some, draft.wall_ms)
     added = [(MEMBER, member) for member in dict.fromkeys(members) if member not in present.by_name]
@@ -30,6 +34,8 @@ def set_add(draft: Draft, bytes_max: int, *members: bytes) -> int:
 
 def set_remove(draft: Draft, *members: bytes) -> int:
     """Replaces the known versions of these members by a mark. Returns how many there were."""
+    if len(members) > AT_ONCE:
+        return in_parts(draft, members, lambda part: set_remove(draft, *part))
     present = _members(draft)
     removed = [member for member in dict.fromkeys(members) if member in present.by_name]
     if removed:
@@ -50,7 +56,10 @@ def set_pop(draft: Draft, count: int, seed: int) -> list[bytes]:
 
 def set_store(draft: Draft, bytes_max: int, *members: bytes) -> None:
     """Replaces everything that is known by this set, or deletes the key if the set is empty."""
-    if members:
+    if len(members) > AT_ONCE:
+        add, store = partial(set_add, draft, bytes_max), partial(set_store, draft, bytes_max)
+        in_parts(draft, members, lambda part: add(*part), lambda part: store(*part))
+    elif members:
         replaced = versions.living_versions(draft.record)
         mark = [(MARK, mark_value(replaced))] if deleted_below(replaced) else []
         draft.write_each(mark + [(MEMBER, member) for member in dict.fromkeys(members)], None, bytes_max)

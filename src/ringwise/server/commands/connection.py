@@ -9,9 +9,8 @@ from ringwise import __version__
 from ringwise.server.connection.clients import DEFAULT_USER, Client
 from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity
 from ringwise.server.execute.arguments import integer_of, option_pairs
-from ringwise.server.execute.call import Call
+from ringwise.server.execute.call import Call, level_in, parts_of_at
 from ringwise.server.execute.parser import Options
-from ringwise.server.execute.transaction import level_in, parts_of_at
 from ringwise.wire.replies import OK, Simple, Verbatim
 
 REDIS_VERSION = "7.2.0"  # clients that expect this version work

@@ -63,7 +63,10 @@ def move(view: View, key: Key, bucket: Annotated[Node, numbered_bucket]) -> Plan
 
 def _move(view: View, source: bytes, target: bytes, bucket: Node | None, replaces: bool) -> Plan[bool]:
     record = view.read(source)
-    if is_moved := (yield from _place(view, record, target, bucket, replaces)):
+    is_moved = yield from _place(view, record, target, bucket, replaces)
+    if is_moved and view.is_atomic:
+        yield from view.delete([source])
+    elif is_moved:
         record, _ = yield from view.send(source, move_out, context := read_context(record))
         if has_later_increments(record, context):
             yield from _place(view, record, target, bucket, True)

@@ -6,7 +6,6 @@ from itertools import islice
 from typing import Annotated
 
 from ringwise.core.data.or_list import Elements, elements, span
-from ringwise.core.errors import Failure, UnknownOutcome
 from ringwise.core.operations import lists
 from ringwise.server.commands.sets import PopCount
 from ringwise.server.errors import CommandError
@@ -17,7 +16,7 @@ from ringwise.server.execute.parser import ENDS_ARITY, Data, Key, Options, choic
 from ringwise.server.execute.plan import after_writes, split
 from ringwise.server.execute.shapes import Members, plan, read, step
 from ringwise.server.execute.view import DONE, Ending, Plan, View
-from ringwise.wire.replies import NULL_ARRAY, Encoded, LongArray, Value
+from ringwise.wire.replies import NULL_ARRAY, LongArray, Value
 
 _LONG_MAX = 2**63 - 1
 CHANGED_AT_ONCE, READ_AT_ONCE = 1_000, 5_000  # elements: a few milliseconds of the event loop
@@ -42,31 +41,12 @@ def push(view: View, key: bytes, limit: int, left: bool, creates: bool, values: 
     return view.apply(key, lists.list_push, limit, left, creates, *values)
 
 
-def are_many(count: int | None) -> bool:
-    return count is not None and count > CHANGED_AT_ONCE
-
-
-@plan(step_if=lambda _key, count: not are_many(count), long_if=always)
-def pop(view: View, key: Key, count: Annotated[PopCount, ENDS_ARITY] = None, *, left: bool = True) -> Ending:
-    if count:
-        return pop_many(view, key, left, count)
-    popped = view.apply(key, lists.list_pop, left, 1 if count is None else 0)
-    return (popped[0] if popped else None) if count is None else NULL_ARRAY[view.protocol] if popped is None else []
-
-
-def pop_many(view: View, key: bytes, left: bool, count: int) -> Plan[Encoded]:
-    """If a later part is refused, the client gets the elements of the earlier ones. If its outcome is unknown, the client gets
-    that error and no element, because a reply would hide a loss."""
-    popped = LongArray()
-    for part in split(view, count, CHANGED_AT_ONCE):
-        try:
-            popped.add_strings((yield from view.ask(key, lists.list_pop, left, len(part))) or ())
-        except Failure as failure:
-            if not popped.size or failure.code == UnknownOutcome.code:
-                raise
-        if popped.size < part.stop:
-            break
-    return popped.reply() if popped.size else NULL_ARRAY[view.protocol]
+@step
+def pop(view: View, key: Key, count: Annotated[PopCount, ENDS_ARITY] = None, *, left: bool = True) -> Value:
+    popped = view.apply(key, lists.list_pop, left, 1 if count is None else count)
+    if count is None:
+        return popped[0] if popped else None
+    return NULL_ARRAY[view.protocol] if popped is None else [*popped]
 
 
 @read

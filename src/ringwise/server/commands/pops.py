@@ -12,7 +12,6 @@ import hiredis
 from ringwise.core.data.or_list import elements
 from ringwise.core.data.or_map import LIST, SORTED, Kind
 from ringwise.core.operations import lists, maps
-from ringwise.server.commands.lists import are_many, pop_many
 from ringwise.server.commands.sets import KEY_COUNT
 from ringwise.server.execute.arguments import check_key, distinct
 from ringwise.server.execute.blocking import Wait, timeout_in
@@ -68,16 +67,9 @@ def _pop(view: View, pop: Pop) -> Plan[Value]:
             if members := (yield from view.ask(key, maps.score_take, pop.most or 1, not pop.first)):
                 pairs: list[Any] = [[member, Double(score)] for score, member in members]
                 return [key, pairs] if pop.most else [key, *pairs[0]]
-        elif pop.most is None:
-            if taken := (yield from view.ask(key, lists.list_pop, pop.first, 1)):
-                return [key, taken[0]]
-        elif (popped := (yield from pop_many(view, key, pop.first, pop.most))) is not nothing:
-            return [key, popped]
+        elif taken := (yield from view.ask(key, lists.list_pop, pop.first, pop.most or 1)):
+            return [key, [*taken] if pop.most else taken[0]]
     return nothing
-
-
-def _is_long(pop: Pop) -> bool:
-    return pop.kind is LIST and are_many(pop.most)
 
 
 def _put_back(pop: Pop, reply: bytes) -> Request:
@@ -96,13 +88,7 @@ def _wait_to_pop(pop: Pop) -> Wait:
     return Wait(pop.keys, pop.kind, pop.timeout_ms, partial(_put_back, pop))
 
 
-mpop = PlanFunction(
-    _pop,
-    prepare=_of_many,
-    reads=True,
-    long_if=_is_long,
-    step_if=lambda pop: len({*pop.keys}) == 1 and not _is_long(pop),
-)
+mpop = PlanFunction(_pop, prepare=_of_many, reads=True, step_if=lambda pop: len({*pop.keys}) == 1)
 blocking_mpop, blocking_pop = (
     replace(mpop, prepare=each, waits_for=_wait_to_pop) for each in (_of_many_until, _of_one)
 )

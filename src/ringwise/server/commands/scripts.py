@@ -94,11 +94,8 @@ def _check(client: Client, text: bytes) -> None:
 
 def _compile(node: Node, text: bytes) -> None:
     """Raises CommandError, or Later."""
-    node.slices.begin()
-    try:
+    with node.slices:
         interpreter().check(text, False, node.slices.check, node.config.script_ms_max)
-    finally:
-        node.slices.end()
 
 
 eval_, evalsha = ScriptFunction(_eval, resolve=_noted), ScriptFunction(_eval, resolve=_with_text, by_digest=True)

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 from msgspec import Struct
 
-from ringwise.core.consistency import Level
+from ringwise.core.consistency import LEVELS, Level
 from ringwise.core.data.versions import has_no_expiry, visible_version
 from ringwise.core.errors import Failure, ValueTooLong
 from ringwise.core.operations.table import Step
@@ -36,6 +36,11 @@ class Call(Struct, Sink, eq=False):
     index: int
     order: Order  # of its connection, or of its MULTI
     updating: Sequence[bytes] = ()  # its keys in that order, until it is answered
+
+    @property
+    def is_queued(self) -> bool:
+        """Whether it is part of a MULTI."""
+        return self.order is not self.client.order
 
     def begin_update(self, keys: Sequence[bytes]) -> None:
         """B2: later commands on these keys wait until this one is answered."""
@@ -202,6 +207,27 @@ def misfit(client: Client, command: Command | None, arguments: Request) -> Failu
     if client.queue is not None:
         client.queue.failed = True
     return CommandError(wrong_arity(command.name))
+
+
+def parts_of_at(client: Client, table: CommandTable, arguments: Request) -> tuple[Level, Request]:
+    """The level and the command of RW.AT, which may be an unknown one; raises Failure."""
+    level = level_in(client, arguments[1])
+    inner = arguments[2:]
+    command = table.find(inner[0])
+    on_keys = command and (command.keys[0] or command.find_keys or command.all_keys or command.keys_of(inner))
+    if command is not None and (command.name == "rw.at" or not on_keys):
+        raise CommandError(f"ERR RW.AT takes a command on keys, and {command.name.upper()} is none")
+    return level, inner
+
+
+def level_in(client: Client, text: bytes) -> Level:
+    """A level that this cluster can provide once it has all its members; raises ImpossibleLevel, which names N."""
+    if text in LEVELS:  # possible with any N
+        return LEVELS[text]
+    level = Level.parse(text)
+    document = client.node.topology.document
+    level.check(client.node.config.replicas if document is None else document.copies(client.node.bucket.rules.n))
+    return level
 
 
 def with_subcommands(name: str, subcommands: tuple[Command, ...]) -> Handler:

@@ -190,8 +190,7 @@ class GroupStep(WideStep):
         fingerprints = {key: _fingerprint(drafts.draft(key)) for key in task.watched} if task.watched else task.watched
         replies: list[bytes] = []
         room, later, slices = REPLIES_BYTES_MAX, [], self._node.slices
-        slices.begin()
-        try:
+        with slices:
             for line in task.lines if fingerprints == task.watched or not any(task.watched.values()) else ():
                 if replies:
                     slices.check()
@@ -201,8 +200,6 @@ class GroupStep(WideStep):
                 room -= len(replies[-1]) + (sum(map(len, chain.from_iterable(view.later))) if view.later else 0)
                 if room < 0:
                     raise NoStep(TooLong.text) if task.is_optional and len(task.lines) == 1 else TooLong()
-        finally:
-            slices.end()
         if view.script_has_written and not task.scripts_may_write:
             raise ScriptNeedsMajority(drafts.bucket.label)
         if view.is_conditional and drafts.bucket.rules.conditions == "agreed" and not drafts.in_register:

@@ -26,8 +26,8 @@ from ringwise.wire.resp import Request
 P = ParamSpec("P")
 T = TypeVar("T")
 
-# A step holds the event loop until it ends. It goes to another node in one frame, and so do its replies.
-COMMANDS_MAX, ARGUMENTS_MAX, BYTES_MAX = 256, 2_000, 8 * 1024 * 1024
+# Of one command that can do without a step, and otherwise goes to another node in one frame.
+ARGUMENTS_MAX, BYTES_MAX = 2_000, 8 * 1024 * 1024
 _FORWARDED = msgpack.Decoder(tuple[int, int, list[bytes], dict[bytes, bytes] | None])
 
 

@@ -4,25 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from itertools import islice
+from itertools import compress, count, islice
 from typing import TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure
 from ringwise.core.operations.group import NoStep, no_step
-from ringwise.core.slices import Later
 from ringwise.server.commands import pubsub
 from ringwise.server.connection.command_queue import Watch
 from ringwise.server.connection.order import Order
 from ringwise.server.connection.reply_batch import ReplyBatch
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import can_be
-from ringwise.server.execute.call import Call, Command
+from ringwise.server.execute.call import Call, Command, parts_of_at
 from ringwise.server.execute.function import Function, function_of
 from ringwise.server.execute.group_call import channels_of, exclude_publishers, exclusion_for, is_one_group, run_group
 from ringwise.server.execute.group_step import ABSENT, Result
-from ringwise.server.execute.key_step import ARGUMENTS_MAX, BYTES_MAX, COMMANDS_MAX, reply_to
+from ringwise.server.execute.key_step import reply_to
 from ringwise.server.execute.plan import ANSWERED, PlanView
 from ringwise.server.execute.view import Plan, view_of
 from ringwise.server.scripting.majority import run_scripts
@@ -30,41 +29,46 @@ from ringwise.wire.replies import NULL_ARRAY, Value, error, integer
 from ringwise.wire.resp import Request
 
 NOT_ONE_STEP = (
-    f"Transaction discarded because after WATCH it must be one step: at most {COMMANDS_MAX} commands with {ARGUMENTS_MAX} "
-    f"arguments and {BYTES_MAX} bytes, at one level, none with a CONTEXT but without IFCURRENT, and all keys with one {{hashtag}}"
+    "Transaction discarded because after WATCH it must be one step: all commands at one level, none with a CONTEXT but without "
+    "IFCURRENT, and all keys with one {hashtag}"
 )
-_CHANGE_THE_MEANING = frozenset(("select", "rw.consistency"))  # of later commands
+CHANGE_THE_MEANING = frozenset(("select", "rw.consistency"))  # of later commands
 _TIME = [b"EVAL_RO", b"return redis.call('time')", b"0"]  # as a line that every owner can run in a step
 
-Done: TypeAlias = Callable[[Mapping[int, Callable[[], bytes]]], None]  # gets the replies so far, by position
+Known: TypeAlias = Mapping[int, bytes | Callable[[], bytes]]  # the replies so far, by position
+Done: TypeAlias = Callable[[Known], None]
 
 
 class OneStep:
     """Collects the commands of a transaction that are on keys. Others, such as PING, run afterwards. TIME is part of the
     step, and messages leave as soon as it is stored."""
 
-    def __init__(self, call: Call, watch: Watch | None) -> None:
+    def __init__(self, call: Call, watch: Watch | None, commands: list[Request]) -> None:
+        """Raises Later."""
         self._call, self._watch = call, watch
         self._keys = dict.fromkeys(watch.fingerprints if watch else ())
         self._on_keys: list[tuple[Function, Request]] = []  # all but scripts
         self._levels: dict[int, Level] = {}
         self._lines: dict[int, Request] = {}  # by position
         self._messages: dict[int, Request] = {}  # likewise, PUBLISH and SPUBLISH
-        self._barrier_at = COMMANDS_MAX  # the first SUBSCRIBE, WAIT or the like, which later messages must not overtake
-        self._replies: dict[int, Callable[[], bytes]] = {}
+        self._barrier_at = len(commands)  # the first SUBSCRIBE, WAIT or the like. No later message overtakes it
+        self._replies: dict[int, bytes | Callable[[], bytes]] = {}
         self._names: list[str] = []
-        self._count = self._arguments = self._bytes = 0
         self._writes = self._has_script = self._script_may_write = False
+        with call.node.slices:
+            self.is_whole = all(map(self._add, count(), commands))  # nothing keeps them from being one step so far
+            self._needs = _Needs(
+                call, self._on_keys if self.is_whole else [], next(iter(self._levels.values()), call.level)
+            )
+            self._possible = [key for key in self._keys if can_be(call, key)]
 
-    def add(self, level: Level, line: Request) -> bool:
+    def _add(self, position: int, line: Request) -> bool:
         """Takes the next command. Returns whether they can still be one step."""
-        table, position = self._call.table, self._count
+        client, table = self._call.client, self._call.table
+        client.node.slices.check()
+        level, line = parts_of_at(client, table, line) if line[0].lower() == b"rw.at" else (client.level, line)
         command, function, keys = table.find(line[0]), function_of(table, line), table.keys_of(line)
         assert command is not None, "or it would not have been queued"
-        self._count, self._arguments = position + 1, self._arguments + len(line)
-        self._bytes += sum(map(len, line))
-        if self._count > COMMANDS_MAX or self._arguments > ARGUMENTS_MAX or self._bytes > BYTES_MAX:
-            return False
         if function is None:
             return not keys and self._add_without_keys(command, position, line)
         if command.is_script and keys:  # it may name keys that it does not use. If it uses them, it is no step
@@ -73,10 +77,8 @@ class OneStep:
             keys = [key for key in keys if bucket.group_of(key) == group] or ([] if self._watch else keys)
         try:
             self._lines[position] = function.resolve(self._call.client, line) if function.resolve else line
-        except Later:  # the text of a script was not checked, and so is not kept
-            self._lines[position] = line
         except Failure as failure:
-            self._replies[position] = partial(error, failure.reply())
+            self._replies[position] = error(failure.reply())
         else:
             self._on_keys += [] if command.is_script else [(function, line)]
         self._names.append(command.name)
@@ -101,18 +103,17 @@ class OneStep:
         elif (self._call.table.innermost(line)[0] or command).barrier:
             self._barrier_at = min(self._barrier_at, position)
             return command.name == "wait" or command.group == "pubsub"
-        return command.name not in _CHANGE_THE_MEANING
+        return command.name not in CHANGE_THE_MEANING
 
     def run(self, done: Done) -> bool:
         """Returns False if they are no step after all. Otherwise `done` gets the replies of those that have run, or EXEC is
         answered here."""
         call, node, watch, lines = self._call, self._call.node, self._watch, self._lines
-        keys, grouped = [key for key in self._keys if can_be(call, key)], node.bucket.grouped
+        keys, grouped = self._possible, node.bucket.grouped
         is_plain = not lines or len(lines) + len(self._messages) < 2
-        if not (keys or grouped) or (watch.bucket is not node.bucket if watch else is_plain):
+        if not (self.is_whole and (keys or grouped)) or (watch.bucket is not node.bucket if watch else is_plain):
             return False
-        needs = _Needs(call, self._on_keys, next(iter(self._levels.values()), call.level))
-        level, view = needs.level, PlanView.of(call)
+        needs, level, view = self._needs, self._needs.level, PlanView.of(call)
         if needs.is_conditional and not (watch and len(keys) > 1):  # only one key can be agreed on
             level = node.bucket.conditional(level)
         needs_merge = node.bucket.merge and needs.reads and not watch  # a merge function runs outside the event loop
@@ -182,12 +183,13 @@ class OneStep:
         for name in self._names:
             self._call.client.clients.calls[name] += 1
 
-    def _finished(self, result: Result) -> dict[int, Callable[[], bytes]]:
+    def _finished(self, result: Result) -> dict[int, bytes | Callable[[], bytes]]:
         """Sends the messages in their order, while other publishers are excluded. Returns the replies by position."""
-        call = self._call
-        parts = {position: partial(_finish, call, result, at) for at, position in enumerate(self._lines)}
+        call, positions = self._call, list(self._lines)
+        parts = {positions[at]: partial(_finish, call, result, at) for at in compress(count(), result.later)}
         parts |= {at: partial(_publish, call, line) for at, line in self._messages.items() if at < self._barrier_at}
-        return {at: partial(bytes, part()) if at < self._barrier_at else part for at, part in sorted(parts.items())}
+        replies: dict[int, bytes | Callable[[], bytes]] = dict(zip(positions, result.replies, strict=True))
+        return replies | {at: part() if at < self._barrier_at else part for at, part in sorted(parts.items())}
 
 
 class _Needs:
@@ -199,13 +201,17 @@ class _Needs:
         self.level = level
         self.names: set[bytes] | None = set()
         for function, line in commands:
+            call.node.slices.check()
             view = view_of(call.node, line, call.client.protocol)
             try:
                 values = function.parse(view)
             except Failure:  # which will be its reply
                 continue
             names = function.members(values)
-            self.names = None if self.names is None or names is None else self.names.union(names)
+            if self.names is None or names is None:
+                self.names = None
+            else:
+                self.names.update(names)
             self.is_conditional |= function.conditional_if(*values)
             self.reads |= function.reads_first(values)
             self.is_blind |= function.is_blind(values)

@@ -131,7 +131,7 @@ class StepFunction(Function):
 
     def _is_long(self, members: Members, call: Call, view: View, values: Sequence[Any]) -> bool:
         count = (len(call.arguments) - members.first(view, *values)) // members.width
-        return count > members.whole_max and not keys_of_step(call)
+        return count > members.whole_max and not (call.is_queued or keys_of_step(call))
 
     def _in_parts(self, members: Members, view: PlanView, first: int) -> Plan[Value]:
         """A hundred thousand members in one step would hold the event loop for a second. Each part has a deadline of its own, and
@@ -167,7 +167,7 @@ class PlanFunction(Function):
     """It uses the methods of the view that are for plans. The conditions get its parsed arguments."""
 
     step_if: When = never  # all of it is one step on its first key
-    long_if: When = never  # it goes in parts even if its keys are in one group
+    long_if: When = never  # it is on one key, and goes in parts unless it is in a MULTI
     blind_if: When = never  # it sets or deletes without a look, so a second owner may repeat it (R1)
     apart_if: When = (
         never  # it cannot be part of a step: it uses another bucket, or makes siblings. This gets the view, too
@@ -190,7 +190,7 @@ class PlanFunction(Function):
 
     def _begin(self, view: PlanView, values: Sequence[Any]) -> None:
         call, command = view.call, view.call.command
-        if self.step_if(*values):
+        if self.step_if(*values) or (self.long_if(*values) and call.is_queued):
             step = KeyStep(COMMANDS, call.arguments, view, self, values)
             call.begin_step(command.keys_of(call.arguments)[0], step, self.level_for(view, call.level, values), call)
         elif not (keys := keys_of_step(call)) or self.long_if(*values) or self.apart_if(view, *values):

@@ -1,45 +1,28 @@
 """MULTI, EXEC, DISCARD and WATCH.
 
-Commands on the keys of one group are one step (one_step.py). Others are a batch in order: each runs as if it had been sent
-alone, and they are answered together. Clients send such batches because their libraries do by default (redis-py's `pipeline()`).
-Commands of other connections may come between them, so WATCH is refused for them. A node can refuse MULTI as well (`--no-multi`).
+Commands on the keys of one group are one step (one_step.py). Others are a batch in order, with a step for each group (batch.py).
+Clients send such batches because their libraries do by default (redis-py's `pipeline()`). Commands of other connections may come
+between the steps, so WATCH is refused for them. A node can refuse MULTI as well (`--no-multi`).
 
 As in Redis, a command that cannot even be queued (unknown, wrong number of arguments) makes EXEC refuse the whole batch.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-
-from ringwise.core.consistency import LEVELS, Level
 from ringwise.core.errors import Failure
 from ringwise.core.operations.group import NoStep, no_step
 from ringwise.server.connection.clients import Client
 from ringwise.server.connection.command_queue import CommandQueue, Watch
-from ringwise.server.connection.order import TransactionOrder
 from ringwise.server.connection.reply_batch import ReplyBatch
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import check_key, distinct
-from ringwise.server.execute.call import Call, CommandTable, misfit, subcommand_of
+from ringwise.server.execute.batch import Transaction
+from ringwise.server.execute.call import Call, CommandTable, misfit, parts_of_at, subcommand_of
 from ringwise.server.execute.group_call import is_one_group, run_group
-from ringwise.server.execute.one_step import OneStep
 from ringwise.server.execute.plan import PlanView
 from ringwise.server.execute.view import DONE, Plan
-from ringwise.wire.replies import OK, Value, error
+from ringwise.wire.replies import OK, Value
 from ringwise.wire.resp import Request
-
-# As MGET (commands/strings.py). Replies beyond it are errors; the batch goes on, since its writes cannot be undone.
-REPLY_BYTES_MAX = 64 * 1024 * 1024
-# Commands of a batch that are under way at once, since their values are in memory before their sizes are known. As many begin in
-# one turn; then other connections are served.
-UNDER_WAY_MAX = 256
-TOO_LONG = error(f"ERR the replies of this batch have more than {REPLY_BYTES_MAX} bytes; ask for less at once")
-TOO_LONG_WRITTEN = error(
-    f"UNKNOWN outcome: the command has run, but the replies of this batch have more than {REPLY_BYTES_MAX} bytes"
-)
-# If one reply of a batch begins so, redis-py in cluster mode sends the whole batch again, with the writes that were applied.
-REPEATS_BATCH = b"-CLUSTERDOWN "
-REFUSED_ALONE = b"-ERR this command was refused, but others of its batch may have been applied: "
 
 QUEUED = b"+QUEUED\r\n"
 ABORTED = "EXECABORT Transaction discarded because of previous errors."
@@ -82,27 +65,6 @@ def _check(client: Client, table: CommandTable, arguments: Request) -> None:
         raise CommandError(f"ERR {command.name.upper()} inside MULTI is not allowed")
     if command.name == "rw.at":
         _check(client, table, parts_of_at(client, table, arguments)[1])
-
-
-def parts_of_at(client: Client, table: CommandTable, arguments: Request) -> tuple[Level, Request]:
-    """The level and the command of RW.AT, which may be an unknown one; raises Failure."""
-    level = level_in(client, arguments[1])
-    inner = arguments[2:]
-    command = table.find(inner[0])
-    on_keys = command and (command.keys[0] or command.find_keys or command.all_keys or command.keys_of(inner))
-    if command is not None and (command.name == "rw.at" or not on_keys):
-        raise CommandError(f"ERR RW.AT takes a command on keys, and {command.name.upper()} is none")
-    return level, inner
-
-
-def level_in(client: Client, text: bytes) -> Level:
-    """A level that this cluster can provide once it has all its members; raises ImpossibleLevel, which names N."""
-    if text in LEVELS:  # possible with any N
-        return LEVELS[text]
-    level = Level.parse(text)
-    document = client.node.topology.document
-    level.check(client.node.config.replicas if document is None else document.copies(client.node.bucket.rules.n))
-    return level
 
 
 def multi(call: Call) -> None:
@@ -159,82 +121,5 @@ def exec_(call: Call) -> None:
     watched, client.watch = client.watch, None
     if queue.failed:
         raise CommandError(ABORTED)
-    batch, step = TransactionBatch(call, queue.commands), OneStep(call, watched)
-    lines = (
-        parts_of_at(client, call.table, line) if line[0].lower() == b"rw.at" else (client.level, line)
-        for line in queue.commands
-    )
-    if not (all(step.add(*each) for each in lines) and step.run(batch.go_on_with)):
-        if watched is not None:
-            raise step.refusal(watched.bucket)
-        batch.run_ready()
-
-
-class TransactionBatch(ReplyBatch):
-    """The reply slots of a batch. It runs each command as soon as connection/order.py allows it."""
-
-    def __init__(self, call: Call, commands: list[Request]) -> None:
-        super().__init__(call.client, len(commands), commands)
-        self._call = call
-        self._commands = commands
-        self._next = 0
-        self._order = TransactionOrder()
-        self._unanswered = len(commands)
-        self._room = REPLY_BYTES_MAX
-        self._running = False
-        self._resumes = False  # in a coming turn
-        self._known: Mapping[int, Callable[[], bytes]] = {}
-        call.hold_back_others()
-
-    def go_on_with(self, known: Mapping[int, Callable[[], bytes]]) -> None:
-        """The step has ended, with the replies to the commands at these positions."""
-        self._known = known
-        self.run_ready()
-
-    def run_ready(self) -> None:
-        """Runs commands until one has to wait."""
-        if self._running or self._resumes:
-            return
-        self._running = True
-        client, table = self.client, self._call.table
-        last = self._next + UNDER_WAY_MAX
-        while self._next < len(self._commands):
-            if self._next == last:
-                self._resumes = True
-                client.in_next_turn(self._resume)
-                break
-            arguments = self._commands[self._next]
-            command, line = table.innermost(arguments)
-            assert command is not None, "or it would not have been queued"
-            under_way = self._next - len(self._commands) + self._unanswered
-            if under_way >= UNDER_WAY_MAX or not self._order.admits(command, line, self, not under_way):
-                break
-            self._next += 1
-            try:
-                if (known := self._known.get(self._next - 1)) is not None:
-                    self.fill(self._next - 1, known())
-                else:
-                    table.run(client, arguments, client.level, self, self._next - 1, self._order)
-            except Exception as mistake:
-                client.crash(mistake)
-                return  # `_running` stays set, so the rest of the batch is never run
-        self._running = False
-        if not self._unanswered:
-            self._call.reply(b"*%d\r\n" % len(self.replies) + b"".join(self.replies))  # type: ignore[arg-type]
-
-    def _resume(self) -> None:
-        self._resumes = False
-        self.run_ready()
-
-    def fill(self, index: int, reply: bytes) -> None:
-        self._room -= len(reply)
-        if reply[:1] == b"-":
-            self.client.clients.errors.note(reply, self._commands[index])
-            if reply.startswith(REPEATS_BATCH) and len(self._commands) > 1:
-                reply = REFUSED_ALONE + reply[1:]
-        elif self._room < 0 and len(reply) > len(TOO_LONG):  # errors and short replies are kept: they tell outcomes
-            command, _ = self._call.table.innermost(self._commands[index])
-            reply = TOO_LONG if command is not None and command.only_reads else TOO_LONG_WRITTEN
-        self.replies[index] = reply
-        self._unanswered -= 1
-        self.run_ready()
+    call.hold_back_others()
+    Transaction(call, queue.commands).begin(watched)

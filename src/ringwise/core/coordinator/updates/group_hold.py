@@ -19,13 +19,13 @@ from ringwise.core.data.record import CHECKSUM_BYTES, size_of
 from ringwise.core.data.register import is_register
 from ringwise.core.errors import Busy, Failure, Refused, as_unknown
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.group import Drafts, NeedsMore, NoStep, Outcome, WideStep
+from ringwise.core.operations.group import Drafts, NeedsMore, Outcome, WideStep
 from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
 from ringwise.core.replica.shared_state import SharedState
 from ringwise.core.slices import Later
 
-# Of one step. A hold takes no further step once it has so many, so its frame has at most twice as many.
-CHANGES_BYTES_MAX = 16 * 1024 * 1024
+# Of one step, as many as a full MULTI can make, and of the steps before it in its hold. Together they fit into a frame.
+CHANGES_BYTES_MAX, SHARED_BYTES_MAX = 48 * 1024 * 1024, 4 * 1024 * 1024
 LISTED_MAX, PAGE_NAMES = 10_000, 250  # keys of a bucket that a step can list, deleted ones included
 ROUNDS_SHARE = 0.75  # of the time for which the reservation lasts. Afterwards, no further keys are read
 TOO_SLOW = "the step has not found all its keys while they were reserved, nothing was done; try again"
@@ -136,7 +136,7 @@ class GroupHold(Drafts):
             self._outcomes.append(self._outcome(waiting))
             if self._is_guess:
                 self._guesses.append(waiting)
-            if self._size > CHANGES_BYTES_MAX:
+            if self._size > SHARED_BYTES_MAX:
                 break
         self._keep(len(self._outcomes))
 
@@ -162,7 +162,7 @@ class GroupHold(Drafts):
         """This and the next one also return the size of the changes."""
         reply = step.run_in(self)
         if (size := sum([size_of_change(*each) for each in self.used(mark).values()])) > CHANGES_BYTES_MAX:
-            raise NoStep(f"a step may change {CHANGES_BYTES_MAX} bytes, and this one would change {size}")
+            raise Refused(f"a step may change {CHANGES_BYTES_MAX} bytes, and this one would change {size}")
         return reply, size
 
     def _run_on_key(self, waiting: Waiting) -> tuple[Outcome, int]:

@@ -1,0 +1,89 @@
+"""A MULTI is one step at any size if it has one group, and else one step for each group."""
+
+import pytest
+from tests.server.fake import Connection, FakeNode, request
+from tests.server.racing import Racing, encoded, parsed, says
+
+from ringwise.core.coordinator.updates import group_hold, updates
+from ringwise.core.errors import QuorumNotReached
+
+
+def seen_by_readers(cluster, transaction, read):
+    """All that readers see while it runs again and again."""
+    cluster.client()(transaction)
+    writer = cluster.client(cluster.owners[0]).start(says(*[transaction] * 3))
+
+    def reader():
+        while writer in cluster.busy:
+            yield read
+
+    seen = {str(each.reply) for each in cluster.race(reader() for _ in range(3))}
+    assert not any(str(each).startswith("-") for each in writer.history[-1].reply)
+    return seen
+
+
+@pytest.mark.parametrize(
+    "fill",
+    [
+        "".join(f"HSET k f{number} v;" for number in range(300)),
+        "HSET k " + " ".join(f"f{number % 300} v" for number in range(1_200)) + ";",
+    ],
+    ids=["commands", "arguments"],
+)
+def test_nobody_sees_a_part_of_a_large_one(fill):
+    assert seen_by_readers(Racing(3), f"MULTI; DEL k; {fill} EXEC", "HLEN k") == {"300"}
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        "DEL k; HSET k f 1; SET other 1",
+        "DEL k; SET other 1; MGET a b; PING; PUBLISH news x; HSET k f 1",
+        "MGET k a; DEL k; HSET k f 1; EXISTS k a",
+        "SELECT 0; DEL k; HSET k f 1; DBSIZE",
+    ],
+)
+def test_nor_of_the_commands_of_a_group_beside_others(commands):
+    assert seen_by_readers(Racing(5), f"MULTI; {commands}; EXEC", "HGET k f") == {"1"}
+
+
+@pytest.mark.parametrize("line", ["SADD k " + " ".join(map(str, range(1_100))), "LTRIM list 1 0", "LREM list 0 x"])
+def test_a_single_large_command_is_one_step(line):
+    connection = Connection(node := FakeNode())
+    connection.run("RPUSH", "list", *"x" * 1_500)
+    node.log.clear()
+    connection.send(encoded(f"MULTI; {line}; EXEC"))
+    assert len(node.log) == 1
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_replies_are_those_of_the_commands_in_their_order(seed):
+    cluster, alone = Racing(5, seed), Connection(FakeNode())
+    pick, lines = cluster.rng.choice, []
+    for number in range(150):
+        a, b = (pick(["a", "b", "c", "d"]) for _ in range(2))
+        rare = [f"MGET {a} {b}", f"MSET {a} {number} {b} 0", f"COPY {a} {b} REPLACE", f"SELECT {pick('01')}", "DBSIZE"]
+        lines.append(pick([f"INCR {a}", f"GET {a}", f"SET {a} {number}", f"DEL {a}", "PING", pick(rare)]))
+    expected = parsed(alone.send(encoded(";".join(lines))))
+    assert cluster.client()(f"MULTI; {';'.join(lines)}; EXEC") == expected
+
+
+def test_if_the_step_of_a_group_fails_each_of_its_commands_says_so():
+    connection = Connection(node := FakeNode())
+    node.fail[b"a"] = QuorumNotReached(2, 1)
+    first, other, second = parsed(connection.send(encoded("MULTI; INCR a; INCR b; INCR a; EXEC")))[-1]
+    assert first == second and first.startswith("-NOQUORUM") and other == 1
+    assert connection.send(request("PING")) == b"+PONG\r\n"
+
+
+def test_the_commands_of_a_group_with_a_linearizable_key_run_one_after_another():
+    client = Racing(5).client()
+    assert client("SET {k}a 1 NX; MULTI; INCR {k}a; INCR x; INCR {k}b; MGET x {k}b; EXEC") == [2, 1, 1, ["1", "1"]]
+
+
+def test_one_that_changes_too_much_is_refused(monkeypatch):
+    for module in (updates, group_hold):
+        monkeypatch.setattr(module, "CHANGES_BYTES_MAX", 300)
+    client = Racing(3).client()
+    assert "may change 300 bytes" in client("MULTI; SETRANGE {k}a 200 x; SETRANGE {k}b 200 x; EXEC")
+    assert client("EXISTS {k}a {k}b") == 0
