@@ -2,7 +2,7 @@
 
 local guard, bounded, host, read_values = require "guard", require "bounded", require "host", require "values"
 local escaped, limit_memory = host.escaped, host.limit_memory
-local concat, find, format, sub, next, rawget, type = table.concat, string.find, string.format, string.sub, next, rawget, type
+local concat, format, gsub, sub, next, rawget, type = table.concat, string.format, string.gsub, string.sub, next, rawget, type
 
 local PIECE_BYTES = 1024 * 1024 -- of a string, which Python escapes at once
 local PARTS_MAX = 1000
@@ -46,8 +46,11 @@ for name, defaults in next, DEFAULTS do
   end
 end
 
+local ESCAPES = {} -- by byte, for short strings, which are not worth a call of Python
+for code = 0, 127 do ESCAPES[string.char(code)] = escaped(string.char(code)) end
+
 local function encode_string(text)
-  if #text <= 100 and find(text, '^[^%c"\\/]*$') then return '"' .. text .. '"' end
+  if #text <= 64 then return '"' .. gsub(text, '[%c"\\/]', ESCAPES) .. '"' end
   local pieces = '"'
   for first = 1, #text, PIECE_BYTES do
     local piece = escaped(sub(text, first, first + PIECE_BYTES - 1))

@@ -138,6 +138,7 @@ class Interpreter:
         lua: Any = LuaRuntime(
             encoding=None, register_eval=False, register_builtins=False, unpack_returned_tuples=True, max_memory=0
         )
+        self._lua = lua
         host = {
             b"command": self._command,
             b"begin_command": self._begin_command,
@@ -160,7 +161,7 @@ class Interpreter:
                 package[b"preload"][file.name[:-4].encode()] = lua.compile(file.read_bytes(), name=b"=ringwise")
         enter, thread = lua.execute(b"local main = require 'main' return main.enter, main.thread")
         self.ticker.watch(int(thread, 16))
-        self._lua, self._enter = lua, enter
+        self._enter = enter
 
     def _collect(self) -> None:
         self._lua.execute(b"collectgarbage()")
