@@ -52,3 +52,13 @@ class NodeConfig:
     hint_pause_ms: int = 1_000  # before writes that were not acknowledged are sent again
     forming_queue_max: int = 10_000  # operations that wait until the cluster has formed (T3)
     script_ms_max: int = 5_000  # of the processor
+
+    @property
+    def update_lag_ms(self) -> int:
+        """R11: an update counts as so much earlier, because a plain SET that it has not seen may be under way for so long."""
+        return min(self.request_timeout_ms, self.collect_after_ms // 2 or self.request_timeout_ms)
+
+    @property
+    def kept_dead_ms(self) -> int:
+        """For so long after a deletion, its tombstone is surely there (V8)."""
+        return self.collect_after_ms and self.collect_after_ms - self.update_lag_ms

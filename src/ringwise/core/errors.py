@@ -118,6 +118,10 @@ class UnknownOutcome(Failure):
         self.acknowledged = acknowledged
 
 
+class Overtaken(UnknownOutcome):
+    """Another update may have run on the same state, so the reply of this one must reach no client (R11, R12)."""
+
+
 def as_unknown(error: Failure) -> Failure:
     """The error for a write whose second attempt has failed, if the first one may have been applied."""
     if error.code == UnknownOutcome.code:

@@ -153,7 +153,7 @@ class Node:
         self.hints = HintedHandoff(shared)
         self.fallbacks = Fallbacks(shared, self.hints)
         self.catch_up = CatchUp(shared)
-        self.reservations = reservations = Reservations(shared)
+        self.reservations = reservations = Reservations(shared, started_ms)
         self.acceptor = RegisterAcceptor(shared, reservations)
         self.replica = Replica(shared, self.catch_up, self.hints, self.acceptor, self.eviction)
         self.restore = RestoreReceiver(shared)
@@ -240,6 +240,7 @@ class Node:
             messages.RelayWrite: self._relay.receive,
             messages.Read: self.replica.read,
             messages.Reserve: reservations.receive,
+            messages.Vouch: reservations.answer_vouch,
             messages.Granted: self.reserving.receive,
             messages.Awaiting: self.waiters.receive,
             messages.Wake: self.waiters.woken,

@@ -33,6 +33,11 @@ class Sink:
         before the outcome."""
         return
 
+    def acknowledged(self, owner: bytes, batch_id: int, term: int) -> None:
+        """An owner has stored a write that is no plain SET, in this term of its grants (R11); with term 0, it may never do so.
+        This comes before or after the outcome."""
+        return
+
     def stored(self, index: int, record: bytes) -> None:
         """A write has reached its level. `record` is the state that its coordinator has made."""
         raise AssertionError("nothing was written for this sink")

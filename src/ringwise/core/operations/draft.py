@@ -19,7 +19,7 @@ from ringwise.core.data.dots import DotSource
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import CollectionTooLarge, WrongType
-from ringwise.core.hybrid_clock import HybridClock
+from ringwise.core.hybrid_clock import HybridClock, stamp_above
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -47,6 +47,8 @@ class Draft(Struct, eq=False):
     bucket: Bucket
     evicted_stamp: int = 0  # an absent key may have had writes up to this one (S7)
     is_held: bool = False  # an ordinary key, which this node holds (updates.py). False: it is in a register
+    # Its stamps are so far behind the clock, or else just above the record. So a SET that it has not seen is later (R11).
+    lag: int = 0
     is_unbounded: bool = False  # a script or transaction has run on it, so the size of the change has to be checked
     sum: Sum | None = None  # that is not in the record yet
 
@@ -94,7 +96,7 @@ class Draft(Struct, eq=False):
 
     def write(self, write: Write) -> None:
         """One new version. Without a context, it replaces all others."""
-        self._record = self.dots.write(self.record, write, self.clock.issue())
+        self._record = self.dots.write(self.record, write, self.clock.issue() - self.lag)
 
     def write_each(
         self,
@@ -105,14 +107,16 @@ class Draft(Struct, eq=False):
         origin: int = 0,
     ) -> None:
         """New versions (content type, value) in the place of some, or of all. Raises CollectionTooLarge."""
-        record = self.dots.replace(self.record, new, replaced, self.clock.issue(), origin)
+        record = self.dots.replace(self.record, new, replaced, self.clock.issue() - self.lag, origin)
         if bytes_max and (size := records.size_of(record)) > bytes_max:
             raise CollectionTooLarge(size, bytes_max, noun)
         self._record = record
 
     def contribute(self, amount: bytes, replaced: Collection[Sibling], origin: int) -> None:
         """A contribution to a counter, in the place of some versions (V9)."""
-        self._record = self.dots.replace_one(self._record, CONTRIBUTION, amount, replaced, self.clock.issue(), origin)
+        self._record = self.dots.replace_one(
+            self._record, CONTRIBUTION, amount, replaced, self.clock.issue() - self.lag, origin
+        )
 
     def origin(self, actor: bytes, base: Sibling | None, counted: Sequence[Sibling]) -> int:
         """Of an actor's next contribution to a counter (V9): that of its last one, or the latest of the others."""
@@ -121,7 +125,10 @@ class Draft(Struct, eq=False):
         for each in counted:
             if each.actor == actor:
                 return each.flags
-        return max([each.flags for each in counted]) if counted else self.clock.issue()
+        if counted:
+            return max([each.flags for each in counted])
+        stamp = self.clock.issue() - self.lag
+        return stamp_above(versions.max_stamp(self._record), stamp) if self.lag else stamp
 
     def expire(self, expiry_ms: int) -> None:
         """A new expiry in the place of the others (V7). 0: never."""
@@ -130,4 +137,4 @@ class Draft(Struct, eq=False):
             ahead = [each for each in replaced if not has_expired(each.expiry_ms, self.wall_ms)]
             if len(ahead) < len(replaced) and (shown := self.visible()) is not None and not versions.is_plain(shown):
                 replaced = ahead  # without a register that has passed, its members would be back
-        self._record = self.dots.replace_one(record, EXPIRY, b"", replaced, self.clock.issue(), 0, expiry_ms)
+        self._record = self.dots.replace_one(record, EXPIRY, b"", replaced, self.clock.issue() - self.lag, 0, expiry_ms)

@@ -87,6 +87,7 @@ class WriteReply(Answer, frozen=True, tag=3):
     positions: list[int]
     higher: list[tuple[int, int]]
     refused: list[tuple[int, int]]
+    term: int = 0  # as in Granted, when it stored them; 0 if nothing was reserved there
 
 
 class RelayWrite(Write, frozen=True, tag=28):
@@ -455,6 +456,20 @@ class Granted(msgspec.Struct, array_like=True, frozen=True, tag=31):
     checksums: dict[bytes, bytes]  # by row key
     refused: int = 0  # why it does not wait for some
     stamp: int = 0  # the owner's greatest
+    term: int = 0  # changes whenever one of its grants ends early, also by a restart
+
+
+class Vouch(msgspec.Struct, array_like=True, frozen=True, tag=90):
+    """Renews the sender's reservation of a key, and asks whether its write was the only one (R11)."""
+
+    id: int
+    slot: int
+    rkey: bytes
+    written: bytes  # the checksum; b"": it only renews, and needs no answer
+
+
+class Vouched(Answer, frozen=True, tag=91):
+    vouches: bool
 
 
 class Line(NamedTuple):
@@ -534,6 +549,8 @@ Message: TypeAlias = (
     | CompareStates
     | Reserve
     | Granted
+    | Vouch
+    | Vouched
     | Awaiting
     | Wake
     | BusySlots

@@ -57,6 +57,7 @@ class Replica(NodeProtocol):
         super().__init__(shared)
         self._eviction = eviction
         self._acceptor = acceptor
+        self._reservations, self._reserved = acceptor.reservations, acceptor.reservations.names
         self._catch_up = catch_up
         self._hints = hints
         self._gap_limit = KeyRateLimit()
@@ -87,7 +88,9 @@ class Replica(NodeProtocol):
         if message.epoch >= self._topology.changed_max and not is_cache_hint:
             others = self._journal.store_chunk(chunk, message.chunk)
             if not others:
-                self.replies.append((link, WriteReply(message.id, [], [], [])))
+                self.replies.append(
+                    (link, WriteReply(message.id, [], [], [], self._reservations.term if self._reserved else 0))
+                )
                 return
         else:
             others = list(range(len(slots)))
@@ -110,7 +113,7 @@ class Replica(NodeProtocol):
 
     def _write_each(self, link: Link, message: Write, chunk: messages.Chunk, positions: list[int]) -> None:
         """Writes the records at these positions one by one. The others of the frame are in the memtable already."""
-        reply = WriteReply(message.id, [], [], [])
+        reply = WriteReply(message.id, [], [], [], self._reservations.term if self._reserved else 0)
         unanswered = {at for at in positions if not self._write_one(link, message, chunk, at, reply)}
         reply.positions.extend(at for at in range(len(chunk.slots)) if unanswered and at not in unanswered)
         if reply.positions or reply.refused or not unanswered:

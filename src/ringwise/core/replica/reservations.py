@@ -3,7 +3,7 @@
     Reserve ─▶ is the key free? ─ yes ─▶ Granted, with the checksum of the record
                                 └ no ─▶ queued, until the holder releases it, its link breaks, or a request timeout has passed
 
-Reservations are in memory only, and no data depend on them. If one ends early, two updates may run at once, and merge.
+Reservations are in memory only. If one ends early, two updates may run at once, and at most one succeeds (updates/fence.py).
 Releases and grants carry the sender's stamp, so the clock of each holder is past that of the one before.
 
 Invariant: a queue has at most one entry for each node, because a node takes one turn at a time on a key.
@@ -21,7 +21,7 @@ from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, UNKNOWN
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import Granted, NodeId, Reserve, encode
+from ringwise.core.peers.messages import Granted, NodeId, Reserve, Vouch, Vouched, encode
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 IN_REGISTER = b"R"  # in the place of a checksum: this owner would refuse an ordinary write (V10)
@@ -37,6 +37,9 @@ class Asker(Protocol):
     def granted(self, slot: int, rkey: bytes) -> None:
         """It has waited for the key, and holds it now."""
 
+    def lapse(self) -> None:
+        """One of its grants has ended early."""
+
 
 @dataclass(eq=False, slots=True)
 class _Remote:
@@ -49,13 +52,19 @@ class _Remote:
     def granted(self, slot: int, rkey: bytes) -> None:
         self.reservations.tell(self, slot, rkey)
 
+    def lapse(self) -> None:
+        self.reservations.note_lapse(self)
+
 
 class Reservations(NodeProtocol):
     """The keys that are reserved at this owner."""
 
-    def __init__(self, shared: SharedState) -> None:
+    def __init__(self, shared: SharedState, started_ms: int) -> None:
         super().__init__(shared)
+        self.term = (started_ms << 20) + int.from_bytes(self._dots.prefix[-4:])  # no other run has it
+        self._lapsed: dict[NodeId, _Remote] = {}  # the last request of each node that has lost a grant
         self._holders: dict[bytes, tuple[Asker, int, float]] = {}  # by row key: with slot and time, the oldest first
+        self.names = self._holders.keys()
         self._queues: dict[bytes, dict[NodeId, Asker]] = {}
         # Keys whose last holder has written another record than this node has, and since when. Its write may be on the way.
         self._doubted: dict[bytes, float] = {}
@@ -142,18 +151,52 @@ class Reservations(NodeProtocol):
                     self.tell(asker, slot, rkey)
                 else:
                     checksums[rkey] = checksum
-        self._peers.post(link, encode(Granted(message.id, checksums, refused, self._clock.last)))
+        self._peers.post(link, encode(Granted(message.id, checksums, refused, self._clock.last, self.term)))
 
     def tell(self, asker: _Remote, slot: int, rkey: bytes) -> None:
         """Tells another node that it holds the key, as soon as the record is in memory (B4)."""
+        holder = self._holders.get(rkey)
+        term = self.term if holder is not None and holder[0] is asker else 0
 
         def post(checksum: bytes) -> None:
-            self._peers.post(asker.link, encode(Granted(asker.id, {rkey: checksum}, 0, self._clock.last)))
+            self._peers.post(asker.link, encode(Granted(asker.id, {rkey: checksum}, 0, self._clock.last, term)))
 
         if (checksum := self.checksum(slot, rkey)) is None:
             self._loader.load(slot, rkey, lambda: self.tell(asker, slot, rkey), lambda _error: post(UNKNOWN))
         else:
             post(checksum)
+
+    def renew(self, peer: NodeId, rkey: bytes) -> bool:
+        """Returns whether the node holds the key, and has done so all the time. Then its time begins anew."""
+        holder = self._holders.get(rkey)
+        if holder is None or holder[0].peer != peer:
+            return False
+        self._holders[rkey] = *self._holders.pop(rkey)[:2], self._now.now_ms
+        asker, lapsed = holder[0], self._lapsed.get(peer)  # a frame that came twice may have got the key again
+        return not (isinstance(asker, _Remote) and lapsed and lapsed.link is asker.link and asker.id <= lapsed.id)
+
+    def vouch(self, peer: NodeId, question: Vouch) -> bool:
+        """Whether no other update of the key can succeed without the write of this node."""
+        if self.renew(peer, question.rkey):
+            return True
+        record = self._store.find(question.slot, question.rkey)
+        if not record or record[:CHECKSUM_BYTES] != question.written:
+            return False
+        if (holder := self._holders.get(question.rkey)) is not None:
+            self._end_early([(question.rkey, holder)])
+        return True
+
+    def answer_vouch(self, link: Link, message: Vouch) -> None:
+        if message.written:
+            self._peers.post(link, encode(Vouched(message.id, self.vouch(link.peer, message))))
+        else:
+            self.renew(link.peer, message.rkey)
+
+    def note_lapse(self, asker: _Remote) -> None:
+        self.term += 1
+        last = self._lapsed.get(asker.peer)
+        if last is None or last.link is not asker.link or last.id < asker.id:
+            self._lapsed[asker.peer] = asker
 
     def link_down(self, peer: NodeId) -> None:
         for queue in self._queues.values():
@@ -172,5 +215,6 @@ class Reservations(NodeProtocol):
         for rkey, holder in held:
             if self._holders.get(rkey) is holder:
                 self.ended_early += 1
+                holder[0].lapse()
                 self._doubted.setdefault(rkey, self._now.now_ms)
                 self._end(rkey)

@@ -122,7 +122,7 @@ class OneStep:
             view.run(self._read(view, keys[0], level, needs.names, done))
         elif needs.is_apart or needs_merge or (len(keys) > 1 and level.linearizable):
             return False
-        elif watch and was_absent and node.now.now_ms - watch.since_ms > node.config.collect_after_ms:
+        elif watch and was_absent and node.now.now_ms - watch.since_ms > node.config.kept_dead_ms:
             call.reply(NULL_ARRAY[call.client.protocol])  # it may have come and gone without a trace (V8)
         elif len(lines) == 1 and (needs.is_blind if self._writes else needs.reads) and not (watch or grouped):
             view.run(self._run_alone(view, keys[0], done))

@@ -35,7 +35,7 @@ class _Key(HeldKey):
     """A key that a step has used."""
 
     def __init__(self, group: GroupHold, hold: Hold, key: bytes) -> None:
-        self._group, self.key, self.rkey = group, key, hold.bucket.row_key(key)
+        self._group, self._hold, self.key, self.rkey = group, hold, key, hold.bucket.row_key(key)
         self.slot, self.bucket, self.level = hold.slot, hold.bucket, hold.level
         self.differs, self.all_answered = False, None
         self.is_read = self.has_votes = False
@@ -57,6 +57,10 @@ class _Key(HeldKey):
 
     def found(self, index: int, record: bytes) -> None:
         self._group.found(self, record, index == SECOND_READ)
+
+    def acknowledged(self, owner: bytes, batch_id: int, term: int) -> None:
+        if self.key == self._hold.key:
+            self._hold.acknowledged(owner, batch_id, term)
 
     def stored(self, index: int, record: bytes) -> None:
         self._group.ended()
@@ -95,7 +99,7 @@ class GroupHold(Drafts):
             held.record = versions.merge(local or b"", held.others)
             if held.has_votes or is_register(held.record):
                 raise NeedsMore(key, in_register=True)
-            draft = self._drafts[key] = self._held.draft_of(held, held.record, bool(held.others))
+            draft = self._drafts[key] = self._held.draft_of(held, held.record, bool(held.others), self._hold.is_exact)
         held.is_target |= changes
         self._is_guess |= not held.is_sure
         return draft
@@ -297,7 +301,7 @@ class GroupHold(Drafts):
                     hold.running.append(waiting)
             for waiting in [each for each, outcome in zip(ran, self._outcomes, strict=True) if outcome is None]:
                 self._holds.run_anew(waiting, self.bucket, in_register=True)
-        self._holds.end(hold)
+        self._holds.fence(hold)
 
 
 def _is_same(record: bytes | None, other: bytes) -> bool:

@@ -15,6 +15,7 @@ from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.strings import DELETE
 from ringwise.core.replica.eviction import Eviction
@@ -34,6 +35,7 @@ class HeldKeys(NodeProtocol):
     ) -> None:
         super().__init__(shared)
         self._reads, self.writes, self.scan, self._eviction = reads, writes, scans.scan, eviction
+        self._lag = stamp_at(self._config.update_lag_ms)
         self.holding: set[object] = set()  # holds that keep records of other owners
 
     @property
@@ -60,13 +62,14 @@ class HeldKeys(NodeProtocol):
         """Of the time for which its reservation lasts."""
         return (self._now.now_ms - self._long_steps.since_ms(hold.slot, hold.began_ms)) / self._timeout_ms
 
-    def draft_of(self, held: HeldKey, record: bytes, is_merged: bool) -> Draft:
+    def draft_of(self, held: HeldKey, record: bytes, is_merged: bool, is_exact: bool) -> Draft:
         """HOT"""
         wall_ms = self._now.wall_ms
         if is_merged:
             self._clock.follow(versions.max_stamp(record), wall_ms)
         evicted_stamp = 0 if held.all_answered is None else self._eviction.may_lack_upto(held.slot)
-        return Draft(record, wall_ms, wall_ms, self._dots, self._clock, held.bucket, evicted_stamp, True)
+        lag = self._lag if is_exact and held.all_answered is None else 0  # S7: it has to be later than what was evicted
+        return Draft(record, wall_ms, wall_ms, self._dots, self._clock, held.bucket, evicted_stamp, True, lag)
 
     def with_tombstone(self, held: HeldKey, record: bytes) -> bytes:
         """S7: a tombstone replaces the copy that another owner may have of an evicted key, but no newer key."""

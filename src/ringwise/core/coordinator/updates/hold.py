@@ -1,7 +1,7 @@
 """A *hold*: the steps that wait at one node for a key or a group, and those that share its present reservation (updates.py).
 
-RESERVING ─ granted ─▶ HELD: it reads, and the steps run ─▶ WRITING ─▶ RELEASED ─ steps wait ─▶ RESERVING
-                         └─ nothing to write, or it has to begin again ─────▲
+RESERVING ─ granted ─▶ HELD: it reads, and the steps run ─▶ WRITING ─▶ FENCING ─▶ RELEASED ─ steps wait ─▶ RESERVING
+                         └─ nothing to write, or it has to begin again ────────────────▲
 """
 
 from __future__ import annotations
@@ -27,13 +27,8 @@ HOLD_PARTS_MAX = 500
 HOLD_BYTES_MAX = 128 * 1024
 SECOND_READ = 1  # its index
 
-State = Enum("State", "RESERVING HELD WRITING RELEASED")
-RESERVING, HELD, WRITING, RELEASED = (
-    State.RESERVING,
-    State.HELD,
-    State.WRITING,
-    State.RELEASED,
-)  # faster than the attributes
+State = Enum("State", "RESERVING HELD WRITING FENCING RELEASED")
+RESERVING, HELD, WRITING, FENCING, RELEASED = State  # faster than the attributes
 
 
 class Waiting(Struct, eq=False):
@@ -58,6 +53,7 @@ class Holds(Protocol):
     def read(self, hold: Hold) -> None: ...
     def apply(self, hold: Hold, found: bytes) -> None: ...
     def run_anew(self, waiting: Waiting, bucket: Bucket, in_register: bool) -> None: ...
+    def fence(self, hold: Hold) -> None: ...
     def end(self, hold: Hold) -> None: ...
 
 
@@ -85,9 +81,11 @@ class HeldKey(Sink):
 class Hold(Claim, HeldKey):
     """The steps of this node on one key or group, and the sink of their read and their write."""
 
+    stored_ms: float  # since when it is FENCING
+
     __slots__ = (
-        "_updates", "all_answered", "bucket", "differs", "failure", "is_wide", "key", "running", "state", "waiting", "writes",
-        "written",
+        "_updates", "all_answered", "bucket", "differs", "failure", "is_wide", "key", "running", "state", "stored_ms",
+        "vouched", "waiting", "writes", "written",
     )  # fmt: skip
 
     def __init__(
@@ -118,6 +116,8 @@ class Hold(Claim, HeldKey):
         self.state, self.differs, self.all_answered = HELD, False, None
         self.written, self.writes = b"", 0  # the checksum, and how many writes have still to end
         self.failure: Failure | None = None
+        # Whether the acknowledgement of the write has shown that the other owner's grant stood; None until it comes.
+        self.vouched: bool | None = None if len(self.owners) == 2 else False
         self._updates.read(self)
 
     def may_widen(self) -> bool:
@@ -152,8 +152,21 @@ class Hold(Claim, HeldKey):
     def stored(self, index: int, record: bytes) -> None:
         assert self.state is WRITING
         self.writes -= 1
-        if not self.writes:
+        if self.writes:
+            return
+        if self.vouched and not self.has_lapsed:
             self._updates.end(self)
+        else:
+            self._updates.fence(self)
+
+    def acknowledged(self, owner: bytes, batch_id: int, term: int) -> None:
+        """HOT"""
+        if self.vouched is None and (self.state is WRITING or self.state is FENCING):
+            granter, request_id, granted_term = self.grant
+            if owner == granter and batch_id > request_id:
+                self.vouched = term == granted_term != 0
+                if self.state is FENCING:
+                    self._updates.fence(self)
 
     def failed(self, index: int, error: Failure) -> None:
         if index == SECOND_READ:  # the first one had its quorum, so one more owner must not fail the steps

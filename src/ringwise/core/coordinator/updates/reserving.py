@@ -12,10 +12,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ringwise.core.consistency import MAJORITY, Level
+from ringwise.core.consistency import EACH, MAJORITY, Level
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
-from ringwise.core.peers.messages import Answer, Granted, NodeId, Reserve, encode
+from ringwise.core.peers.messages import Answer, Granted, NodeId, Reserve, Vouch, encode
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
@@ -28,7 +28,8 @@ class Claim:
     """The reservation of one key by this node. A subclass says what it is for."""
 
     __slots__ = (
-        "asked", "began_ms", "epoch", "level", "owners", "peer", "request", "reserving", "rkey", "slot", "told", "tries"
+        "asked", "began_ms", "epoch", "grant", "has_lapsed", "is_exact", "level", "owners", "peer", "renewed_ms", "request",
+        "reserving", "rkey", "slot", "told", "tries",
     )  # fmt: skip
 
     reserving: Reserving
@@ -40,6 +41,10 @@ class Claim:
     epoch: int  # it and the following are set by `Reserving.reserve`
     level: Level
     began_ms: float
+    renewed_ms: float
+    is_exact: bool  # its level reads and writes a majority, and it must not run beside another holder
+    has_lapsed: bool  # at this node
+    grant: tuple[NodeId, int, int]  # the last one of another owner: with the id of the request, and its term
     owners: Sequence[NodeId]
     asked: int  # how many of them
     request: _Request | None  # to the last of these
@@ -47,6 +52,9 @@ class Claim:
 
     def granted(self, slot: int, rkey: bytes) -> None:
         self.reserving.go_on(self)
+
+    def lapse(self) -> None:
+        self.has_lapsed = True
 
     def note_arrival(self) -> None:
         """One more step waits for it. An owner that was asked before may lack a write which that step has to see."""
@@ -93,7 +101,7 @@ class Reserving(NodeProtocol):
         self._answered: dict[NodeId, int] = {}  # the last request that each owner has taken
         self._heard_ms: dict[NodeId, float] = {}  # and when: an owner that works through earlier ones is not silent
         self._slow_ms: dict[NodeId, float] = {}  # when an owner was given up, unless it has answered since
-        self._choices: dict[int, tuple[Sequence[NodeId], bool]] = {}  # by owners and level
+        self._choices: dict[int, tuple[Sequence[NodeId], bool, bool]] = {}  # by owners and level
         self._chosen_by: object = None  # what was known of the owners
         self._checked_ms, self._checked_epoch = -1.0, 0
         self.unreserved = 0  # reservations without a majority of the owners
@@ -112,18 +120,21 @@ class Reserving(NodeProtocol):
             unreserved, choice = self.unreserved, self._choose(number, level)
             if unreserved == self.unreserved:
                 self._choices[number << 20 | level.code] = choice
-        claim.owners, is_read = choice
+        claim.owners, is_read, claim.is_exact = choice
+        claim.has_lapsed, claim.renewed_ms = False, now_ms
         claim.level, claim.told = level, () if is_read else (None,)
         claim.epoch, claim.began_ms, claim.asked = topology.epoch, now_ms, 0
         self._claims[claim.rkey] = claim
         self.go_on(claim)
 
-    def _choose(self, number: int, level: Level) -> tuple[Sequence[NodeId], bool]:
-        """The owners to reserve at, and whether their checksums are a read at this level."""
+    def _choose(self, number: int, level: Level) -> tuple[Sequence[NodeId], bool, bool]:
+        """The owners to reserve at, whether their checksums are a read at this level, and `Claim.is_exact`."""
         replicas = self._topology.in_scope(number, level.read_scope)
         need = replicas.needed(level.r)
         if need < replicas.needed(MAJORITY):
-            return (), False
+            return (), False, False
+        is_exact = self._topology.is_upgraded and level.write_scope in (level.read_scope, EACH)
+        is_exact &= replicas.needed(level.w) >= replicas.needed(MAJORITY)
         others = self._nearest(sorted(filter(replicas.has_vote, self._peers.up(replicas.writers))))
         chosen = [self._me]
         for owner in sorted(others, key=lambda each: self._slow_ms.get(each, 0.0)):
@@ -131,12 +142,12 @@ class Reserving(NodeProtocol):
                 chosen.append(owner)
         if not replicas.is_majority(chosen):
             self.unreserved += 1
-            return (), False
+            return (), False, is_exact and not level.sloppy
         for owner in chosen[-2:0:-1]:  # half of a shared vote (T4), or one too many of a data centre (R10)
             if replicas.is_majority(set(chosen) - {owner}):
                 chosen.remove(owner)
         needs_disk = level.repair and self._store.sync_mode == "batch"  # R3
-        return sorted(chosen), len(chosen) >= need and replicas.extra is None and not needs_disk
+        return sorted(chosen), len(chosen) >= need and replicas.extra is None and not needs_disk, is_exact
 
     def go_on(self, claim: Claim) -> None:
         """Asks the next owner. HOT"""
@@ -177,6 +188,14 @@ class Reserving(NodeProtocol):
             else:
                 request.released[rkey] = written
 
+    def renew(self, claim: Claim) -> None:
+        """The time for which the owners keep a claim that is held begins anew."""
+        claim.renewed_ms = self._now.now_ms
+        self._local.renew(self._me, claim.rkey)
+        for owner in claim.owners if self._topology.is_upgraded else ():
+            if (link := self._peers.links.get(owner)) is not None:
+                self._peers.post(link, encode(Vouch(0, claim.slot, claim.rkey, b"")))
+
     def seal(self) -> None:
         """Sends the requests of this turn."""
         requests, self.open = self.open, {}
@@ -207,6 +226,7 @@ class Reserving(NodeProtocol):
             claim = self._claims.get(rkey)
             if claim is not None and claim.request is not None and claim.request.id == message.id:
                 claim.told += (checksum,)
+                claim.grant = link.peer, message.id, message.term
                 self.go_on(claim)
         if message.refused == messages.BEHIND:  # it has got the topology now
             self._begin_again(

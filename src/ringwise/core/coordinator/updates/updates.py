@@ -22,9 +22,10 @@ from ringwise.core.cluster.ring import HASHTAG
 from ringwise.core.consistency import LINEARIZABLE, Level
 from ringwise.core.coordinator.forwarding import Forwarding
 from ringwise.core.coordinator.linearizable.registers import Registers
+from ringwise.core.coordinator.updates.fence import Fence
 from ringwise.core.coordinator.updates.group_hold import CHANGES_BYTES_MAX, GroupHold, size_of_change
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
-from ringwise.core.coordinator.updates.hold import HELD, RELEASED, RESERVING, WRITING, Hold, Waiting
+from ringwise.core.coordinator.updates.hold import FENCING, HELD, RELEASED, RESERVING, WRITING, Hold, Waiting
 from ringwise.core.coordinator.updates.reserving import Reserving
 from ringwise.core.data import versions
 from ringwise.core.data.keys import BUCKET_BYTES
@@ -42,6 +43,7 @@ from ringwise.core.slices import Later
 WAITING_MAX = 10_000  # steps on one key or group
 # Request timeouts until a step is refused: longer than a reservation lasts, and shorter than a forwarding node waits (R1).
 DEADLINE_TIMEOUTS = 1.15
+RENEWAL_SHARE = 0.25  # of the time for which a reservation lasts
 KEY_IS_BUSY = "other updates have held the key for a request timeout, nothing was done; try again"
 
 
@@ -66,6 +68,7 @@ class Updates(NodeProtocol):
         self._reservations = reservations
         self.reserving = Reserving(shared, reservations)
         self._holds: dict[bytes, Hold] = {}  # by the row key of their name
+        self._fences: dict[Hold, Fence] = {}
 
     def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
         """The sink gets `updated`, or `replied` for a step of commands. HOT"""
@@ -159,6 +162,8 @@ class Updates(NodeProtocol):
         assert hold.state is HELD
         slot, rkey, bucket = hold.slot, hold.rkey, hold.bucket
         is_stale = self._topology.epoch != hold.epoch and self._keys.is_stale(hold)
+        if hold.has_lapsed or self._now.now_ms - hold.renewed_ms > self._config.request_timeout_ms:
+            is_stale |= hold.has_lapsed or self._now.now_ms - hold.renewed_ms > self._timeout_ms  # it would be too late
         local = b"" if is_stale else self._store.find(slot, rkey)
         if local is None:
             self._loader.load(slot, rkey, partial(self.apply, hold, found), partial(hold.failed, 0))
@@ -176,7 +181,7 @@ class Updates(NodeProtocol):
         batch = self._writes.batch_for(slot, rkey, hold.level, False, hold.read, hold, 0, bucket)
         if batch is None:
             return
-        draft = self._keys.draft_of(hold, record, bool(found))
+        draft = self._keys.draft_of(hold, record, bool(found), hold.is_exact)
         if not self._run_steps(hold, draft) or (
             draft.is_unbounded and size_of_change(record, draft.record) > CHANGES_BYTES_MAX
         ):
@@ -213,9 +218,25 @@ class Updates(NodeProtocol):
                 return False
         return True
 
+    def fence(self, hold: Hold) -> None:
+        """Its writes have ended. It ends, too, when it is known whether another update of the key has run beside it."""
+        is_safe = (hold.vouched or len(hold.owners) == 1) and not hold.has_lapsed
+        if is_safe or hold.failure is not None or not (hold.is_exact and hold.written):
+            self.end(hold)
+            return
+        hold.state, hold.stored_ms = FENCING, self._now.now_ms
+        if hold.vouched is not None:
+            self._fences[hold] = Fence(self._shared, hold, hold.written, partial(self._fenced, hold))
+            self._fences[hold].begin(self._reservations)
+
+    def _fenced(self, hold: Hold, failure: Failure | None) -> None:
+        del self._fences[hold]
+        hold.failure = failure
+        self.end(hold)
+
     def end(self, hold: Hold) -> None:
         """Releases the key, and answers the steps. HOT"""
-        assert hold.state is WRITING or hold.state is HELD
+        assert hold.state is not RESERVING and hold.state is not RELEASED
         self.reserving.release(hold, hold.written)
         running, hold.running = hold.running, []
         hold.state, hold.tries, failure = RELEASED, 0, hold.failure
@@ -249,6 +270,7 @@ class Updates(NodeProtocol):
     def tick(self) -> None:
         """Refuses the steps that have waited past their deadline."""
         self.reserving.tick()
+        self._tick_held()
         late_ms = self._now.now_ms - DEADLINE_TIMEOUTS * self._config.request_timeout_ms
         for hold in [each for each in self._holds.values() if each.waiting and each.waiting[0].arrived_ms <= late_ms]:
             is_late = partial(self._is_late, hold.slot)
@@ -257,6 +279,21 @@ class Updates(NodeProtocol):
             is_silent = hold.tries and not hold.running
             for each in late:
                 each.sink.failed(each.index, QuorumNotReached(len(hold.owners), 1) if is_silent else Busy(KEY_IS_BUSY))
+
+    def _tick_held(self) -> None:
+        """Renews the reservations that last long, and asks other owners in the place of a slow one."""
+        now_ms = self._now.now_ms
+        for fence in list(self._fences.values()):
+            fence.tick()
+        for hold in [each for each in self._holds.values() if each.state is not RESERVING]:
+            if hold.state in (RESERVING, RELEASED):
+                continue
+            if now_ms - hold.renewed_ms > self._config.request_timeout_ms * RENEWAL_SHARE:
+                self.reserving.renew(hold)
+            is_waiting = hold.state is FENCING and hold.vouched is None
+            if is_waiting and now_ms - hold.stored_ms >= self._hedge_ms(hold.owners):
+                hold.vouched = False
+                self.fence(hold)
 
     def _is_late(self, slot: int, waiting: Waiting) -> bool:
         """A slow node waits longer (B3), and so does a step behind a long one (B6). But a forwarded DEL does not: its sender

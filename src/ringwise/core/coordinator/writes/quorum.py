@@ -183,6 +183,9 @@ class WriteQuorum(NodeProtocol):
         batch.is_healthy = False
         if not batch.local:
             return
+        if not (batch.blind or batch.is_repair or request.stands_for):
+            for i in request.positions if positions is None else positions:
+                batch.sinks[i].acknowledged(request.peer, batch.id, 0)
         if batch.sent_again:
             positions = [
                 i for i in (request.positions if positions is None else positions) if i not in batch.sent_again
@@ -232,6 +235,9 @@ class WriteQuorum(NodeProtocol):
         fresh = request.count_answer(self._peers, reply.positions and request.in_batch(reply.positions))
         if request.stands_for:
             batch.by_fallback = batch.by_fallback.union(fresh)
+        elif not batch.blind and not batch.is_repair:
+            for i in fresh:
+                batch.sinks[i].acknowledged(request.peer, batch.id, reply.term)
         if batch.tally.open:
             self._count(batch, request.stands_for or request.peer, fresh)
 
