@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
 from tests.core.nodes import Cluster, Heard
 
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import QUORUM
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.node import Node
-from ringwise.core.peers.messages import Write, decode
+from ringwise.core.peers.link import Request
+from ringwise.core.peers.messages import Write, WriteReply, decode
 from ringwise.wire.frame import FrameReader
 
 LARGE = b"x" * 100_000
@@ -115,3 +117,24 @@ def test_what_waits_for_a_peer_that_is_silent_is_given_up_and_kept_as_a_hint() -
     node.put(b"k", LARGE, QUORUM, heard, 100)
     cluster.run()
     assert heard.outcomes[100][0] == "stored" and not isinstance(heard.outcomes[100][1], Failure)
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+@pytest.mark.parametrize("answers_others", [False, True])
+def test_r6_a_forwarded_command_that_waits_does_not_make_an_answering_peer_late(is_nested, answers_others):
+    class Waiting(Request):
+        id, started_ms, nested = 1_000_000, 0.0, is_nested
+
+        def answer(self, link, message):
+            self.was_heard = True
+
+    node, other, _ = Cluster().nodes
+    peers, request = node.peers, Waiting()
+    request.started_ms = began_ms = peers.now.now_ms + 5_000
+    assert peers.ask(other.id, request, b"")
+    if answers_others:
+        peers.now.now_ms = began_ms + 500
+        peers.receive(peers.links[other.id], WriteReply(request.id, [], [], []))
+        assert request.was_heard
+    peers.tick(began_ms + 1_100, 1_000)
+    assert peers.is_up(other.id) == (is_nested and answers_others)

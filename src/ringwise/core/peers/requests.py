@@ -44,6 +44,7 @@ class Peers:
         self._unsent: list[Link] = []  # links with frames of this turn
         self.last_id = 0  # the greatest request id so far
         self._ticked_ms = 0.0
+        self._heard_ms: dict[NodeId, float] = {}  # when each peer has last answered
         self.now = TurnClock(config.max_clock_offset_ms // 2)  # all protocols share it
         # When the last of them were asked for, and when they came.
         self._slow_answers: defaultdict[NodeId, deque[tuple[float, float]]] = defaultdict(lambda: deque(maxlen=8))
@@ -155,6 +156,7 @@ class Peers:
         if peer in self._outstanding:
             receiver = self._outstanding[peer].get(answer.id) or self._background.get((peer, answer.id))
             if receiver is not None:
+                self._heard_ms[peer] = self.now.now_ms
                 receiver.answer(link, answer)
 
     def answered(self, peer: NodeId, request_id: int) -> None:
@@ -251,13 +253,20 @@ class Peers:
                 self.answered(peer, oldest.id)
                 oldest.forgotten(peer)
                 oldest_ms = self._oldest_ms(peer, requests)
-            if oldest_ms + timeout_ms < now_ms:
+            if oldest_ms + timeout_ms < now_ms and not self._waits_for_others(peer, now_ms - timeout_ms):
                 self.late.add(peer)
         self._unavailable = self.late | self.dead
         for peer in sorted(self._queues & self._unavailable):
             for window in self._windows[peer]:
                 for request in window.clear():
                     request.lost(peer)
+
+    def _waits_for_others(self, peer: NodeId, since_ms: float) -> bool:
+        """Whether the peer still answers, and owes only `nested` requests from before this time, such as steps on a busy key."""
+        sent_ms = self._windows[peer][False].sent_ms
+        return self._heard_ms.get(peer, -inf) >= since_ms and all(
+            request.nested or sent_ms(request) >= since_ms for request in self._outstanding[peer].values()
+        )
 
     def _oldest_ms(self, peer: NodeId, requests: dict[int, Request]) -> float:
         """When the oldest unanswered request was sent; infinity if there is none."""
