@@ -13,7 +13,7 @@ from tests.core.replacing import FAST
 from ringwise.core.bucket_view import BucketView
 from ringwise.core.cluster import bucket_rules
 from ringwise.core.consistency import ALL, LINEARIZABLE, LOCAL_QUORUM, QUORUM, Level
-from ringwise.core.data import versions
+from ringwise.core.data import register, versions
 from ringwise.core.data.record import alarms
 from ringwise.core.node import Node
 
@@ -269,3 +269,40 @@ def test_a_register_does_not_begin_with_a_copy_that_other_owners_lack(is_stale):
     cache.view(a).update(KEY, "append", (b"!", 100), LINEARIZABLE, heard := Heard(), 0)
     assert cache.is_acknowledged(heard)
     assert versions.value_of(heard.outcomes[0][1][1], cache.wall_ms) == (b"!" if is_stale else OLD + b"!")
+
+
+@pytest.mark.parametrize("is_counter", [False, True])
+def test_old_parts_do_not_join_a_key_that_was_deleted_evicted_and_begun_anew(is_counter):
+    cache = Cache(3)
+    a, b, c = cache.owners
+
+    def add(number):
+        if is_counter:
+            cache.update(a, "increment", number)
+        else:
+            cache.update(a, "hash_set", *hash_arguments({b"%d" % number: NEW}))
+
+    add(1)
+    cache.read(a)
+    cache.split(c)
+    cache.set(a, b"0")
+    cache.evict(a, b)
+    add(2)
+    cache.heal()
+    cache.until(cache.is_quiescent)
+    record = cache.read(c)
+    if is_counter:
+        assert versions.value_of(record, cache.wall_ms) == b"2"
+    else:
+        assert list(versions.fields(record, cache.wall_ms)) == [b"2"]
+
+
+def test_a_promise_does_not_protect_a_copy_that_an_evicted_write_has_replaced():
+    cache = Cache(3)
+    node = cache.owners[0]
+    cache.set(node, OLD)
+    promised = register.Register(b"\1" * len(register.NO_BALLOT), register.NO_BALLOT, cache.read(node))
+    cache.set(node, NEW)
+    cache.evict(node)
+    assert node.eviction.may_be_overwritten(SLOT, promised.encode())
+    assert not node.eviction.may_be_overwritten(SLOT, promised._replace(accepted=promised.promised).encode())

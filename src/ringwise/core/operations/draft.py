@@ -45,7 +45,7 @@ class Draft(Struct, eq=False):
     dots: DotSource
     clock: HybridClock
     bucket: Bucket
-    evicted_stamp: int = 0  # an absent key may have had writes up to this one (S7)
+    evicted_stamp: int | None = None  # of an absent key, if an owner that was not asked may have a copy up to it (S7)
     is_held: bool = False  # an ordinary key, which this node holds (updates.py). False: it is in a register
     # Its stamps are so far behind the clock, or else just above the record. So a SET that it has not seen is later (R11).
     lag: int = 0

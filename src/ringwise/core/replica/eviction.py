@@ -14,7 +14,7 @@ from functools import partial
 from ringwise.core.data import versions
 from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.data.record import CHECKSUM_BYTES
-from ringwise.core.data.register import is_register
+from ringwise.core.data.register import NO_BALLOT, decode, is_register
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
 
@@ -61,8 +61,11 @@ class Eviction(NodeProtocol):
         )  # V7: it may have been set back
 
     def may_be_overwritten(self, slot: int, record: bytes) -> bool:
-        """Whether this node has evicted a later write, which may have been of the same key."""
-        return not is_register(record) and versions.max_stamp(record) < self._stamps.get(slot, 0)
+        """Whether this node may have evicted a later write of the same key. A mere promise does not protect an old value."""
+        if is_register(record):
+            register = decode(record)
+            record = register.state if register.accepted == NO_BALLOT else b""
+        return bool(record) and versions.max_stamp(record) < self.may_lack_upto(slot)
 
     def evict(self, slot: int, rkey: bytes, record: bytes) -> None:
         self._dots.retire(record)  # V2: an older copy may come back from another owner

@@ -251,7 +251,7 @@ class GroupHold(Drafts):
 
     def _write(self, used: list[_Key]) -> None:
         hold, keys = self._hold, self._held
-        afters = {held: keys.with_tombstone(held, self._drafts[held.key].record) for held in used}
+        afters = {held: keys.with_tombstone(self._drafts[held.key]) for held in used}
         batch, self._open = None, 1
         for held in used:  # each may send the open batches, so all get the last one
             if afters[held] is not held.record and (batch := keys.batch_for(held, self._go_on)) is None:

@@ -67,16 +67,21 @@ class HeldKeys(NodeProtocol):
         wall_ms = self._now.wall_ms
         if is_merged:
             self._clock.follow(versions.max_stamp(record), wall_ms)
-        evicted_stamp = 0 if held.all_answered is None else self._eviction.may_lack_upto(held.slot)
+        evicted_stamp = None
+        if held.all_answered is False and not record:
+            evicted_stamp = self._eviction.may_lack_upto(held.slot)
+            self._clock.follow(evicted_stamp + 2, wall_ms)  # what the steps write is later than the tombstone
         lag = self._lag if is_exact and held.all_answered is None else 0  # S7: it has to be later than what was evicted
         return Draft(record, wall_ms, wall_ms, self._dots, self._clock, held.bucket, evicted_stamp, True, lag)
 
-    def with_tombstone(self, held: HeldKey, record: bytes) -> bytes:
-        """S7: a tombstone replaces the copy that another owner may have of an evicted key, but no newer key."""
-        if record or held.all_answered is not False:
+    def with_tombstone(self, draft: Draft) -> bytes:
+        """The record of the draft. S7: a tombstone replaces the copy that another owner may have of an evicted key, but no newer
+        key. So old members and increments do not join a key that has begun anew."""
+        record = draft.record
+        if draft.evicted_stamp is None or (record and versions.newest(record) is not None):
             return record
-        context = Context(stamp=self._eviction.may_lack_upto(held.slot))
-        return self._dots.write(b"", structs.replace(DELETE, context=context), 0)
+        tombstone = self._dots.write(b"", structs.replace(DELETE, context=Context(stamp=draft.evicted_stamp)), 0)
+        return versions.merge(record, tombstone) if record else tombstone
 
     def batch_for(self, held: HeldKey, again: Callable[[], None]) -> WriteBatch | None:
         return self.writes.batch_for(held.slot, held.rkey, held.level, False, again, held, 0, held.bucket)

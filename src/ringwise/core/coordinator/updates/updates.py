@@ -188,7 +188,7 @@ class Updates(NodeProtocol):
             hold.is_wide = True
             self._widen(hold, is_read=not found)
             return
-        after = draft.record or self._keys.with_tombstone(hold, b"")
+        after = draft.record if record else self._keys.with_tombstone(draft)
         # R2: W owners must have what the replies rest on. A write has all of a small record, but only the changes of a large one.
         confirms = (
             record and (after is record or type(record) is not bytes) and self._keys.is_on_too_few(hold, batch.need)
