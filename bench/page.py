@@ -10,12 +10,12 @@ from harness.repetitions import Compared, Repetitions
 
 from bench import scale_cost
 from bench.uses import uses
+from ringwise import __version__
 
 PAGE = "docs/reference/performance.md"
 TEMPLATE = Path(__file__).with_name("performance.md.in")
 THREE = "Ringwise, 3 nodes"
 SET_WAIT = "`SET`; Redis: `SET` and `WAIT 1`"
-TARGETS = {SET_WAIT: 1.0, "`SET … EX`": 0.55, "`INCR`": 0.35, "`HSET`": 0.30}  # of Redis's rate
 NOT_MEASURED = "Not measured in this run.\n"
 
 
@@ -52,6 +52,7 @@ def write(found: Findings, root: Path) -> None:
     rate, p99 = ("rate", "Requests a second, 50 connections", 0), ("p99_ms", "p99 in ms, 50 connections", 1)
     page = Template(TEMPLATE.read_text()).substitute(
         found.machine,
+        version=__version__,
         repetitions=found.repetitions.count,
         seconds=f"{found.repetitions.seconds:g}",
         keys=f"{found.keys:,}",
@@ -96,21 +97,10 @@ def _failures(found: list[Compared]) -> str:
 def _commands(found: list[Compared]) -> str:
     rows = []
     for each in found:
-        ratios, target = each.ratios(THREE), TARGETS[each.title]
+        ratios = each.ratios(THREE)
         rates = [f"{each.median(system, 'rate'):,.0f}" for system in each.results]
         latency = [f"{each.median(THREE, figure):.2f}" for figure in ("p50_ms", "p99_ms")]
         spread = f"{min(ratios):.2f} to {max(ratios):.2f}"
-        verdict = f"{target:.2f}, {'reached' if median(ratios) >= target else 'missed'}"
-        rows.append([each.title, *rates, *latency, str(each.failures(THREE)), f"{median(ratios):.2f}", spread, verdict])
-    headings = (
-        "command",
-        "Redis",
-        "Ringwise",
-        "p50 ms",
-        "p99 ms",
-        "failed",
-        "÷ Redis",
-        "in single repetitions",
-        "target",
-    )
+        rows.append([each.title, *rates, *latency, str(each.failures(THREE)), f"{median(ratios):.2f}", spread])
+    headings = "command", "Redis", "Ringwise", "p50 ms", "p99 ms", "failed", "÷ Redis", "in single repetitions"
     return report.markdown_table(headings, rows) if rows else NOT_MEASURED

@@ -14,8 +14,8 @@ from redis.retry import Retry
 
 ROOT = Path(__file__).parent.parent
 VERSIONS = {
-    "0f4377a": "0.1.0+0f4377a",
-    "10cd5ed": "0.1.0+10cd5ed",
+    "0f4377a": "0.1.0",
+    "10cd5ed": "0.2.0",
     "3cb55b3": "0.3.0",
 }  # as `ringwise status` shows them
 FIRST, SECOND, THIRD = RELEASES = tuple(VERSIONS)

@@ -23,7 +23,8 @@ CLI_HEAD = """# The command line
 
 A command asks one node, and any will do: `--host` and `--port`, by default 127.0.0.1:7379. A [secured](../operate/security.md)
 one needs `--password-file` and `--tls-ca`. The variables `RINGWISE_HOST`, `RINGWISE_PORT`, `RINGWISE_PASSWORD_FILE` (or
-`RINGWISE_PASSWORD`) and `RINGWISE_TLS_CA` do the same. `--json` prints [output for programs](json.md).
+`RINGWISE_PASSWORD`) and `RINGWISE_TLS_CA` do the same. `--json` prints [output for programs](json.md). All commands of `dev` take
+`--data-dir`.
 
 An error is one line on stderr, which says what to do.
 
@@ -81,7 +82,7 @@ def _command(parent: click.Context, name: str, path: str, described: set[str]) -
         else:
             described.add(row)
             rows.append(row)
-    if repeated:
+    if repeated and not (path.startswith("dev ") and repeated == ["`--data-dir`"]):
         rows.append(f"- As above: {', '.join(repeated)}.")
     if rows:
         yield "\n".join([*rows, ""])

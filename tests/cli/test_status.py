@@ -147,7 +147,7 @@ def test_versions_are_told_apart(monkeypatch):
     assert CliRunner().invoke(cli, ["--version"]).output == f"ringwise {__version__}\n" != "ringwise 0.1.0\n"
     assert f"version {__version__}," in CliRunner().invoke(status).output
     monkeypatch.setattr("ringwise.server.commands.server_info.__version__", "0.1.0")
-    assert json.loads(CliRunner().invoke(status, ["--json"]).output)["members"][0]["version"] == "0.1.0+10cd5ed"
+    assert json.loads(CliRunner().invoke(status, ["--json"]).output)["members"][0]["version"] == "0.2.0"
 
 
 def test_slots_that_are_being_copied_count_as_far_as_they_are():

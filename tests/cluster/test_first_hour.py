@@ -16,11 +16,11 @@ from .conftest import free_base
     [
         ("README.md", 5),
         ("docs/operate/datacenters.md", 14),
-        ("docs/start/first-hour.md", 26),
+        ("docs/start/first-hour.md", 24),
         ("docs/operate/resize.md", 8),
         ("docs/use/recipes.md", 24),
         ("docs/use/locks.md", 11),
-        ("docs/internals/pictures.md", 25),
+        ("docs/internals/pictures.md", 14),
     ],
 )
 def test_everything_goes_as_the_page_says(page: str, commands: int, tmp_path: Path) -> None:

@@ -1,6 +1,28 @@
-"""Plays a transcript on a cluster in one process. docs/internals/testing.md describes the commands.
+"""Plays a transcript on a cluster in one process. docs/internals/testing.md has an example.
 
 Nodes are driven only as they are in life: by clients, messages, time and their disks.
+
+Nodes a, b and c own the key k, and all keys with the tag {k}. d, e, … are its fallback nodes, in their order. Repair is off.
+After each command, messages travel until all is quiet, but no time passes. A PATH is a>b, ab>cd or a>*. Without >, as in ab, it
+means both ways between these nodes and all others.
+
+    cluster 5 hints_max=0         makes the nodes, with fields of NodeConfig
+    a> INCR k                     a new client of a sends a command, or several with ; between them. The last reply appears
+                                  when it comes; of an error, only its code
+    hold PATH, deliver [PATH]     messages wait, and go on
+    drop PATH [KIND …]            messages are lost, while their links stand
+    cut PATH, congest PATH        links break in both directions, or have a full buffer
+    heal [PATH]                   ends drop, cut and congest
+    crash a, start a [FIELD=…]    a node ends, and starts again on its disk
+    disk a STATE                  slow (it does not sync), overloaded, failed, unlistable or ok
+    move abd                      plans these owners for the slot of k
+    tick MS                       time passes
+    settle [a]                    time passes until no slot moves, and no hint or surplus copy is left; or only until a knows
+                                  that the move is over
+    trace [KIND …]                from now on, shows these kinds of messages when they arrive. Name only those that the
+                                  scenario is about
+    show [KEY]                    the copy on each node, and its numbers of hints
+    info a FIELD …                fields of INFO
 """
 
 import re

@@ -263,9 +263,7 @@ def _refusals(info: dict[str, str]) -> dict[str, dict[str, int]]:
 def _version(info: dict[str, str]) -> str:
     """Two releases call themselves 0.1.0, and need different upgrades. Only the later one knows data centres."""
     version = info["ringwise_version"]
-    if version == "0.1.0":
-        return f"{version}+{'10cd5ed' if 'datacenter' in info else '0f4377a'}"
-    return version
+    return "0.2.0" if version == "0.1.0" and "datacenter" in info else version
 
 
 def _attention(cluster: ClusterStatus) -> list[str]:

@@ -1,4 +1,4 @@
-"""Huge pages for the memtable and the cache. They allow more pipelined writes a second (docs/reference/benchmarks.md).
+"""Huge pages for the memtable and the cache. They allow a tenth to a sixth more pipelined writes a second.
 
 Each operation looks up its key among gigabytes of small objects, and every object that it reads is on another page. With pages of
 4 KiB, the processor spends as much time on address translation as on the lookup. By default, most distributions give huge pages

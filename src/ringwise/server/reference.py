@@ -25,10 +25,15 @@ two clients write one key.
 """
 # Commands of Redis that do less or something else here, so that the page shows their summaries.
 _DIFFERENT = (
-    *("asking", "client no-evict", "client no-touch", "client reply", "client tracking", "client unpause"),
-    *("cluster replicas", "config set", "dbsize", "debug sleep", "exec", "flushall", "flushdb", "keys", "lcs"),
-    *("latency histogram", "latency history", "latency latest", "memory usage", "move", "msetnx", "object encoding"),
-    *("rename", "role", "save", "script kill", "select", "set", "setbit", "slowlog get"),
+    "client reply", "client tracking", "cluster replicas", "config set", "debug sleep", "exec", "flushall", "flushdb", "keys",
+    "lcs", "latency histogram", "memory usage", "move", "msetnx", "object encoding", "rename", "role", "save", "script kill",
+    "select", "set", "slowlog get",
+)  # fmt: skip
+# The page only names these.
+_WITHOUT_EFFECT = "asking", "client no-evict", "client no-touch", "client unpause", "latency history", "latency latest"
+_FOR_TOOLS = (
+    *("rw.backup", "rw.compact", "rw.dev", "rw.dump", "rw.dumpcopy", "rw.job", "rw.members", "rw.repair", "rw.replace"),
+    *("rw.restore", "rw.ring", "rw.xdump", "rw.xload", "rw.bucket", "rw.explain", "rw.hot"),
 )
 
 
@@ -47,10 +52,14 @@ def _lines() -> Iterator[str]:
         if name not in own:
             groups.setdefault(each.group, []).append(name)
     yield from (f"| {group} | {_names(names)} |" for group, names in sorted(groups.items()))
-    for title, names in (("Commands that differ", sorted(_DIFFERENT)), ("Commands that Redis 7.2 lacks", own)):
-        yield f"\n### {title}\n"
-        yield from (f"- `{name.upper()}`: {served[name].summary}." for name in names)
-    yield ""
+    yield "\n### Commands that differ\n"
+    yield from (f"- `{name.upper()}`: {served[name].summary}." for name in sorted(_DIFFERENT))
+    yield f"- {_names([*_WITHOUT_EFFECT])}: Accepted, but change nothing and show nothing."
+    yield "\n### Commands that Redis 7.2 lacks\n"
+    sentinel = [name for name in own if name.startswith("sentinel ")]
+    yield from (f"- `{name.upper()}`: {served[name].summary}." for name in own if name not in (*_FOR_TOOLS, *sentinel))
+    yield f"- {_names(sentinel)}: See [Sentinel mode](../use/redis-clients.md#sentinel-mode)."
+    yield f"- {_names(sorted(_FOR_TOOLS))}: These serve [the command line](cli.md). `COMMAND DOCS` has their arguments.\n"
     refused = {f"{name} {each}": why for name, inner in SUBCOMMANDS.items() for each, why in inner.items()}
     refused |= {name: each.summary[len(REFUSED) :] for name, each in _by_name() if each.summary.startswith(REFUSED)}
     yield from _refused(NEVER | refused)

@@ -67,7 +67,7 @@ class Hello(msgspec.Struct, array_like=True, frozen=True, tag=1):
     peer_port: int
     stamp: int = 0  # the sender's greatest: a node that comes back may have missed a quiescence (V8)
     datagram_key: bytes = b""  # with which the sender encrypts its datagrams; empty: it does not
-    format: int = 3  # the newest of topology documents that the sender can read (T6); release 0f4377a does not tell it
+    format: int = 3  # the newest of topology documents that the sender can read (T6); release 0.1.0 does not tell it
 
 
 class Write(_Request, frozen=True, tag=2):

@@ -188,9 +188,9 @@ OBJECT = (
     _row("encoding", 3, "readonly", (2, 2, 1), key_info.object_encoding,
          "Returns raw, because values are stored as they come"),
     _row("freq", 3, "readonly", (2, 2, 1), key_info.object_freq,
-         "Refused: it needs a count of how often each key is used, which no node keeps"),
+         "Refused: it needs one count of a key's uses, and each owner sees only some of them"),
     _row("idletime", 3, "readonly", (2, 2, 1), key_info.object_idletime,
-         "Refused: it needs the time at which each key was last used, which no node keeps"),
+         "Refused: it needs the time of a key's last use, and each owner sees only some uses"),
     _row("refcount", 3, "readonly", (2, 2, 1), key_info.object_refcount, "Returns 1, because keys share no values"),
 )
 CLUSTER = (
@@ -206,7 +206,7 @@ CLUSTER = (
     _row("myid", 2, "stale", NO_KEYS, cluster.my_id, "Returns the id of this node"),
     _row("myshardid", 2, "stale", NO_KEYS, cluster.my_id, "Does what MYID does, because slots share no fixed group of owners"),
     _row("nodes", 2, "stale", NO_KEYS, cluster.nodes, "Lists all members, one in each line"),
-    _row("replicas", 3, "admin stale", NO_KEYS, cluster.replicas, "Returns nothing, because every member is a primary"),
+    _row("replicas", 3, "admin stale", NO_KEYS, cluster.replicas, "Returns nothing, because no member follows another one"),
     _row("shards", 2, ABOUT, NO_KEYS, cluster.shards, "Returns groups of slots with the same owners"),
     _row("slots", 2, ABOUT, NO_KEYS, cluster.slots, "Returns ranges of slots with their owners, a live one first"),
     _row("slaves", 3, "admin stale", NO_KEYS, cluster.replicas, "Does what REPLICAS does"),

@@ -46,11 +46,11 @@ SUBCOMMANDS: dict[str, dict[str, str]] = {
          "replicate", "reset", "saveconfig", "set-config-epoch", "setslot"),
         _AGREED,
     ),
-    "command": {"getkeysandflags": "tells how keys are locked, and nothing is locked"},
+    "command": {"getkeysandflags": "needs the access flags of keys, which Ringwise lacks; see COMMAND GETKEYS"},
     "latency": dict.fromkeys(("doctor", "graph"), "needs the latency monitor, which is off; see SLOWLOG"),
     "function": {
         **dict.fromkeys(("dump", "restore"), "uses Redis's own format; use FUNCTION LIST WITHCODE, and FUNCTION LOAD"),
-        "stats": "shows the function that runs, and a node answers no command meanwhile; see FUNCTION LIST",
+        "stats": "shows the one function that runs, and here many may run on many nodes; see FUNCTION LIST",
     },
     "memory": dict.fromkeys(
         ("doctor", "malloc-stats", "purge", "stats"), "is about an allocator of Redis's; INFO memory shows what this node uses"
