@@ -441,8 +441,9 @@ def change_members(
         if step.change == "regroup":
             sets.append(grow_sets.measure_sets("grown", list(cluster.ports.values())))
         report.say(step.title)
+        known = len(trial.failures)
         results.append(changes.run(step))
-        report.say(f"  {results[-1].seconds:.0f} s; {len(trial.failures)} failures so far")
+        report.say("\n  ".join([f"  {results[-1].seconds:.0f} s", *trial.failures[known:]]))
         if step.change == "regroup":
             sets.append(grow_sets.measure_sets("regrouped", list(cluster.ports.values())))
     figures = {"capacity": changes.capacity, "rate": changes.capacity * SHARE, "steps": results, "sets": sets}
