@@ -10,7 +10,7 @@ from scripts.generate_reference import cli_page
 
 ROOT = Path(__file__).parent.parent
 MANUAL = sorted((ROOT / "docs").rglob("*.md"))
-PAGES = [*sorted(ROOT.glob("*.md")), ROOT / "examples" / "README.md", *MANUAL]
+PAGES = [*sorted(ROOT.glob("*.md")), ROOT / "examples" / "README.md", ROOT / "tests" / "traps.md", *MANUAL]
 LINK = re.compile(r"\]\((?!https?:)([^)#\s]*)(?:#([^)\s]+))?\)")
 # The target of links such as [V5], which stands once on a page.
 TARGET = re.compile(r"^\[\w+\]: (?!https?:)([^#\s]*)(?:#(\S+))?$", re.MULTILINE)

@@ -1,4 +1,4 @@
-"""docs/internals/traps.md names a test for each trap: every one of them is there, and so is every rule and file it speaks of."""
+"""tests/traps.md names a test for each trap: every one of them is there, and so is every rule and file it speaks of."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parent.parent
-PAGE = (ROOT / "docs" / "internals" / "traps.md").read_text()
+PAGE = (ROOT / "tests" / "traps.md").read_text()
 # The rows of all tables of traps, without their heads.
 ROWS = [
     line.split(" | ") for line in PAGE.splitlines() if line.startswith("| ") and line[:6] not in ("| trap", "| --- ")
@@ -61,7 +61,7 @@ def test_each_trap_names_tests_that_are_there(row: list[str]) -> None:
 def test_rules_and_files_are_there(row: list[str]) -> None:
     protocol = (ROOT / "docs" / "internals" / "protocol.md").read_text()
     headings = re.findall(r"^### (\w+) ", protocol, re.MULTILINE)
-    for rules in re.findall(r"\[([^]]+)\]\(protocol\.md\)", row[1]):
+    for rules in re.findall(r"\[([^]]+)\]\(\.\./docs/internals/protocol\.md\)", row[1]):
         for rule in rules.split(", "):
             assert rule in headings, rule
     files = re.findall(r"`([\w/]+\.py)`", row[1])
