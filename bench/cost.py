@@ -276,6 +276,18 @@ def cases(only: Collection[str] = ()) -> dict[str, Case]:
     def limit(name: str, script: bytes) -> Callable[[str, random.Random], bytes]:
         return lambda key, _: encoded(name, script, 1, key, 600, 1)
 
+    def set_bit(name: str, size: int) -> Case:
+        """Each client has a string of its own."""
+
+        def own(key: str) -> str:
+            return f"{name}:{int(key[-4:]) % CLIENTS}"
+
+        return Case(
+            name,
+            lambda key, chance: encoded("SETBIT", own(key), chance.randrange(8 * size), chance.randrange(2)),
+            before=lambda key, _: encoded("SETBIT", own(key), 8 * size - 1, 1),
+        )
+
     put, put_expiring, get = command("SET", value), command("SET", value, "EX", 600), command("GET")
     every = {
         "SET": Case("key", put),
@@ -296,6 +308,8 @@ def cases(only: Collection[str] = ()) -> dict[str, Case]:
         "XADD": Case("log", lambda key, _: encoded("XADD", key[:-1], "*", "f", value)),
         "LPOP": Case("queue", command("LPOP"), before=command("RPUSH", *[value] * 6)),
         "script": Case("limit", limit("EVALSHA", digest_of(LIMITER)), before=limit("EVAL", LIMITER)),
+        "SETBIT": set_bit("bits", 100),
+        "SETBIT, 1 MB": set_bit("bitmap", 1_000_000),
         "SET, 12 nodes": Case("key", put, nodes=LARGE),
         "GET, 12 nodes": Case("key", get, nodes=LARGE),
         "INCR, 12 nodes": Case("counter", command("INCR"), nodes=LARGE),

@@ -43,6 +43,9 @@ from ringwise.core.data import (
     collection_sync,
     deltas,
     indexed_collection,
+    large_string,
+    pages,
+    patches,
     register,
     register_changes,
     stream_rows,
@@ -526,6 +529,39 @@ def delta() -> Decoder:
         return records.encoded(versions.merge(_collection(), data))
 
     return Decoder([DELTA], decode, IN_MESSAGE, True, _repair_checksum)
+
+
+@covers("core/data/large_string.py")
+def paged_string() -> Decoder:
+    def decode(data: bytes) -> bytes:
+        state = records.decode(_present(data))
+        assert records.decode(_present(cold_reads.checked(data))) == state
+        return records.encode(state)
+
+    def repair(data: bytes) -> bytes:
+        head, value = records.split_paged(data.ljust(9))
+        return records.paged_checksum(head, len(value), pages.hash_of(value)) + data[8:]
+
+    return Decoder([_large_string().encoded()], decode, (RecordDamaged, Dropped), True, repair)
+
+
+@covers("core/data/patches.py")
+def string_patch() -> Decoder:
+    """Bases have no checksum of their own. But a patch leads to the state that it names, or to none."""
+    before = _large_string()
+    edits = [(3, b"abc"), (pages.PAGE_BYTES - 1, b"xy"), (9_000, b"")]
+    revision = large_string.revised(None, [(before[:8], edits)], 0)
+    after = large_string.create(before.head, before.pages.edited(edits), revision)
+
+    def decode(data: bytes) -> bytes:
+        return records.encoded(_present(patches.applied(before, data)))
+
+    sample = _present(patches.since(before[:8], after))
+    return Decoder([sample], decode, (RecordDamaged, Dropped), is_right=lambda _, state: state == after.encoded())
+
+
+def _large_string() -> large_string.LargeString:
+    return large_string.create(records.encode(_state("", b"")), pages.Pages.of(b"value" * 20))
 
 
 @covers("core/data/collection_excerpts.py")

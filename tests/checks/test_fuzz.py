@@ -17,6 +17,7 @@ DECODES = re.compile(r"(msgpack|json)\.(Decoder|decode|loads)\(|unpack_from|hire
 NOT_FUZZED = {
     "core/data/dots.py": "reads records that were checked before",
     "core/operations/copy.py": "has one typed decoder, for an argument that a node has made",
+    "core/operations/string_parts.py": "reads records that were checked before",
     "server/commands/functions.py": "reads a reply that the interpreter has made",
     "server/commands/pops.py": "reads a reply that a node has made",
     "server/commands/backup.py": "has one typed decoder, and refuses all its errors",

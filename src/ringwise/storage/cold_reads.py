@@ -27,6 +27,7 @@ from ringwise.core.data.record import (
     COUNT_AT,
     FORM_AT,
     GENERAL,
+    PAGED,
     PLAIN,
     REGISTER,
     ROWS,
@@ -133,7 +134,7 @@ def _read(engine: Engine, keys: Sequence[bytes]) -> list[bytes | None]:
 
 def may_be_large_collection(record: bytes) -> bool:
     """For a record from the engine. A worker has to decode such a one (V4)."""
-    return len(record) >= INDEX_FROM_BYTES and record[FORM_AT] in (ROWS, REGISTER)
+    return len(record) >= INDEX_FROM_BYTES and record[FORM_AT] in (ROWS, REGISTER, PAGED)
 
 
 def checked(record: bytes | None) -> bytes | None:

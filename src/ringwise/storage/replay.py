@@ -2,11 +2,12 @@
 
 The log has final states, and of collections only changes (V3). Only for these does a replay read the engine. The chunks of a turn
 may have the states of a key in another order than they were made. So a record replaces the state from which it was made (its
-base), and is merged with any other.
+base), and is merged with any other. A patch of a large string waits for its base.
 """
 
 from __future__ import annotations
 
+from ringwise.core.data import patches
 from ringwise.core.data.collection_excerpts import is_excerpt
 from ringwise.core.data.deltas import from_first_form, is_first_form
 from ringwise.core.data.indexed_collection import indexed_if_large
@@ -30,6 +31,9 @@ class Replay:
         self.records = 0
         self.size_bytes = 0  # of these records with their keys
         self.collection_bytes = 0  # memory of indexed collections
+        self._early: dict[
+            bytes, list[tuple[int, bytes]]
+        ] = {}  # by row key: (slot, patch), if its base has not come yet
         self.unfinished: dict[bytes, bytes] = {}  # by row key
         for key, record in engine.unfinished():
             slot, rkey = split_storage_key(key)
@@ -50,6 +54,8 @@ class Replay:
                     stamp = record[STAMP_AT:DOT_AT]
             elif not is_excerpt(record):  # that is for other owners; this node had the record already
                 self._merge(slot, rkey, base, record)
+        for rkey in sorted(self._early.keys() & columns.rkeys) if self._early else ():
+            self._patch_again(rkey)
         self.stamp = max(self.stamp, int.from_bytes(stamp, "big"))
         self.records += len(columns.slots)
         self.size_bytes += len(chunk)
@@ -62,6 +68,9 @@ class Replay:
             if present is None:
                 return
         present = present or b""
+        if patches.is_patch(record):
+            self._patch(slot, rkey, present, record)
+            return
         if is_first_form(record):
             record = from_first_form(record, has_base=present[:CHECKSUM_BYTES] == base[:CHECKSUM_BYTES])
         if is_change(record):
@@ -78,6 +87,23 @@ class Replay:
         else:
             state = merge(b"", merge(present, record) if present and present[:CHECKSUM_BYTES] != base else record)
         self._put(slot, rkey, state)
+
+    def _patch(self, slot: int, rkey: bytes, present: bytes, patch: bytes) -> bool:
+        """Returns whether it has changed the record. If its base never comes, the key was removed or evicted since, or the log
+        has lost the end of a turn, which nobody has acknowledged."""
+        state = patches.applied(present, patch)
+        if state is not None:
+            self._put(slot, rkey, state)
+        elif not patches.is_in(present, patch):
+            self._early.setdefault(rkey, []).append((slot, patch))
+        return state is not None
+
+    def _patch_again(self, rkey: bytes) -> None:
+        changes = 1
+        while changes:
+            changes = 0
+            for slot, patch in self._early.pop(rkey, ()):
+                changes += self._patch(slot, rkey, self._tables[slot].get(rkey, b""), patch)
 
     def _put(self, slot: int, rkey: bytes, state: bytes) -> None:
         table = self._tables[slot]

@@ -17,12 +17,13 @@ from collections.abc import Collection, Iterable, Sequence
 import msgspec
 from xxhash import xxh3_64_digest
 
-from ringwise.core.data import deltas
+from ringwise.core.data import deltas, patches
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.collection_excerpts import excerpt, is_excerpt
 from ringwise.core.data.deltas import Revision
 from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed
+from ringwise.core.data.large_string import LargeString
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, STUB, UNKNOWN, Dot, Record, Sibling
 
 SENT_WHOLE_MAX = 32 * 1024  # bytes: to encode or merge a larger state would stop the event loop for milliseconds
@@ -57,6 +58,9 @@ def question(record: bytes, names: Collection[bytes] | None = None) -> bytes:
         if not record.question:
             record.question = checksum + records.pack(AboutAll(*record.progress.lists()))
         return record.question
+    if type(record) is LargeString:
+        head = records.unpack(record.head)
+        return checksum + records.pack(AboutAll(head.vector, head.cloud, []))
     if names is None:
         return checksum
     content_type, digest = "", _digest(())
@@ -76,6 +80,8 @@ def answer(record: bytes, question: bytes) -> bytes | None:
     if not isinstance(record, IndexedCollection):
         if deltas.is_delta(record):
             return deltas.as_partial_state(record)
+        if type(record) is LargeString and len(question) > CHECKSUM_BYTES:
+            return patches.for_reader(record, question[:CHECKSUM_BYTES], progress_in(question))
         return None if not record and question.startswith(UNKNOWN) else record
     if len(question) > CHECKSUM_BYTES:
         content = _question_decoder.decode(memoryview(question)[CHECKSUM_BYTES:])
@@ -188,7 +194,8 @@ def select_members(record: bytes, names: Collection[bytes]) -> bytes:
 def as_sent(base: bytes, record: bytes) -> tuple[bytes, bytes]:
     """(base, record) in a chunk: the complete state, or the changes since the base, which then has one more byte."""
     if not isinstance(record, IndexedCollection):
-        return base, record
+        patch = patches.since(base, record) if type(record) is LargeString else None
+        return (base, record) if patch is None else (base + b"\1", patch)
     last = record.revisions.last
     if last is not None and last.base == base and not record.confirmation:  # as most writes are
         return base + b"\1", last.delta
@@ -207,6 +214,8 @@ def as_sent(base: bytes, record: bytes) -> tuple[bytes, bytes]:
 
 def changes_since(base: bytes, record: bytes) -> list[bytes] | None:
     """The deltas from the state with the checksum `base` to this one, and the confirmation; None if they are not known."""
+    if type(record) is LargeString:
+        return None if (patch := patches.since(base, record)) is None else [patch] * (record[:CHECKSUM_BYTES] != base)
     if not isinstance(record, IndexedCollection):
         return None
     revisions: Sequence[Revision] | None = () if record[:CHECKSUM_BYTES] == base else record.revisions.after(base)

@@ -34,6 +34,7 @@ from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.counter import EXPIRY
 from ringwise.core.data.deltas import Revisions
 from ringwise.core.data.in_place_map import InPlaceMap
+from ringwise.core.data.large_string import as_large
 from ringwise.core.data.list_rows import ListRows
 from ringwise.core.data.or_map import Field, Kind
 from ringwise.core.data.or_set import MARK, MEMBER
@@ -264,7 +265,7 @@ def indexed_if_large(record: bytes) -> bytes:
         return records.with_collection(head, collection) if isinstance(collection, Indexed) and not has_base else record
     indexed = _index_bytes(record) if type(record) is bytes and is_worth_an_index(record) else None
     if indexed is None:
-        return record
+        return as_large(record) or record
     indexed.sort_members()
     return indexed
 

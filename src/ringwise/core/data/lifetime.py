@@ -15,7 +15,7 @@ from ringwise.core.data import versions
 from ringwise.core.data.counter import CONTRIBUTION, EXPIRY, VisibleValue, cut_in, is_session
 from ringwise.core.data.indexed_collection import as_indexed
 from ringwise.core.data.or_set import MARK, cut_of_mark, deleted_below, expired_stamp
-from ringwise.core.data.record import COUNT_AT, FORM_AT, GENERAL, PLAIN, REGISTER, Sibling, is_row
+from ringwise.core.data.record import COUNT_AT, FORM_AT, GENERAL, PAGED, PLAIN, REGISTER, Sibling, is_row
 from ringwise.core.hybrid_clock import wall_of
 
 NEVER = 1 << 64  # behind every expiry
@@ -48,6 +48,8 @@ def lifetime(record: bytes) -> Lifetime:
     form = record[FORM_AT]
     if form == PLAIN:
         return FOR_EVER
+    if form == PAGED:
+        return lifetime(records.head_of(record))
     if form == REGISTER:
         ordinary = records.state_in_register(record)
         return lifetime(ordinary) if ordinary else Lifetime(0, 0)

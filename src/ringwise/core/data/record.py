@@ -13,6 +13,7 @@
   The hot functions of `versions` and `dots` work on slices of these bytes.
 * **Rows** is a record with members of a set or fields of a hash. Its checksum is the XOR of the hash of its head (vector, cloud,
   world, partial) and the hashes of all siblings. So a change of one member does not have to hash the others (V4).
+* **Paged** is a long string that was changed in parts (large_string.py).
 * **General** is anything else.
 
 Invariants
@@ -32,9 +33,10 @@ from struct import error as struct_error
 from typing import Annotated, Any
 
 import msgspec
-from msgspec import Meta
+from msgspec import Meta, structs
 from xxhash import xxh3_64_digest, xxh3_64_intdigest
 
+from ringwise.core.data.pages import hash_of
 from ringwise.core.errors import RecordDamaged
 from ringwise.wire.frame import MALFORMED
 
@@ -60,8 +62,8 @@ EXCERPT = 6  # in frames: some members of a state (core/data/collection_excerpts
 SUPPLEMENT = 7  # what a reader lacks of a state, in pages and in the log (core/data/collection_supplement.py)
 REGISTER = 8  # the record of a linearizable key (core/data/register.py)
 REGISTER_CHANGE = 9  # in frames and in the log: such a record, with a delta in the place of its large state
-PAGED = 10  # a large string that was changed in parts
-PATCH = 11  # in frames and in the log: such changes
+PAGED = 10  # a long string that was changed in parts (core/data/large_string.py)
+PATCH = 11  # in frames and in the log: such changes (core/data/patches.py)
 
 # Offsets in a plain record, its checksum included. The vector ends, and the value starts, at DOT_AT + n * ENTRY_BYTES.
 FORM_AT = 8
@@ -71,6 +73,7 @@ DOT_AT = 18
 COUNTER_AT = 34
 OTHERS_AT = 38
 ROWS_BODY_AT = FORM_AT + 1 + CHECKSUM_BYTES
+PAGED_HEAD_AT = FORM_AT + 1 + 4  # behind its length
 
 # Offsets in the record of a linearizable key.
 BALLOT_BYTES = 18
@@ -156,7 +159,7 @@ class _Rows(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Indexed(bytes):
-    """The base of `IndexedCollection`. As bytes, it is only the checksum and the form; disks and peers get `encoded()`."""
+    """The base of `IndexedCollection` and `LargeString`. As bytes, it is only the beginning; disks and peers get `encoded()`."""
 
     encoded_size: int  # in bytes, about
     memory_size: int  # in bytes, about
@@ -311,6 +314,9 @@ def is_intact(record: bytes) -> bool:
         return digest == record[COUNT_AT:ROWS_BODY_AT] and is_intact(base) and is_intact(state)
     if record[FORM_AT] == ROWS:
         return xxh3_64_digest(record[:FORM_AT] + record[ROWS_BODY_AT:]) == record[COUNT_AT:ROWS_BODY_AT]
+    if record[FORM_AT] == PAGED:
+        head, value = split_paged(record)
+        return bool(head) and paged_checksum(head, len(value), hash_of(value)) == record[:FORM_AT]
     return xxh3_64_digest(record[FORM_AT:]) == record[:FORM_AT]
 
 
@@ -340,6 +346,9 @@ def decode(record: bytes) -> Record:
         raise RecordDamaged("its checksum does not match")
     if record[FORM_AT] == REGISTER:
         return decode(state_in_register(record))
+    if record[FORM_AT] == PAGED:
+        head, value = split_paged(record)
+        return with_value(_decode_head(head), bytes(value))
     try:
         state = unpack(record)
         has_missing = record[FORM_AT] == ROWS and record.startswith(WITH_MISSING, ROWS_BODY_AT)
@@ -393,7 +402,41 @@ def unpack(record: bytes) -> Record:
         return unpack_excerpt(record).state
     if form == REGISTER:
         return unpack(state_in_register(record))
+    if form == PAGED:
+        head, value = split_paged(record)
+        return with_value(unpack(head), bytes(value))
     raise RecordDamaged(f"form {form} is not known")
+
+
+def head_of(record: bytes) -> bytes:
+    """A paged record as an ordinary one with an empty value; any other record as it is. For all that needs no value."""
+    if not record or record[FORM_AT] != PAGED:
+        return record
+    return record[PAGED_HEAD_AT : PAGED_HEAD_AT + int.from_bytes(record[COUNT_AT:PAGED_HEAD_AT], "big")]
+
+
+def split_paged(record: bytes) -> tuple[bytes, memoryview]:
+    """The head and the value in the complete bytes of a paged record."""
+    head = head_of(record)
+    return head, memoryview(record)[PAGED_HEAD_AT + len(head) :]
+
+
+def paged_checksum(head: bytes, value_bytes: int, pages_hash: int) -> bytes:
+    return xxh3_64_digest(b"%c%b%b" % (PAGED, head, (value_bytes << 64 | pages_hash).to_bytes(16, "big")))
+
+
+def with_value(head: Record, value: bytes) -> Record:
+    """The state of a paged record."""
+    siblings = [each if each.content_type[:1] == "\0" else structs.replace(each, value=value) for each in head.siblings]
+    return structs.replace(head, siblings=siblings)
+
+
+def _decode_head(head: bytes) -> Record:
+    state = decode(head) if len(head) > FORM_AT and head[FORM_AT] in (PLAIN, GENERAL) else NOTHING
+    values = [each for each in state.siblings if each.content_type != "\0e"]  # which is an expiry
+    if len(values) != 1 or values[0].content_type[:1] == "\0" or values[0].tombstone or values[0].value:
+        raise RecordDamaged("its head has not exactly one empty value")
+    return state
 
 
 def register_head(record: bytes) -> bytes:

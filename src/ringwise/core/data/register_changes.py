@@ -2,13 +2,13 @@
 
     checksum 8 | 09 | digest 8 | promised 18 | accepted 18 | delta
 
-Checksum and digest are those of the record after the change (core/data/register.py). The delta is one of core/data/deltas.py, or
-empty if only the ballots have changed.
+Checksum and digest are those of the record after the change (core/data/register.py). The delta is one of deltas.py or
+patches.py, or empty if only the ballots have changed.
 """
 
 from __future__ import annotations
 
-from ringwise.core.data import deltas, record, register, versions
+from ringwise.core.data import deltas, patches, record, register, versions
 from ringwise.core.data.collection_sync import changes_since
 from ringwise.core.data.record import (
     ACCEPTED_AT,
@@ -47,7 +47,9 @@ def is_included(sent: bytes, record: bytes) -> bool:
 def changed(before: bytes, sent: bytes) -> bytes | None:
     """The record after a change; None if the change was made from another record."""
     state, delta = record.state_in_register(before), sent[_DELTA_AT:]
-    if delta:
+    if patches.is_patch(delta):
+        state = patches.applied(state, delta) or state
+    elif delta:
         state = versions.merge(state, delta)
     after = register.encode(sent[PROMISED_AT:ACCEPTED_AT], sent[ACCEPTED_AT:_DELTA_AT], state, b"")
     is_same = after[:FORM_AT] == sent[:FORM_AT] and after[COUNT_AT:PROMISED_AT] == sent[COUNT_AT:PROMISED_AT]

@@ -8,10 +8,10 @@ from math import isnan
 
 from ringwise.core.data import counter, hyperloglog, or_list, or_map, or_set, register, stream_rows, versions
 from ringwise.core.data import record as records
-from ringwise.core.data.record import COUNT_AT, DELTA, FORM_AT, GENERAL, PLAIN, REGISTER_BASE_AT, ROWS, Sibling
+from ringwise.core.data.record import COUNT_AT, DELTA, FORM_AT, GENERAL, PAGED, PLAIN, REGISTER_BASE_AT, ROWS, Sibling
 from ringwise.core.errors import NotANumber, RecordDamaged
 
-_STATES = {bytes([form]) for form in (PLAIN, GENERAL, ROWS)}
+_STATES = {bytes([form]) for form in (PLAIN, GENERAL, ROWS, PAGED)}
 _WITH_ANY_VALUE = {counter.EXPIRY, or_set.MEMBER}
 _CUT_BYTES = 8
 

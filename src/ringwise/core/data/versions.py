@@ -37,6 +37,7 @@ from ringwise.core.data import (
     deltas,
     hyperloglog,
     indexed_collection,
+    large_string,
 )
 from ringwise.core.data import counter as counters
 from ringwise.core.data import or_map as maps
@@ -54,6 +55,7 @@ from ringwise.core.data.record import (
     ENTRY_BYTES,
     FORM_AT,
     GENERAL,
+    PAGED,
     PLAIN,
     REGISTER,
     ROWS,
@@ -64,6 +66,7 @@ from ringwise.core.data.record import (
     alarms,
     dots_in,
     entries,
+    head_of,
 )
 from ringwise.core.data.register import NO_BALLOT, Register, decode, is_register, newer, taken_over
 from ringwise.core.errors import NotHyperLogLog, WrongType
@@ -86,7 +89,7 @@ class Write(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def seen_dots(record: bytes) -> DotSet:
-    return DotSet(as_indexed(record) or records.unpack(record))
+    return DotSet(as_indexed(record) or records.unpack(head_of(record)))
 
 
 def has_seen_all(record: bytes, other: bytes) -> bool:
@@ -116,6 +119,8 @@ def merge(a: bytes, b: bytes) -> bytes:
         return _merge_registers(a, b)
     elif b[FORM_AT] == SUPPLEMENT:
         return merge_supplement(a, b)
+    elif PAGED in (a[FORM_AT], b[FORM_AT]):
+        return large_string.merge(a, b, merge_states, merge)
     elif a[FORM_AT] >= ROWS or b[FORM_AT] >= ROWS:
         return collection_merge.merge(a, b, merge_states)
     return records.encode(merge_states(records.decode(a), records.decode(b)))
@@ -183,7 +188,7 @@ def is_partial(record: bytes) -> bool:
     indexed = as_indexed(record)
     if indexed is not None:
         return bool(indexed.partial)
-    return bool(record) and record[FORM_AT] != PLAIN and bool(records.unpack(record).partial)
+    return bool(record) and record[FORM_AT] != PLAIN and bool(records.unpack(head_of(record)).partial)
 
 
 def covers(record: bytes, other: bytes) -> bool:
@@ -378,10 +383,11 @@ def shadowing_stamp(state: bytes, record: bytes) -> int:
     value, this one replaced that of `record`, so it is no shadow. Equal stamps are decided by the actor (V6), so an equal stamp
     can hide a value.
     """
+    state = head_of(state)
     alive = values(state)
     if (shown := newest_of(alive)) is None:
         return 0
-    if shown != newest(record):
+    if (written := newest(head_of(record))) is None or shown.dot != written.dot:
         return shown.stamp if len(alive) > 1 else 0
     indexed = as_indexed(state)
     stamps = [each.stamp for each in living_versions(state) if each.content_type != counters.CONTRIBUTION]
@@ -428,7 +434,11 @@ def version_name(version: Sibling) -> str:
 def with_agreed_expiry(record: bytes, until_ms: int) -> bytes:
     """The record of a linearizable key, whose expiry is a change like any other (V10). Its value expires after `until_ms` at the
     earliest, so that no command misses it whose clock is ahead."""
-    if has_no_expiry(record) or visible_version(record, until_ms) is not None or visible_version(record, 0) is None:
+    if (
+        has_no_expiry(record)
+        or visible_version(head_of(record), until_ms) is not None
+        or visible_version(record, 0) is None
+    ):
         return record
     state = records.unpack(record)
     late = [
@@ -449,6 +459,8 @@ def is_dead(record: bytes, wall_ms: int) -> bool:
         state = records.unpack_general(record[COUNT_AT:])
     elif form == REGISTER and (inner := records.state_in_register(record)):
         return is_dead(inner, wall_ms)
+    elif form == PAGED:
+        return is_dead(head_of(record), wall_ms)
     elif (indexed := as_indexed(record)) is not None and _visible_collection(indexed, wall_ms) is not None:
         return False
     else:
@@ -463,7 +475,7 @@ def is_dead(record: bytes, wall_ms: int) -> bool:
 
 def removed_members(record: bytes, wall_ms: int) -> list[bytes]:
     """The members that do not exist, but of which a removal before `wall_ms` has left versions (core/data/or_map.py)."""
-    if not record or record[FORM_AT] < ROWS:
+    if not record or record[FORM_AT] < ROWS or record[FORM_AT] == PAGED:
         return []
     if type(record) is bytes and not any(kind.removal.encode() in record for kind in maps.KINDS.values()):
         return []
@@ -515,7 +527,7 @@ def is_live(sibling: Sibling, wall_ms: int) -> bool:
 def context_of(record: bytes) -> Context:
     """The context of a client that reads this record, which it returns with its next write of the key."""
     indexed = as_indexed(record)
-    state = records.unpack(record) if indexed is None else indexed.with_siblings([])
+    state = records.unpack(head_of(record)) if indexed is None else indexed.with_siblings([])
     return Context(state.vector, state.cloud, max_stamp(record))
 
 
@@ -614,5 +626,6 @@ def max_stamp(record: bytes) -> int:
     indexed = as_indexed(record)
     if indexed is not None:
         return indexed.totals.stamp
+    record = head_of(record)
     siblings = deltas.decode_delta(record).siblings if record[FORM_AT] == DELTA else records.unpack(record).siblings
     return max([sibling.stamp for sibling in siblings], default=0)

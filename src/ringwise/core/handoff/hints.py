@@ -35,6 +35,7 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import SLOTS, slot_of, slot_of_row
 from ringwise.core.data import record, versions
 from ringwise.core.data.collection_sync import SENT_WHOLE_MAX
+from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import (
     BUCKET_BYTES,
     HINTS,
@@ -514,4 +515,5 @@ class HintedHandoff(NodeProtocol):
 
 def _size_sent(state: bytes) -> int:
     """About the number of bytes that are sent of a state. A large collection is sent as a stub (V4)."""
-    return min(state.encoded_size, SENT_WHOLE_MAX) if isinstance(state, record.Indexed) else len(state)
+    size = record.size_of(state)
+    return min(size, SENT_WHOLE_MAX) if isinstance(state, IndexedCollection) else size

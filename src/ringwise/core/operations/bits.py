@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from ringwise.core.data.pages import Edit
 from ringwise.core.errors import ValueTooLong
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.strings import old_value, rewrite
+from ringwise.core.operations.string_parts import Text, edit, old_string
 
 GET, SET, INCRBY = range(3)
 WRAP, SAT, FAIL = range(3)  # what happens to a number that does not fit
@@ -28,7 +29,7 @@ class Access(NamedTuple):
         """The length of a string that has the whole field."""
         return (self.offset + self.width + 7) // 8
 
-    def read(self, value: bytes | bytearray) -> int:
+    def read(self, value: Text | bytearray) -> int:
         """Bits behind the end are 0."""
         return self._wrapped(self._bytes_in(value) >> self._shift)
 
@@ -59,9 +60,9 @@ class Access(NamedTuple):
     def _wrapped(self, number: int) -> int:
         return (number - self._least) % (1 << self.width) + self._least
 
-    def _bytes_in(self, value: bytes | bytearray) -> int:
+    def _bytes_in(self, value: Text | bytearray) -> int:
         start, end = self.offset // 8, self.end
-        return int.from_bytes(value[start:end].ljust(end - start, b"\0"))
+        return int.from_bytes(bytes(value[start:end]).ljust(end - start, b"\0"))
 
 
 def numbers_of(accesses: Iterable[Access]) -> list[int]:
@@ -69,16 +70,27 @@ def numbers_of(accesses: Iterable[Access]) -> list[int]:
     return [number for access in accesses for number in access]
 
 
-def change_bits(draft: Draft, bytes_max: int, *numbers: int) -> Sequence[int | None]:
+def change_bits(draft: Draft, bytes_max: int, *numbers: int, in_pages: bool = False) -> Sequence[int | None]:
     """Returns the result of each access. The string grows for each change, also for one that fails."""
     size = len(Access._fields)
     accesses = [Access(*numbers[at : at + size]) for at in range(0, len(numbers), size)]
     end = max(access.end for access in accesses if access.action != GET)
-    old = old_value(draft)
+    old, text = old_string(draft)
     if end > bytes_max:
         raise ValueTooLong(end, bytes_max)
-    value = bytearray(old.value.ljust(end, b"\0"))
-    results = [access.run(value) for access in accesses]
-    if value != old.value:
-        rewrite(draft, old, bytes(value), bytes_max)
+    changed: dict[int, int] = {}  # bytes, by their place
+    edits: list[Edit] = [(end, b"")] if end > len(text) else []
+    results = []
+    for access in accesses:
+        start, stop = access.offset // 8, access.end
+        before = text[start:stop].ljust(stop - start, b"\0")
+        if changed:
+            before = bytes(map(changed.get, range(start, stop), before))
+        field = bytearray(before)
+        results.append(access._replace(offset=access.offset % 8).run(field))
+        if field != before:
+            edits.append((start, bytes(field)))
+            changed.update(enumerate(field, start))
+    if edits:
+        edit(draft, old, text, edits, bytes_max, in_pages)
     return results

@@ -5,6 +5,7 @@ from __future__ import annotations
 from math import inf
 
 from ringwise.core.data.counter import has_expired
+from ringwise.core.data.large_string import as_large, with_head
 from ringwise.core.operations.draft import GT, LT, NX, XX, Draft
 from ringwise.core.operations.strings import DELETE_KEY
 
@@ -12,7 +13,18 @@ PLAIN = 16  # a condition of GETEX: the value must be plain
 
 
 def expire(draft: Draft, expiry_ms: int, conditions: int = 0) -> tuple[bool, bytes | None]:
-    """0: never. An expiry in the past deletes the key. Returns whether it was set, and the value."""
+    """0: never. An expiry in the past deletes the key. Returns whether it was set, and for PLAIN the value."""
+    if (large := as_large(draft.record)) is None:
+        return _expire(draft, expiry_ms, conditions)
+    draft.record = large.head  # so that the value is neither copied nor sent
+    try:
+        is_set, value = _expire(draft, expiry_ms, conditions)
+    finally:
+        draft.record = with_head(large, draft.record)
+    return is_set, large.pages[:] if value is not None and conditions & PLAIN else value
+
+
+def _expire(draft: Draft, expiry_ms: int, conditions: int) -> tuple[bool, bytes | None]:
     value = draft.string() if conditions & PLAIN else draft.visible()
     if value is None:
         return False, None

@@ -1,15 +1,13 @@
-"""Strings: DEL, SET with options, GETDEL, APPEND, SETRANGE, and changes of what was read."""
+"""Strings: DEL, SET with options, GETDEL, and changes of what was read."""
 
 from __future__ import annotations
 
 from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.counter import DELETES_EARLIER, VisibleValue, cut_tag
-from ringwise.core.data.hyperloglog import ESTIMATE
 from ringwise.core.data.or_map import HASH, Fields
-from ringwise.core.data.record import Sibling
 from ringwise.core.data.versions import Write
-from ringwise.core.errors import ContextOvertaken, ValueTooLong, WrongType
+from ringwise.core.errors import ContextOvertaken
 from ringwise.core.operations.draft import Draft
 
 DELETE = Write(value=b"", tombstone=True)  # of the versions in a context
@@ -95,35 +93,3 @@ def _current_context(draft: Draft, token: bytes) -> Context:
         raise ContextOvertaken
     check_stamp(draft, context)
     return context
-
-
-def append(draft: Draft, suffix: bytes, bytes_max: int) -> int:
-    """Returns the new length."""
-    old = old_value(draft)
-    return rewrite(draft, old, old.value + suffix, bytes_max)
-
-
-def set_range(draft: Draft, offset: int, part: bytes, bytes_max: int) -> int:
-    """Returns the new length. Zero bytes fill a gap. Without bytes, nothing changes."""
-    if not part:
-        return len((draft.string() or DELETE).value)
-    if offset + len(part) > bytes_max:
-        raise ValueTooLong(offset + len(part), bytes_max)
-    old = old_value(draft)
-    return rewrite(
-        draft, old, old.value[:offset].ljust(offset, b"\0") + part + old.value[offset + len(part) :], bytes_max
-    )
-
-
-def old_value(draft: Draft) -> Sibling | Write:
-    old = draft.string() or Write(b"", expiry_ms=draft.default_expiry_ms)
-    if old.content_type == ESTIMATE:
-        raise WrongType  # its bytes are not those that a client reads
-    return old
-
-
-def rewrite(draft: Draft, old: Sibling | Write, value: bytes, bytes_max: int) -> int:
-    if len(value) > bytes_max:
-        raise ValueTooLong(len(value), bytes_max)
-    draft.write(Write(value, old.content_type, old.flags, old.expiry_ms))
-    return len(value)

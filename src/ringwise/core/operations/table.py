@@ -25,6 +25,7 @@ from ringwise.core.operations import (
     sets,
     stream_groups,
     streams,
+    string_parts,
     strings,
 )
 from ringwise.core.operations.draft import Draft
@@ -55,7 +56,13 @@ REPLYING = {
 }  # their sink gets the packed result, and not two records that may be large
 _ALL: Sequence[Callable[..., object]] = (
     *(read, late.merge_late, late.drop_removed, expiry.expire, copy.place, copy.forget, hyperloglogs.estimate_add),
-    *(strings.put, strings.put_unless_seen, strings.put_if_current, strings.set_, strings.append, strings.set_range),
+    *(
+        strings.put,
+        strings.put_unless_seen,
+        strings.put_if_current,
+        strings.set_,
+    ),
+    *(string_parts.append, string_parts.set_range),
     *(strings.delete, strings.delete_if_current, strings.take, counters.increment, counters.increment_once),
     *(conditional.set_if, conditional.delete_if, conditional.hash_set_new),
     *(copy.move_out, sets.set_add, sets.set_remove, sets.set_pop, sets.set_store),

@@ -16,11 +16,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
-from ringwise.core.data import collection_sync, deltas, versions
+from ringwise.core.data import collection_sync, deltas, patches, versions
 from ringwise.core.data import indexed_collection as rows
 from ringwise.core.data.collection_supplement import supplement
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.record import CHECKSUM_BYTES, is_intact, size_of
+from ringwise.core.data.large_string import LargeString, is_paged
+from ringwise.core.data.record import CHECKSUM_BYTES, encoded, is_intact, size_of
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, Fetch, FetchReply, NodeId, ReadReply, encode
@@ -46,6 +47,7 @@ class MissingChanges(Request):
     rkey: bytes
     local: bytes  # the state that this node asked with
     stored: bool  # the merged state becomes this node's record
+    is_string: bool = False  # the peer has one, which it sends in one frame
     callbacks: list[Callback] = field(default_factory=list)
     impatient: list[Callback] = field(default_factory=list)  # those for which a peer waits
     id: int = 0
@@ -92,17 +94,19 @@ class CatchUp(NodeProtocol):
 
     # -- asking
 
-    def bring(self, peer: NodeId, slot: int, rkey: bytes, then: Callback, *, peer_waits: bool = False) -> None:
+    def bring(
+        self, peer: NodeId, slot: int, rkey: bytes, then: Callback, *, peer_waits: bool = False, is_string: bool = False
+    ) -> None:
         """Merges the peer's changes into this node's own record. `then` gets the merged state, or None if that has failed.
 
         `peer_waits` for an answer: `then` gets None as soon as pages are needed. Else this node would count as late.
         """
         local = self._store.find(slot, rkey)
         if local is None:
-            again = partial(self.bring, peer, slot, rkey, then, peer_waits=peer_waits)
+            again = partial(self.bring, peer, slot, rkey, then, peer_waits=peer_waits, is_string=is_string)
             self._loader.load(slot, rkey, again, lambda _error: then(None))
         else:
-            self._ask(MissingChanges(self, peer, slot, rkey, local, stored=True), then, peer_waits)
+            self._ask(MissingChanges(self, peer, slot, rkey, local, stored=True, is_string=is_string), then, peer_waits)
 
     def fetch(self, peer: NodeId, slot: int, rkey: bytes, local: bytes, then: Callback) -> None:
         """As `bring`, but for a reader: `local` is merged with the peer's changes, and is not stored."""
@@ -115,7 +119,7 @@ class CatchUp(NodeProtocol):
             then(None)
             return
         (question.impatient if peer_waits else question.callbacks).append(then)
-        if question is new and isinstance(new.local, rows.IndexedCollection):
+        if question is new and (new.is_string or isinstance(new.local, rows.IndexedCollection) or is_paged(new.local)):
             epoch, digest = self._topology.epoch, collection_sync.question(new.local)
             self._send(new, lambda id_: messages.Read(id_, epoch, False, [new.slot], [new.rkey], [digest]))
         elif question is new:
@@ -136,7 +140,7 @@ class CatchUp(NodeProtocol):
         elif collection_sync.is_stub(record := message.differing[0][1]):
             self._ask_for_page(question)
         else:
-            self._merge(question, record)
+            self._merge(question, patches.expanded(question.local, record))
 
     def _ask_for_page(self, question: MissingChanges) -> None:
         question.in_pages = True
@@ -172,7 +176,11 @@ class CatchUp(NodeProtocol):
             self.end(question, local)
         elif not is_intact(record):
             self.end(question, None)
-        elif deltas.is_delta(record) or max(size_of(local), size_of(record)) <= collection_sync.SENT_WHOLE_MAX:
+        elif (
+            deltas.is_delta(record)
+            or isinstance(record, LargeString)
+            or max(size_of(local), size_of(record)) <= collection_sync.SENT_WHOLE_MAX
+        ):
             self._merged(question, record, versions.merge(local, record))
         else:
             self._store.compute(partial(versions.merge, local, record), partial(self._merged, question, record))
@@ -202,7 +210,9 @@ class CatchUp(NodeProtocol):
             return
         merged = versions.merge(local, state)
         self._shared.late_writes.keep_replaced(rkey, merged, local)
-        if merged != local:
+        if merged != local and (is_paged(local) or is_paged(record)):
+            self._journal.store(slot, rkey, local[:CHECKSUM_BYTES], merged)
+        elif merged != local:
             base = local[:CHECKSUM_BYTES]
             # The longer base tells a replay to merge the record with the state that has this checksum.
             self._journal.store(
@@ -245,7 +255,7 @@ class CatchUp(NodeProtocol):
         elif local[:CHECKSUM_BYTES] == message.asked[:CHECKSUM_BYTES]:
             self._reply(link, message, b"")
         elif not isinstance(local, rows.IndexedCollection):
-            self._reply(link, message, local)
+            self._reply(link, message, encoded(local))
         elif key in self._in_progress or self._make_room():
             if key not in self._in_progress:
                 self._in_progress.add(key)

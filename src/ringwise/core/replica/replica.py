@@ -19,10 +19,10 @@ from typing import Any, Protocol
 from msgspec import structs
 
 from ringwise.core.cluster.ring import slot_of_row
-from ringwise.core.data import collection_excerpts, collection_sync, deltas, versions
+from ringwise.core.data import collection_excerpts, collection_sync, deltas, patches, versions
 from ringwise.core.data import indexed_collection as rows
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, is_whole_slot
-from ringwise.core.data.record import FORM_AT, REGISTER, ROWS, UNKNOWN, size_of
+from ringwise.core.data.record import FORM_AT, PAGED, REGISTER, ROWS, UNKNOWN, size_of
 from ringwise.core.data.register import NO_BALLOT, decode, is_register
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.peers import messages
@@ -34,8 +34,9 @@ from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
+PATCH_FETCHES = 2  # the first may have been under way before the patch was made
 GAP_DOTS = 64  # changes beyond a gap; fewer are probably on their way, and each of them makes every write slower
-_INDEXED_FORMS = frozenset([bytes([ROWS]), bytes([REGISTER])])
+_INDEXED_FORMS = frozenset([bytes([ROWS]), bytes([REGISTER]), bytes([PAGED])])
 _form_of: Callable[[Any], bytes] = itemgetter(slice(FORM_AT, FORM_AT + 1))
 _checksum_of: Callable[[Any], bytes] = itemgetter(slice(8))
 
@@ -119,7 +120,15 @@ class Replica(NodeProtocol):
         if reply.positions or reply.refused or not unanswered:
             self.replies.append((link, reply))
 
-    def _write_one(self, link: Link, message: Write, chunk: messages.Chunk, position: int, reply: WriteReply) -> bool:
+    def _write_one(
+        self,
+        link: Link,
+        message: Write,
+        chunk: messages.Chunk,
+        position: int,
+        reply: WriteReply,
+        fetches: int = PATCH_FETCHES,
+    ) -> bool:
         """Returns False if the record is refused, or answered later."""
         slot, rkey, record = chunk.slots[position], chunk.rkeys[position], chunk.records[position]
         if self._store.failed:
@@ -136,6 +145,16 @@ class Replica(NodeProtocol):
                 self._evict_ordinary(slot, rkey, local)
             self._refuse_ordinary(link, rkey)
             reply.refused.append((position, messages.LINEARIZABLE))
+        elif patches.is_patch(record):
+            if self._write_patch(slot, rkey, local, record, position, reply):
+                return True
+            if fetches and (local or self._topology.stores(self._peers.me, slot)):
+                retry = partial(self._write_loaded, link, message, chunk, position)
+                self._catch_up.bring(
+                    link.peer, slot, rkey, lambda state: retry(fetches - 1 if state else 0), is_string=True
+                )
+            else:  # it gets the whole string
+                reply.refused.append((position, messages.LACKING))
         elif collection_sync.is_stub(record):
             self._write_large(link, message.id, position, slot, rkey, local, record)
         elif local and record and local[:8] == chunk.bases[position] and not is_register(record):
@@ -147,6 +166,18 @@ class Replica(NodeProtocol):
                 self._merge(link, slot, rkey, local, record, position, reply.higher)
             return True
         return False
+
+    def _write_patch(
+        self, slot: int, rkey: bytes, local: bytes, patch: bytes, position: int, reply: WriteReply
+    ) -> bool:
+        """V3: returns False if this node has missed a change of the string."""
+        if (state := patches.applied(local, patch)) is not None:
+            self._journal.store(slot, rkey, local[:8], state)
+        elif not patches.is_in(local, patch):
+            return False
+        elif stamp := versions.shadowing_stamp(local, patches.head_in(patch)):
+            reply.higher.append((position, stamp))
+        return True
 
     def _evict_ordinary(self, slot: int, rkey: bytes, local: bytes) -> None:
         """S7: this node has missed a write, which the sender has evicted since. It keeps its promise, but not the old value."""
@@ -228,9 +259,11 @@ class Replica(NodeProtocol):
         if self._gap_limit.allows(rkey, self._now.now_ms):
             self._catch_up.bring(link.peer, slot, rkey, lambda _state: None)
 
-    def _write_loaded(self, link: Link, message: Write, chunk: messages.Chunk, position: int) -> None:
+    def _write_loaded(
+        self, link: Link, message: Write, chunk: messages.Chunk, position: int, fetches: int = PATCH_FETCHES
+    ) -> None:
         """The old record is in memory now. Meanwhile, the log may have failed, or the slot or the bucket may have changed."""
-        if self._write_one(link, message, chunk, position, self._late_write(link, message.id)):
+        if self._write_one(link, message, chunk, position, self._late_write(link, message.id), fetches):
             self._written(link, message.id, position)
 
     def _refusal(self, message: Write) -> int:

@@ -8,6 +8,8 @@ from typing import Annotated, TypeAlias
 
 from ringwise.core.operations import bits, strings
 from ringwise.core.operations.bits import Access
+from ringwise.core.operations.string_parts import Text
+from ringwise.server.commands.string_parts import text_at
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.parser import Key, Late, Rest, choice, integer
@@ -29,7 +31,7 @@ _Operator: TypeAlias = Annotated[Callable[[int, int], int] | None, choice(AND=an
 
 @read
 def getbit(view: View, key: Key, offset: _Offset) -> Value:
-    return Access(bits.GET, 0, 1, offset).read(view.string(key) or b"")
+    return Access(bits.GET, 0, 1, offset).read(text_at(view, key) or b"")
 
 
 @step
@@ -38,7 +40,8 @@ def setbit(view: View, key: Key, offset: _Offset, bit: _Bit) -> Value:
 
 
 def _change(view: View, key: bytes, accesses: Sequence[Access]) -> Sequence[int | None]:
-    return view.apply(key, bits.change_bits, view.node.config.value_bytes_max, *bits.numbers_of(accesses))
+    limit, in_pages = view.node.config.value_bytes_max, view.node.topology.is_upgraded
+    return view.apply(key, bits.change_bits, limit, *bits.numbers_of(accesses), in_pages=in_pages)
 
 
 def _accesses(view: View, words: Sequence[bytes]) -> list[Access]:
@@ -78,7 +81,7 @@ def _only_gets(_key: bytes, accesses: Sequence[Access]) -> bool:
 def bitfield_ro(view: View, key: Key, accesses: _Accesses) -> Value:
     if not _only_gets(key, accesses):
         raise CommandError("ERR BITFIELD_RO only supports the GET subcommand")
-    value = view.string(key) or b""
+    value = text_at(view, key) or b""
     return [access.read(value) for access in accesses]
 
 
@@ -97,7 +100,7 @@ def _counted(view: View, words: Sequence[bytes]) -> tuple[int, int, int] | None:
 
 @read
 def bitcount(view: View, key: Key, span: Late[Annotated[tuple[int, int, int] | None, Rest(_counted)]]) -> Value:
-    if (value := view.string(key)) is None or (ends := span.get()) is None:
+    if (value := text_at(view, key)) is None or (ends := span.get()) is None:
         return 0
     return _bits_in(value, _range(value, *ends)).bit_count()
 
@@ -117,7 +120,7 @@ def bitpos(
     """Without a last position, the string goes on with zeros."""
     if bit not in (0, 1):
         raise CommandError("ERR The bit argument must be 1 or 0.")
-    if (value := view.string(key)) is None:
+    if (value := text_at(view, key)) is None:
         return -bit
     first, last, unit = span.get()
     positions = _range(value, first, -1 if last is None else last, unit)
@@ -125,14 +128,14 @@ def bitpos(
     return positions.stop - found.bit_length() if found or (positions and not bit and last is None) else -1
 
 
-def _range(value: bytes, first: int, last: int, unit: int) -> range:
+def _range(value: Text, first: int, last: int, unit: int) -> range:
     """The bits from the first to the last unit, both included; negative ones count from the end."""
     size = 8 * len(value) // unit
     first, last = (max(0, each + size if each < 0 else each) for each in (first, last))
     return range(first * unit, min(size, last + 1) * unit)
 
 
-def _bits_in(value: bytes, positions: range) -> int:
+def _bits_in(value: Text, positions: range) -> int:
     """These bits as a number."""
     part = int.from_bytes(value[positions.start // 8 : (positions.stop + 7) // 8])
     return part >> -positions.stop % 8 & (1 << len(positions)) - 1

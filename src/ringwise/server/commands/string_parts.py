@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from ringwise.core.operations import strings
+from ringwise.core.operations import string_parts
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.parser import Data, Key
@@ -13,9 +13,15 @@ from ringwise.server.execute.view import View
 from ringwise.wire.replies import Value
 
 
+def text_at(view: View, key: bytes) -> string_parts.Text | None:
+    """As `view.string`, without a copy of a long one."""
+    return string_parts.text_of(view.read(key), view.wall_ms)
+
+
 @step
 def append(view: View, key: Key, suffix: Data) -> Value:
-    return view.apply(key, strings.append, suffix, view.node.config.value_bytes_max)
+    limit, in_pages = view.node.config.value_bytes_max, view.node.topology.is_upgraded
+    return view.apply(key, string_parts.append, suffix, limit, in_pages=in_pages)
 
 
 def _offset(_view: View, text: bytes) -> int:
@@ -26,18 +32,19 @@ def _offset(_view: View, text: bytes) -> int:
 
 @step
 def setrange(view: View, key: Key, offset: Annotated[int, _offset], part: Data) -> Value:
-    return view.apply(key, strings.set_range, offset, part, view.node.config.value_bytes_max)
+    limit, in_pages = view.node.config.value_bytes_max, view.node.topology.is_upgraded
+    return view.apply(key, string_parts.set_range, offset, part, limit, in_pages=in_pages)
 
 
 @read
 def strlen(view: View, key: Key) -> Value:
-    return len(view.string(key) or b"")
+    return len(text_at(view, key) or b"")
 
 
 @read
 def getrange(view: View, key: Key, first: int, last: int) -> Value:
     """From the first to the last byte, both included; negative positions count from the end."""
-    value = view.string(key) or b""
+    value = text_at(view, key) or b""
     start = max(0, first + len(value) if first < 0 else first)
     end = max(0, last + len(value) if last < 0 else last)
-    return b"" if last < first < 0 else value[start : end + 1]
+    return b"" if last < first < 0 else bytes(value[start : end + 1])

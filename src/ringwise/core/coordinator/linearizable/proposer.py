@@ -379,7 +379,8 @@ class RegisterProposer(NodeProtocol):
     def _without_expired(self, state: bytes, at_ms: int) -> bytes:
         """The expiry of a value is a change as any other, so that no owner shows it afterwards. It is no write of a client, so
         its stamp is just above the value: a late SET still takes effect (V10)."""
-        if versions.visible_version(state, 0) is None or versions.visible_version(state, at_ms):
+        head = records.head_of(state)
+        if versions.visible_version(head, 0) is None or versions.visible_version(head, at_ms):
             return state
         return self._ended(state)
 

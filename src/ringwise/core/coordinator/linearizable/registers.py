@@ -100,7 +100,7 @@ class Registers(NodeProtocol):
         record = self._store.find(slot, rkey) if self._peers.me in self._topology.serving[slot] else None
         if not record or not registers.is_register(record):
             return None
-        state = records.state_in_register(record)
+        state = records.head_of(records.state_in_register(record))
         is_valid = (
             versions.has_no_expiry(state)
             or versions.visible_version(state, self.proposer.certain_ms(state)) is not None

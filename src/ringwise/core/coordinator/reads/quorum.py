@@ -18,10 +18,11 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.coordinator.reads.batch import ReadBatch, ReadRequest
 from ringwise.core.coordinator.reads.repair import ReadRepair
-from ringwise.core.data import collection_sync, deltas, versions
+from ringwise.core.data import collection_sync, deltas, patches, versions
 from ringwise.core.data.collection_excerpts import is_excerpt, lacks_only_sums
 from ringwise.core.data.collection_sync import is_stub
-from ringwise.core.data.record import EXCERPT, FORM_AT, STUB
+from ringwise.core.data.large_string import LargeString
+from ringwise.core.data.record import EXCERPT, FORM_AT, PATCH, STUB
 from ringwise.core.errors import ReadNotAnswered
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.peers import messages
@@ -33,7 +34,7 @@ from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 FETCHES_MAX = 3  # of a large collection from one owner for one read
-_PARTS = bytes([STUB]), bytes([EXCERPT])  # forms of records
+_PARTS = bytes([STUB]), bytes([EXCERPT]), bytes([PATCH])  # forms of records
 _checksum_of = itemgetter(slice(8))
 
 
@@ -109,7 +110,9 @@ class ReadQuorum(NodeProtocol):
         """R3: reads that repair compare checksums, so that the copies agree as a whole. Others ask for what this node lacks."""
         record, names = batch.records[position], batch.names(position)
         is_checksum = (batch.repair and names is None) or (type(record) is bytes and not batch.about)
-        return record[:8] if is_checksum else collection_sync.question(record, names)
+        return (
+            record[:8] if is_checksum and type(record) is not LargeString else collection_sync.question(record, names)
+        )
 
     def ask_more(self, batch: ReadBatch, extra: int = 0) -> None:
         """Asks as many further nodes as each read needs, and `extra` ones. Fails the reads that too few nodes can answer."""
@@ -187,6 +190,10 @@ class ReadQuorum(NodeProtocol):
             )
         if message.differing:
             parts = [each for each in message.differing if each[1][FORM_AT : FORM_AT + 1] in _PARTS]
+            if parts:
+                message.differing[:] = [
+                    (at, patches.expanded(batch.records[at], each)) for at, each in message.differing
+                ]
             to_fetch = {position for position, record in parts if _is_to_fetch(batch, position, record)}
             if to_fetch:
                 self._fetch_collections(request, link, message, to_fetch)

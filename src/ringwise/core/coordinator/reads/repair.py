@@ -16,9 +16,10 @@ from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.coordinator.reads.batch import Names, ReadBatch
 from ringwise.core.data import deltas, versions
 from ringwise.core.data.collection_excerpts import is_excerpt
-from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed
+from ringwise.core.data.indexed_collection import as_indexed
 from ringwise.core.data.keys import key_of
-from ringwise.core.data.record import FORM_AT, ROWS
+from ringwise.core.data.large_string import as_large
+from ringwise.core.data.record import FORM_AT, ROWS, Indexed
 from ringwise.core.data.register import NO_BALLOT, Register, decode, is_fast, is_register, votes_needed
 from ringwise.core.errors import Failure, ReadNotAnswered
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
@@ -52,8 +53,8 @@ class ReadRepair(NodeProtocol):
         super().__init__(shared)
         self._registers = registers
         self.merged: list[MergedRecord] = []  # the write coordinator sends them at the end of the turn
-        # Large collections that this node owns no copy of. The next read asks only for what has changed since.
-        self.remote_collections: dict[bytes, IndexedCollection] = {}
+        # Large collections and strings that this node owns no copy of. The next read asks only for what has changed since.
+        self.remote_collections: dict[bytes, Indexed] = {}
         self._next_repair_ms: dict[bytes, float] = {}  # by row key, for large collections
 
     def answer(self, batch: ReadBatch, position: int) -> None:
@@ -108,7 +109,7 @@ class ReadRepair(NodeProtocol):
         return True
 
     def _keep(self, rkey: bytes, record: bytes) -> None:
-        collection = as_indexed(record)
+        collection = as_indexed(record) or as_large(record)
         if collection is None:
             return
         kept = self.remote_collections

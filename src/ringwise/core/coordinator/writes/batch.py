@@ -20,7 +20,8 @@ from ringwise.core.data import collection_sync, versions
 from ringwise.core.data.counter import is_value
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.record import CHECKSUM_BYTES, UNKNOWN, Dot
+from ringwise.core.data.large_string import LargeString
+from ringwise.core.data.record import CHECKSUM_BYTES, UNKNOWN, Dot, head_of
 from ringwise.core.data.register import is_register
 from ringwise.core.peers.batch import OPEN, BatchRequest, QuorumBatch
 from ringwise.core.peers.link import Link
@@ -82,7 +83,7 @@ class WriteBatch(QuorumBatch[WriteRequest]):
     local: bool = True  # whether this node stores the records, as an owner or as a fallback node
     is_repair: bool = False  # records that were read, and no new writes
     in_pages: bool = False  # large records, of which each owner fetches what it lacks
-    has_collections: bool = False  # indexed collections, of which only the changes are logged and sent (V3)
+    has_collections: bool = False  # or large strings, of which only the changes are logged and sent (V3)
     is_again: bool = field(init=False, default=False)  # other nodes may have these writes from an earlier batch
     rows: list[Row] = field(init=False, default_factory=list)  # the columns are made of them when the batch is closed
     bases: Sequence[bytes] = field(init=False)  # a column, too
@@ -147,7 +148,11 @@ class WriteBatch(QuorumBatch[WriteRequest]):
 def dot_of(record: bytes, actor_prefix: bytes) -> Dot | None:
     """The dot of the last write of this node in a record, if that wrote a value. The actors of a node begin with its id, and in
     this run with `actor_prefix` (V2)."""
-    own = [each for each in versions.living_versions(record) if each.actor.startswith(actor_prefix[:NODE_ID_BYTES])]
+    own = [
+        each
+        for each in versions.living_versions(head_of(record))
+        if each.actor.startswith(actor_prefix[:NODE_ID_BYTES])
+    ]
     last = max(own, key=lambda each: (each.actor.startswith(actor_prefix), each.actor, each.counter), default=None)
     return (last.actor, last.counter) if last is not None and is_value(last) else None
 
@@ -170,6 +175,8 @@ class WriteBatches(NodeProtocol):
         if isinstance(record, IndexedCollection):
             batch.has_collections = True
             state = local_record if record[:CHECKSUM_BYTES] == base else record.unconfirmed or record
+        elif type(record) is LargeString:
+            batch.has_collections = True
         if batch.local:
             self._journal.stage(slot, rkey, base, state)
         # An owner merges the record of a linearizable key, since it has promises of its own (V10).

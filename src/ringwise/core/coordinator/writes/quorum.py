@@ -20,6 +20,7 @@ from ringwise.core.coordinator.writes.shadowed import ShadowedWrites
 from ringwise.core.data import versions
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_NUMBER_BYTES, key_of
+from ringwise.core.data.large_string import LargeString
 from ringwise.core.errors import UnknownOutcome
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
@@ -154,8 +155,12 @@ class WriteQuorum(NodeProtocol):
     def _chunk(self, request: WriteRequest) -> bytes:
         """HOT"""
         batch, positions = request.batch, request.positions
-        may_offer = batch.has_collections and not request.is_far_behind
-        offered = self._to_offer(batch, request.peer, positions) if may_offer else ()
+        if request.is_far_behind:  # no patch of a large string fits its state, and it has not fetched the string
+            rows = picker(positions)(batch.rows)
+            return messages.encode_rows(
+                [(*row[:3], row[3].encoded() if type(row[3]) is LargeString else row[3]) for row in rows]
+            )
+        offered = self._to_offer(batch, request.peer, positions) if batch.has_collections else ()
         if len(positions) == len(batch.rows) and not offered:
             return batch.chunk
         pick = picker(positions)

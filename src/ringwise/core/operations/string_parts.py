@@ -1,0 +1,107 @@
+"""APPEND and SETRANGE, and what they share with SETBIT: to read and to change some bytes of a string without a copy of all."""
+
+from __future__ import annotations
+
+from typing import TypeAlias
+
+import msgspec
+
+from ringwise.core.data import large_string, patches, versions
+from ringwise.core.data.counter import EXPIRY, VisibleValue, is_value
+from ringwise.core.data.hyperloglog import ESTIMATE
+from ringwise.core.data.large_string import LargeString, as_large
+from ringwise.core.data.pages import Edit, Pages
+from ringwise.core.data.record import (
+    CHECKSUM_BYTES,
+    COUNT_AT,
+    DOT_AT,
+    ENTRY_BYTES,
+    FORM_AT,
+    GENERAL,
+    PAGED,
+    PLAIN,
+    Sibling,
+    head_of,
+    split_paged,
+)
+from ringwise.core.data.versions import Write
+from ringwise.core.errors import ValueTooLong, WrongType
+from ringwise.core.operations.draft import Draft
+
+Text: TypeAlias = bytes | memoryview | Pages  # it has a length, and slices
+
+COPIED_BYTES_MAX = 64 * 1024  # a copy of so many takes no longer than to avoid it
+
+
+class _Viewed(Sibling, frozen=True):
+    value: memoryview  # type: ignore[assignment]
+
+
+_viewing_decoder = msgspec.msgpack.Decoder(tuple[msgspec.Raw, msgspec.Raw, list[_Viewed], int, int])
+
+
+def text_of(record: bytes, wall_ms: int) -> Text | None:
+    """As `versions.value_of`."""
+    if record and record[FORM_AT] == PAGED:
+        if versions.visible_version(head_of(record), wall_ms) is None:
+            return None
+        return record.pages if isinstance(record, LargeString) else split_paged(record)[1]
+    if len(record) > COPIED_BYTES_MAX and record[FORM_AT] == PLAIN:
+        return memoryview(record)[DOT_AT + record[COUNT_AT] * ENTRY_BYTES :]
+    if len(record) > COPIED_BYTES_MAX and record[FORM_AT] == GENERAL:
+        siblings = _viewing_decoder.decode(memoryview(record)[COUNT_AT:])[2]
+        if all(each.content_type == EXPIRY or is_value(each) for each in siblings):
+            version = VisibleValue(siblings, wall_ms).version
+            return None if version is None else version.value
+    return versions.value_of(record, wall_ms)
+
+
+def append(draft: Draft, suffix: bytes, bytes_max: int, *, in_pages: bool = False) -> int:
+    """Returns the new length. `in_pages`: all members can read a paged record (T6)."""
+    old, text = old_string(draft)
+    return edit(draft, old, text, [(len(text), suffix)], bytes_max, in_pages)
+
+
+def set_range(draft: Draft, offset: int, part: bytes, bytes_max: int, *, in_pages: bool = False) -> int:
+    """Returns the new length. Zero bytes fill a gap. Without bytes, nothing changes."""
+    if not part:
+        return len(text_of(draft.record, draft.wall_ms) or b"")
+    if offset + len(part) > bytes_max:
+        raise ValueTooLong(offset + len(part), bytes_max)
+    return edit(draft, *old_string(draft), [(offset, part)], bytes_max, in_pages)
+
+
+def old_string(draft: Draft) -> tuple[Sibling | Write, bytes | Pages]:
+    """The version whose type, flags and expiry a change keeps, and its value. Raises WrongType."""
+    large = as_large(draft.record)
+    old = draft.string() if large is None else versions.visible_version(large.head, draft.wall_ms)
+    if old is None:
+        return Write(b"", expiry_ms=draft.default_expiry_ms), b""
+    if old.content_type == ESTIMATE:
+        raise WrongType  # its bytes are not those that a client reads
+    return old, old.value if large is None else large.pages
+
+
+def edit(
+    draft: Draft, old: Sibling | Write, text: bytes | Pages, edits: list[Edit], bytes_max: int, in_pages: bool
+) -> int:
+    """Writes the result of `old_string` with these edits as a new version. Returns its length. HOT"""
+    record, size = draft.record, max(len(text), *[offset + len(part) for offset, part in edits])
+    if size > bytes_max:
+        raise ValueTooLong(size, bytes_max)
+    may_be_paged = in_pages and (not record or record[FORM_AT] in (PLAIN, GENERAL, PAGED))
+    if isinstance(text, bytes) and not (may_be_paged and size >= large_string.PAGED_FROM_BYTES):
+        value = bytearray(text.ljust(size, b"\0"))
+        for offset, part in edits:
+            value[offset : offset + len(part)] = part
+        draft.write(Write(bytes(value), old.content_type, old.flags, old.expiry_ms))
+        return size
+    last = None
+    if isinstance(text, Pages) or text == patches.value_to_patch(record):  # else it has expired, or is a sum
+        before = record.last if isinstance(record, LargeString) else None
+        last = large_string.revised(before, [(record[:CHECKSUM_BYTES], edits)], size)
+    pages = text if isinstance(text, Pages) else Pages.of(text)
+    write = Write(b"", old.content_type, old.flags, old.expiry_ms)
+    head = draft.dots.write(head_of(record), write, draft.clock.issue())
+    draft.record = large_string.create(head, pages.edited(edits), last)
+    return size
