@@ -18,6 +18,8 @@ from pathlib import Path
 from harness import report, servers
 from harness.trials import Parser, Trial
 
+from checks.library_programs import PROGRAMS
+
 SCENARIOS = Path(__file__).resolve().with_name("library_scenarios")
 BUILD = SCENARIOS.parents[1] / "build" / "libraries"
 SECONDS_MAX = 120  # of one scenario
@@ -25,6 +27,7 @@ SECONDS_MAX = 120  # of one scenario
 # With all that they need beyond the extra `test`, so that pip resolves nothing.
 PACKAGES = {
     "python": """
+        Beaker==1.14.1 dogpile.cache==1.5.0 Flask-Caching==2.5.1 decorator==5.3.2 stevedore==5.10.0
         arq==0.28.0 cashews==7.6.0 channels==4.3.2 channels_redis==4.3.0 fastapi-cache2==0.2.2 Flask-Limiter==4.1.1 limits==5.8.0
         pottery==3.0.1 pyrate-limiter==4.6.0 python-engineio==4.15.3 python-redis-lock==4.0.1 python-socketio==5.20.0
         slowapi==0.1.10 walrus==0.9.8
@@ -35,6 +38,7 @@ PACKAGES = {
     "node": "connect-redis@8.0.1 express-session@1.18.1 ioredis@5.4.1 rate-limit-redis@4.2.0 redlock@5.0.0-beta.2",
 }
 ORDINARY = """
+    Beaker dogpile-cache Flask-Caching rails-cache redisson
     django-redis django-cache django-ratelimit django-waffle aiocache Flask-Session redis-py cachelib redis-dict huey cashews
     pyrate-limiter limits Flask-Limiter slowapi pottery python-socketio"""
 GROUPED = "python-redis-lock walrus channels_redis arq fastapi-cache2"
@@ -58,14 +62,16 @@ def install(name: str) -> Path:
 def result_of(library: str, ports: list[int]) -> str:
     """What the scenario prints, or its error."""
     urls = [f"redis://127.0.0.1:{port}/{int(library in GROUPED.split())}" for port in ports]
-    if library in NODE.split():
-        program, paths = ["node", SCENARIOS / "node.js"], {"NODE_PATH": str(install("node") / "node_modules")}
+    if library in PROGRAMS:
+        program, paths = PROGRAMS[library](), {}
+    elif library in NODE.split():
+        program, paths = ["node", SCENARIOS / "node.js", library], {"NODE_PATH": str(install("node") / "node_modules")}
     else:
         folders = [install(each) for each in (["arq"] if library == "arq" else []) + ["python"]]
-        program, paths = [sys.executable, SCENARIOS], {"PYTHONPATH": os.pathsep.join(map(str, folders))}
+        program, paths = [sys.executable, SCENARIOS, library], {"PYTHONPATH": os.pathsep.join(map(str, folders))}
     try:
         done = subprocess.run(
-            [*program, library, *urls],
+            [*program, *urls],
             env=os.environ | paths,
             capture_output=True,
             text=True,

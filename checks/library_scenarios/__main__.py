@@ -6,11 +6,14 @@ import json
 import sys
 
 import caches
+import large_caches
 import limiters
 import locks
 import queues
 
 name = sys.argv[1].lower().replace("-", "_")
-scenario = next(getattr(module, name) for module in (caches, limiters, locks, queues) if hasattr(module, name))
+scenario = next(
+    getattr(module, name) for module in (caches, large_caches, limiters, locks, queues) if hasattr(module, name)
+)
 urls = sys.argv[2:] * 2
 print(json.dumps(asyncio.run(scenario(urls)) if inspect.iscoroutinefunction(scenario) else scenario(urls)))

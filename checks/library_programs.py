@@ -1,0 +1,33 @@
+"""Installs the libraries of checks/libraries.py that are for Ruby or Java, and says how their scenarios run."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from collections.abc import Callable
+from functools import cache, partial
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[1]
+SCENARIOS, BUILD = ROOT / "checks" / "library_scenarios", ROOT / "build" / "libraries"
+
+
+@cache
+def ruby(file: str, *packages: str) -> list[str | Path]:
+    subprocess.run([ROOT / "scripts" / "debian-packages", "ruby", *packages], check=True)
+    return ["ruby", SCENARIOS / file]
+
+
+@cache
+def java(name: str) -> list[str | Path]:
+    """The folder of this name has a pom.xml and a Scenario.java."""
+    subprocess.run([ROOT / "scripts" / "debian-packages", "default-jdk-headless", "maven"], check=True)
+    folder = Path(shutil.copytree(SCENARIOS / name, BUILD / name, dirs_exist_ok=True))
+    subprocess.run(["mvn", "-q", "-B", "dependency:copy-dependencies"], cwd=folder, check=True)
+    return ["java", "-XX:TieredStopAtLevel=1", "-cp", folder / "target/dependency/*", folder / "Scenario.java"]
+
+
+PROGRAMS: dict[str, Callable[[], list[str | Path]]] = {
+    "rails-cache": partial(ruby, "rails_cache.rb", "ruby-activesupport", "ruby-redis"),
+    "redisson": partial(java, "redisson"),
+}

@@ -1,0 +1,50 @@
+import java.net.URI;
+import java.util.Arrays;
+import java.util.List;
+import java.util.stream.IntStream;
+import org.redisson.Redisson;
+import org.redisson.api.RBloomFilter;
+import org.redisson.config.Config;
+
+/** Redisson's Bloom filter for a million elements, which has 1.2 MB: URL URL URL. */
+public class Scenario {
+    static final int EACH = 1_000, AT_ONCE = 100;
+
+    static RBloomFilter<String> filterAt(String url) {
+        URI address = URI.create(url);
+        Config config = new Config();
+        config.useSingleServer()
+            .setAddress("redis://" + address.getAuthority())
+            .setDatabase(Integer.parseInt(address.getPath().substring(1)));
+        return Redisson.create(config).getBloomFilter("seen");
+    }
+
+    static List<String> names(String kind, int first, int count) {
+        return IntStream.range(first, first + count).mapToObj(number -> kind + number).toList();
+    }
+
+    public static void main(String[] urls) throws InterruptedException {
+        List<RBloomFilter<String>> filters = Arrays.stream(urls).map(Scenario::filterAt).toList();
+        long created = filters.stream().filter(filter -> filter.tryInit(1_000_000, 0.01)).count();
+        List<Thread> threads = IntStream.range(0, urls.length).mapToObj(client -> new Thread(() -> {
+            names("single", client * EACH, EACH).forEach(filters.get(client)::add);
+            for (int first = client * EACH; first < (client + 1) * EACH; first += AT_ONCE) {
+                filters.get(client).add(names("several", first, AT_ONCE));
+            }
+        })).toList();
+        threads.forEach(Thread::start);
+        for (Thread thread : threads) {
+            thread.join();
+        }
+        RBloomFilter<String> filter = filters.get(1);
+        int all = urls.length * EACH;
+        System.out.printf(
+            "{\"created\": %d, \"single\": %d, \"several\": %d, \"others\": %d, \"count\": %d}%n",
+            created,
+            names("single", 0, all).stream().filter(filter::contains).count(),
+            filter.contains(names("several", 0, all)),
+            filter.contains(names("other", 0, all)),
+            filter.count());
+        System.exit(0);
+    }
+}
