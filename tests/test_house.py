@@ -38,6 +38,7 @@ CORE = [
     "coordinator",
     "tombstones",
     "pubsub",
+    "events",
 ]
 COORDINATOR = ["linearizable", "reads", "writes", "keyspace", "updates"]  # the same
 ABOVE_THE_PACKAGES = {"bucket_view", "node", "previous_release", "topology_requests", "turn_end"}

@@ -223,6 +223,15 @@ class DictStore:
         accepted = [(rkey, record[:8]) for rkey, record in wanted if question.accepts(record)]
         then(accepted, len(page), until_ms if len(page) == question.limit else NEVER)
 
+    def watch_expiries(self, _is_wanted):
+        self.watched_second = 0
+
+    def find_expired(self, until_ms, then):
+        if self.watched_second < until_ms // 1000:
+            self.watched_second = until_ms // 1000
+            ends = [(self.lifetime(record).ends_ms, rkey) for rkey, record in self.records.items()]
+            then([each for each in ends if 0 < each[0] <= until_ms], until_ms)
+
     backlog = Backlog()
 
     def scrub(self, _wall_ms):

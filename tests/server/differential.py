@@ -101,6 +101,15 @@ class RealRedis:
                 replies -= 1
         return output
 
+    def send_until(self, data: bytes, end: bytes) -> bytes:
+        self._socket.sendall(data)
+        output = b""
+        while not output.endswith(end):
+            chunk = self._socket.recv(1 << 20)
+            assert chunk
+            output += chunk
+        return output
+
     def close(self) -> None:
         self._socket.close()
 

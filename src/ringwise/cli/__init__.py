@@ -24,7 +24,7 @@ INTERRUPTED = 130  # the code that shells give to a program that Ctrl-C has ende
 # By name: the module of the command. Only the one that runs is imported, so that a node starts sooner.
 COMMANDS = {
     **{name: name for name in ("serve", "dev", "status", "ring", "bucket", "explain", "hot", "repair", "replace")},
-    **{name: name for name in ("backup", "restore", "recover", "check", "compact")},
+    **{name: name for name in ("backup", "restore", "recover", "check", "compact", "events")},
     **dict.fromkeys(("get", "put", "delete"), "keys"),
     **dict.fromkeys(("export", "import"), "export_import"),
     **dict.fromkeys(("certs", "password"), "certs"),

@@ -18,9 +18,10 @@ from ringwise.core.coordinator.reads.batch import About
 from ringwise.core.coordinator.reads.explain import Explanation
 from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.coordinator.reads.recent import RecentReads
-from ringwise.core.coordinator.writes.write import WriteCoordinator
+from ringwise.core.coordinator.routes import Routes
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure
+from ringwise.core.events.publisher import KeyEvents
 from ringwise.core.operations.table import Arguments, Step, step_of
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.peers.scripts import Scripts
@@ -49,7 +50,8 @@ class NodeParts(Protocol):
     scripts: Scripts
     slices: Slices
     reads: ReadCoordinator
-    writes: WriteCoordinator
+    routes: Routes
+    events: KeyEvents
     merging: MergeFunctions
 
     def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket, /) -> None: ...
@@ -72,7 +74,7 @@ class BucketView:
         self._node, self.id, self.topology, self.now, self.dirty = node, node.id, node.topology, node.now, node.dirty
         self.config, self.rng, self.scripts = node.config, node.rng, node.scripts  # `__getattr__` is slow
         self.slices = node.slices
-        self._put, self._get = node.writes.put, node.reads.get
+        self._routes, self._get, self.events = node.routes, node.reads.get, node.events
         self.bucket = bucket
         self.recent = RecentReads(node.reads, node.store, node.topology, node.id, node.now, bucket)
 
@@ -86,7 +88,7 @@ class BucketView:
             self.recent.forget(key)
         if rules.ttl_s and not expiry_ms:
             expiry_ms = self.now.wall_ms + 1000 * rules.ttl_s
-        self._put(key, value, level, sink, index, expiry_ms, self.bucket)
+        self._routes.put(key, value, level, sink, index, expiry_ms, self.bucket)
 
     def get(self, key: bytes, level: Level, sink: Sink, index: int, *, about: About | None = None) -> None:
         if self.bucket.merge:
@@ -107,7 +109,7 @@ class BucketView:
         if write.if_current or (self.bucket.grouped and write.context is None):
             self.run(key, step_of(write), level, sink, index)
             return
-        self._node.writes.write(key, write, level, sink, index, self.bucket)
+        self._routes.write(key, write, level, sink, index, self.bucket)
 
     def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int) -> None:
         self._node.run(key, step, level, sink, index, self.bucket)

@@ -40,6 +40,8 @@ from ringwise.core.coordinator.writes.write import Put, WriteCoordinator
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.record import alarms
 from ringwise.core.data.versions import Write
+from ringwise.core.events.publisher import KeyEvents
+from ringwise.core.events.routes import EventRoutes
 from ringwise.core.gossip.liveness import Liveness
 from ringwise.core.gossip.presets import PRESETS
 from ringwise.core.gossip.readiness import Readiness
@@ -176,8 +178,12 @@ class Node:
         self.updates = Updates(shared, forming, forwarding, registers, held, reservations)
         self.reserving = self.updates.reserving
         self.exclusions = Exclusions(self.id, self.reserving)
+        self.pubsub = Broker(peers, topology, self.now, config, started_ms)
+        self.events = KeyEvents(shared, self.pubsub.publish)
+        self._event_routes = EventRoutes(shared, self.events, forwarding, self.writes, self.updates, registers)
+        self.routes = self._event_routes.routes
         steps = partial(commands, self)
-        self.forward_receiver = ForwardReceiver(shared, reads, self.writes, self.updates, registers, steps)
+        self.forward_receiver = ForwardReceiver(shared, reads, self.writes, self.routes, steps)
         self.merging = MergeFunctions(shared, self.reads, self.writes, merger or NoMerger())
         self.key_counts = KeyCounter(shared)
         self._explanations = Explanations(shared, self.hints, self.fallbacks)
@@ -194,7 +200,6 @@ class Node:
         self.tombstones = TombstoneCollector(shared, self._tombstones, self._barrier, chance)
 
         self.scripts = Scripts(peers, topology, self.now)
-        self.pubsub = Broker(peers, topology, self.now, config, started_ms)
         self.publish, self.receivers = self.pubsub.publish, self.pubsub.receivers
         self.publishing_order = PublishingOrder(self.exclusions.enter, self.pubsub)
         self.readiness = Readiness(self.id, topology, self.conditions, config, peers.is_up)
@@ -296,7 +301,7 @@ class Node:
         bucket = bucket or self.bucket
         if bucket.rules.cache_ms:
             self.view(bucket).recent.forget(key)
-        self.updates.run(key, step, level, sink, index, bucket)
+        self.routes.run(key, step, level, sink, index, bucket)
 
     def update(self, key: bytes, operation: str, arguments: Arguments, level: Level, sink: Sink, index: int) -> None:
         """The same for an operation by its name (core/operations/table.py)."""
@@ -352,6 +357,8 @@ class Node:
         self._barrier.end_turn()
         self._tombstones.end_turn()
         self.store.end_turn()
+        if self.events.letters:
+            self.events.end_turn()
         if self.pubsub.due:
             self.pubsub.end_turn()
         self.peers.flush()
@@ -402,6 +409,8 @@ class Node:
         self.surplus_copies.tick()
         self.tombstones.tick()
         self.loader.repair_scrubbed(self.now.wall_ms)
+        if self.events.letters:
+            self.events.tick()
         self.pubsub.tick()
         self.ready_probes.tick(now_ms)
         self.sentinel.tick()
@@ -477,8 +486,8 @@ class Node:
     def _apply_topology(self) -> None:
         """T5: tells all protocols of a newer document, before any operation can belong to both documents.
 
-        In this order: buckets, the store, writes, hints, reads, scans, registers; then the operations that wait for the cluster
-        to form.
+        In this order: buckets, the store, key events, writes, hints, reads, scans, registers; then the operations that wait
+        for the cluster to form.
         """
         topology, buckets = self.topology, self.buckets
         if topology.epoch == self._epoch:
@@ -495,6 +504,8 @@ class Node:
         change = TopologyChange(ended, topology.changed_max != self._changed)
         self._changed = topology.changed_max
         for protocol in (
+            self.events,
+            self._event_routes,
             self.writes,
             self.hints,
             self.reads,
@@ -511,5 +522,5 @@ class Node:
     def _serve_home(self) -> None:
         """Binds the operations on the default bucket. They need no view unless the bucket has special rules."""
         home = self.bucket
-        self.put = self.view(home).put if home.rules.ttl_s or home.rules.cache_ms else self.writes.put
+        self.put = self.view(home).put if home.rules.ttl_s or home.rules.cache_ms else self.routes.put
         self.get = self.view(home).get if home.merge or home.rules.cache_ms else self.reads.get

@@ -29,15 +29,22 @@ from ringwise.core.data.register import is_register
 from ringwise.core.handoff.hints import BUCKET as HINTS
 from ringwise.core.replica.counts import Counts
 from ringwise.core.replica.merkle_tree import MerkleTree
-from ringwise.core.replica.store_interface import DigestsCallback, DueCallback, DueQuestion, NamesCallback
+from ringwise.core.replica.store_interface import (
+    DigestsCallback,
+    DueCallback,
+    DueQuestion,
+    ExpiredCallback,
+    NamesCallback,
+)
 from ringwise.storage.cache import RecordCache
 from ringwise.storage.cold_reads import ColdReads
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.memory import MemoryEngine
 from ringwise.storage.record_page import RecordPage
 from ringwise.storage.record_search import JudgedPage, Select, checksum_if, search
-from ringwise.storage.summaries.deaths import DeathIndex
+from ringwise.storage.summaries.deaths import NO_SECOND, DeathIndex
 from ringwise.storage.summaries.due_records import DueRecords
+from ringwise.storage.summaries.expiries import Expiries
 from ringwise.storage.summaries.listings import Listings
 from ringwise.storage.summaries.summaries import Summaries
 from ringwise.storage.walk import Walks
@@ -74,6 +81,7 @@ class Records:
         self._summaries = summaries = Summaries(DeathIndex(engine, worker), self.layers, clock_ms)
         self._listings = Listings(summaries, engine, worker, self.layers, self._walks.rows, lambda: self._reads.flushes)
         self._due = DueRecords(summaries, engine, worker, self.peek_many, lambda: self._reads.flushes)
+        self._expiries: Expiries | None = None
         self._written_slots, self._written_rkeys = summaries.written_slots, summaries.written_rkeys
         self._written_before, self._written_records = summaries.written_before, summaries.written_records
 
@@ -233,6 +241,18 @@ class Records:
     def due(self, question: DueQuestion, then: DueCallback) -> None:
         """Find the records that may have something to collect (V8)."""
         self._due.find(question, then)
+
+    def watch_expiries(self, is_wanted: bool) -> None:
+        summaries = self._summaries
+        if not is_wanted:
+            self._expiries, summaries.note_expiry, summaries.deaths.kept_from = None, None, NO_SECOND
+        elif self._expiries is None:
+            self._expiries = Expiries(summaries, self._engine, self._worker, self.peek_many)
+            summaries.note_expiry = self._expiries.note
+
+    def find_expired(self, until_ms: int, then: ExpiredCallback) -> None:
+        assert self._expiries is not None
+        self._expiries.find(until_ms, then)
 
     def digests(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
         """List (row key, checksum) of all live buckets; False if too many listings wait."""

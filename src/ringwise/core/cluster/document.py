@@ -216,6 +216,7 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
     # After the removal of a data centre: the owners that may have writes which too few of the others have (T7).
     survivors: list[NodeId] = []
     libraries: list[Library] = []  # by name
+    key_events: str = ""  # as `notify-keyspace-events` shows it (core/events/setting.py)
 
     def encode(self) -> bytes:
         return _encoder.encode(self)

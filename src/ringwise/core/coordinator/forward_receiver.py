@@ -12,16 +12,15 @@ from dataclasses import dataclass, field
 
 from ringwise.core.consistency import level_named
 from ringwise.core.coordinator.forwarding import SILENT_TIMEOUTS, is_repeatable
-from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.coordinator.reads.read import ReadCoordinator
-from ringwise.core.coordinator.updates.updates import Updates
+from ringwise.core.coordinator.routes import Routes
 from ringwise.core.coordinator.writes.repeated import RepeatedWrite
 from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data import collection_sync
 from ringwise.core.data.record import size_of
 from ringwise.core.errors import Failure, NoSuchBucket, OwnersChanged, TooLate, UnknownOutcome
 from ringwise.core.operations.strings import DELETE_KEY
-from ringwise.core.operations.table import COMMANDS, Arguments, Step, names_in
+from ringwise.core.operations.table import COMMANDS, Arguments, LabelledStep, Step, names_in
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Forward, ForwardedUpdate, ForwardedWrite, ForwardReply, Outcome, encode
@@ -99,16 +98,14 @@ class ForwardReceiver(NodeProtocol):
         shared: SharedState,
         reads: ReadCoordinator,
         writes: WriteCoordinator,
-        updates: Updates,
-        registers: Registers,
+        routes: Routes,
         commands: Callable[[Arguments], Step],
     ) -> None:
         super().__init__(shared)
         self._commands = commands
         self._reads = reads
         self._writes = writes
-        self._updates = updates
-        self._registers = registers
+        self._routes = routes
         self.replies: list[_Outcomes] = []  # for the end of the turn
         self._senders: dict[bytes, _Sender] = {}
         self._paused_until_ms = 0.0
@@ -153,17 +150,17 @@ class ForwardReceiver(NodeProtocol):
                 write, stamp, blind = operation.write, operation.stamp, operation.blind
                 is_plain = write.context is None and not (write.tombstone or write.flags or write.content_type)
                 if is_plain and stamp <= self._clock.last:
-                    self._writes.put(key, write.value, level, outcomes, position, write.expiry_ms, bucket, stamp)
+                    self._routes.put_here(key, write.value, level, outcomes, position, write.expiry_ms, bucket, stamp)
                 else:
-                    self._writes.write(key, write, level, outcomes, position, bucket, stamp=stamp, blind=blind)
+                    self._routes.write_here(key, write, level, outcomes, position, bucket, stamp=stamp, blind=blind)
             else:
                 outcomes.about(position, operation)
                 name, arguments = operation.operation, operation.arguments
-                step = self._commands(arguments) if name == COMMANDS else Step(name, arguments)
+                step = self._commands(arguments) if name == COMMANDS else LabelledStep(name, arguments, operation.kind)
                 if level.linearizable:
-                    self._registers.run(key, step, outcomes, position, bucket, link.peer)
+                    self._routes.propose_here(key, step, outcomes, position, bucket, link.peer)
                 else:
-                    self._updates.run(key, step, level, outcomes, position, bucket)
+                    self._routes.run_here(key, step, level, outcomes, position, bucket)
 
     def _is_new(self, sender: _Sender, request_id: int) -> bool:
         """R1: a frame that comes twice is coordinated once."""

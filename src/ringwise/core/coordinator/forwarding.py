@@ -161,7 +161,7 @@ class Forwarding(NodeProtocol):
             sink.failed(index, error)
             return
         arguments, stamp = list(step.arguments()), self._clock.issue()
-        update = ForwardedUpdate(key, level.name.encode(), step.name, arguments, stamp, False, bucket.number)
+        update = ForwardedUpdate(key, level.name.encode(), step.name, arguments, stamp, False, bucket.number, step.kind)
         if self._waiting and ordered and isinstance(step, WideStep):
             name = bucket.group_of(key)
             others = [each for each in self._waiting if tag_of(each) == name]

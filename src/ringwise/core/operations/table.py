@@ -95,6 +95,9 @@ class Step(Struct, eq=False):
     _arguments: Arguments = ()
 
     is_several: ClassVar[bool] = False  # it names several keys (group.py), so it cannot run in a register
+    kind: ClassVar[str] = (
+        ""  # of its change, if the operation alone does not tell its key events (core/events/kinds.py)
+    )
 
     def arguments(self) -> Arguments:
         """For another node."""
@@ -113,6 +116,10 @@ class Step(Struct, eq=False):
         is_late = self.name == MERGE_LATE
         result = operation(draft, *self._arguments) if is_late else draft.apply(operation, *self._arguments)
         return msgpack.encode(result) if self.name in REPLYING else None
+
+
+class LabelledStep(Step):
+    kind: str = ""  # type: ignore[misc]
 
 
 DELETE = Step("delete")

@@ -145,6 +145,7 @@ class ForwardedUpdate(msgspec.Struct, array_like=True, frozen=True, tag=2):
     stamp: int = 0  # of the receiving node, when the client sent it
     again: bool = False  # another owner may have coordinated it before; only a delete is forwarded again
     bucket: int = 0
+    kind: str = ""  # for its key events (core/events/kinds.py)
 
 
 class Forward(_Request, frozen=True, tag=6):

@@ -120,6 +120,8 @@ class Eviction(NodeProtocol):
             if self._topology.stores(self._peers.me, victim[0]):
                 self.evict(*victim)
                 self.evicted += 1
+                if self._shared.has_key_events:
+                    self._shared.vanished.append(victim[1:])
             else:  # it may be a late write to a linearizable key, whose owners cannot evict the old value (V10)
                 store.spill(*victim[:2])
         self._keys = keys

@@ -18,6 +18,8 @@ NamesCallback: TypeAlias = Callable[[list[tuple[int, bytes]] | None, int], None]
 DigestsCallback: TypeAlias = Callable[[list[tuple[bytes, bytes]] | None, int], None]
 # (row key, checksum) of the accepted records, the number of entries that were looked at, and the time of the next one.
 DueCallback: TypeAlias = Callable[[list[tuple[bytes, bytes]], int, int], None]
+# (expiry, row key) of keys that have expired, and the time up to which all were told before.
+ExpiredCallback: TypeAlias = Callable[[list[tuple[int, bytes]], int], None]
 
 
 class DueQuestion(NamedTuple):
@@ -211,6 +213,12 @@ class Store(Protocol):
 
     def due(self, question: DueQuestion, then: DueCallback) -> None:
         """Finds records in the index of deaths (S9). They may have been replaced meanwhile. Ask one question at a time."""
+
+    def watch_expiries(self, is_wanted: bool) -> None:
+        """Turns `find_expired` on or off (R13)."""
+
+    def find_expired(self, until_ms: int, then: ExpiredCallback) -> None:
+        """Call it in each tick. `then` gets each key about a second after its expiry at most, perhaps more than once."""
 
     def scrub(self, wall_ms: int) -> list[tuple[int, bytes]]:
         """Tells the scrub the time. Returns (slot, row key) of the records that it has found damaged since the last call, with

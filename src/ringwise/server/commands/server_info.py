@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import platform
 from collections import deque
+from collections.abc import Mapping
 from fnmatch import fnmatchcase
 from functools import partial
 from itertools import islice
@@ -11,9 +12,10 @@ from struct import calcsize
 
 from ringwise import __version__
 from ringwise.core.cluster.copies import label_of
-from ringwise.core.cluster.document import NUMBERED_BUCKETS
+from ringwise.core.cluster.document import NUMBERED_BUCKETS, Document
 from ringwise.core.data.record import alarms
 from ringwise.core.errors import Failure
+from ringwise.core.events.setting import normalized, with_key_events
 from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from ringwise.core.replica.store_interface import Backlog
 from ringwise.server.commands import statistics
@@ -132,6 +134,7 @@ def _docs(each: Command) -> Value:
 
 # Redis's names of the sync modes (S3).
 APPENDFSYNC = {"periodic": "everysec", "batch": "always", "off": "no"}
+KEY_EVENTS = "notify-keyspace-events"
 _SLOW_LOG_RANGES = {"slowlog-log-slower-than": (-1, 2**63 - 1), "slowlog-max-len": (0, 1024)}
 
 
@@ -180,6 +183,10 @@ def config_set(call: Call) -> None:
             value = value.lower()
             if value not in ("yes", "no"):
                 raise CommandError(failed + "argument must be 'yes' or 'no'")
+        elif name == KEY_EVENTS:
+            if (setting := normalized(value)) is None:
+                raise CommandError(failed + "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
+            value = setting
         elif name in _SLOW_LOG_RANGES:
             least, most = _SLOW_LOG_RANGES[name]
             integer_of(value_, f"{failed}argument must be between {least} and {most} inclusive", least, most)
@@ -189,6 +196,21 @@ def config_set(call: Call) -> None:
         elif value != settings[name]:
             raise CommandError(failed + "it is set when the node starts, by options of ringwise serve")
         changes[name] = value
+
+    def decided(result: Document | Failure) -> None:
+        if isinstance(result, Failure):
+            call.fail(result)
+        else:
+            _set_on_node(call, changes)
+
+    if changes.get(KEY_EVENTS, settings[KEY_EVENTS]) == settings[KEY_EVENTS]:
+        _set_on_node(call, changes)
+    else:
+        call.hold_back_others()
+        call.node.change_buckets(partial(with_key_events, setting=changes[KEY_EVENTS]), call.client.guarded(decided))
+
+
+def _set_on_node(call: Call, changes: Mapping[str, str]) -> None:
     call.client.clients.encodings |= {name: value for name, value in changes.items() if name in ENCODING_SETTINGS}
     if "rw.multi" in changes:
         call.client.clients.multi = changes["rw.multi"] == "yes"
@@ -252,7 +274,7 @@ def _settings(call: Call) -> dict[str, str]:
         "cluster-node-timeout": str(config.request_timeout_ms),
         "proto-max-bulk-len": str(config.value_bytes_max),
         "port": str(call.client.clients.port),
-        "notify-keyspace-events": "",
+        KEY_EVENTS: document.key_events if document is not None else "",
         "slowlog-log-slower-than": str(call.client.clients.slow_log.slower_than_us),
         "slowlog-max-len": str(call.client.clients.slow_log.entries.maxlen),
         "lazyfree-lazy-user-del": "no",

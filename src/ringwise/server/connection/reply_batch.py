@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from ringwise.core.data.versions import value_of
 from ringwise.core.errors import Failure
+from ringwise.core.events.kinds import KEY_MISS
 from ringwise.core.sink import Sink
 from ringwise.server.connection.clients import Client
 from ringwise.wire.replies import BULK_HEADERS, CRLF, OK, bulk, error
@@ -47,6 +48,8 @@ class ReplyBatch(Sink):
         if value is None:
             self.replies[index] = client.null
             client.clients.plain_misses += 1
+            if client.node.events.tells_misses and self.requests:
+                client.node.events.tell(client.node.bucket, self.requests[index][1], KEY_MISS)
         else:
             client.clients.plain_hits += 1
             length = len(value)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import chain
 from typing import Any, Concatenate, NamedTuple, ParamSpec, TypeVar
 
@@ -12,9 +13,11 @@ from xxhash import xxh3_128_digest
 from ringwise.core.data import versions
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, Refused, ScriptNeedsMajority
+from ringwise.core.events.publisher import Announcement
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, NeedsMore, NoStep, WideStep
 from ringwise.core.operations.table import COMMANDS, Arguments, Step
+from ringwise.server.commands.key_events import announce, announce_misses
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import CommandTable
 from ringwise.server.execute.function import Function, function_of
@@ -78,6 +81,7 @@ class GroupView(View):
     table: CommandTable
     drafts: Drafts
     later: list[Request]  # commands without keys, which run once the step is stored
+    announcement: Announcement | None = None  # gets the key events (R13)
     is_conditional: bool = False  # a change rests on a condition that has to hold in a partition, too (R7)
     time: Value = None  # that the present script was told
     script_has_written: bool = False
@@ -96,6 +100,10 @@ class GroupView(View):
                 self.is_conditional |= function.conditional_if(*function.parse(self))
             except Failure as failure:
                 return error(failure.reply())
+        if self.announcement is not None:
+            if self.node.events.tells_misses:
+                announce_misses(self.announcement, self, self.table)
+            return announce(self.announcement, self, partial(reply_to, self, function))
         return reply_to(self, function)
 
     def read(self, key: bytes) -> bytes:
@@ -153,12 +161,16 @@ class GroupView(View):
         """Returns the mark for `undo`."""
         if self.time or self.pending_bytes:
             self.time, self.pending_bytes, self._record_bytes = None, 0, {}
+        if self.announcement is not None:
+            self.announcement.mark()
         return self.drafts.mark(), len(self.later)
 
     def undo(self, mark: tuple[int, int]) -> None:
         """Drops what was done since the mark."""
         self.drafts.undo(mark[0])
         del self.later[mark[1] :]
+        if self.announcement is not None:
+            self.announcement.undo()
 
 
 class GroupStep(WideStep):
@@ -167,6 +179,7 @@ class GroupStep(WideStep):
     _node: Node
     _table: CommandTable
     task: Task
+    announcement: Announcement | None = None
 
     @staticmethod
     def of(node: Node, table: CommandTable, task: Task) -> GroupStep:
@@ -187,6 +200,9 @@ class GroupStep(WideStep):
             drafts.now_ms if drafts.now_ms > task.sent_ms else task.sent_ms
         )  # by neither clock does a lock end early
         view = GroupView(self._node, [], 2, drafts.bucket, drafts.wall_ms, now_ms, NO_RECORDS, self._table, drafts, [])
+        if self.announcement is not None:
+            view.announcement = self.announcement
+            self.announcement.begin()
         fingerprints = {key: _fingerprint(drafts.draft(key)) for key in task.watched} if task.watched else task.watched
         replies: list[bytes] = []
         room, later, slices = REPLIES_BYTES_MAX, [], self._node.slices
@@ -208,6 +224,8 @@ class GroupStep(WideStep):
             needed = AMONG_ALL if drafts.in_register else AMONG_LOCAL
             if task.exclusion < needed:
                 drafts.undo(mark)
+                if self.announcement is not None:
+                    self.announcement.begin()
                 return NEEDS_EXCLUSION + bytes([needed])
         return replies[0] if later == [[]] and not fingerprints else msgpack.encode((fingerprints, replies, later))
 

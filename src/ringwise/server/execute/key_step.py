@@ -6,6 +6,7 @@ This is the usual case of a step on a group (group_step.py). It has a path of it
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from types import GeneratorType
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
@@ -13,8 +14,10 @@ from msgspec import msgpack
 
 from ringwise.core.data.record import encoded
 from ringwise.core.errors import Failure
+from ringwise.core.events.publisher import Announcement
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import COMMANDS, Arguments, Step
+from ringwise.server.commands.key_events import announce
 from ringwise.server.commands.unsupported import unknown_command
 from ringwise.server.execute.call import CommandTable
 from ringwise.server.execute.function import Function, function_of
@@ -82,6 +85,7 @@ class KeyStep(Step):
     sent: View  # as the node of the client saw it
     function: Function | None
     values: Sequence[Any] | None  # if this node has parsed the command already
+    announcement: Announcement | None = None  # gets its key events (R13)
 
     def arguments(self) -> Arguments:
         sent = self.sent
@@ -110,4 +114,7 @@ class KeyStep(Step):
         view = KeyView(
             sent.node, self._arguments, sent.protocol, draft.bucket, draft.wall_ms, now_ms, sent.records, draft
         )
+        if self.announcement is not None:
+            self.announcement.begin()
+            return announce(self.announcement, view, partial(reply_to, view, self.function, self.values))
         return reply_to(view, self.function, self.values)

@@ -22,9 +22,10 @@ from ringwise.core.data import versions
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, WrongType
 from ringwise.core.operations.group import NeedsMore
-from ringwise.core.operations.table import DELETE, REPLYING, Step, name_of
+from ringwise.core.operations.table import COMMANDS, DELETE, REPLYING, Step, name_of
 from ringwise.core.sink import Sink
 from ringwise.core.slices import Later
+from ringwise.server.commands.key_events import labelled
 from ringwise.server.errors import FailedAfterWrite
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import Call
@@ -210,6 +211,8 @@ class PlanView(View, Sink):
         node, level = to or self.node, level or self.call.level
         self.hold_keys()
         self.call.client.note_write(node, key, level)
+        if node.events.letters and step.name != COMMANDS and step is not DELETE:
+            step = labelled(step, self, key, node.bucket is not self.bucket)
         return partial(node.run, key, step, level)
 
     def ask(self, key: bytes, operation: Callable[..., T], *given: bytes | int) -> Plan[T]:

@@ -18,6 +18,7 @@ from typing import Any, NamedTuple, cast, overload
 
 from ringwise.core.data import versions
 from ringwise.core.data.record import EXCERPT, FORM_AT, GENERAL, PLAIN, size_of
+from ringwise.core.events.kinds import KEY_MISS
 from ringwise.core.operations.table import COMMANDS, DELETE
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import can_be
@@ -78,6 +79,8 @@ def _read(function: Function, view: PlanView, values: Sequence[Any], kind: type[
             clients.hits += 1
         else:
             clients.misses += 1
+            if view.node.events.tells_misses:
+                view.node.events.tell(view.bucket, key, KEY_MISS)
     call.reply(encoded)
     return ANSWERED
 

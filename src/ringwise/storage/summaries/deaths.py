@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from heapq import heappop, heappush, merge
 from itertools import islice
+from typing import TypeAlias
 
 import msgspec
 from xxhash import xxh3_64_digest
@@ -33,7 +34,12 @@ AGAIN_MS = 60_000  # for rows that could not be read
 _KEYS = SUMMARY_KEYS + b"d\0\0\0"
 _SECOND_BYTES = 5
 _SECOND_MAX = (1 << 8 * _SECOND_BYTES) - 1
+NO_SECOND = _SECOND_MAX + 1
 _decode = msgspec.msgpack.Decoder(list[bytes]).decode
+
+Page: TypeAlias = tuple[
+    list[bytes], list[bytes], bytes | None
+]  # row keys, the keys of their rows, and that of the next row
 
 
 class FrozenDeaths:
@@ -41,7 +47,7 @@ class FrozenDeaths:
 
     def __init__(self, entries: dict[int, dict[bytes, None]], taken: set[bytes]) -> None:
         self.first_second = min(entries, default=_SECOND_MAX)
-        self._entries = entries
+        self.entries = entries
         self._taken = taken  # keys of rows
 
     def runs(self) -> Iterator[Pairs]:
@@ -55,8 +61,8 @@ class FrozenDeaths:
         yield list(run.items())
 
     def _new_rows(self) -> Iterator[tuple[bytes, bytes]]:
-        for second in sorted(self._entries):
-            rkeys, values = iter(self._entries[second]), []
+        for second in sorted(self.entries):
+            rkeys, values = iter(self.entries[second]), []
             while some := list(islice(rkeys, ROW_KEYS)):
                 values.append(msgspec.msgpack.encode(some))
             yield from sorted((_key_of(second) + xxh3_64_digest(value), value) for value in values)
@@ -68,6 +74,7 @@ class DeathIndex:
     def __init__(self, engine: Engine, worker: Worker) -> None:
         self.now_ms = 0  # by the wall clock, about
         self.unflushed = 0  # entries that were added, and rows that were taken
+        self.kept_from = NO_SECOND  # entries from this second on are not taken: expiries.py has yet to read them
         self._engine = engine
         self._worker = worker
         self._entries: dict[int, dict[bytes, None]] = {}  # since the last flush, by second
@@ -79,8 +86,8 @@ class DeathIndex:
         self._first_flushed = _SECOND_MAX  # the least second that a flush has written since a read of the engine began
         self._again_ms = 0  # when the engine is read from its first row
 
-    def add(self, rkey: bytes, due_ms: int) -> None:
-        latest_ms = self.now_ms + (AHEAD_IN_CACHES_MS if is_memory_row(rkey) else AHEAD_MS)
+    def add(self, rkey: bytes, due_ms: int, now_ms: int = 0) -> None:
+        latest_ms = (now_ms or self.now_ms) + (AHEAD_IN_CACHES_MS if is_memory_row(rkey) else AHEAD_MS)
         second = min(_SECOND_MAX, -(-min(due_ms, latest_ms) // 1000))
         entries = self._entries.get(second)
         if entries is None:
@@ -97,13 +104,13 @@ class DeathIndex:
 
     def take(self, until_ms: int, limit: int, then: Callable[[list[bytes]], None]) -> None:
         """`then` gets about `limit` row keys that are due, the earliest first. They stay in the index until `drop_taken`."""
-        self.now_ms, last = until_ms, until_ms // 1000
+        self.now_ms, last = until_ms, min(until_ms // 1000, self.kept_from - 1)
         if 0 < self._again_ms <= until_ms:
             self._again_ms, self._next_key = 0, _KEYS
         start = self._next_key
         if start is not None and _second_in(start) <= min([last, *self._seconds[:1]]):
             self._first_flushed = _SECOND_MAX
-            self._worker.submit(partial(self._read, start, last, limit), partial(self._add_read, then))
+            self._worker.submit(partial(self.read, start, last, limit), partial(self._add_read, then))
             return
         rkeys: list[bytes] = []
         while self._seconds and self._seconds[0] <= last and len(rkeys) < limit:
@@ -142,8 +149,17 @@ class DeathIndex:
             first = _key_of(self._first_flushed)
             self._next_key = min(self._next_key or first, first)
 
-    def _read(self, start: bytes, last: int, limit: int) -> tuple[list[bytes], list[bytes], bytes | None]:
-        """In a worker: the due row keys, the keys of their rows, and the key of the next row."""
+    def between(self, first: int, last: int) -> tuple[list[bytes], bytes]:
+        """The entries of these seconds that are in memory, which stay there, and where `read` finds the others."""
+        rkeys: list[bytes] = []
+        for entries in (self._frozen.entries if self._frozen else {}, self._entries):
+            seconds = range(first, last + 1) if last - first < len(entries) else sorted(entries)
+            for second in seconds:
+                rkeys += entries.get(second, ()) if first <= second <= last else ()
+        return rkeys, _key_of(first)
+
+    def read(self, start: bytes, last: int, limit: int) -> Page:
+        """In a worker: about `limit` entries of the engine, up to the second `last`."""
         rkeys: list[bytes] = []
         keys: list[bytes] = []
         while page := self._engine.summaries(start, _key_of(_SECOND_MAX) + b"\xff" * 9, ROWS_AT_ONCE):
@@ -155,9 +171,7 @@ class DeathIndex:
             start = page[-1][0] + b"\0"
         return rkeys, keys, None
 
-    def _add_read(
-        self, then: Callable[[list[bytes]], None], read: tuple[list[bytes], list[bytes], bytes | None] | BaseException
-    ) -> None:
+    def _add_read(self, then: Callable[[list[bytes]], None], read: Page | BaseException) -> None:
         if isinstance(read, (ReadFailed, *UNDECODABLE)):  # if it lasts, the scrub adds the entries that are overdue
             self._again_ms = self._again_ms or self.now_ms + AGAIN_MS
             read = [], [], _key_of(self.now_ms // 1000 + 1)

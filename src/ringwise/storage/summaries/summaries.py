@@ -28,7 +28,7 @@ from xxhash import xxh3_64_intdigest
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, KEY_AT, POSITION_BITS, is_memory_row, key_of, position_of
-from ringwise.core.data.lifetime import lifetime
+from ringwise.core.data.lifetime import Lifetime, lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, PLAIN
 from ringwise.core.replica import counts
 from ringwise.core.replica.counts import PLAIN_KEY, SIZE_AT, Counts
@@ -55,6 +55,7 @@ class Summaries:
         self.tree = MerkleTree()
         self.buckets: dict[bytes, BucketSummary] = {}  # by prefix
         self.deaths = deaths
+        self.note_expiry: Callable[[bytes, int, Lifetime], None] | None = None  # while key events are on (expiries.py)
         self.expired = ExpiredKeys()
         self.void = VoidRows()
         self.live: frozenset[bytes] = frozenset()
@@ -233,6 +234,8 @@ class Summaries:
         bucket.count(slot, change)
         if life.due_ms < due_ms or life.lingers:
             self.deaths.add(rkey, life.look_ms)
+        if self.note_expiry is not None:
+            self.note_expiry(rkey, due_ms, life)
         if self.expired.count:
             self.expired.mark(slot, rkey, False)
         if slot == self.scrubbed_upto >> POSITION_BITS:

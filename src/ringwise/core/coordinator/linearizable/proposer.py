@@ -268,6 +268,8 @@ class RegisterProposer(NodeProtocol):
             # Before a key becomes linearizable, its expiry is that of any other key.
             expired_ms = self.certain_ms(state) if accepted != NO_BALLOT else self._now.wall_ms
             new_state = self._without_expired(state, expired_ms)
+            if new_state is not state and self._shared.has_key_events:
+                self._shared.vanished.append((key.rkey, state))
             if not ballot and new_state is not state:
                 self._change(key)
                 return

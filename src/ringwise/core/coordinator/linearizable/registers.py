@@ -80,7 +80,7 @@ class Registers(NodeProtocol):
 
     def _has_key(self, slot: int, rkey: bytes) -> bool:
         """Whether this node may be the last proposer of the key, or has got it from that one."""
-        if self._peers.me not in self._topology.serving[slot]:
+        if self._peers.me not in self._topology.serving[slot] or self._shared.has_key_events:
             return False
         return node_in(registers.ballots_in(self._store.find(slot, rkey) or b"")) == self._peers.me
 

@@ -95,7 +95,7 @@ class ReadCoordinator(NodeProtocol):
             except Failure as error:
                 sink.failed(index, error)
                 return
-        if not batch.owned and ordered:
+        if (not batch.owned or self._shared.has_key_events) and ordered:  # then an owner forwards writes, too (R13)
             again = partial(self.get, key, level, sink, index, bucket, about, ordered, raw)
             in_order = self._forwarding.read(key, bucket, sink, again)
             if in_order is None:

@@ -1,0 +1,67 @@
+"""Where writes and steps go: straight to their coordinators, or the way of key events while these are on (core/events/).
+
+Callers look the function up for each operation. So events cost no call while they are off.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Protocol, TypeAlias
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consistency import Level
+from ringwise.core.data.versions import Write
+from ringwise.core.operations.table import Step
+from ringwise.core.peers.messages import NodeId
+from ringwise.core.sink import Sink
+
+Run: TypeAlias = Callable[[bytes, Step, Level, Sink, int, Bucket], None]  # `Updates.run`
+Propose: TypeAlias = Callable[[bytes, Step, Sink, int, Bucket, NodeId], None]  # `Registers.run`
+
+
+class PutIn(Protocol):
+    """`WriteCoordinator.put`"""
+
+    def __call__(
+        self,
+        key: bytes,
+        value: bytes,
+        level: Level,
+        sink: Sink,
+        index: int,
+        expiry_ms: int = 0,
+        bucket: Bucket | None = None,
+        stamp: int = 0,
+    ) -> None: ...
+
+
+class WriteIn(Protocol):
+    """`WriteCoordinator.write`"""
+
+    def __call__(
+        self,
+        key: bytes,
+        write: Write,
+        level: Level,
+        sink: Sink,
+        index: int,
+        bucket: Bucket,
+        /,
+        *,
+        stamp: int = 0,
+        blind: bool = False,
+    ) -> None: ...
+
+
+@dataclass(eq=False, slots=True, init=False)
+class Routes:
+    # For the clients of this node.
+    put: PutIn
+    write: WriteIn
+    run: Run
+    # For what other nodes have forwarded.
+    put_here: PutIn
+    write_here: WriteIn
+    run_here: Run
+    propose_here: Propose

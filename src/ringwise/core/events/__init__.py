@@ -1,0 +1,1 @@
+"""Key events: messages about the changes of keys (R13)."""

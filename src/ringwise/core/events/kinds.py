@@ -1,0 +1,120 @@
+"""The kinds of change, and the events that each has in Redis 7.2.
+
+A command declares the kind of its change for each key (server/commands/key_events.py). Whether there is an event follows from a
+*look* at the key before and after, so operations know nothing of events.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple, TypeAlias
+
+from ringwise.core.data import or_map, or_set, versions
+from ringwise.core.data.record import CHECKSUM_BYTES, Sibling
+
+# What has to differ for an event. It gets the record of a key that exists, what that shows, the time, and the command line.
+Measure: TypeAlias = Callable[[bytes, Sibling, int, Sequence[bytes]], object]
+Event: TypeAlias = tuple[str, bytes]  # the letter of its class, and its name
+
+NEW, DEL, EXPIRE, PERSIST = ("n", b"new"), ("g", b"del"), ("g", b"expire"), ("g", b"persist")
+EXPIRED, EVICTED, KEY_MISS = ("x", b"expired"), ("e", b"evicted"), ("m", b"keymiss")
+
+
+def written(record: bytes, *_: object) -> object:
+    return record[:CHECKSUM_BYTES]
+
+
+def always(*_: object) -> object:
+    return object()
+
+
+def _size(record: bytes, shown: Sibling, wall_ms: int, _line: object) -> object:
+    """To add a member again is a write here, but no change in Redis."""
+    if shown.content_type == or_set.MEMBER:
+        return len(versions.members(record, wall_ms) or ())
+    kind = or_map.KINDS.get(shown.content_type)
+    return kind and versions.fields_in(kind, record, wall_ms).count
+
+
+def _scores(record: bytes, _shown: Sibling, wall_ms: int, line: Sequence[bytes]) -> object:
+    scores = versions.scores(record, wall_ms) or {}
+    return list(map(scores.get, line[2:])) if line else written(record)
+
+
+def _value(_record: bytes, shown: Sibling, *_: object) -> object:
+    return shown.value
+
+
+class Kind(NamedTuple):
+    event: Event
+    measure: Measure = written
+    ends_with: tuple[Event, ...] | None = None  # if the key is gone; None: the event, and then `del`
+    is_new: bool = False  # Redis deletes a key that is in the way
+    sets_expiry: bool = False
+
+    def look(self, record: bytes, wall_ms: int, line: Sequence[bytes] = ()) -> Look | None:
+        """None if the key is absent."""
+        shown = versions.visible_version(record, wall_ms)
+        return None if shown is None else Look(self.measure(record, shown, wall_ms, line), shown.expiry_ms)
+
+    def events(self, before: Look | None, after: Look | None) -> list[Event]:
+        if after is None:
+            return [] if before is None else list(self.ends_with or (self.event, DEL))
+        if before is not None and (before.measured == after.measured or self.ends_with == (self.event,)):
+            return []
+        event = PERSIST if self.event == EXPIRE and not after.expiry_ms else self.event
+        return [NEW] * (before is None or self.is_new) + [event] + [EXPIRE] * (self.sets_expiry and after.expiry_ms > 0)
+
+
+class Look(NamedTuple):
+    measured: object
+    expiry_ms: int
+
+
+def of_class(letter: str, names: str, measure: Measure = written, *, replaces: bool = False) -> dict[str, Kind]:
+    """Kinds that have the names of their events. `replaces`: an empty result is only a `del`."""
+    return {name: Kind((letter, name.encode()), measure, (DEL,) if replaces else None) for name in names.split()}
+
+
+def _removal(name: bytes) -> Kind:
+    return Kind(("g", name), ends_with=(("g", name),))
+
+
+# Nodes forward these names with an operation (T6).
+KINDS: dict[str, Kind] = {
+    **{name: _removal(name.encode()) for name in ("del", "rename_from", "move_from")},
+    **{name: Kind(("g", name.encode()), is_new=True) for name in ("rename_to", "move_to", "copy_to")},
+    **of_class("g", "expire", replaces=True),
+    "set": Kind(("$", b"set"), ends_with=(DEL,), sets_expiry=True),
+    "set_value": Kind(("$", b"set"), ends_with=(DEL,)),
+    "pfmerge": Kind(("$", b"pfadd"), always),
+    **of_class("$", "setrange"),
+    **of_class("$", "append incrby incrbyfloat", always),
+    **of_class("$", "setbit pfadd", _value),
+    **of_class("l", "lpush rpush lpop rpop linsert lrem"),
+    **of_class("l", "lset ltrim", always),
+    **of_class("s", "sadd srem spop", _size),
+    **of_class("s", "sinterstore sunionstore sdiffstore", replaces=True),
+    **of_class("h", "hset"),
+    **of_class("h", "hincrby hincrbyfloat", always),
+    **of_class("h", "hdel", _size),
+    **of_class("z", "zadd zincr", _scores),
+    **of_class("z", "zrem zpopmin zpopmax zremrangebyscore zremrangebyrank zremrangebylex", _size),
+    **of_class("z", "zinterstore zunionstore zdiffstore zrangestore", replaces=True),
+}
+
+# The kinds of the operations that come without one, such as those of HTTP requests (core/operations/table.py).
+OF_OPERATIONS = {
+    **dict.fromkeys(("put", "put_if_current", "set", "set_if"), "set"),
+    **dict.fromkeys(("delete", "delete_if_current", "delete_if", "take"), "del"),
+    **dict.fromkeys(("increment", "increment_once"), "incrby"),
+    **dict.fromkeys(("hash_set", "hash_set_new"), "hset"),
+    "expire": "expire",
+    "set_add": "sadd",
+    "set_remove": "srem",
+    "hash_increment": "hincrby",
+    "hash_remove": "hdel",
+    "score_set": "zadd",
+    "score_increment": "zincr",
+    "score_remove": "zrem",
+}

@@ -1,0 +1,191 @@
+"""The way of writes and steps while key events are on (R13).
+
+    any node ─▶ the first live owner of the key ─▶ the usual coordinator, with an announcement as its sink (publisher.py)
+
+One node coordinates all changes of a key, so it knows their order and what each has found, and its messages stay in that order.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from msgspec import structs
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consistency import Level
+from ringwise.core.coordinator.forwarding import Forwarding
+from ringwise.core.coordinator.linearizable.registers import Registers
+from ringwise.core.coordinator.routes import Routes
+from ringwise.core.coordinator.updates.updates import Updates
+from ringwise.core.coordinator.writes.write import WriteCoordinator
+from ringwise.core.data.register import is_register
+from ringwise.core.data.versions import Write
+from ringwise.core.events.kinds import KINDS, OF_OPERATIONS, Look
+from ringwise.core.events.publisher import Announcement, KeyEvents
+from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.table import COMMANDS, Step, step_of
+from ringwise.core.peers.messages import ForwardedWrite, NodeId
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.sink import Sink
+
+
+class _AnnouncedOperation(Step, kw_only=True):
+    kind: str  # type: ignore[misc]
+    key: bytes
+    announcement: Announcement
+
+    def run(self, draft: Draft) -> bytes | None:
+        kind, announcement = KINDS[self.kind], self.announcement
+        announcement.begin()
+        if (before := kind.look(draft.record, draft.wall_ms)) is None:
+            announcement.finds_absent(self.key, draft.record)
+        outcome = super().run(draft)
+        announcement.add(self.key, kind.events(before, kind.look(draft.record, draft.wall_ms)))
+        return outcome
+
+
+class EventRoutes(NodeProtocol):
+    """Sets the node's `routes` for each topology document."""
+
+    def __init__(
+        self,
+        shared: SharedState,
+        events: KeyEvents,
+        forwarding: Forwarding,
+        writes: WriteCoordinator,
+        updates: Updates,
+        registers: Registers,
+    ) -> None:
+        super().__init__(shared)
+        self._events, self._forwarding = events, forwarding
+        self._writes, self._updates, self._registers = writes, updates, registers
+        self.routes = Routes()
+        self.apply_topology(TopologyChange(frozenset(), False))
+
+    def apply_topology(self, change: TopologyChange) -> None:
+        routes = self.routes
+        if self._events.letters:
+            routes.put, routes.write, routes.run = self._put, self._write, self._run
+            routes.put_here, routes.write_here, routes.run_here = self._put_here, self._write_here, self._run_here
+            routes.propose_here = self._propose_here
+        else:
+            routes.put = routes.put_here = self._writes.put
+            routes.write = routes.write_here = self._writes.write
+            routes.run = routes.run_here = self._updates.run
+            routes.propose_here = self._registers.run
+
+    # -- at the node of the client
+
+    def _is_for_another(self, slot: int, level: Level) -> bool:
+        """Whether forwarding chooses an owner that comes before this node. Registers find their first owner themselves."""
+        topology = self._topology
+        owners = topology.local[slot] if topology.spans_datacenters else topology.serving[slot]
+        return not level.linearizable and next(filter(self._peers.is_up, owners), None) not in (None, self._peers.me)
+
+    def _put(
+        self,
+        key: bytes,
+        value: bytes,
+        level: Level,
+        sink: Sink,
+        index: int,
+        expiry_ms: int = 0,
+        bucket: Bucket | None = None,
+        stamp: int = 0,
+    ) -> None:
+        self._write(key, Write(value, "", 0, expiry_ms), level, sink, index, bucket or self._buckets.home, stamp=stamp)
+
+    def _write(
+        self,
+        key: bytes,
+        write: Write,
+        level: Level,
+        sink: Sink,
+        index: int,
+        bucket: Bucket,
+        *,
+        stamp: int = 0,
+        blind: bool = False,
+    ) -> None:
+        slot, blind = bucket.slot_of(key), blind or (write.context is None and not write.tombstone)
+        if not self._is_for_another(slot, level):
+            self._write_here(key, write, level, sink, index, bucket, stamp=stamp, blind=blind)
+            return
+        again = partial(self._write, key, write, level, sink, index, bucket)
+        if self._writes.batch_for(slot, bucket.row_key(key), level, blind, again, sink, index, bucket) is not None:
+            forwarded = ForwardedWrite(
+                key, level.name.encode(), self._clock.issue(), write, blind, False, bucket.number
+            )
+            self._forwarding.send(forwarded, slot, sink, index)
+
+    def _run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
+        if self._is_for_another(bucket.slot_of(key), level):
+            self._forwarding.send_step(key, step, level, sink, index, bucket)
+        else:
+            self._run_here(key, step, level, sink, index, bucket)
+
+    # -- at the coordinator
+
+    def _put_here(
+        self,
+        key: bytes,
+        value: bytes,
+        level: Level,
+        sink: Sink,
+        index: int,
+        expiry_ms: int = 0,
+        bucket: Bucket | None = None,
+        stamp: int = 0,
+    ) -> None:
+        write = Write(value, "", 0, expiry_ms)
+        self._write_here(key, write, level, sink, index, bucket or self._buckets.home, stamp=stamp, blind=True)
+
+    def _write_here(
+        self,
+        key: bytes,
+        write: Write,
+        level: Level,
+        sink: Sink,
+        index: int,
+        bucket: Bucket,
+        *,
+        stamp: int = 0,
+        blind: bool = False,
+    ) -> None:
+        slot, rkey = bucket.slot_of(key), bucket.row_key(key)
+        is_owner = self._peers.me in self._topology.serving[slot]
+        record = self._store.find(slot, rkey) if is_owner else b""
+        announcement = Announcement(self._events, bucket, sink, is_write=True)
+        if record is None:
+            again = partial(self._write_here, key, write, level, sink, index, bucket, stamp=stamp, blind=blind)
+            self._loader.load(slot, rkey, again, partial(sink.failed, index))
+        elif level.linearizable or is_register(record):
+            self._registers.update(key, _announced(key, step_of(write), announcement), announcement, index, bucket)
+        elif is_owner:
+            kind, wall_ms = KINDS["del" if write.tombstone else "set"], self._now.wall_ms
+            announcement.begin()
+            if (before := kind.look(record, wall_ms)) is None:
+                announcement.finds_absent(key, record)
+            announcement.add(key, kind.events(before, None if write.tombstone else Look(None, write.expiry_ms)))
+            self._writes.write(key, write, level, announcement, index, bucket, stamp=stamp, blind=blind)
+        else:  # no owner is up
+            self._writes.write(key, write, level, sink, index, bucket, stamp=stamp, blind=blind)
+
+    def _run_here(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
+        announcement = Announcement(self._events, bucket, sink)
+        self._updates.run(key, _announced(key, step, announcement), level, announcement, index, bucket)
+
+    def _propose_here(self, key: bytes, step: Step, sink: Sink, index: int, bucket: Bucket, _origin: NodeId) -> None:
+        """Without the origin, the key is not handed over to it."""
+        announcement = Announcement(self._events, bucket, sink)
+        self._registers.run(key, _announced(key, step, announcement), announcement, index, bucket)
+
+
+def _announced(key: bytes, step: Step, announcement: Announcement) -> Step:
+    """Steps of commands have a field for it (server/commands/key_events.py)."""
+    if step.name == COMMANDS:
+        return structs.replace(step, announcement=announcement)
+    kind = step.kind or OF_OPERATIONS.get(step.name, "")
+    if kind not in KINDS:
+        return step
+    return _AnnouncedOperation(step.name, step.arguments(), kind=kind, key=key, announcement=announcement)

@@ -1,0 +1,35 @@
+"""Redis's `notify-keyspace-events`: a letter for each class of events that is published, and for each kind of channel."""
+
+from __future__ import annotations
+
+from ringwise.core.cluster.document import Document
+from ringwise.core.cluster.document_changes import ChangeRefused
+
+BY_KEY, BY_EVENT = "K", "E"  # the channels `__keyspace@0__:key` and `__keyevent@0__:event`
+_ALL, _IN_ALL, _OTHERS = "A", "g$lshzxetd", "nKEm"
+
+
+def letters_in(setting: str) -> frozenset[str]:
+    return frozenset(setting.replace(_ALL, _IN_ALL))
+
+
+def normalized(text: str) -> str | None:
+    """The setting as Redis shows it; None if it has an unknown letter."""
+    letters = letters_in(text)
+    setting = "".join([each for each in _IN_ALL + _OTHERS if each in letters])
+    return setting.replace(_IN_ALL, _ALL) if len(setting) == len(letters) else None
+
+
+def published_by(document: Document | None) -> frozenset[str]:
+    """The letters in force; none if they select no event or no channel."""
+    letters, channels = letters_in(document.key_events if document else ""), {BY_KEY, BY_EVENT}
+    return letters if letters & channels and letters - channels else frozenset()
+
+
+def with_key_events(document: Document, setting: str) -> Document | None:
+    """The next document; None if this one has the setting."""
+    if document.key_events == setting:
+        return None
+    if not document.is_upgraded:
+        raise ChangeRefused("key events need version 0.4.0 on all members; finish the upgrade first")
+    return document.successor(key_events=setting)

@@ -1,0 +1,136 @@
+"""The kind of change that each command makes to its keys, from which its key events follow (core/events/kinds.py, R13)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TypeAlias
+
+from ringwise.core.events.kinds import KEY_MISS, KINDS, NEW
+from ringwise.core.events.publisher import Announcement
+from ringwise.core.operations.table import LabelledStep, Step
+from ringwise.server.execute.arguments import can_be
+from ringwise.server.execute.call import CommandTable
+from ringwise.server.execute.view import View
+from ringwise.wire.resp import Request
+
+Changes: TypeAlias = list[tuple[bytes, str]]  # keys with their kinds, in the order of Redis's events
+Declaration: TypeAlias = Callable[
+    [Request], Changes
+]  # it gets a line that has the right number of words, and may be wrong
+
+
+def on(kind: str, keys: slice = slice(1, 2)) -> Declaration:
+    return lambda line: [(key, kind) for key in line[keys]]
+
+
+def _has(word: bytes, words: Sequence[bytes]) -> bool:
+    return any(len(each) == len(word) and each.upper() == word for each in words)
+
+
+def _set(line: Request) -> Changes:
+    words = map(bytes.upper, line[3:])
+    for word in words:
+        if word == b"KEEPTTL":
+            return [(line[1], "set_value")]
+        if word not in (b"NX", b"XX", b"GET"):
+            next(words, None)  # its value
+    return [(line[1], "set")]
+
+
+def _zadd(line: Request) -> Changes:
+    """INCR has one score and one member behind it."""
+    return [(line[1], "zincr" if len(line) < 12 and _has(b"INCR", line[2:-2]) else "zadd")]
+
+
+def _list_move(line: Request) -> Changes:
+    from_left, to_left = (_has(b"LEFT", line[3:4]), _has(b"LEFT", line[4:5])) if line[4:] else (False, True)
+    return [(line[2], "lpush" if to_left else "rpush"), (line[1], "lpop" if from_left else "rpop")]
+
+
+def _multiple_pop(count_at: int) -> Declaration:
+    def changes(line: Request) -> Changes:
+        count = line[count_at]
+        end = count_at + 1 + (int(count) if count.isdigit() and len(count) < 10 else 0)
+        kinds = {b"LEFT": "lpop", b"RIGHT": "rpop", b"MIN": "zpopmin", b"MAX": "zpopmax"}
+        kind = kinds.get(b"".join(line[end : end + 1]).upper())
+        return [(key, kind) for key in line[count_at + 1 : end] if kind]
+
+    return changes
+
+
+def _rename(line: Request) -> Changes:
+    return [(line[1], "rename_from"), (line[2], "rename_to")]
+
+
+_ALL_KEYS, _BUT_LAST, _SECOND = slice(1, None), slice(1, -1), slice(2, 3)
+_NAMED_AS_THEIR_KIND = """append expire hdel hincrby hincrbyfloat hset incrby incrbyfloat linsert lpop lpush lrem lset ltrim pfadd
+    pfmerge rpop rpush sadd sdiffstore setbit setrange sinterstore spop srem sunionstore zdiffstore zinterstore zpopmax zpopmin
+    zrangestore zrem zremrangebylex zremrangebyrank zremrangebyscore zunionstore"""
+_OTHERS: dict[str, Declaration] = {
+    "set": _set,
+    "getset psetex setex setnx rw.cas rw.put": on("set"),
+    "mset msetnx": on("set", slice(1, None, 2)),
+    "bitop": on("set", _SECOND),
+    "bitfield": on("setbit"),
+    "rw.pfload": on("pfmerge"),
+    "decr decrby incr rw.incr": on("incrby"),
+    "del unlink": on("del", _ALL_KEYS),
+    "delex delifeq getdel rw.del": on("del"),
+    "expireat getex persist pexpire pexpireat": on("expire"),
+    "copy": on("copy_to", _SECOND),
+    "move": lambda line: [(line[1], "move_from"), (line[1], "move_to")],
+    "rename renamenx": _rename,
+    "hmset hsetnx": on("hset"),
+    "lpushx": on("lpush"),
+    "rpushx": on("rpush"),
+    "blpop": on("lpop", _BUT_LAST),
+    "brpop": on("rpop", _BUT_LAST),
+    "blmove brpoplpush lmove rpoplpush": _list_move,
+    "lmpop zmpop": _multiple_pop(1),
+    "blmpop bzmpop": _multiple_pop(2),
+    "smove": lambda line: [(line[1], "srem"), (line[2], "sadd")],
+    "zadd": _zadd,
+    "zincrby": on("zincr"),
+    "bzpopmin": on("zpopmin", _BUT_LAST),
+    "bzpopmax": on("zpopmax", _BUT_LAST),
+}
+DECLARED: dict[bytes, Declaration] = {name.encode(): on(name) for name in _NAMED_AS_THEIR_KIND.split()}
+DECLARED |= {name.encode(): declaration for names, declaration in _OTHERS.items() for name in names.split()}
+
+
+def _changes_of(line: Request) -> Changes:
+    declaration = DECLARED.get(line[0].lower())
+    return list(dict.fromkeys(declaration(line))) if declaration else []
+
+
+def announce(announcement: Announcement, view: View, run: Callable[[], bytes]) -> bytes:
+    """Runs the command of a view in a step, and adds its events. Returns its reply."""
+    line, wall_ms = view.arguments, view.wall_ms
+    changes = [(key, KINDS[kind]) for key, kind in _changes_of(line) if can_be(view, key)]
+    looks = [kind.look(view.read(key), wall_ms, line) for key, kind in changes]
+    for (key, _), before in zip(changes, looks, strict=True):
+        if before is None:
+            announcement.finds_absent(key, view.read(key))
+    reply, first = run(), len(announcement.events)
+    created: set[bytes] = set()
+    for (key, kind), before in zip(changes, looks, strict=True) if reply[:1] != b"-" else ():
+        events = kind.events(before, kind.look(view.read(key), wall_ms, line))
+        announcement.add(key, [each for each in events if each != NEW or key not in created])
+        created.add(key)
+    if DECLARED.get(line[0].lower()) is _rename:  # Redis makes the new key first
+        announcement.events[first:] = sorted(announcement.events[first:], key=lambda each: each[1] != NEW)
+    return reply
+
+
+def labelled(step: Step, view: View, key: bytes, is_elsewhere: bool) -> Step:
+    """An operation of a plan, with the kind of its command. `is_elsewhere`: the key is in another bucket."""
+    kinds = [kind for each, kind in _changes_of(view.arguments) if each == key]
+    return LabelledStep(step.name, step.arguments(), kinds[-is_elsewhere]) if kinds else step
+
+
+def announce_misses(announcement: Announcement, view: View, table: CommandTable) -> None:
+    """Of a command in a step that only reads."""
+    command, line = table.innermost(view.arguments)
+    for key in command.keys_of(line) if command is not None and command.only_reads and not command.is_script else ():
+        if view.visible(key) is None:
+            announcement.add(key, [KEY_MISS])

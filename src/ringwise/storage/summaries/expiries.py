@@ -1,0 +1,113 @@
+"""Finds keys within a second of their expiry, while key events ask for that (R13).
+
+    each second: its entries in the index of deaths, from memory and engine ─▶ their records ─▶ expired: reported
+                                                                                             └▶ later: into the index again
+
+Tombstone collection takes the same entries some seconds later, so this only reads them.
+
+Invariant: a key that will expire has an entry behind the second that was read last, and not behind that of its expiry. The first
+reading covers the whole past, which makes this true for what was written before.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TypeVar
+
+from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.data.keys import BUCKET_BYTES, storage_key
+from ringwise.core.data.lifetime import NEVER, Lifetime, lifetime
+from ringwise.core.data.record import UNDECODABLE
+from ringwise.core.replica.store_interface import ExpiredCallback
+from ringwise.storage.cold_reads import checked
+from ringwise.storage.engine import Engine, Worker, read_each
+from ringwise.storage.errors import ReadFailed
+from ringwise.storage.summaries.deaths import Page
+from ringwise.storage.summaries.due_records import Peek
+from ringwise.storage.summaries.summaries import SETTLE_RUN, Summaries
+
+T = TypeVar("T")
+
+PAGE_KEYS = 256  # in a tick: a millisecond or two
+SURELY_AHEAD_MS = 2_000  # a due time so far ahead is an expiry, and not that of a tombstone
+
+
+class Expiries:
+    """Of one store, since events were turned on."""
+
+    def __init__(self, summaries: Summaries, engine: Engine, worker: Worker, peek: Peek) -> None:
+        self._summaries, self._deaths = summaries, summaries.deaths
+        self._engine, self._worker, self._peek = engine, worker, peek
+        self._second = -1  # that is being read
+        self._due: list[bytes] = []  # its row keys, the earliest last
+        self._next_row: bytes | None = None  # of its entries in the engine
+        self._late: dict[bytes, None] = {}  # keys whose expiry had passed when their write was settled
+        self._is_reading = False
+        self._deaths.kept_from = 0
+
+    def note(self, rkey: bytes, due_before_ms: int, life: Lifetime) -> None:
+        """A write is settled."""
+        if 0 < life.ends_ms < NEVER and not 1000 * self._second + SURELY_AHEAD_MS < due_before_ms <= life.ends_ms:
+            self._look_again(rkey, life.ends_ms)
+
+    def _look_again(self, rkey: bytes, ends_ms: int) -> None:
+        if self._second < 0 or ends_ms <= 1000 * self._second:
+            self._late[rkey] = None
+        else:
+            self._deaths.add(rkey, ends_ms, 1000 * self._second)
+
+    def find(self, until_ms: int, then: ExpiredCallback) -> None:
+        """Goes on for one tick."""
+        self._summaries.settle(2 * SETTLE_RUN)
+        if self._is_reading:
+            return
+        if not self._due and self._next_row is None and until_ms // 1000 != self._second:
+            first, self._second = min(self._second + 1, until_ms // 1000), until_ms // 1000  # the clock may be set back
+            self._deaths.kept_from = first
+            in_memory, self._next_row = self._deaths.between(first, self._second)
+            self._due, self._late = [*reversed(in_memory), *self._late], {}
+        if self._next_row is not None and len(self._due) < PAGE_KEYS:
+            self._submit(partial(self._deaths.read, self._next_row, self._second, 8 * PAGE_KEYS), self._add_page)
+        elif self._due:
+            rkeys = [rkey for rkey in self._due[-PAGE_KEYS:] if rkey[:BUCKET_BYTES] in self._summaries.live]
+            del self._due[-PAGE_KEYS:]
+            rows = zip(rkeys, self._peek(list(map(slot_of_row, rkeys)), rkeys), strict=True)
+            if cold := [rkey for rkey, record in rows if record is None]:
+                self._submit(partial(self._read, cold), partial(self._judge, until_ms, then, rkeys))
+            else:
+                self._judge(until_ms, then, rkeys, {})
+
+    def _submit(self, job: Callable[[], T], then: Callable[[T], None]) -> None:
+        def done(result: T | BaseException) -> None:
+            self._is_reading = False
+            if isinstance(result, (ReadFailed, *UNDECODABLE)):  # collection and the scrub deal with the damage
+                self._next_row = None
+            elif isinstance(result, BaseException):
+                raise result  # a bug
+            else:
+                then(result)
+
+        self._is_reading = True
+        self._worker.submit(job, done)
+
+    def _add_page(self, page: Page) -> None:
+        rkeys, rows, next_row = page
+        self._due += reversed(rkeys)
+        self._next_row = next_row if rows else None
+
+    def _read(self, rkeys: list[bytes]) -> dict[bytes, int]:
+        """In a worker: when these keys end."""
+        records = map(checked, read_each(self._engine, [storage_key(slot_of_row(rkey), rkey) for rkey in rkeys]))
+        return {rkey: lifetime(record).ends_ms for rkey, record in zip(rkeys, records, strict=True) if record}
+
+    def _judge(self, until_ms: int, then: ExpiredCallback, rkeys: list[bytes], on_disk: dict[bytes, int]) -> None:
+        """A record in memory is newer than what the worker has read."""
+        expired = []
+        for rkey, record in zip(rkeys, self._peek(list(map(slot_of_row, rkeys)), rkeys), strict=True):
+            ends_ms = on_disk.get(rkey, 0) if record is None else lifetime(record).ends_ms
+            if 0 < ends_ms <= until_ms:
+                expired.append((ends_ms, rkey))
+            elif 0 < ends_ms < NEVER:
+                self._look_again(rkey, ends_ms)
+        then(expired, 1000 * (self._deaths.kept_from - 1))

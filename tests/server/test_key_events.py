@@ -1,0 +1,138 @@
+"""Key events (R13) on a cluster in one process. test_key_events_like_redis.py compares their names with those of Redis."""
+
+from __future__ import annotations
+
+from urllib.parse import quote
+
+import pytest
+from tests.server.key_events import Listener, rest, with_events
+from tests.server.racing import Racing, says
+
+SETTING = "notify-keyspace-events"
+
+
+def script(text, *keys):
+    return f"EVAL {quote(text)} {len(keys)} {' '.join(keys)}"
+
+
+def test_the_setting_holds_on_all_nodes_and_selects_classes_and_channels():
+    cluster = with_events("El")
+    listener, client = Listener(cluster, cluster.nodes[0], "__key*"), cluster.client()
+    assert {cluster.client(node)(f"CONFIG GET {SETTING}")[1] for node in cluster.nodes} == {"lE"}
+    assert "Invalid event class" in client(f"CONFIG SET {SETTING} K?")
+    client("SET a 1; SELECT 2; RPUSH k x; DEL k")
+    client(f"CONFIG SET {SETTING} E; RPUSH k x")
+    rest(cluster)
+    assert listener.messages() == [("__keyevent@2__:rpush", "k")]
+    assert all(node.routes.run == node.updates.run for node in cluster.nodes)
+
+
+@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize(("key", "at"), [("k", ""), ("{k}1", ""), ("k", "RW.AT linearizable ")])
+def test_all_subscribers_get_each_event_once_in_the_order_of_the_changes(seed, key, at):
+    """The length that an APPEND returns tells how many others have come since the last SET."""
+    cluster = with_events("K$", seed=seed)
+    listeners = [Listener(cluster, node) for node in cluster.nodes]
+    cluster.client()(f"{at}SET {key} x")
+    append = f"APPEND {key} x"
+    lines = [f"{at}SET {key} x", at + append, script("return redis.call('append', KEYS[1], 'x')", key), append, append]
+    history = cluster.race([says(*[line] * 8) for line in lines])
+    rest(cluster)
+    events, *others = [each.events() for each in listeners]
+    assert others == [events] * 3 and len(events) == 41
+    lengths, length = [], 0
+    for event in events:
+        length = 1 if event.endswith("set") else length + 1
+        lengths += [length] * event.endswith("append")
+    assert sorted(lengths) == sorted(each.reply for each in history if each.reply != "OK")
+    assert cluster.client()(f"STRLEN {key}") == length
+
+
+@pytest.mark.parametrize("at", range(4))
+def test_a_connection_still_reads_its_own_writes(at):
+    cluster = with_events()
+    client = cluster.client(cluster.nodes[at])
+    assert [client(f"SET k {each}; GET k") for each in "123"] == ["1", "2", "3"]
+    assert client("SET k 5; INCR k; SET k 7; APPEND k 0; GET k") == "70"
+
+
+def test_what_is_undone_has_no_event():
+    cluster = with_events()
+    listener, client = Listener(cluster, cluster.nodes[0]), cluster.client()
+    too_far = script("redis.call('set', KEYS[1], 1) redis.call('set', 'other', 1)", "{k}a")
+    assert client(too_far).startswith("-CROSSSLOT")
+    client("WATCH {k}b")
+    cluster.client()("SET {k}b 1")
+    assert client("MULTI; INCR {k}b; EXEC") is None
+    client(script("redis.call('incr', KEYS[1]) redis.call('publish', 'news', 1)", "{k}c"))
+    assert client("LPUSH {k}c x").startswith("-WRONGTYPE")
+    cluster.frozen.update(node.id for node in cluster.owners[2:])
+    assert cluster.client(cluster.owners[0])("RW.AT all SET k 1").startswith("-")
+    cluster.frozen.clear()
+    rest(cluster, 50)
+    assert listener.events() == ["{k}b set", "{k}c incrby"]
+
+
+def test_blocked_commands_and_misses_have_events():
+    cluster = with_events("KAm")
+    listener = Listener(cluster, cluster.nodes[0])
+    [waiter] = cluster.start([says("BRPOP other k 0")])
+    rest(cluster, 20)
+    cluster.client()("RPUSH k x")
+    cluster.finish([waiter])
+    rest(cluster)
+    for line in ("GET k", "HGET k f", "MULTI; LLEN k; SET k 1; GET k; EXEC"):
+        cluster.client()(line)
+        rest(cluster)
+    assert listener.events() == ["k rpush", "k rpop", "k del", *["k keymiss"] * 3, "k set"]
+
+
+@pytest.mark.parametrize("rules", ["", "ENGINE memory MAX_MB 8", "GROUPED yes"])
+def test_each_expiry_is_told_once_within_two_seconds(rules):
+    cluster = Racing(4)
+    client = cluster.client()
+    assert not rules or isinstance(client(f"RW.BUCKET SET 1 {rules}"), list)
+    client("SELECT 1; SET old 1 PX 1; SET before 1 PX 700; SET again 1; DEL again")
+    rest(cluster, 20)
+    client(f"SET again 1 PX 2200; CONFIG SET {SETTING} Kx")
+    listener = Listener(cluster, cluster.nodes[0])
+    client("SET short 1 PX 1; HSET hash f 1; PEXPIRE hash 300; SET lock 1 NX PX 300; SET read 1 NX PX 50")
+    client("SET kept 1 PX 300; PERSIST kept; SET gone 1 PX 300; DEL gone; SET longer 1 PX 300; PEXPIRE longer 2500")
+    rest(cluster, 100)
+    assert client("GET read") is None
+    rest(cluster, 1900)
+    assert sorted(listener.events()) == [f"{key} expired" for key in ("before", "hash", "lock", "read", "short")]
+    rest(cluster, 2000)
+    assert sorted(listener.events()) == ["again expired", "longer expired"]
+
+
+@pytest.mark.parametrize("line", ["SET k 2", "INCR k", "SET k 2 NX", "MULTI; INCR k; DEL {k}a; EXEC"])
+@pytest.mark.parametrize("pause_ms", [20, 1200])
+def test_an_expiry_comes_before_the_write_that_finds_it(line, pause_ms):
+    cluster = with_events("Kxn")
+    client, listener = cluster.client(), Listener(cluster, cluster.nodes[0])
+    client("SET k 1 PX 10" + " NX" * line.endswith("NX"))
+    rest(cluster, pause_ms)
+    client(line)
+    rest(cluster, 1300 - pause_ms)
+    assert listener.events() == ["k new", "k expired", "k new"]
+
+
+def test_the_next_owner_tells_of_expiries_when_the_first_one_is_gone():
+    cluster = with_events("Kx")
+    first, second, _ = cluster.owners
+    client, listener = cluster.client(second), Listener(cluster, second)
+    client("SET k 1 PX 100")
+    cluster.die(cluster.nodes.index(first))
+    rest(cluster, 1200)
+    assert listener.events() == ["k expired"]
+
+
+def test_an_eviction_is_told_once():
+    cluster = with_events("Ke")
+    client, listener = cluster.client(), Listener(cluster, cluster.nodes[0])
+    assert client("RW.BUCKET SET 1 ENGINE memory MAX_MB 1; SELECT 1; RW.AT all SET k 1") == "OK"
+    for node in cluster.owners:
+        node.store.victims.append(node.buckets.find("1").row_key(b"k"))
+    rest(cluster, 30)
+    assert listener.messages() == [("__keyspace@1__:k", "evicted")]

@@ -1,0 +1,78 @@
+"""Random commands have the key events that they have on a real redis-server."""
+
+from __future__ import annotations
+
+import random
+from contextlib import closing
+from urllib.parse import quote_from_bytes
+
+import pytest
+from tests.server.differential import RealRedis, random_command
+from tests.server.differential import redis as redis
+from tests.server.fake import request
+from tests.server.key_events import Listener, rest, with_events
+from tests.server.list_commands import random_list_command, random_pop_command
+from tests.server.racing import parsed
+
+from ringwise.server.commands.key_events import DECLARED
+from ringwise.server.commands.table import TABLE
+
+LEFT_OUT = {b"select", b"flushdb", b"flushall", b"quit", b"hello", b"reset", b"auth", b"multi", b"spop", b"swapdb"}
+
+
+def random_write(rng):
+    while True:
+        line = rng.choice([random_command] * 4 + [random_list_command, random_pop_command])(rng)
+        name, command = line[0].lower(), TABLE.find(line[0])
+        if command and "write" in command.flags and "blocking" not in command.flags and name not in LEFT_OUT:
+            # A command that names a key twice changes it once. A key that expires at once never exists here.
+            keys = command.keys_of(line) if command.accepts(len(line)) else []
+            is_past = name == b"set" and any(word.upper() in (b"EXAT", b"PXAT") for word in line)
+            if b"" not in line and not is_past and (name != b"mset" or len(set(keys)) == len(keys)):
+                return line
+
+
+@pytest.mark.parametrize("count", [150, pytest.param(3000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("kind", ["plain", "grouped"])
+def test_random_commands(redis, kind, count):
+    rng, cluster = random.Random(count), with_events("KAn")
+    if kind == "grouped":
+        cluster.client()("RW.BUCKET SET 1 GROUPED yes")
+    listener, clients = Listener(cluster, cluster.nodes[1]), [cluster.client(node) for node in cluster.nodes]
+    for client in clients:
+        client(f"SELECT {int(kind == 'grouped')}")
+    with closing(RealRedis(redis)) as theirs, closing(RealRedis(redis)) as subscriber:
+        setup = request("FLUSHALL") + request("CONFIG", "SET", "notify-keyspace-events", "KAn")
+        theirs.send(setup + request("SELECT", str(int(kind == "grouped"))), 3)
+        subscriber.send(request("PSUBSCRIBE", "__keyspace@*"), 1)
+        compared = 0
+        for _ in range(count):
+            lines = [random_write(rng)]
+            if kind == "grouped" and rng.random() < 0.2:
+                lines = [[b"MULTI"], *(random_write(rng) for _ in range(3)), [b"EXEC"]]
+            theirs.send(b"".join(request(*line) for line in lines), len(lines))
+            rng.choice(clients)("; ".join(" ".join(map(quote_from_bytes, line)) for line in lines))
+            rest(cluster)
+            ours, expected = listener.messages(), messages_of(subscriber)
+            if kind == "plain" or {b"MOVE", b"COPY"} & {
+                line[0].upper() for line in lines
+            }:  # only each key has an order
+                ours, expected = (sorted(each, key=lambda message: message[0]) for each in (ours, expected))
+            assert ours == expected, lines
+            compared += len(ours)
+    assert compared > count / 4
+
+
+def messages_of(subscriber):
+    output = subscriber.send_until(request("PING"), b"pong\r\n$0\r\n\r\n")
+    return [(channel, text) for _, _, channel, text in parsed(output)[:-1]]
+
+
+def test_each_command_that_writes_keys_declares_its_change():
+    others = {"eval", "evalsha", "fcall", "flushall", "flushdb", "rw.at"}
+    writing = {
+        name
+        for name, command in TABLE.commands.items()
+        if "write" in command.flags and not name.startswith(("x", "rw.x"))
+    }
+    assert writing - others == {name.decode() for name in DECLARED}

@@ -1,0 +1,89 @@
+"""A store finds each key within a second of its expiry, wherever its record and its entry are (R13)."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+from tests.storage.summarized import KEYS, NOW_MS, SMALL, TOMBSTONE, VALUE, Machine
+
+from ringwise.core.cluster.document import BucketRules
+from ringwise.core.data.keys import MEMORY, BucketIncarnation, first_incarnation
+from ringwise.core.data.lifetime import lifetime
+from ringwise.core.data.versions import Write
+from ringwise.storage.store import StoreConfig
+
+TICK_MS = 50
+
+
+class Watched(Machine):
+    def __init__(self, config=SMALL):
+        super().__init__(config)
+        self.wall_ms = NOW_MS
+        self.found = {}  # when first, by expiry and row key
+
+    def tick(self):
+        self.wall_ms += TICK_MS
+        self.store.find_expired(self.wall_ms, self._note)
+        self.worker.drain()
+
+    def _note(self, expired, _done_ms):
+        for ends_ms, rkey in expired:
+            assert ends_ms <= self.wall_ms and lifetime(self.record_of(rkey)).ends_ms == ends_ms
+            self.found.setdefault((ends_ms, rkey), self.wall_ms)
+
+    def overdue(self):
+        ends = {(lifetime(record).ends_ms, rkey) for rkey, record in self.live_records().items()}
+        return {each for each in ends if NOW_MS < each[0] < self.wall_ms - 1_300} - self.found.keys()
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_random_writes_flushes_and_collection(seed):
+    rng, machine = random.Random(seed), Watched()
+
+    def write():
+        expiring = Write(b"v", expiry_ms=machine.wall_ms + rng.choice([1, 400, 1_500, 4_000, 9_000]))
+        machine.write(rng.choice(KEYS), rng.random() < 0.5, write=rng.choice([VALUE, TOMBSTONE, *[expiring] * 4]))
+        machine.worker.drain()
+
+    for _ in range(100):
+        write()
+    machine.flush_memtable()
+    machine.store.watch_expiries(True)
+    for tick in range(400):
+        if tick < 200:
+            write()
+        if rng.random() < 0.05:
+            machine.flush_memtable()
+        machine.tick()
+        machine.ask_due(machine.wall_ms - 5_000 * (seed % 2), lambda *_: None)
+        machine.worker.drain()
+        assert not machine.overdue()
+    assert len(machine.found) > 40
+
+
+def test_after_a_restart_with_more_keys_than_a_page():
+    machine = Watched(StoreConfig(sync_mode="off"))
+    for number in range(600):
+        machine.store.put(*machine.row(b"%d" % number), b"", machine.dots.put(b"", b"v", machine.stamp, NOW_MS + 900))
+    machine.write(b"logged")
+    machine.flush_memtable()
+    machine.open()
+    machine.store.watch_expiries(True)
+    for _ in range(30):
+        machine.tick()
+    assert len(machine.found) == 600
+
+
+def test_a_key_of_a_memory_bucket_that_lives_longer_than_the_index_looks_ahead():
+    machine, rules = Watched(), BucketRules(1, engine=MEMORY, max_mb=8, eviction="lru")
+    bucket = machine.buckets[1] = BucketIncarnation(1, first_incarnation(MEMORY))
+    machine.store.set_live_buckets(machine.live, [bucket.prefix], [])
+    machine.store.set_memory_buckets({bucket.prefix: rules}, [bucket.prefix])
+    machine.store.watch_expiries(True)
+    machine.tick()
+    machine.write(b"k", number=1, write=Write(b"v", expiry_ms=NOW_MS + 700_000))
+    while not machine.found:
+        machine.wall_ms += 450
+        machine.tick()
+        assert not machine.overdue()
