@@ -62,8 +62,8 @@ def a_restore_takes_one_copy(patch):
         (a_cache_that_missed_writes_keeps_its_keys, "memory, 3 hints", "last: memory"),
         (a_key_is_released_before_its_update, "nodes", "serial"),
         (a_step_uses_a_grant_from_before_its_arrival, "nodes", "serial"),
-        pytest.param(a_transaction_is_a_batch, "grouped", "total", marks=pytest.mark.long),
-        pytest.param(a_step_trusts_its_own_copies, "grouped", "total", marks=pytest.mark.long),
+        pytest.param(a_transaction_is_a_batch, "grouped", "serial", marks=pytest.mark.long),
+        pytest.param(a_step_trusts_its_own_copies, "grouped", "serial", marks=pytest.mark.long),
         pytest.param(a_restore_takes_one_copy, "backup", "restored", marks=pytest.mark.long),
     ],
 )

@@ -35,6 +35,9 @@ class Recorder:
     def broken(self, end: LinkEnd) -> None:
         self.broken_ends.append(end)
 
+    def output(self, call, *arguments) -> None:
+        call(*arguments)
+
     def sent(self, end: LinkEnd) -> None:
         self.sends += 1
 

@@ -35,6 +35,7 @@ class Process(Protocol):
     @property
     def node(self) -> WitnessedNode | None: ...
     def input(self, call: Callable[..., None], *arguments: Any) -> None: ...
+    def output(self, call: Callable[..., None], *arguments: Any) -> None: ...
     def later(self, delay_ms: float, call: Callable[..., None], *arguments: Any) -> None: ...
     def count_down(self, event: str) -> None: ...
 
@@ -113,7 +114,7 @@ class ClientConnection:
             self._machine.later(0.0, self._machine.input, self._receive, data)
 
     def _write(self, data: bytes) -> None:
-        self._deliver(self._client.received, self, data)
+        self._machine.output(self._deliver, self._client.received, self, data)
         self._machine.count_down("reply")
 
     def _closed(self) -> None:

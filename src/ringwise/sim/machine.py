@@ -5,7 +5,8 @@ work, and calls the node regularly. It outlives the processes on it. Its disk st
 
     input (client data, frames, a timer, a result) ─▶ begin_turn: node.begin ─▶ node … ─▶ a little later: node.end_turn
 
-Calls that a process schedules are dropped when it dies. A paused process (SIGSTOP) gets its inputs when it continues.
+Calls that a process schedules are dropped when it dies. A paused process (SIGSTOP) gets its inputs when it continues. A
+pause can begin within a turn: then the frames and replies that follow in it wait, too.
 """
 
 import random
@@ -75,7 +76,7 @@ class World(Protocol):
 class Countdown:
     """Runs `action` at the last of so many events: replies to clients, sends to peers, or durable steps (sim/disk.py)."""
 
-    event: str  # "reply", "send" or "step"
+    event: str  # "reply", "send", "step"; or "action": any input or output
     remaining: int
     action: Callable[[], None]
 
@@ -140,6 +141,7 @@ class Machine:
         self.paused = False
         self.stopping = False
         self._delayed_inputs: list[tuple[Callable[..., None], tuple[Any, ...]]] = []  # of a paused process
+        self._delayed_outputs: list[tuple[Callable[..., None], tuple[Any, ...]]] = []
         self._turn_open = False
         self._links: dict[str, LinkEnd | None] = {}  # by machine: the link that was dialled, None while there is none
         self._pauses_ms: dict[str, float] = {}
@@ -213,7 +215,10 @@ class Machine:
         if self.paused:
             self._away_ms = self.away_ms
             self.paused = False
+            outputs, self._delayed_outputs = self._delayed_outputs, []
             inputs, self._delayed_inputs = self._delayed_inputs, []
+            for call, arguments in outputs:
+                self.output(call, *arguments)
             for call, arguments in inputs:
                 self.input(call, *arguments)
 
@@ -234,6 +239,15 @@ class Machine:
             self._delayed_inputs.append((call, arguments))
         elif self.up:
             self._run(self._run_in_turn, call, *arguments)
+            self.count_down("action")
+
+    def output(self, call: Callable[..., None], *arguments: Any) -> None:
+        """Run a call by which something leaves the process."""
+        if self.paused:
+            self._delayed_outputs.append((call, arguments))
+        else:
+            call(*arguments)
+            self.count_down("action")
 
     def later(self, delay_ms: float, call: Callable[..., None], *arguments: Any) -> None:
         """Run a call after a delay, unless the process dies before."""

@@ -14,25 +14,25 @@ from ringwise.core.cluster.bucket_rules import EVICTIONS, Settings, create
 from ringwise.core.coordinator.linearizable import handover as linearizable_handover
 from ringwise.core.data import indexed_collection
 from ringwise.core.data.keys import BTREE, MEMORY
-from ringwise.sim import transfers
 from ringwise.sim.backups import Backups, restore
 from ringwise.sim.checks.anti_entropy import ROUNDS_MAX, run_round
 from ringwise.sim.checks.last_write import check_last_write, may_have_written
 from ringwise.sim.checks.members import unsettled
-from ringwise.sim.checks.serial_order import check_serial_order
 from ringwise.sim.cluster import Cluster
 from ringwise.sim.history import Operation, Violation
 from ringwise.sim.machine import Machine
 from ringwise.sim.member_changes import MemberChanges
-from ringwise.sim.mixed_workload import EXPIRY_MS_MAX, RACE_MS, READS, Pipeline, plan_key, plan_race, plan_sequence
+from ringwise.sim.mixed_workload import EXPIRY_MS_MAX, READS, Pipeline, plan_key
 from ringwise.sim.nemesis import Nemesis
+from ringwise.sim.races import GROUPED, RACE_MS, STRUCK_MS, Races
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import INDEXED_BYTES_MIN, READ_ATTEMPTS, READ_PAUSE_MS, Report, Simulation
 from ringwise.sim.small_ring import replaced, small_ring
 from ringwise.storage import memory
 
 KEYS = 120
-RACES = 20  # keys with racing updates
+RACES, GROUP_RACES = 16, 6  # without faults
+STRIKES = "pause", "pause", "pause", "crash", "cut", "mute"  # faults that hit a race
 SEQUENCES = 8  # keys with plain SETs between their updates
 CALM_MS = 500.0  # before the first fault. Half of the keys begin in it
 FAULTS_MS = 8_000.0
@@ -76,12 +76,12 @@ class MixedSimulation(Simulation):
         self._backups = Backups(self.cluster, rng) if rng.random() < 0.25 else None
         self._ordered = self._buckets[1:] if seed % 3 == 0 else []  # their conditions need no agreement
         self._keys: list[bytes] = []
-        self._grouped = seed % 3 == 1  # else the accounts have a hash tag
+        self._grouped = seed % 3 == 1  # else all groups have a hash tag
         self._has_one_down = (
             seed % 2 == 0 and self.scenario.datacenters == 1 and not self.scenario.spares
         )  # in the races
-        chance = random.Random(-seed)
-        self._banks = [transfers.Bank(self.cluster, chance, name, self._grouped) for name in ("faults", "calm")]
+        keeping = [name for name in self._buckets if name != MEMORY] + [GROUPED] * self._grouped
+        self._races = Races(self.cluster, random.Random(-seed), keeping, self._ordered)
 
     def run(self) -> None:
         indexed_bytes = self._rng.choice((INDEXED_BYTES_MIN, indexed_collection.INDEX_FROM_BYTES_DEFAULT))
@@ -95,15 +95,15 @@ class MixedSimulation(Simulation):
             self._prepare()
             self._work()
             self._settle()
-            self._check_bank()
-            operations = [each for each in self.history.operations if each.kind != "bank"]
             before = list(self.history.operations)
+            operations = [each for each in before if each.kind != "race"]
             self._acknowledged = sum(operation.outcome == "ok" for operation in before)
             self.violations += self._read_and_check(self.cluster, operations)
             self.history.operations = before
             if self._backups is not None:
                 self._check_restore(self._backups)
-            self._check_races()
+            self._check_races(has_faults=True)
+            self._race()
 
     def _prepare(self) -> None:
         rng = self._rng
@@ -116,7 +116,7 @@ class MixedSimulation(Simulation):
             settings = structs.replace(settings, conditions="ordered" if name in self._ordered else None)
             self.cluster.change_buckets(partial(create, name=name, settings=settings))
         if self._grouped:
-            self.cluster.change_buckets(partial(create, name=transfers.BUCKET, settings=Settings(grouped=True)))
+            self.cluster.change_buckets(partial(create, name=GROUPED, settings=Settings(grouped=True)))
 
     def _work(self) -> None:
         cluster, scheduler, rng = self.cluster, self._scheduler, self._rng
@@ -125,9 +125,10 @@ class MixedSimulation(Simulation):
         for number in range(KEYS):
             at_ms = rng.uniform(scheduler.now_ms, from_ms if number % 2 else until_ms)
             self._keys.append(plan_key(cluster, rng, rng.choice(self._buckets), number, at_ms, until_ms + AFTER_MS))
-        self._banks[0].plan(scheduler.now_ms, until_ms)
         nemesis = Nemesis(cluster, rng, self.scenario.power, self.scenario.faults)
         nemesis.plan(from_ms, until_ms - AFTER_MS, faults_min=2, faults_max=4)
+        for at_ms in (scheduler.now_ms, rng.uniform(from_ms, until_ms - STRUCK_MS), until_ms + AFTER_MS - STRUCK_MS):
+            scheduler.at(at_ms, self._races.strike, nemesis, STRIKES, "strong")
         changes = MemberChanges(cluster, rng, nemesis.losing)
         for _ in range(rng.randint(1, 2) * self.scenario.spares):
             scheduler.at(rng.uniform(from_ms, from_ms + FAULTS_MS / 2), nemesis.begin, changes.draw())
@@ -154,14 +155,6 @@ class MixedSimulation(Simulation):
         if all(run_round(cluster) for _ in range(ROUNDS_MAX)):
             self.violations.append(Violation("repaired", b"", f"repair still finds differences in round {ROUNDS_MAX}"))
         scheduler.run(max(scheduler.now_ms, expired_ms))
-
-    def _check_bank(self) -> None:
-        for _ in range(READ_ATTEMPTS):
-            last = self._banks[0].read()
-            self._scheduler.run(self._scheduler.now_ms + READ_PAUSE_MS)
-            if last is not None and last.outcome == "ok":
-                break
-        self.violations += self._banks[0].check(last, has_faults=True)
 
     def _read_and_check(self, cluster: Cluster, operations: Sequence[Operation]) -> list[Violation]:
         """Reads each key at the default level, through one node of each data centre."""
@@ -190,12 +183,12 @@ class MixedSimulation(Simulation):
         saved = [
             replace(each, outcome="unknown") if each.outcome == "ok" and each.ended_ms >= backups.began_ms else each
             for each in self.history.operations
-            if each.began_ms <= backups.ended_ms and each.kind != "bank" and may_have_written(each)
+            if each.began_ms <= backups.ended_ms and each.kind != "race" and may_have_written(each)
         ]
         self.violations += [replace(each, check="restored") for each in self._read_and_check(new.cluster, saved)]
         self.violations += new.violations
 
-    def _check_races(self) -> None:
+    def _race(self) -> None:
         """No fault is active any more, but slots may move, or one node is down."""
         cluster, scheduler, rng = self.cluster, self._scheduler, self._rng
         if self.scenario.spares:
@@ -203,34 +196,24 @@ class MixedSimulation(Simulation):
         elif self._has_one_down:
             rng.choice(cluster.members).crash(power=False)
             scheduler.run(scheduler.now_ms + CALM_MS)
-        buckets = [name for name in self._buckets if name != MEMORY]
-        keys = [
-            plan_race(cluster, rng, bucket, number, bucket in self._ordered)
-            for number, bucket in enumerate(rng.choices(buckets, k=RACES), KEYS)
-        ]
-        self._banks[1].plan(scheduler.now_ms, scheduler.now_ms + 2 * RACE_MS)
-        scheduler.run(scheduler.now_ms + 2.5 * RACE_MS)
-        self.violations += self._banks[1].check(None, has_faults=False)
-        keys += self._run_sequences(buckets)
-        for key in keys:
-            self.violations += check_serial_order([each for each in self.history.operations if each.key == key])
-
-    def _run_sequences(self, buckets: Sequence[str]) -> list[bytes]:
-        """Returns their keys. One node is so remote that a whole SET fits into its wait for a reservation."""
-        cluster, rng = self.cluster, self._rng
+        self._races.plan_calm(RACES, GROUP_RACES)
+        scheduler.run(scheduler.now_ms + 1.5 * RACE_MS)
+        self._check_races(has_faults=False)
+        # One node is so remote that a whole SET fits into its wait for a reservation.
         remote = rng.choice([machine for machine in cluster.members if machine.up])
         cluster.network.remote = remote.name
-        keys = [
-            f"{rng.choice(buckets)}:string:{rng.choice(('%d', '{%d}', '{%d}x')) % number}".encode()
-            for number in range(KEYS + RACES, KEYS + RACES + SEQUENCES)
-        ]
-        for key in keys:
-            plan_sequence(cluster, rng, key, remote)
-        self._scheduler.run(self._scheduler.now_ms + RACE_MS)
-        self._scheduler.run_until(
-            lambda: all(each.outcome != "open" for each in self.history.operations), SETTLE_TIMEOUT_MS, READ_PAUSE_MS
-        )
-        return keys
+        for _ in range(SEQUENCES):
+            self._races.plan_sequence(remote)
+        scheduler.run(scheduler.now_ms + RACE_MS)
+        self._check_races(has_faults=False)
+
+    def _check_races(self, has_faults: bool) -> None:
+        scheduler, operations = self._scheduler, self.history.operations
+        for _ in range(READ_ATTEMPTS):
+            scheduler.run_until(lambda: all(each.outcome != "open" for each in operations), SETTLE_TIMEOUT_MS)
+            if not self._races.read():
+                break
+        self.violations += self._races.check(has_faults)
 
     def _counts(self) -> bool:
         return self._acknowledged >= KEYS

@@ -9,7 +9,7 @@ record that all owners have lost.
 """
 
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
 from ringwise.core.data.keys import key_of, split_storage_key
@@ -21,6 +21,8 @@ from ringwise.sim.network import Quality
 
 FAULTS_MIN = 5
 FAULTS_MAX = 11
+# About as many as a node has in a few steps. Most goes wrong while a request is under way.
+STRIKE_EVENTS = ("action", 80), ("send", 12), ("send", 12)
 DISORDER_LASTS_MS = 2_000.0  # frames that were sent in it still travel
 JUMP_MS_MIN = 120_000
 JUMP_MS_MAX = 2 * 86_400_000
@@ -87,6 +89,18 @@ class Nemesis:
         self._history.members_changed = True
         for _ in range(self._rng.randint(CHANGES_MIN, CHANGES_MAX)):
             self._scheduler.at(self._rng.uniform(from_ms, until_ms), self.begin, changes.draw())
+
+    def strike(self, machine: Machine, kinds: Sequence[str]) -> None:
+        """Let one of these faults hit a process between any two of its next actions: "pause", "crash", "cut" or "mute"."""
+        fault = self._strike(machine, self._rng.choice(kinds))
+
+        def hit() -> None:
+            if not machine.paused and not self._over:
+                machine.pause()  # at once, and the fault follows when the present call has ended
+                self._scheduler.after(0.0, self.begin, fault)
+
+        event, count_max = self._rng.choice(STRIKE_EVENTS)
+        machine.countdown = Countdown(event, self._rng.randint(1, count_max), hit)
 
     def mend(self) -> None:
         """End all faults, and begin no more."""
@@ -199,6 +213,22 @@ class Nemesis:
         yield f"{machine.name} is paused", self._between(100, 6_000)
         machine.resume()
 
+    def _strike(self, machine: Machine, kind: str) -> Fault:
+        """The machine has just been paused. Mostly, the fault lasts longer than a reservation."""
+        name, duration_ms = machine.name, self._between(0.9, 2.8) * self._cluster.config.request_timeout_ms
+        if kind == "pause":
+            yield f"{name} is paused within its work", duration_ms
+            machine.resume()
+        elif kind == "crash":
+            machine.crash(self._power)
+            yield f"{name} {'loses power' if self._power else 'is killed'} within its work", duration_ms / 2
+            machine.start()
+        else:
+            others = [each.name for each in self._machines if each is not machine]
+            directions = {(name, other) for other in others} | {(other, name) for other in others if kind == "cut"}
+            self._scheduler.after(0.0, machine.resume)
+            yield from self._block(directions, f"{name} is {kind} within its work", duration_ms)
+
     # Disks.
 
     def _slow_disk(self) -> Fault:
@@ -302,10 +332,10 @@ class Nemesis:
             directions = {(other, machine.name) for other in others}
             yield from self._block(directions, f"nothing sent to {machine.name} arrives")
 
-    def _block(self, directions: set[tuple[str, str]], text: str) -> Fault:
+    def _block(self, directions: set[tuple[str, str]], text: str, duration_ms: float = 0.0) -> Fault:
         self._partitions += 1
         self._network.block(directions)
-        yield text, self._between(200, 8_000)
+        yield text, duration_ms or self._between(200, 8_000)
         self._partitions -= 1
         if not self._partitions:
             self._network.heal()

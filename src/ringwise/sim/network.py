@@ -13,9 +13,10 @@ Directions are blocked one by one, so a partition may work one way only.
 """
 
 import random
+from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
-from typing import Protocol
+from typing import Any, Protocol
 
 from ringwise.core.peers.messages import Message, decode
 from ringwise.sim.scheduler import Scheduler
@@ -51,6 +52,7 @@ class Host(Protocol):
     def dial_failed(self, name: str) -> None: ...
     def received(self, end: "LinkEnd", messages: list[Message]) -> None: ...
     def broken(self, end: "LinkEnd") -> None: ...
+    def output(self, call: Callable[..., None], *arguments: Any) -> None: ...
     def sent(self, end: "LinkEnd") -> None: ...
     def datagram(self, payload: bytes) -> None: ...
 
@@ -102,9 +104,13 @@ class LinkEnd:
         self.outbox = []
         if not self.ready():
             return False
-        self._network.send(self, frames)
-        self.host.sent(self)
+        self.host.output(self._send, frames)
         return True
+
+    def _send(self, frames: list[bytes]) -> None:
+        if self.open:
+            self._network.send(self, frames)
+            self.host.sent(self)
 
     def greet(self, frame: bytes) -> None:
         """Send the first frame. Noise does not touch it, because without it there is no connection."""

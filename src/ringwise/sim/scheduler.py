@@ -15,15 +15,15 @@ class Scheduler:
 
     def __init__(self) -> None:
         self.now_ms = 0.0
-        self._events: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
+        self._events: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
         self._scheduled = 0
 
-    def at(self, time_ms: float, call: Callable[..., None], *arguments: Any) -> None:
+    def at(self, time_ms: float, call: Callable[..., object], *arguments: Any) -> None:
         """Run `call` at that time, or now if the time has passed."""
         self._scheduled += 1
         heapq.heappush(self._events, (max(time_ms, self.now_ms), self._scheduled, call, arguments))
 
-    def after(self, delay_ms: float, call: Callable[..., None], *arguments: Any) -> None:
+    def after(self, delay_ms: float, call: Callable[..., object], *arguments: Any) -> None:
         self.at(self.now_ms + delay_ms, call, *arguments)
 
     def run(self, until_ms: float) -> None:

@@ -27,7 +27,7 @@ Mixed histories:
 
     last, partial         a key shows its last acknowledged write (`last_write`)
     restored              the same in a cluster that was restored from a backup
-    serial                racing updates fit one order (`serial_order`)
+    serial                racing steps on a key or a group fit one order (`serial_order`)
 
 The cluster, mostly when all faults are over:
 

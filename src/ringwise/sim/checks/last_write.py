@@ -3,8 +3,9 @@
     last       each part of a key shows its last acknowledged write, or one that was concurrent with it or unknown
     partial    a key of a cache may be absent, or have begun anew. But if it shows a write, it lacks no later one
 
-The *parts* of a key are the value of a string, the fields of a hash, the members of a set, the elements of a list, and the
-increments of a counter, each of which adds a bit of its own. docs/internals/testing.md lists what this check lets pass.
+The *parts* of a key are the value of a string, the fields of a hash, the members of a set, the elements of a list, the
+entries of a stream, and the increments of a counter, each of which adds a bit of its own.
+docs/internals/testing.md lists what this check lets pass.
 """
 
 from collections.abc import Iterator, Sequence
@@ -46,7 +47,7 @@ def check_last_write(
         return
     writes = [each for each in operations if may_have_written(each)]
     shown = _shown(reading.kind, reading.reply)
-    if reading.kind == "list" and len(shown) < len(reading.reply):
+    if reading.kind in ("list", "stream") and len(shown) < len(reading.reply):
         yield Violation("last", reading.key, "it has an element twice", (reading,))
         return
     pushed = {part for write in writes for part in _written(write)}
@@ -168,8 +169,8 @@ def _written(write: Operation) -> Parts:
     name, *arguments = write.call
     if name in (b"SET", b"INCRBY"):
         return _shown(write.kind, arguments[0])
-    if name == b"LINSERT":
-        return {arguments[-1]: PRESENT}
+    if name in (b"LINSERT", b"XADD"):
+        return {arguments[-1 if name == b"LINSERT" else -2]: PRESENT}
     return _shown(write.kind, arguments) if name in (b"HSET", b"SADD", b"LPUSH", b"RPUSH") else {}
 
 
@@ -178,6 +179,8 @@ def _shown(kind: str, reply: Any) -> Parts:
         return {}
     if kind == "counter":
         return {b"+%d" % (1 << bit): PRESENT for bit in range(64) if int(reply) >> bit & 1}
+    if kind == "stream":
+        return {field: PRESENT for _id, (field, _) in reply}
     if kind == "hash":
         return dict(zip(reply[::2], reply[1::2], strict=True))
     return dict.fromkeys(reply, PRESENT) if kind in ("set", "list") else {VALUE: reply}

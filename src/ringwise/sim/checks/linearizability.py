@@ -32,10 +32,10 @@ EXPLANATION_LIMIT = 5_000  # configurations
 SHOWN_MAX = 6  # calls
 
 Command: TypeAlias = tuple[bytes, ...]  # without the key: (b"SET", b"a", b"NX")
-Reply: TypeAlias = bytes | int | frozenset[bytes] | None
+Reply: TypeAlias = "bytes | int | frozenset[bytes] | tuple[Reply, ...] | None"
 OK = b"OK"  # the only reply that a command can get both when it changes the state, and when it does not
 Fact: TypeAlias = tuple[bytes | None, bool]  # a value or a member, and whether it is there
-State = TypeVar("State", bound=bytes | frozenset[bytes] | None)
+State = TypeVar("State", bound=Reply)
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,17 +67,17 @@ class Model(ABC, Generic[State]):
     def replies(self, state: State, command: Command) -> Mapping[Reply, State]:
         """Each reply that the command can get, with the state after it. Empty if Redis refuses the command."""
 
-    @abstractmethod
     def lost_facts(self, before: State, after: State) -> list[Fact]:
-        """What was true before, and is not true after."""
+        """What was true before, and is not true after. Without facts, the search does not look ahead."""
+        return []
 
-    @abstractmethod
     def needs(self, call: Call, fact: Fact) -> bool:
         """Whether the reply fits only where the fact is true."""
+        return False
 
-    @abstractmethod
     def may_restore(self, call: Call, fact: Fact) -> bool:
         """Whether the call may make the fact true."""
+        return True
 
     def missing_fact(self, state: State, call: Call) -> Fact | None:
         """If facts are independent: a false one that the call needs, or None if its reply fits."""
@@ -186,7 +186,7 @@ class Explanation:
 
     decided: bool  # if not, the search came to its limit
     order: tuple[Call, ...]
-    state: bytes | frozenset[bytes] | None
+    state: Reply
     candidates: tuple[Call, ...]
 
     def __str__(self) -> str:
@@ -405,4 +405,6 @@ def _show(value: Reply) -> str:
             return value.decode("ascii", "backslashreplace")
         case frozenset():
             return f"{{{', '.join(map(_show, sorted(value)))}}}"
+        case tuple():
+            return f"[{', '.join(map(_show, value))}]"
     return str(value)

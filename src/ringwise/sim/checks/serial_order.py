@@ -1,72 +1,162 @@
-"""Updates that race on a key while no fault is active.
+"""Steps that race on one key, or on some keys of a group (R11, R12).
 
-serial     all succeed, and one Redis would give their replies and the last state for some order of them
+serial     one Redis would give their replies for some order of them, in which each comes after those that ended before it began.
+           A step with an unknown outcome is in that order as a whole, or not at all. Without faults, all steps succeed
 """
 
-from collections.abc import Iterator, Sequence
-from typing import Any
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, TypeAlias, cast
 
+from ringwise.sim.checks.linearizability import OK, Call, Command, Model, Reply, check
 from ringwise.sim.history import Operation, Violation
 
-
-def check_serial_order(operations: Sequence[Operation]) -> Iterator[Violation]:
-    """The few operations on a key that was absent before them."""
-    # These fit anywhere, and would only multiply the orders to try.
-    placed = [each for each in operations if (each.call, each.reply) != ((b"PERSIST",), 0)]
-    if any(each.outcome != "ok" for each in operations) or not _fits(None, placed):
-        yield Violation("serial", operations[0].key, "no order of the commands explains their replies")
+State: TypeAlias = tuple[tuple[bytes, Any], ...]  # keys and values: bytes, a frozenset or a tuple
+READS = frozenset({b"GET", b"MGET", b"SMEMBERS", b"LRANGE"})
 
 
-def _fits(state: Any, operations: Sequence[Operation]) -> bool:
-    for first in operations:
-        others = [each for each in operations if each is not first]
-        after, reply = _run(state, first.call)
-        if first.call[0] == b"WATCH" and first.reply[-1] is None:  # the transaction did not run
-            after, reply = state, first.reply
-        shown = sorted(first.reply) if first.call[0] == b"SMEMBERS" else first.reply
-        if first.call[0] == b"BLPOP" and shown:
-            _key, shown = shown
-        if reply == shown and not any(each.before(first) for each in others) and _fits(after, others):
-            return True
-    return not operations
+def check_serial_order(operations: Sequence[Operation], has_faults: bool = False) -> Iterator[Violation]:
+    """The few steps on keys that were absent before them. The last one is a read without faults."""
+    key = operations[0].key
+    ids = [each.reply for each in operations if each.call[0] == b"XADD" and each.outcome == "ok"]
+    ids.sort(key=lambda each: [*map(int, each.split(b"-"))])
+    if failed := [each for each in operations[-1 if has_faults else 0 :] if each.outcome != "ok"]:
+        yield Violation("serial", key, f"{failed[0]} fails, although no fault is active", (failed[0],))
+    elif explanation := check(filter(None, [_call_of(each, ids) for each in operations]), Keys()):
+        yield Violation("serial", key, str(explanation))
 
 
-def _run(state: Any, call: tuple[bytes, ...]) -> tuple[Any, Any]:
+def _call_of(operation: Operation, ids: list[bytes]) -> Call | None:
+    """None if it has no effect, and shows nothing."""
+    lines = [line.split() for line in operation.command.encode().split(b";")]
+    replies = operation.reply if len(lines) > 1 else [operation.reply]
+    if operation.outcome == "refused" or (operation.outcome == "ok" and lines[0][0] == b"WATCH" and not replies[-1]):
+        return None
+    if [b"MULTI"] in lines:
+        first = lines.index([b"MULTI"]) + 1
+        # The read between WATCH and MULTI still holds at EXEC.
+        watched = [1] if operation.outcome == "ok" and first > 1 and not _has_error(replies[:first]) else []
+        lines = [lines[each] for each in watched] + lines[first:-1]
+        replies = replies and [replies[each] for each in watched] + replies[-1]
+    command = tuple(b" ; ".join(map(b" ".join, lines)).split())
+    if operation.outcome != "ok":
+        is_read = all(line[0] in READS for line in lines)
+        return None if is_read else Call(operation.number, operation.began_ms, 0.0, command, None, "unknown")
+    shown = [frozenset(each) if line[0] == b"SMEMBERS" else each for line, each in zip(lines, replies, strict=True)]
+    return Call(operation.number, operation.began_ms, operation.ended_ms, command, _frozen(shown, ids))
+
+
+def _has_error(replies: Sequence[object]) -> bool:
+    return any(isinstance(each, Exception) for each in replies)
+
+
+def _frozen(reply: Any, ids: list[bytes]) -> Reply:
+    """The ids of a stream have to grow, so each is replaced by its rank."""
+    if isinstance(reply, list):
+        return tuple(_frozen(each, ids) for each in reply)
+    if isinstance(reply, Exception):
+        return repr(reply).encode()
+    return ids.index(reply) if reply in ids else cast("Reply", reply)
+
+
+class Keys(Model[State]):
+    """Some keys of one Redis. A command is a step: lines with their keys, and ; between them. No value is written twice."""
+
+    absent = ()
+    independent = False
+
+    def replies(self, state: State, command: Command) -> Mapping[Reply, State]:
+        keys = dict(state)
+        replies = tuple(_run(keys, line.split()) for line in b" ".join(command).split(b";"))
+        return {replies: tuple(sorted((key, value) for key, value in keys.items() if value))}
+
+
+def _run(keys: dict[bytes, Any], line: Sequence[bytes]) -> Any:
+    """Changes the keys, and returns the reply."""
+
+    def run(*line: bytes) -> Any:
+        return _run(keys, line)
+
+    match line:
+        case b"MGET", *names:
+            return tuple(map(keys.get, names))
+        case b"DEL", *names:
+            return sum(keys.pop(name, None) is not None for name in names)
+        case b"MSETNX", first, value, second, other:
+            if is_free := keys.keys().isdisjoint((first, second)):
+                keys.update({first: value, second: other})
+            return int(is_free)
+        case b"LMOVE" | b"BLMOVE", source, target, b"LEFT", b"RIGHT", *_:
+            if element := run(b"LPOP", source):
+                run(b"RPUSH", target, element)
+            return element
+        case b"BLPOP", name, _:
+            return (element := run(b"LPOP", name)) and (name, element)
+        case b"XGROUP", b"CREATE", name, *_:
+            keys.setdefault(name, ((), 0))
+            return OK
+        case b"XREADGROUP", *_, name, b">":
+            entries, given = keys.get(name, ((), 0))
+            keys[name] = entries, min(given + 1, len(entries))
+            return ((name, (entries[given],)),) if given < len(entries) else None
+        case b"EVAL", b"getset", _, name, value:  # `SCRIPTS` in sim/mixed_workload.py
+            return run(b"GETSET", name, value)
+        case b"EVAL", b"release", _, name, token:
+            return run(b"DEL", name) if keys.get(name) == token else 0
+        case b"EVAL", b"transfer", _, source, target, amount:
+            if int(keys.get(source, 0)) < int(amount):
+                return None
+            return run(b"DECRBY", source, amount), run(b"INCRBY", target, amount)
+        case b"EVAL", b"extend", _, source, target, suffix:
+            keys[source] = keys[target] = keys.get(source, b"") + suffix
+            return keys[source]
+    name, key, *arguments = line
+    keys[key], reply = _run_on_key(keys.get(key), (name, *arguments))
+    if not keys[key]:
+        del keys[key]
+    return reply
+
+
+def _run_on_key(state: Any, call: tuple[bytes, ...]) -> tuple[Any, Any]:
     """The next state, and the reply."""
     match call:
         case (b"GET",):
             return state, state
         case (b"SMEMBERS",):
-            return state, sorted(state or ())
+            return state, state or frozenset()
         case b"SET", value:
-            return value, b"OK"
-        case (b"PERSIST",):  # no racing key has a time to live
+            return value, OK
+        case b"SET", value, b"NX", *_:
+            return (state, None) if state else (value, OK)
+        case (b"PERSIST",):  # its keys have no time to live
             return state, 0
         case b"GETSET", value:
             return value, state
-        case b"MULTI", value:  # `TRANSACTIONS` in sim/mixed_workload.py
-            return value, [b"OK", b"QUEUED", b"QUEUED", [state, b"OK"]]
-        case b"WATCH", value:
-            return value, [b"OK", state, b"OK", b"QUEUED", [b"OK"]]
         case b"SETNX", value:
             return state or value, int(state is None)
         case (b"GETDEL",):
             return None, state
-        case (b"DEL",):
-            return None, int(state is not None)
         case (b"INCR",):
-            return b"%d" % (number := int(state or 0) + 1), number
+            return _run_on_key(state, (b"INCRBY", b"1"))
+        case b"DECRBY", amount:
+            return _run_on_key(state, (b"INCRBY", b"-" + amount))
+        case b"INCRBY", amount:
+            return b"%d" % (number := int(state or 0) + int(amount)), number
         case b"APPEND", suffix:
             return (value := (state or b"") + suffix), len(value)
         case b"SADD", member:
-            return {*(state or ()), member}, int(member not in (state or ()))
+            return frozenset({*(state or ()), member}), int(member not in (state or ()))
         case b"LRANGE", *_:
-            return state, state or []
+            return state, state or ()
+        case b"XADD", b"*", *fields:  # a stream is its entries, and how many of them its group has given out
+            entries, given = state or ((), 0)
+            return ((*entries, (rank := len(entries), tuple(fields))), given), rank
+        case b"XRANGE", *_:
+            return state, state[0] if state else ()
         case b"RPUSH", *elements:
-            return (longer := [*(state or ()), *elements]), len(longer)
+            return (longer := (*(state or ()), *elements)), len(longer)
         case b"LPUSH", element:
-            return (longer := [element, *(state or ())]), len(longer)
-        case b"LPOP" | b"BLPOP", *_:
+            return (longer := (element, *(state or ()))), len(longer)
+        case (b"LPOP",):
             return (state[1:], state[0]) if state else (None, None)
         case (b"RPOP",):
             return (state[:-1], state[-1]) if state else (None, None)

@@ -1,0 +1,217 @@
+"""Clients whose steps race on one key, or on three keys of a group. checks/serial_order.py judges each race by itself.
+
+A race is short, so that all its orders can be tried. But several races share a group, and several groups share a slot.
+In a step, @ is the name of the race, {x} and {y} are two of its keys, and {n} is a number that no other step has.
+"""
+
+import random
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import count, islice
+from typing import NamedTuple
+
+from ringwise.core.cluster import ring
+from ringwise.sim.checks.serial_order import check_serial_order
+from ringwise.sim.cluster import Cluster
+from ringwise.sim.history import Operation, Violation
+from ringwise.sim.machine import Machine
+from ringwise.sim.mixed_workload import Pipeline
+from ringwise.sim.nemesis import Nemesis
+from ringwise.sim.network import REMOTE_MS
+
+GROUPED = "grouped"  # the name of that bucket
+RACE_MS = 1_000.0
+SETS = 3  # of a sequence
+STRUCK_RACES, EARLY_STEPS = 4, 3  # that one fault hits, and of each of them
+LEAD_MS, STRUCK_MS = 150.0, 3_000.0  # from their first step to the fault, and to their last step
+
+
+class Game(NamedTuple):
+    """What the clients of a race do."""
+
+    read: str  # shows all
+    steps: tuple[str, ...]
+    first: str = ""  # a step that prepares the keys
+
+    def with_steps(self, *more: str) -> "Game":
+        return self._replace(steps=self.steps + more)
+
+
+_SWAPS = "GETSET {n}00", "MULTI; GET @; SET @ {n}00; EXEC", "WATCH @; GET @; MULTI; SET @ {n}00; EXEC"
+UPDATES = *_SWAPS, "EVAL getset 1 @ {n}00", "GETDEL", "INCR", "APPEND {n}", "DEL"
+STRING = Game("GET", (*UPDATES, "SET {n}05", "SET {n}05"))
+SET = Game("SMEMBERS", ("SADD a", "SADD {n}", "DEL"))
+LIST = Game("LRANGE 0 -1", ("RPUSH {n} {n}b", "LPUSH {n}", "LPOP", "RPOP", "BLPOP 0.5"))
+STREAM = Game(
+    "XRANGE - +", ("XADD * n {n}", "XREADGROUP GROUP g c{n} COUNT 1 STREAMS @ >"), "XGROUP CREATE @ g 0 MKSTREAM"
+)
+# A late write of one key merges (R11). For these commands, that is the same as if they ran late.
+FENCED = (
+    Game("GET", (*_SWAPS, "EVAL getset 1 @ {n}00", "SET {n}05", "GET")),
+    Game("GET", ("INCR", "INCR", "GET")),
+    Game("LRANGE 0 -1", ("RPOP",), "RPUSH a b c d e f g h i"),
+)
+ACCOUNTS = Game(
+    "MGET @a @b @c",
+    (
+        "MULTI; DECRBY {x} {n}; INCRBY {y} {n}; EXEC",
+        "MULTI; SET {x} {n}00; SET {y} {n}01; EXEC",
+        "WATCH {x} {y}; MGET {x} {y}; MULTI; SET {x} {n}00; SET {y} {n}01; EXEC",
+        "EVAL transfer 2 {x} {y} 1{n}",
+        "MULTI; GET @a; GET @b; GET @c; EXEC",
+        "INCRBY {x} {n}",
+        "SET @a {n}05",
+    ),
+    "MULTI; SET @a 20; SET @b 30; SET @c 40; EXEC",
+)
+TEXTS = Game(
+    "MGET @a @b @c",
+    (
+        "MULTI; APPEND {x} {n},; APPEND {y} {n},; EXEC",
+        "EVAL extend 2 {x} {y} {n},",
+        "EVAL extend 2 {y} {x} {n},",
+        "MSETNX {x} {n}, {y} {n},",
+        "DEL {x} {y}",
+        "MGET {x} {y}",
+    ),
+)
+QUEUE = Game(
+    "MULTI; LRANGE @a 0 -1; LRANGE @b 0 -1; LRANGE @c 0 -1; EXEC",
+    ("BLMOVE @a @b LEFT RIGHT 0.1", "LMOVE {x} {y} LEFT RIGHT", "RPOP @a", "RPUSH {x} {n}"),
+    "RPUSH @a a b c",
+)
+LARGE = Game(
+    "MGET @a @b",
+    (
+        f"MULTI; DEL @a; {'APPEND @a {n}; ' * 260}SET @b {{n}}; EXEC",
+        "MULTI; DEL @a; APPEND @a {n}; SET another-group {n}; SET @b {n}; EXEC",
+        *["MGET @a @b"] * 4,
+    ),
+)
+LOCK = Game(
+    "GET @a", ("SET @a {n} NX PX 864000000",) * 2 + ("EVAL release 1 @a first", "DEL @a", "GET @a"), "SET @a first"
+)
+
+
+class Races:
+    """The races of a history."""
+
+    def __init__(self, cluster: Cluster, rng: random.Random, buckets: Sequence[str], ordered: Sequence[str]) -> None:
+        """`ordered`: those of the buckets whose conditions need no agreement."""
+        self._cluster, self._scheduler, self._rng = cluster, cluster.scheduler, rng
+        self._buckets, self._ordered = [name for name in buckets if name != GROUPED], ordered
+        self._has_grouped = GROUPED in buckets
+        self._numbers = count(1)
+        self._unchecked: dict[bytes, tuple[Game, str, str]] = {}  # with its level, and its data centre
+
+    def plan_calm(self, on_keys: int, on_groups: int) -> None:
+        """Races within the next `RACE_MS`, at the default level, each through the nodes of one data centre."""
+        rng = self._rng
+        races = [self._group() for _ in range(on_groups - 1)] + [(self._group()[0], LARGE)]
+        for bucket in rng.choices(self._buckets, k=on_keys):
+            game = rng.choice((STRING, STRING, STRING, SET, LIST, STREAM))
+            is_conditional = game is STRING and bucket in self._ordered
+            races.append((self._key(bucket), game.with_steps(*["SETNX {n}07"] * 3 * is_conditional)))
+        for key, game in races:
+            at_ms = rng.uniform(RACE_MS / 2, RACE_MS)
+            times_ms = [at_ms + rng.expovariate(0.5) for _ in range(rng.randint(4, 8))]
+            self._plan(key, game, "default", rng.choice(self._cluster.members).datacenter, times_ms)
+
+    def strike(self, nemesis: Nemesis, faults: Sequence[str], level: str) -> None:
+        """Races begin now, most of their first steps through a node that one of the faults is about to hit. Others follow."""
+        rng = self._rng
+        if not (machines := self._staying()):
+            return
+        races = [(self._key(rng.choice(self._buckets)), rng.choice(FENCED)) for _ in range(STRUCK_RACES)]
+        victim = rng.choice([each for each in machines if _owns(each, races[0][0])] or machines)
+        for key, game in races:
+            times_ms = [LEAD_MS + rng.expovariate(1.0) for _ in range(EARLY_STEPS)]
+            times_ms += [LEAD_MS + rng.triangular(0, STRUCK_MS - LEAD_MS) for _ in range(5)]
+            self._plan(key, game, level, "", times_ms, victim)
+        self._scheduler.after(LEAD_MS, nemesis.strike, victim, faults)
+
+    def plan_sequence(self, remote: Machine) -> None:
+        """Plain SETs through any node, each followed by an update through a remote one. Each SET overlaps a step of the remote
+        node that changes nothing."""
+        rng, scheduler = self._rng, self._scheduler
+        key = self._key(rng.choice(self._buckets), rng.choice(("%d", "{%d}", "{%d}x")))
+        self._unchecked[key] = STRING, "default", remote.datacenter
+
+        def send(words: str, then: Callable[[], None] = lambda: None) -> None:
+            if remote in (machines := self._staying(remote.datacenter)):
+                machine = rng.choice(machines) if words.startswith("SET") else remote
+                Pipeline(self._cluster, machine, [(key, words, "default")], partial(scheduler.after, 0.1, then))
+
+        def go_on(left: int) -> None:
+            if left:
+                update = partial(send, rng.choice(UPDATES).format(n=left), partial(go_on, left - 1))
+                send("PERSIST")
+                scheduler.after(rng.uniform(0, 2 * REMOTE_MS), send, f"SET {left}5", update)
+
+        scheduler.after(rng.uniform(0, RACE_MS / 10), go_on, SETS)
+
+    def read(self) -> bool:
+        """Sends the last read of each race that lacks one. Returns whether there is such a race."""
+        by_key = self._operations()
+        unread = [key for key, each in by_key.items() if each and (each[-1].kind, each[-1].outcome) != ("last", "ok")]
+        for key in unread:
+            game, level, datacenter = self._unchecked[key]
+            if operation := self._send(key, game.read, level, datacenter):
+                operation.kind = "last"
+        return bool(unread)
+
+    def check(self, has_faults: bool) -> list[Violation]:
+        """Of the races since the last call."""
+        by_key, self._unchecked = self._operations(), {}
+        return [found for each in by_key.values() if each for found in check_serial_order(each, has_faults)]
+
+    def _operations(self) -> dict[bytes, list[Operation]]:
+        by_key: dict[bytes, list[Operation]] = {key: [] for key in self._unchecked}
+        for operation in self._cluster.history.operations:
+            by_key.get(operation.key, []).append(operation)
+        return by_key
+
+    def _key(self, bucket: str, form: str = "%d") -> bytes:
+        return f"{bucket}:race:{form % next(self._numbers)}".encode()
+
+    def _group(self) -> tuple[bytes, Game]:
+        rng = self._rng
+        if self._has_grouped and rng.random() < 0.75:
+            return self._key(GROUPED), rng.choice((ACCOUNTS, TEXTS, QUEUE, LOCK))
+        tags = islice((tag for tag in count() if ring.slot_of(b"t%d" % tag) == ring.slot_of(b"t0")), 2)
+        key = self._key(rng.choice(self._buckets), f"{{t{rng.choice(list(tags))}}}%d")
+        return key, rng.choice((ACCOUNTS, TEXTS, QUEUE))
+
+    def _plan(
+        self, key: bytes, game: Game, level: str, datacenter: str, times_ms: list[float], victim: Machine | None = None
+    ) -> None:
+        rng = self._rng
+        self._unchecked[key] = game, level, datacenter
+        if game.first:
+            self._send(key, game.first, level, datacenter)
+        for number, time_ms in enumerate(times_ms, 1):
+            x, y = rng.sample(("@a", "@b", "@c"), 2)
+            words = rng.choice(game.steps).format(x=x, y=y, n=number)
+            through = victim if number <= EARLY_STEPS and rng.random() < 0.7 else None
+            self._scheduler.after(time_ms, self._send, key, words, level, datacenter, through)
+
+    def _send(
+        self, key: bytes, words: str, level: str, datacenter: str, through: Machine | None = None
+    ) -> Operation | None:
+        if not (machines := self._staying(datacenter)):
+            return None
+        machine = through if through and through in machines else self._rng.choice(machines)
+        return Pipeline(self._cluster, machine, [(key, words, level)]).operations[0]
+
+    def _staying(self, datacenter: str = "") -> list[Machine]:
+        """The members that run, there or anywhere. A node that leaves ends its connections."""
+        members = [node.topology.members.get(node.id) for node in self._cluster.nodes]
+        names = [each.name for each in members if each and each.weight and datacenter in ("", each.dc)]
+        return list(map(self._cluster.machine, names))
+
+
+def _owns(machine: Machine, key: bytes) -> bool:
+    node = machine.node
+    assert node is not None
+    bucket = node.buckets.find(key.decode().partition(":")[0])
+    return bucket is not None and node.id in node.topology.owners[bucket.slot_of(key)]
