@@ -175,7 +175,7 @@ class Donor(RecordFetch):
         now_ms, comparison = self._now.now_ms, self._comparison
         before, self._requests = self._requests, self._shared.requests + comparison.peer_requests
         idle, self._page_ms = IDLE_REQUESTS + IDLE_REQUESTS_PER_S * (now_ms - self._page_ms) / 1000, now_ms
-        self._has_clients = self._requests - before > idle or comparison.peer_requests < 0
+        self._has_clients = self._requests - before > idle
         pause_ms = self._list_pauses.after(now_ms - comparison.asked_ms)
         self._list_from_ms = now_ms + pause_ms if self._has_clients else 0.0
         self._pay(comparison.brought, comparison.asked_ms)

@@ -50,7 +50,7 @@ class BulkCopy(Comparison):
         super().__init__(shared, responder, peer, copier)
         self._copier = copier
         self.brought = 0  # records with the last page, which this node lacked
-        self.peer_requests = -1  # as in the last answer
+        self.peer_requests = 0  # as in the last answer
         self.asked_upto = 0  # the end of the range in the last question that was answered
         self._in_haste = False
 
