@@ -32,7 +32,7 @@ class NeedsMore(BaseException):
 
 
 class NoStep(Refused):
-    """These commands cannot be one step. Those that can do without run one after another."""
+    """These commands cannot be one step."""
 
     code = "CROSSSLOT"
 

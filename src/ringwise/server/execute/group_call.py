@@ -37,6 +37,7 @@ from ringwise.wire.replies import Encoded, Value
 from ringwise.wire.resp import Request
 
 NOT_READ = "the owner that was asked has not answered, nothing was changed; try again"
+NOT_ONE = Result({}, [], [])  # the lines are not one step, and have not run
 
 
 def is_one_group(bucket: Bucket, keys: Collection[bytes]) -> bool:
@@ -63,11 +64,8 @@ def keys_of(call: Call) -> list[bytes]:
 
 def as_one_step(view: PlanView, keys: list[bytes]) -> Plan[Value]:
     """The reply to the command, or None if it has to run apart."""
-    try:
-        result = yield from run_group(view, keys, [view.arguments], is_optional=True)
-    except NoStep:
-        return None
-    return Encoded(result.replies[0])
+    result = yield from run_group(view, keys, [view.arguments], is_optional=True)
+    return None if result is NOT_ONE else Encoded(result.replies[0])
 
 
 def run_group(
@@ -78,13 +76,15 @@ def run_group(
     level: Level | None = None,
     writes: bool | None = None,
     is_optional: bool = False,
+    has_other_way: bool = False,
     watched: dict[bytes, bytes] | None = None,
     messages: Sequence[Request] = (),
     publish: Callable[[Result], object] | None = None,
     needed: int = NO_EXCLUSION,
     scripts_may_write: bool = True,
 ) -> Plan[Result]:
-    """Raises NoStep if the lines are none. `is_optional`: they can also run one after another, so fallback nodes may serve them.
+    """`is_optional`: the lines can also run one after another, so fallback nodes may serve them. If they are not one step, it
+    returns NOT_ONE then, and with `has_other_way`; otherwise that is an error.
     `publish` sends the `messages`, and those of the result. `needed`: the exclusion that it is known to need."""
     call, node, level = view.call, view.node, level or view.call.level
     level = STRONG if level.linearizable and not keys else level  # there is no key to agree on
@@ -113,7 +113,11 @@ def run_group(
                 continue
             if leave is not None:
                 leave(())
-            raise _as_told(failure, view, task, level, writes) from None
+            if failure.code == NoStep.code and (is_optional or has_other_way):
+                return NOT_ONE
+            if is_optional and level.sloppy and _is_cut_off(view, key, failure):
+                return NOT_ONE
+            raise (failure if writes or is_refusal(failure) else Busy(NOT_READ)) from None
         if not outcome.startswith(NEEDS_EXCLUSION):
             break
         if leave is not None:
@@ -129,14 +133,11 @@ def run_group(
     return result
 
 
-def _as_told(failure: Failure, view: PlanView, task: Task, level: Level, writes: bool) -> Failure:
+def _is_cut_off(view: PlanView, key: bytes, failure: Failure) -> bool:
     """R2: if no owner can be reached, fallback nodes may still serve single keys."""
     node = view.node
-    owners = node.topology.serving[node.bucket.slot_of(task.key)]
-    is_cut_off = node.id not in owners and not any(map(node.is_up, owners)) and isinstance(failure, QuorumNotReached)
-    if failure.code == NoStep.code or (task.is_optional and level.sloppy and is_cut_off):
-        return NoStep(str(failure))
-    return failure if writes or is_refusal(failure) else Busy(NOT_READ)
+    owners = node.topology.serving[node.bucket.slot_of(key)]
+    return node.id not in owners and not any(map(node.is_up, owners)) and isinstance(failure, QuorumNotReached)
 
 
 def exclusion_for(call: Call, level: Level, needed: int = AMONG_LOCAL) -> int:

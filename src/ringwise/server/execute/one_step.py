@@ -10,7 +10,7 @@ from typing import TypeAlias
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure
-from ringwise.core.operations.group import NoStep, no_step
+from ringwise.core.operations.group import no_step
 from ringwise.server.commands import pubsub
 from ringwise.server.connection.command_queue import Watch
 from ringwise.server.connection.order import Order
@@ -19,7 +19,14 @@ from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import Call, Command, parts_of_at
 from ringwise.server.execute.function import Function, function_of
-from ringwise.server.execute.group_call import channels_of, exclude_publishers, exclusion_for, is_one_group, run_group
+from ringwise.server.execute.group_call import (
+    NOT_ONE,
+    channels_of,
+    exclude_publishers,
+    exclusion_for,
+    is_one_group,
+    run_group,
+)
 from ringwise.server.execute.group_step import ABSENT, Result
 from ringwise.server.execute.key_step import reply_to
 from ringwise.server.execute.plan import ANSWERED, PlanView
@@ -158,12 +165,9 @@ class OneStep:
             messages=list(self._messages.values()),
             publish=publish,
         )
-        try:
-            needs_majority = self._script_may_write and keys
-            result = yield from run_scripts(view.node, keys[0], level, run) if needs_majority else run(level=level)
-        except NoStep:
-            if self._watch is not None:
-                raise
+        needs_majority = self._script_may_write and keys
+        result = yield from run_scripts(view.node, keys[0], level, run) if needs_majority else run(level=level)
+        if result is NOT_ONE:
             done({})
             return ANSWERED
         return ANSWERED if result.fingerprints == watched else NULL_ARRAY[view.protocol]

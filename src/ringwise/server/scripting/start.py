@@ -11,13 +11,13 @@ from msgspec import Struct
 from ringwise.core.cluster.ring import HASHTAG
 from ringwise.core.consistency import Level
 from ringwise.core.errors import Failure, QuorumNotReached
-from ringwise.core.operations.group import Drafts, NeedsMore, NoStep
+from ringwise.core.operations.group import Drafts, NeedsMore
 from ringwise.core.sink import Sink
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.function import Function
-from ringwise.server.execute.group_call import is_one_group, keys_of, run_group
+from ringwise.server.execute.group_call import NOT_ONE, is_one_group, keys_of, run_group
 from ringwise.server.execute.group_step import (
     AMONG_LOCAL,
     NEEDS_EXCLUSION,
@@ -70,9 +70,8 @@ class ScriptFunction(Function):
         if len(keys) == 1 or (not keys and bucket.grouped):
             yield from _on_group(view, keys, line)
         elif keys and not call.level.linearizable and is_one_group(bucket, keys):
-            try:
-                yield from _on_group(view, keys, line)
-            except NoStep:  # one of them is linearizable. The script can still run if it uses no other
+            if (yield from _on_group(view, keys, line, has_other_way=True)) is NOT_ONE:
+                # One of them is linearizable. The script can still run if it uses no other.
                 yield from _on_first_key_used(view, keys, line)
         else:
             yield from _on_first_key_used(view, keys, line)
@@ -114,8 +113,10 @@ class _Usual(Struct, Sink):
         return ANSWERED
 
 
-def _on_group(view: PlanView, keys: list[bytes], line: Request, needed: int = NO_EXCLUSION) -> Plan[Result]:
-    call, run = view.call, _runner(view, keys, line, needed)
+def _on_group(
+    view: PlanView, keys: list[bytes], line: Request, needed: int = NO_EXCLUSION, has_other_way: bool = False
+) -> Plan[Result]:
+    call, run = view.call, partial(_runner(view, keys, line, needed), has_other_way=has_other_way)
     return run_scripts(view.node, keys[0], call.level, run) if keys and not call.command.only_reads else run()
 
 
