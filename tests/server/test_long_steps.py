@@ -9,6 +9,7 @@ from tests.server.racing import Grouped, says
 
 from ringwise.core import slices
 from ringwise.core.operations import lists, long_change, maps, sets
+from ringwise.core.replica import large_writes
 from ringwise.server.execute.threaded_slices import ThreadedSlices
 
 
@@ -180,3 +181,26 @@ def test_a_command_that_fails_in_a_later_part_has_changed_nothing(monkeypatch):
     client = cluster.client(cluster.nodes[0])
     assert client(f"HSET k a b; HSET k {PAIRS}").startswith("-ERR the hash would take")
     assert client("HGETALL k") == ["a", "b"]
+
+
+def test_the_other_owners_index_a_large_copy_in_a_worker_however_long_that_takes():
+    cluster = Sliced(count=3)
+    holder, *others = cluster.holders
+    client, other = cluster.client(holder), cluster.client(holder)
+    cluster.until(lambda: holder.hints.ready)
+    element = "x" * 1_000
+    count = client("RPUSH k" + f" {element}" * (large_writes.LARGE_BYTES // 900))
+    cluster.run()
+    jobs = []
+    for node in others:
+        node.store.compute = lambda job, then, node=node: jobs.append((node, job, then))
+    client.start(says("COPY k {k}copy REPLACE"))
+    cluster.until(lambda: len(jobs) >= 2 or client not in cluster.busy)
+    end_ms = cluster.now_ms + 3_000
+    cluster.until(lambda: cluster.now_ms > end_ms)
+    assert other("INCR other") == 1 and client in cluster.busy
+    for node, job, then in jobs:
+        del node.store.compute
+        cluster.due.setdefault(node.id, []).append(lambda job=job, then=then: then(job()))
+    assert cluster.finish([client])[-1].reply == 1
+    assert cluster.client(others[0])("LLEN {k}copy") == count

@@ -32,14 +32,23 @@ class LongSteps:
 
     def run(self, slot: int, work: Work, then: Work) -> None:
         """For work that has raised Later. It begins again in slices, and `then` is called when it has ended."""
+        end = self.keep_busy(slot)
+
+        def ended() -> None:
+            end()
+            then()
+
+        self._slices.run(work, ended)
+
+    def keep_busy(self, slot: int) -> Work:
+        """Until the result is called."""
 
         def end() -> None:
             self._running -= Counter([slot])
-            then()
 
         self._running[slot] += 1
         self.busy_ms[slot] = self._now.now_ms
-        self._slices.run(work, end)
+        return end
 
     def since_ms(self, slot: int, began_ms: float) -> float:
         """From when a deadline counts, for a wait in this slot that has begun then."""

@@ -31,6 +31,7 @@ from ringwise.core.peers.messages import NodeId, Read, ReadReply, Write, WriteRe
 from ringwise.core.rate_limit import KeyRateLimit
 from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.eviction import Eviction
+from ringwise.core.replica.large_writes import LARGE_BYTES, LargeWrites
 from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
@@ -61,6 +62,7 @@ class Replica(NodeProtocol):
         self._reservations, self._reserved = acceptor.reservations, acceptor.reservations.names
         self._catch_up = catch_up
         self._hints = hints
+        self._large = LargeWrites(shared)
         self._gap_limit = KeyRateLimit()
         # The node sends these when this turn's chunks are logged, and in sync mode `batch` synced.
         self.replies: list[tuple[Link, WriteReply | ReadReply]] = []
@@ -70,11 +72,14 @@ class Replica(NodeProtocol):
 
     # -- writes
 
-    def write(self, link: Link, message: Write) -> None:
-        """Merges the records of a frame into this node's own. HOT"""
+    def write(self, link: Link, message: Write, indexed: messages.Chunk | None = None) -> None:
+        """Merges the records of a frame into this node's own. `indexed`: its chunk, if it has waited. HOT"""
         self._shared.requests += 1
-        chunk = messages.decode_chunk(message.chunk)
-        if len(message.chunk) * rows.SORTED_SHARE >= rows.INDEX_FROM_BYTES and _may_be_large(chunk.records):
+        chunk, size = indexed or messages.decode_chunk(message.chunk), 0 if indexed else len(message.chunk)
+        may_wait = size and (size >= LARGE_BYTES or self._large.waiting)
+        if may_wait and self._large.take(chunk, partial(self.write, link, message)):
+            return
+        if size * rows.SORTED_SHARE >= rows.INDEX_FROM_BYTES and _may_be_large(chunk.records):
             chunk = structs.replace(chunk, records=list(map(rows.indexed_if_large, chunk.records)))
         refusal = messages.STALE if link.peer in self._topology.former else self._refusal(message)
         slots, rkeys = chunk.slots, chunk.rkeys

@@ -29,6 +29,7 @@ from ringwise.core.peers.batch import AWAITS_LOG, picker
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, WriteReply, encode
 from ringwise.core.peers.topology_sync import sync_topology
+from ringwise.core.replica.large_writes import LARGE_BYTES
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 
@@ -360,10 +361,20 @@ class WriteQuorum(NodeProtocol):
                 self._fail(batch, position, detail)
         self._stale = {each: None for each in self._stale if ended is not None and each.batch.prefix not in ended}
 
+    def _renew(self, batch: WriteBatch) -> None:
+        """B6: an owner is still making the indexes, so the deadline counts from now."""
+        batch.started_ms, self._sent[batch.id] = self._now.now_ms, self._sent.pop(batch.id)
+        for request in batch.pending:
+            if self._peers.is_up(request.peer):
+                self._peers.renew(request.peer, request)
+
     def tick(self) -> None:
         """Fails the writes that are past their deadline."""
         self._shadowed_writes.tick()
         self.relays.tick()
+        for batch in [each for each in self._sent.values() if each.has_collections] if self._long_steps.busy_ms else ():
+            if len(batch.chunk) >= LARGE_BYTES and self._long_steps.since_ms(batch.slots[0], 0) > batch.started_ms:
+                self._renew(batch)
         late_ms = self._now.now_ms - self._timeout_ms
         for batch in list(takewhile(lambda batch: batch.started_ms <= late_ms, self._sent.values())):
             self._sent.pop(batch.id, None)
