@@ -4,7 +4,7 @@
 
 A scenario (checks/library_scenarios) has clients that work at the same time, each connected to another node, and prints what does
 not depend on their order. The libraries are installed into build/. Those for Node need `node` and `npm`.
-Celery and dramatiq have checks/task_queues.py.
+checks/task_queues.py runs Celery, dramatiq, RQ and BullMQ while nodes fail.
 """
 
 from __future__ import annotations
@@ -30,19 +30,21 @@ PACKAGES = {
         Beaker==1.14.1 dogpile.cache==1.5.0 Flask-Caching==2.5.1 decorator==5.3.2 stevedore==5.10.0
         arq==0.28.0 cashews==7.6.0 channels==4.3.2 channels_redis==4.3.0 fastapi-cache2==0.2.2 Flask-Limiter==4.1.1 limits==5.8.0
         pottery==3.0.1 pyrate-limiter==4.6.0 python-engineio==4.15.3 python-redis-lock==4.0.1 python-socketio==5.20.0
-        slowapi==0.1.10 walrus==0.9.8
+        rq==3.1.0 slowapi==0.1.10 taskiq==0.13.0 taskiq-redis==1.2.4 walrus==0.9.8
+        croniter==8.0.1 pycron==3.3.0 taskiq-dependencies==1.5.7
         annotated-doc==0.0.7 bidict==0.24.1 deprecated==1.3.1 fastapi==0.168.4 h11==0.16.0 mmh3==5.3.2 msgpack==1.2.4
         opentelemetry-api==1.44.0 ordered-set==4.1.0 pendulum==3.3.0 simple-websocket==1.2.2 six==1.17.0 starlette==1.11.2
         wrapt==2.5.2 wsproto==1.3.2""",
     "arq": "redis==5.2.1",  # it needs an older redis-py
-    "node": "connect-redis@8.0.1 express-session@1.18.1 ioredis@5.4.1 rate-limit-redis@4.2.0 redlock@5.0.0-beta.2",
+    "node": """
+        bullmq@6.9.0 connect-redis@8.0.1 express-session@1.18.1 ioredis@5.4.1 rate-limit-redis@4.2.0 redlock@5.0.0-beta.2""",
 }
 ORDINARY = """
     Beaker dogpile-cache Flask-Caching rails-cache redisson
     django-redis django-cache django-ratelimit django-waffle aiocache Flask-Session redis-py cachelib redis-dict huey cashews
     pyrate-limiter limits Flask-Limiter slowapi pottery python-socketio"""
-GROUPED = "python-redis-lock walrus channels_redis arq fastapi-cache2"
-NODE = "connect-redis rate-limit-redis redlock"
+GROUPED = "python-redis-lock walrus channels_redis arq fastapi-cache2 rq taskiq bullmq"
+NODE = "connect-redis rate-limit-redis redlock bullmq"
 
 
 def install(name: str) -> Path:
@@ -99,5 +101,5 @@ def check(trial: Trial, only: list[str]) -> None:
 
 if __name__ == "__main__":
     parser = Parser(__doc__)
-    parser.add_some_of("--only", f"{ORDINARY} {GROUPED} {NODE}".split())
+    parser.add_some_of("--only", list(dict.fromkeys(f"{ORDINARY} {GROUPED} {NODE}".split())))
     parser.run(check)

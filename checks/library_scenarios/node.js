@@ -14,6 +14,29 @@ async function together(work, clients, times) {
 }
 
 const scenarios = {
+  async bullmq(clients) {
+    const { FlowProducer, Queue, QueueEvents, Worker } = require("bullmq");
+    const options = clients.slice(0, 3).map((client) => ({ connection: { ...client.options, maxRetriesPerRequest: null } }));
+    const events = new QueueEvents("work", { ...options[0], lastEventId: "0" });
+    const queues = options.map((each) => new Queue("work", { ...each, streams: { events: { maxLen: 1000 } } }));
+    let runs = 0;
+    const work = async (job) => {
+      runs++;
+      if (job.name === "flaky" && !job.attemptsMade) throw new Error("not yet");
+      return job.name === "parent" ? Object.keys(await job.getChildrenValues()).length : job.data.number;
+    };
+    const workers = options.map((each) => new Worker("work", work, { ...each, concurrency: 2 }));
+    const jobs = await together((queue, number) => queue.add("echo", { number }, { priority: number }), queues, 20);
+    jobs.push(await queues[1].add("flaky", { number: 100 }, { attempts: 2, delay: 200 }));
+    const flows = new FlowProducer(options[2]);
+    const children = [1, 2].map((number) => ({ name: "echo", queueName: "work", data: { number } }));
+    jobs.push((await flows.add({ name: "parent", queueName: "work", children })).job);
+    const results = await Promise.all(jobs.map((job) => job.waitUntilFinished(events)));
+    const counts = await queues[2].getJobCounts("completed", "failed", "active");
+    await Promise.all([...workers, ...queues, events, flows].map((each) => each.close()));
+    return { runs, sum: results.reduce((sum, each) => sum + each), counts };
+  },
+
   async "connect-redis"(clients) {
     const { RedisStore } = require("connect-redis");
     const stores = clients.map((client) => new RedisStore({ client }));

@@ -1,6 +1,8 @@
 """Queues of tasks, and messages."""
 
 import asyncio
+import subprocess
+import sys
 from collections import Counter
 
 from racing import gathered, together
@@ -48,6 +50,63 @@ async def arq(urls):
     workers = [Worker([func(echo, name="echo")], redis_pool=pool, burst=True, poll_delay=0.05) for pool in pools]
     await gathered(Worker.main, workers)
     return {"jobs": len(jobs), "runs": [len(runs), runs.total()], "results": sum([await job.result() for job in jobs])}
+
+
+def rq(urls):
+    """A job's results are a stream."""
+    from redis import Redis
+    from rq import Queue, Retry
+
+    queues = [Queue(connection=Redis.from_url(url)) for url in urls[:3]]
+    jobs = [queues[number % 3].enqueue("operator.neg", number) for number in range(TASKS)]
+    failing = queues[0].enqueue("operator.truediv", 1, 0, retry=Retry(2))
+    last = queues[1].enqueue("operator.neg", 1, depends_on=jobs[-3:])
+    command = [
+        sys.executable,
+        "-m",
+        "rq.cli",
+        "worker",
+        "--burst",
+        "--quiet",
+        "--worker-class",
+        "rq.SimpleWorker",
+        "--url",
+    ]
+    together(lambda url: subprocess.run([*command, url], check=True, capture_output=True), urls[:3])
+    return {
+        "results": [sum(job.return_value() for job in jobs), sum(len(job.results()) for job in jobs)],
+        "states": [failing.get_status(), failing.latest_result().type.name, last.get_status()],
+        "finished": queues[2].finished_job_registry.count,
+    }
+
+
+async def taskiq(urls):
+    """Its stream broker. A consumer dies with its messages, and the others take them over."""
+    from taskiq import BrokerMessage
+    from taskiq_redis import RedisStreamBroker
+
+    runs, is_done = Counter(), asyncio.Event()
+    dying, *brokers = [RedisStreamBroker(url, xread_count=4, idle_timeout=3_000, maxlen=1_000) for url in urls[:4]]
+
+    async def send(broker, number):
+        await broker.kick(BrokerMessage(task_id=str(number), task_name="note", message=b"%d" % number, labels={}))
+
+    async def consume(broker):
+        async for message in broker.listen():
+            await message.ack()
+            if (number := int(message.data)) >= 0:
+                runs[number] += 1
+            if len(runs) == TASKS:
+                is_done.set()
+
+    await gathered(lambda broker: broker.startup(), [dying, *brokers])
+    await gathered(lambda number: send(brokers[number % 3], number), range(TASKS))
+    await anext(dying.listen())
+    consumers = [asyncio.create_task(consume(broker)) for broker in brokers]
+    while not (is_done.is_set() or any(each.done() for each in consumers)):
+        await send(brokers[0], -1)  # a consumer looks for abandoned messages only after it has got one
+        await asyncio.sleep(0.2)
+    return {"runs": [len(runs), runs.total()], "errors": [repr(each.exception()) for each in consumers if each.done()]}
 
 
 async def channels_redis(urls):
