@@ -138,17 +138,13 @@ def random_steps(rng: random.Random) -> list[Case]:
     return [_random_step(rng) for _ in range(rng.choice((1, 1, 5, 20, 50)))]
 
 
+_stream_commands = cache(StreamCommands)  # their ids go on from one pipeline to the next
 KINDS = {
     "all": random_steps,
     "steps": lambda rng: list(map(Case, random_pipeline(rng, grouped=False))),
     "grouped": lambda rng: list(map(Case, random_pipeline(rng, grouped=True))),
     "streams": lambda rng: list(map(Case, _stream_commands(rng).pipeline())),
 }
-
-
-@cache
-def _stream_commands(rng: random.Random) -> StreamCommands:
-    return StreamCommands(rng, b"v=7.0." not in subprocess.check_output(["redis-server", "--version"]))
 
 
 def _random_step(rng: random.Random) -> Case:

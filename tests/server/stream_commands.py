@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import subprocess
+from functools import cache
 
 STREAMS = [b"x", b"{x}1", b"{x}2", b"events"]
 GROUPS, CONSUMERS = [b"g", b"g", b"g", b"h", b""], [b"ann", b"ben", b"c\0"]
@@ -19,6 +21,11 @@ LONG_MS = b"10000000"  # longer than a comparison takes, so that no reply depend
 _OWN = re.compile(rb"(?:(?:idle|inactive|-time|radix-tree-keys|radix-tree-nodes)\r\n:(\d+)|\n:(\d+)(?=\r\n:\d+\r\n))")
 
 
+@cache
+def is_redis_7_2():
+    return b"v=7.0." not in subprocess.check_output(["redis-server", "--version"])
+
+
 def are_alike(ours, theirs):
     """For replies of XPENDING and XINFO."""
     numbers = [[int(first or second) for first, second in _OWN.findall(reply)] for reply in (ours, theirs)]
@@ -27,10 +34,10 @@ def are_alike(ours, theirs):
 
 
 class StreamCommands:
-    """Their ids grow, as those of a producer do. `is_7_2`: also those that Redis 7.0 answers in another way."""
+    """Their ids grow, as those of a producer do. For Redis 7.0, they leave out what it answers in another way."""
 
-    def __init__(self, rng, is_7_2=True, keys=STREAMS):
-        self.rng, self.is_7_2, self.keys, self.ms = rng, is_7_2, keys, 1
+    def __init__(self, rng, keys=STREAMS):
+        self.rng, self.is_7_2, self.keys, self.ms = rng, is_redis_7_2(), keys, 1
 
     def pipeline(self, may_block=True):
         rng = self.rng

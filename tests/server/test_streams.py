@@ -39,8 +39,8 @@ def test_the_same_replies_as_redis(redis, protocol, form):
     node = FakeNode()
     ours, theirs = Connection(node), RealRedis(redis)
     ours.run("HELLO", str(protocol))
-    hello = theirs.send(request("HELLO", str(protocol)) + request("FLUSHALL"), 2)
-    commands = StreamCommands(random.Random(protocol), b"\n7.0." not in hello)
+    theirs.send(request("HELLO", str(protocol)) + request("FLUSHALL"), 2)
+    commands = StreamCommands(random.Random(protocol))
     with opening(form):
         for _ in range(300):
             lines = commands.pipeline(may_block=False)
@@ -184,6 +184,9 @@ def test_an_entry_wakes_all_readers_and_one_consumer_of_each_group_in_their_orde
     consumers = [
         blocked(cluster, node, f"XREADGROUP GROUP g {node.name} BLOCK 0 STREAMS k >") for node in cluster.nodes
     ]
+    asking = cluster.client(cluster.nodes[0])
+    asking.session.clients.sessions |= {100: readers[0].session, 101: readers[-1].session}
+    assert "total_blocking_keys:2\r\ntotal_blocking_keys_on_nokey:1" in asking("INFO clients")
     began_ms = cluster.now_ms
     for number, consumer in enumerate(consumers, 2):
         assert ahead in cluster.busy
@@ -212,6 +215,15 @@ def test_other_changes_end_the_wait_of_a_consumer(change, reply):
     client = blocked(cluster, stranger_in(cluster), "XREADGROUP GROUP g c BLOCK 0 STREAMS k >")
     cluster.client(cluster.owners[0])(change)
     assert str(cluster.finish([client])[0].reply).startswith(reply)
+
+
+@pytest.mark.parametrize("tag", ["", "{k}"])
+@pytest.mark.parametrize("line", ["XREAD BLOCK 50 STREAMS {} 0 0", "XREADGROUP GROUP g c BLOCK 50 STREAMS {} > >"])
+@pytest.mark.parametrize("is_queued", [False, True])
+def test_a_read_of_several_streams_has_the_entries_of_each(tag, line, is_queued):
+    client, line = Racing(4).client(), line.format(f"{tag}a {tag}b")
+    client(f"XGROUP CREATE {tag}a g 0 MKSTREAM; XADD {tag}b 1 f v; XGROUP CREATE {tag}b g 0")
+    assert (client(f"MULTI; {line}; EXEC")[0] if is_queued else client(line)) == [[f"{tag}b", [["1-0", ["f", "v"]]]]]
 
 
 def test_a_read_waits_only_with_block_and_outside_of_steps():

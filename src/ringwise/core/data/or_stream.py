@@ -236,6 +236,10 @@ def is_for_all(wanted: str) -> bool:
     return wanted.startswith(_AFTER)
 
 
+def is_for_group(wanted: str) -> bool:
+    return wanted.startswith(_FOR_GROUP)
+
+
 def has_wanted(record: bytes, wall_ms: int, wanted: str) -> bool:
     """Whether a blocked command would get a reply. If its group is gone, that is an error."""
     stream = stream_in(record, wall_ms)

@@ -13,6 +13,7 @@ from struct import calcsize
 from ringwise import __version__
 from ringwise.core.cluster.copies import label_of
 from ringwise.core.cluster.document import NUMBERED_BUCKETS, Document
+from ringwise.core.data.or_stream import is_for_group
 from ringwise.core.data.record import alarms
 from ringwise.core.errors import Failure
 from ringwise.core.events.setting import normalized, with_key_events
@@ -368,6 +369,20 @@ def _hot_keys(call: Call) -> dict[str, object]:
     return fields
 
 
+def _blocking_keys(call: Call) -> dict[str, int]:
+    """The keys that clients of this node wait for, and those of them whose deletion would end a wait."""
+    awaited = {
+        (each.node.bucket.number, key, is_for_group(role))
+        for each in call.client.clients.sessions.values()
+        if each.blocked is not None and each.is_blocked
+        for key, role in zip(each.blocked.keys, each.blocked.roles(), strict=True)
+    }
+    return {
+        "total_blocking_keys": len({each[:2] for each in awaited}),
+        "total_blocking_keys_on_nokey": sum(each[2] for each in awaited),
+    }
+
+
 def _sections(call: Call) -> dict[str, dict[str, object]]:
     node, clients = call.node, call.client.clients
     topology = node.topology
@@ -393,6 +408,7 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             "connected_clients": len(clients.sessions),
             "maxclients": clients.connections_max,
             "blocked_clients": sum(each.is_blocked for each in clients.sessions.values()),
+            **_blocking_keys(call),
         },
         "memory": {
             **_bytes("used_memory", usage.memory_bytes),

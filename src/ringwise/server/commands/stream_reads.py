@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf
+from typing import Any
 
 from ringwise.core.data.or_map import STREAM
 from ringwise.core.data.or_stream import page, wanted_after, wanted_by
 from ringwise.core.data.stream_rows import COUNT_MAX, ENTRY_ID, Id
 from ringwise.core.errors import Failure, UnknownOutcome
 from ringwise.core.operations.stream_groups import NEW, group_read
+from ringwise.server.commands.stream_keys import OPTION_WIDTHS
 from ringwise.server.commands.stream_parts import check_upgraded, entries_reply, id_in, no_group, stream_of
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import check_key, check_value, integer_of
@@ -19,10 +21,8 @@ from ringwise.server.execute.plan import split
 from ringwise.server.execute.shapes import PlanFunction
 from ringwise.server.execute.view import Plan, View
 from ringwise.wire.replies import NULL_ARRAY, Encoded, Value, bulk
-from ringwise.wire.resp import Request
 
 DELIVERED_AT_ONCE = 200  # entries: a few milliseconds of the event loop
-_WIDTHS = {b"BLOCK": 2, b"COUNT": 2, b"GROUP": 3}
 _ONLY_IN_GROUP = "ERR The {} option is only supported by XREADGROUP. You called XREAD instead."
 _NEW_WITHOUT_GROUP = (
     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
@@ -44,14 +44,6 @@ class Reading:
     group: bytes | None = None
     consumer: bytes = b""
     awaits_ack: bool = True
-
-
-def keys_in(line: Request) -> list[bytes]:
-    at = 1
-    while at < len(line) and (word := line[at].upper()) != b"STREAMS":
-        at += _WIDTHS.get(word, 1)
-    rest = line[at + 1 :]
-    return [] if len(rest) % 2 else rest[: len(rest) // 2]
 
 
 def _timeout(view: View, text: bytes) -> float:
@@ -86,7 +78,7 @@ def _reading(view: View, *words: bytes, in_group: bool) -> tuple[Reading]:
             reading.group, reading.consumer = words[at + 1], check_value(view, words[at + 2])
         else:
             reading.awaits_ack = False
-        at += _WIDTHS.get(word, 1)
+        at += OPTION_WIDTHS.get(word, 1)
     if in_group and reading.group is None:
         raise CommandError("ERR Missing GROUP option for XREADGROUP")
     return (reading,)
@@ -175,18 +167,26 @@ def _is_long(reading: Reading) -> bool:
     return not 0 < reading.most <= DELIVERED_AT_ONCE
 
 
-xread = PlanFunction(
+class _OfStreams(PlanFunction):
+    """`apart_if` keeps it at the node of its client, which notes what `$` means, and asks for the parts of a long reply. But a
+    MULTI may make it part of its step."""
+
+    def is_apart(self, view: View, values: Sequence[Any]) -> bool:
+        return False
+
+
+xread = _OfStreams(
     _read,
     prepare=_reading,
     reads=True,
     waits_for=_wait,
-    long_if=lambda reading: reading.timeout_ms is not None or len(reading.keys) == 1,
+    apart_if=lambda _view, reading: reading.timeout_ms is not None or len(reading.keys) == 1,
 ).variant(in_group=False)
-xreadgroup = PlanFunction(
+xreadgroup = _OfStreams(
     _read_in_group,
     prepare=_reading,
     reads=True,
     waits_for=_wait,
-    long_if=_is_long,
+    apart_if=lambda _view, reading: _is_long(reading),
     step_if=lambda reading: len(reading.keys) == 1 and not _is_long(reading),
 ).variant(in_group=True)

@@ -102,7 +102,9 @@ class BlockedCommand(Protocol):
     is_waiting: bool
     is_trying: bool
     read_bytes: int
+    keys: list[bytes]
 
+    def roles(self) -> Sequence[str]: ...
     def end(self, reply: bytes = b"") -> None: ...
 
 
