@@ -13,6 +13,7 @@ from tests.server.fake import request
 from tests.server.key_events import Listener, rest, with_events
 from tests.server.list_commands import random_list_command, random_pop_command
 from tests.server.racing import parsed
+from tests.server.stream_commands import STREAMS, StreamCommands, is_redis_7_2
 
 from ringwise.server.commands.key_events import DECLARED
 from ringwise.server.commands.table import TABLE
@@ -32,8 +33,22 @@ def random_write(rng):
                 return line
 
 
+def stream_writes(rng):
+    """Redis 7.0 notes a consumer only when it gets an entry, so with it each one is created first."""
+    commands = StreamCommands(rng, keys=STREAMS[1:3])
+    while True:
+        line = commands.command(commands.keys, may_block=False)
+        command = TABLE.find(line[0])
+        if b"" in line or "write" not in command.flags:
+            continue
+        if line[0] in (b"XREADGROUP", b"XCLAIM", b"XAUTOCLAIM") and len(line) > 3 and not is_redis_7_2():
+            for key in command.keys_of(line):
+                yield [b"XGROUP", b"CREATECONSUMER", key, line[2], line[3]]
+        yield line
+
+
 @pytest.mark.parametrize("count", [150, pytest.param(3000, marks=pytest.mark.long)])
-@pytest.mark.parametrize("kind", ["plain", "grouped"])
+@pytest.mark.parametrize("kind", ["plain", "grouped", "streams"])
 def test_random_commands(redis, kind, count):
     rng, cluster = random.Random(count), with_events("KAn")
     if kind == "grouped":
@@ -45,22 +60,22 @@ def test_random_commands(redis, kind, count):
         setup = request("FLUSHALL") + request("CONFIG", "SET", "notify-keyspace-events", "KAn")
         theirs.send(setup + request("SELECT", str(int(kind == "grouped"))), 3)
         subscriber.send(request("PSUBSCRIBE", "__keyspace@*"), 1)
-        compared = 0
+        compared, on_streams = 0, stream_writes(rng)
         for _ in range(count):
-            lines = [random_write(rng)]
+            lines = [next(on_streams) if kind == "streams" else random_write(rng)]
             if kind == "grouped" and rng.random() < 0.2:
                 lines = [[b"MULTI"], *(random_write(rng) for _ in range(3)), [b"EXEC"]]
             theirs.send(b"".join(request(*line) for line in lines), len(lines))
             rng.choice(clients)("; ".join(" ".join(map(quote_from_bytes, line)) for line in lines))
             rest(cluster)
             ours, expected = listener.messages(), messages_of(subscriber)
-            if kind == "plain" or {b"MOVE", b"COPY"} & {
+            if kind != "grouped" or {b"MOVE", b"COPY"} & {
                 line[0].upper() for line in lines
             }:  # only each key has an order
                 ours, expected = (sorted(each, key=lambda message: message[0]) for each in (ours, expected))
             assert ours == expected, lines
             compared += len(ours)
-    assert compared > count / 4
+    assert compared > count / (8 if kind == "streams" else 4)
 
 
 def messages_of(subscriber):
@@ -70,9 +85,5 @@ def messages_of(subscriber):
 
 def test_each_command_that_writes_keys_declares_its_change():
     others = {"eval", "evalsha", "fcall", "flushall", "flushdb", "rw.at"}
-    writing = {
-        name
-        for name, command in TABLE.commands.items()
-        if "write" in command.flags and not name.startswith(("x", "rw.x"))
-    }
+    writing = {name for name, command in TABLE.commands.items() if "write" in command.flags}
     assert writing - others == {name.decode() for name in DECLARED}

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeAlias
 
-from ringwise.core.data import or_map, or_set, versions
+from ringwise.core.data import or_map, or_set, or_stream, stream_rows, versions
 from ringwise.core.data.record import CHECKSUM_BYTES, Sibling
 
 # What has to differ for an event. It gets the record of a key that exists, what that shows, the time, and the command line.
@@ -45,12 +45,22 @@ def _value(_record: bytes, shown: Sibling, *_: object) -> object:
     return shown.value
 
 
+def _removed_entries(record: bytes, _shown: Sibling, wall_ms: int, _line: object) -> object:
+    stream = or_stream.stream_in(record, wall_ms)
+    return stream.head().added - stream.length() if stream else 0
+
+
+def _consumers(record: bytes, _shown: Sibling, wall_ms: int, _line: object) -> object:
+    return stream.count(stream_rows.CONSUMERS) if (stream := or_stream.stream_in(record, wall_ms)) else 0
+
+
 class Kind(NamedTuple):
     event: Event
     measure: Measure = written
     ends_with: tuple[Event, ...] | None = None  # if the key is gone; None: the event, and then `del`
     is_new: bool = False  # Redis deletes a key that is in the way
     sets_expiry: bool = False
+    starts_at: object = None  # what it measures of a new key that has no such event
 
     def look(self, record: bytes, wall_ms: int, line: Sequence[bytes] = ()) -> Look | None:
         """None if the key is absent."""
@@ -61,6 +71,8 @@ class Kind(NamedTuple):
         if after is None:
             return [] if before is None else list(self.ends_with or (self.event, DEL))
         if before is not None and (before.measured == after.measured or self.ends_with == (self.event,)):
+            return []
+        if before is None and after.measured == self.starts_at is not None:
             return []
         event = PERSIST if self.event == EXPIRE and not after.expiry_ms else self.event
         return [NEW] * (before is None or self.is_new) + [event] + [EXPIRE] * (self.sets_expiry and after.expiry_ms > 0)
@@ -101,6 +113,9 @@ KINDS: dict[str, Kind] = {
     **of_class("z", "zadd zincr", _scores),
     **of_class("z", "zrem zpopmin zpopmax zremrangebyscore zremrangebyrank zremrangebylex", _size),
     **of_class("z", "zinterstore zunionstore zdiffstore zrangestore", replaces=True),
+    **of_class("t", "xadd xdel xsetid xgroup-create xgroup-setid xgroup-destroy"),
+    **of_class("t", "xgroup-createconsumer xgroup-delconsumer", _consumers),
+    "xtrim": Kind(("t", b"xtrim"), _removed_entries, starts_at=0),
 }
 
 # The kinds of the operations that come without one, such as those of HTTP requests (core/operations/table.py).

@@ -8,6 +8,7 @@ from typing import TypeAlias
 from ringwise.core.events.kinds import KEY_MISS, KINDS, NEW
 from ringwise.core.events.publisher import Announcement
 from ringwise.core.operations.table import LabelledStep, Step
+from ringwise.server.commands import stream_keys
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import CommandTable
 from ringwise.server.execute.view import View
@@ -62,10 +63,15 @@ def _rename(line: Request) -> Changes:
     return [(line[1], "rename_from"), (line[2], "rename_to")]
 
 
+def _of_group(line: Request) -> Changes:
+    kind = f"xgroup-{line[1].lower().decode('latin-1')}"
+    return [(key, kind) for key in line[2:3] if kind in KINDS]
+
+
 _ALL_KEYS, _BUT_LAST, _SECOND = slice(1, None), slice(1, -1), slice(2, 3)
 _NAMED_AS_THEIR_KIND = """append expire hdel hincrby hincrbyfloat hset incrby incrbyfloat linsert lpop lpush lrem lset ltrim pfadd
-    pfmerge rpop rpush sadd sdiffstore setbit setrange sinterstore spop srem sunionstore zdiffstore zinterstore zpopmax zpopmin
-    zrangestore zrem zremrangebylex zremrangebyrank zremrangebyscore zunionstore"""
+    pfmerge rpop rpush sadd sdiffstore setbit setrange sinterstore spop srem sunionstore xdel xsetid xtrim zdiffstore
+    zinterstore zpopmax zpopmin zrangestore zrem zremrangebylex zremrangebyrank zremrangebyscore zunionstore"""
 _OTHERS: dict[str, Declaration] = {
     "set": _set,
     "getset psetex setex setnx rw.cas rw.put": on("set"),
@@ -93,6 +99,12 @@ _OTHERS: dict[str, Declaration] = {
     "zincrby": on("zincr"),
     "bzpopmin": on("zpopmin", _BUT_LAST),
     "bzpopmax": on("zpopmax", _BUT_LAST),
+    "xadd": lambda line: [(line[1], "xadd"), (line[1], "xtrim")],
+    "rw.xload": on("xadd"),
+    "xack": lambda _line: [],
+    "xautoclaim xclaim": on("xgroup-createconsumer"),
+    "xgroup": _of_group,
+    "xreadgroup": lambda line: [(key, "xgroup-createconsumer") for key in stream_keys.keys_in(line)],
 }
 DECLARED: dict[bytes, Declaration] = {name.encode(): on(name) for name in _NAMED_AS_THEIR_KIND.split()}
 DECLARED |= {name.encode(): declaration for names, declaration in _OTHERS.items() for name in names.split()}
