@@ -31,7 +31,8 @@ def test_an_admin_gets_into_a_full_node(tmp_path, greeting):
                     await replies(settings.port)  # a silent one
                 hello = "HELLO 3 AUTH default app" if "app" in greeting else "HELLO 3"
                 assert await replies(settings.port, hello) == [b"-ERR max number of clients reached\r\n"]
-                assert await replies(settings.port, "AUTH root", "CLIENT KILL ID 1") == [b"+OK\r\n", b":1\r\n"]
+                kill = "CLIENT KILL ADDR {}:{}".format(*writers[0].get_extra_info("sockname"))
+                assert await replies(settings.port, "AUTH root", kill) == [b"+OK\r\n", b":1\r\n"]
             finally:
                 for writer in writers:
                     writer.close()

@@ -207,6 +207,7 @@ class FakeNode:
         self.peers = peers = Peers(self.id, self.config)
         peers.set_dead(member.id for member in (*MEMBERS, FOURTH) if member.id != self.id)  # so nothing waits for them
         self.slices = Slices()
+        self.member_clients: Any = SimpleNamespace(ask=lambda _connections, done: done([], False))
         self.events: Any = SimpleNamespace(letters=frozenset(), tells_misses=False)
         self.scripts = Scripts(peers, self.topology, self.now)
         self.pubsub = Broker(peers, self.topology, self.now, self.config, 1)

@@ -171,6 +171,7 @@ def test_a_client_is_unblocked_by_its_id():
     cluster = Racing()
     other = cluster.client(cluster.nodes[0])
     first, second = (blocked(cluster, cluster.nodes[0], "BLPOP k 0") for _ in range(2))
+    first.session.id, second.session.id = 7, 8
     other.session.clients.sessions |= {7: first.session, 8: second.session}
     assert "blocked_clients:2\r" in other("INFO clients") and other("CLIENT LIST").count("flags=b") == 2
     assert other("CLIENT UNBLOCK 7") == other("CLIENT UNBLOCK 8 ERROR") == 1

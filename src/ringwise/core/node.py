@@ -54,6 +54,7 @@ from ringwise.core.peers import messages
 from ringwise.core.peers.clock_skew import STEP_MS, ClockSkew
 from ringwise.core.peers.handshake import Handshake
 from ringwise.core.peers.link import Link
+from ringwise.core.peers.member_clients import MemberClients
 from ringwise.core.peers.messages import Hello, Message, NodeId
 from ringwise.core.peers.requests import Peers
 from ringwise.core.peers.scripts import Scripts
@@ -200,6 +201,7 @@ class Node:
         self.tombstones = TombstoneCollector(shared, self._tombstones, self._barrier, chance)
 
         self.scripts = Scripts(peers, topology, self.now)
+        self.member_clients = MemberClients(peers, topology, partial(self.after, config.request_timeout_ms))
         self.publish, self.receivers = self.pubsub.publish, self.pubsub.receivers
         self.publishing_order = PublishingOrder(self.exclusions.enter, self.pubsub)
         self.readiness = Readiness(self.id, topology, self.conditions, config, peers.is_up)
@@ -264,6 +266,7 @@ class Node:
             messages.DropTombstones: self._tombstones.answer_drop,
             messages.Time: self._skew.receive,
             messages.ShareScripts: self.scripts.receive,
+            messages.AskClients: self.member_clients.receive,
             messages.FeedFrame: self.pubsub.receive,
             messages.ReadyProbe: previous.receive_probe,
             messages.Gossip: self._receive_gossip,

@@ -61,8 +61,9 @@ from ringwise.runtime.server import ClientServer
 from ringwise.runtime.settings import MEBIBYTE, Settings, StartError, block_cache_mb
 from ringwise.runtime.turn import Turn, elapsed_ms
 from ringwise.runtime.worker import ThreadWorker
+from ringwise.server.commands.clients import answer_member
 from ringwise.server.commands.table import forwarded_commands
-from ringwise.server.connection.clients import Clients, Usage
+from ringwise.server.connection.clients import Clients, Usage, first_id_of
 from ringwise.server.connection.cluster_session import ClusterSession
 from ringwise.server.connection.sentinel_session import SentinelSession
 from ringwise.server.execute.threaded_slices import ThreadedSlices
@@ -259,7 +260,9 @@ class Process:
             is_admin_password=credentials.is_admin_password,
             jobs=self._jobs,
             connections_max=file_limits.clients,
+            first_id=first_id_of(node.id),
         )
+        node.member_clients.serve(partial(answer_member, clients))
         self._server = server = ClientServer(loop, turn, node, clients, self._is_congested, tls)
         registry = CollectorRegistry()
         limits = replace(LIMITS, connections_max=file_limits.http)

@@ -309,6 +309,28 @@ class ScriptsReply(Answer, frozen=True, tag=71):
     texts: list[bytes]
 
 
+class Connections(msgspec.Struct, array_like=True, frozen=True):
+    """Connections of clients that match all of this, and what to do with them (server/commands/clients.py)."""
+
+    action: str
+    ids: list[int] | None = None  # one of these
+    addresses: list[str] = []
+    local_addresses: list[str] = []
+    types: list[str] = []
+    age_ms: int | None = None  # at least
+    only_named: bool = False
+    for_admin: bool = False  # P3
+
+
+class AskClients(_Request, frozen=True, tag=100):
+    connections: Connections
+
+
+class ClientsReply(Answer, frozen=True, tag=101):
+    count: int
+    lines: str  # as CLIENT LIST shows them
+
+
 class Standing(msgspec.Struct, array_like=True, frozen=True):
     """How well a node serves (core/gossip/readiness.py)."""
 
@@ -542,6 +564,8 @@ Message: TypeAlias = (
     | CheckReply
     | ShareScripts
     | ScriptsReply
+    | AskClients
+    | ClientsReply
     | QuiesceReply
     | DropReply
     | AskRegisters

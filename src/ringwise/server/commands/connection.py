@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Annotated
 
 from ringwise import __version__
-from ringwise.server.connection.clients import DEFAULT_USER, Client
+from ringwise.server.connection.clients import DEFAULT_USER
 from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity
-from ringwise.server.execute.arguments import integer_of, option_pairs
+from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call, level_in, parts_of_at
 from ringwise.server.execute.parser import Options
 from ringwise.wire.replies import OK, Simple, Verbatim
@@ -161,83 +161,6 @@ def client_setinfo(call: Call) -> None:
 
 def client_info(call: Call) -> None:
     call.answer(Verbatim(call.client.describe()))
-
-
-def client_list(call: Call) -> None:
-    sessions, options = call.client.visible_clients(), call.arguments[2:]
-    match [option.upper() for option in options]:
-        case []:
-            matching = list(sessions)
-        case [b"ID", _, *_]:
-            matching = [integer_of(text, "ERR Invalid client ID") for text in options[1:]]
-        case [b"TYPE", _]:
-            matching = [each.id for each in _of_type(sessions.values(), options[1])]
-        case _:
-            raise CommandError(SYNTAX)
-    call.answer(Verbatim("".join(sessions[number].describe() for number in matching if number in sessions)))
-
-
-def _of_type(clients: Iterable[Client], kind: bytes) -> list[Client]:
-    if kind.lower() not in (b"normal", b"master", b"replica", b"slave", b"pubsub"):
-        raise CommandError(f"ERR Unknown client type '{printable(kind)}'")
-    return [each for each in clients if kind.lower() == (b"pubsub" if each.topics else b"normal")]
-
-
-def client_kill(call: Call) -> None:
-    """By address, the old form, or by filters, all of which must match."""
-    sessions, own = call.client.visible_clients(), call.client
-    if len(call.arguments) == 3:
-        address = call.arguments[2].decode("latin-1")
-        matching = [each for each in sessions.values() if each.address == address]
-        if not matching:
-            raise CommandError("ERR No such client")
-    else:
-        matching = _filtered(call)
-    for client in matching:
-        if client is own:
-            client.closing = True
-        else:
-            client.kill()
-    call.answer(Simple("OK") if len(call.arguments) == 3 else len(matching))
-
-
-def client_unblock(call: Call) -> None:
-    """CLIENT UNBLOCK id [TIMEOUT | ERROR]."""
-    how = [word.upper() for word in call.arguments[3:]]
-    if how not in ([], [b"TIMEOUT"], [b"ERROR"]):
-        raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
-    client = call.client.visible_clients().get(integer_of(call.arguments[2]))
-    if blocked := client and client.blocked:
-        blocked.end(b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n" if how == [b"ERROR"] else b"")
-    call.answer(int(bool(blocked)))
-
-
-def _filtered(call: Call) -> list[Client]:
-    own, now_ms = call.client, call.node.now.wall_ms
-    matching = list(own.visible_clients().values())
-    skip_own = True
-    for option, text in option_pairs(call.arguments[2:]):
-        match option:
-            case b"ID":
-                number = integer_of(text, "ERR client-id should be greater than 0", least=1)
-                matching = [each for each in matching if each.id == number]
-            case b"ADDR":
-                matching = [each for each in matching if each.address == text.decode("latin-1")]
-            case b"LADDR":
-                matching = [each for each in matching if each.local_address == text.decode("latin-1")]
-            case b"TYPE":
-                matching = _of_type(matching, text)
-            case b"USER":
-                if text != b"default":
-                    raise CommandError(f"ERR No such user '{printable(text)}'")
-            case b"MAXAGE":
-                age_ms = integer_of(text) * 1000
-                matching = [each for each in matching if now_ms - each.connected_ms >= age_ms]
-            case b"SKIPME" if text.lower() in (b"yes", b"no"):
-                skip_own = text.lower() == b"yes"
-            case _:
-                raise CommandError(SYNTAX)
-    return [each for each in matching if each is not own or not skip_own]
 
 
 def client_switch(call: Call) -> None:

@@ -327,8 +327,14 @@ class Client:
             "lib-name": self.library_name,
             "lib-ver": self.library.get("lib-ver", ""),
             "level": self.level.name,
+            "node": self.node.name,
         }
         return " ".join(f"{name}={value}" for name, value in fields.items()) + "\n"
+
+
+def first_id_of(node: bytes) -> int:
+    """A part of its random id sets the connections of a node apart from all others. Their numbers still fit into a double."""
+    return int.from_bytes(node[:3]) << 28
 
 
 def _raise(error: Exception, _address: str) -> None:
@@ -369,6 +375,7 @@ class Clients:
     received_bytes: int = 0
     sent_bytes: int = 0
     connections_total: int = 0
+    first_id: int = 0  # the numbers of its connections begin behind it
     commands_total: int = 0
     slow_subscribers: int = 0  # that were disconnected (session.py)
     plain_sets: int = 0  # of them, those that did not go through the command table
@@ -407,8 +414,8 @@ class Clients:
     def add(self, client: Client) -> int:
         """Returns the number of the new connection, which is never used again."""
         self.connections_total += 1
-        self.sessions[self.connections_total] = client
-        return self.connections_total
+        self.sessions[self.first_id + self.connections_total] = client
+        return self.first_id + self.connections_total
 
     def remove(self, client: Client) -> None:
         self.sessions.pop(client.id, None)
