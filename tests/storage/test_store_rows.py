@@ -131,6 +131,23 @@ def test_a_crash_at_every_stage_of_a_flush_loses_nothing(scene: Scene) -> None:
     assert stages > 10
 
 
+@pytest.mark.parametrize("members", [0, 1_900], ids=["on the loop", "in a worker"])
+def test_a_flush_and_a_backup_have_one_state_while_changes_go_on(scene: Scene, members: int) -> None:
+    machine, backups, changes = scene.machine, [], 0
+    scene.add(b"first", *[b"more-%d" % each for each in range(members)])
+    frozen = scene.state.state()
+    machine.store.checkpoint(lambda: machine.medium.records[storage_key(SLOT, RKEY)], backups.append)
+    while not backups:
+        machine.store.background(0.0)
+        scene.add(b"later-%d" % changes)
+        scene.change(RemoveMembers((b"member-%d" % changes, b"later-%d" % (changes - 1))))
+        changes += 1
+        machine.worker.drain()
+    assert changes > 10 and backups == [encode(frozen)]
+    machine.open()
+    assert scene.loaded == encode(scene.state.state())
+
+
 def test_the_engine_has_whole_records_and_the_store_indexed_ones(scene: Scene) -> None:
     scene.machine.flush_and_forget()
     assert scene.machine.medium.records[storage_key(SLOT, RKEY)] == encoded(scene.state)

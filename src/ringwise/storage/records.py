@@ -24,7 +24,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.collection_changes import after_own_delta
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES, key_of, storage_key
-from ringwise.core.data.record import CHECKSUM_BYTES, Indexed, size_of
+from ringwise.core.data.record import CHECKSUM_BYTES, Indexed, memory_size_of, size_of
 from ringwise.core.data.register import is_register
 from ringwise.core.handoff.hints import BUCKET as HINTS
 from ringwise.core.replica.counts import Counts
@@ -109,16 +109,14 @@ class Records:
         self._written_before.append(before)
         self._written_records.append(record)
         if type(record) is not bytes and isinstance(record, Indexed):
-            self._count_collection(table.get(rkey), record)
+            if type(table.get(rkey)) is not type(record):
+                self._collection_bytes += record.memory_size
         elif not record and not rkey.startswith(HINTS.prefix):
             self._removed += 1
             self._removed_bytes += len(rkey) + size_of(before)
         table[rkey] = record
         if self._memory_buckets and (bucket := self._memory_buckets.get(rkey[:BUCKET_BYTES])):
             bucket.put(slot, rkey, record)
-
-    def _count_collection(self, replaced: bytes | None, record: Indexed) -> None:
-        self._collection_bytes += record.memory_size - (replaced.memory_size if isinstance(replaced, Indexed) else 0)
 
     def peek_many(self, slots: Sequence[int], rkeys: Sequence[bytes]) -> list[bytes | None]:
         """`find` for background work on many keys: it keeps none from being evicted, and asks no engine. HOT"""
@@ -174,8 +172,8 @@ class Records:
                 present = found
             note_before(present)
             record = records[position]
-            if type(record) is not bytes and isinstance(record, Indexed):
-                self._count_collection(table.get(rkey), record)
+            if type(record) is not bytes and type(table.get(rkey)) is not type(record):
+                self._collection_bytes += memory_size_of(record)
             table[rkey] = record
         if others:
             replaced = bytearray(b"\x01") * len(rkeys)

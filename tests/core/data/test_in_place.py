@@ -8,7 +8,7 @@ import pytest
 from tests.core.changes import BUCKET, Stopped
 from tests.core.forms import ALWAYS, NEVER, opening
 
-from ringwise.core.data import collection_sync, deltas, in_place_map, or_list, sorted_index, versions
+from ringwise.core.data import collection_sync, deltas, in_place_map, list_rows, or_list, sorted_index, versions
 from ringwise.core.data import record as records
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.in_place_map import InPlaceMap
@@ -16,7 +16,7 @@ from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed
 from ringwise.core.data.or_map import score_bytes
 from ringwise.core.data.sorted_index import SortedIndex
 from ringwise.core.data.sorted_ranges import ranked
-from ringwise.core.errors import Failure
+from ringwise.core.errors import CollectionTooLarge, Failure
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations import expiry, lists, maps, sets
 from ringwise.core.operations.draft import Draft
@@ -86,8 +86,10 @@ def shown(kind, state, wall_ms):
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("seed", range(8))
-def test_changes_in_place_give_the_bytes_of_the_join(kind, seed):
+def test_changes_in_place_give_the_bytes_of_the_join(kind, seed, monkeypatch):
     """Three writers. Their deltas are repeated, lost and reordered, and some steps are undone. Odd seeds are mostly calm."""
+    monkeypatch.setattr(list_rows, "END_MAX", 2)
+    monkeypatch.setattr(list_rows, "CHUNK_MAX", 6)
     rng, trouble = Random(seed), 0.01 if seed % 2 else 0.3
     sources = [DotSource(bytes([number]) * 6, b"inc1") for number in range(4)]
     states, joins, under_way, held = [b""] * 3, [b""] * 3, [[], [], []], []
@@ -130,6 +132,44 @@ def test_changes_in_place_give_the_bytes_of_the_join(kind, seed):
             assert (as_bytes(state), shown(kind, state, wall_ms)) == (join, shown(kind, join, wall_ms))
 
 
+@pytest.mark.parametrize("kind", KINDS[:3])
+def test_writes_that_become_one_change_have_the_results_of_single_ones(kind):
+    def history(seed):
+        rng, state, told = Random(seed), b"", []
+        sources = [DotSource(bytes([number]) * 6, b"inc1") for number in range(2)]
+        for wall_ms in range(1000, 1030):
+            draft = Draft(state, wall_ms, wall_ms, rng.choice(sources), Stopped(0, stamp_at(wall_ms)), BUCKET)
+            for operation, *arguments in (draw(rng, kind, wall_ms) for _ in range(rng.randrange(8))):
+                told.append(operation(draft, *arguments))
+                if operation in (maps.hash_increment, maps.score_increment) and rng.random() < 0.3:
+                    values = (versions.fields if kind == "hash" else versions.scores)(draft.record, wall_ms)
+                    assert told[-1] == values[arguments[-2]]
+            told.append(shown(kind, state := draft.record, wall_ms))
+        return told
+
+    for seed in range(10):
+        with opening(ALWAYS):
+            together = history(seed)
+        with opening(NEVER):
+            assert together == history(seed)
+
+
+def test_writes_of_one_hold_are_one_delta_and_keep_the_limit():
+    draft = Draft(b"", 1000, 1000, DotSource(bytes(6), b"inc1"), Stopped(0, stamp_at(1000)), BUCKET)
+    maps.hash_set(draft, LIMIT, *(b"%d" % each for each in range(400)))
+    for number in range(20):
+        maps.hash_set(draft, LIMIT, b"new %d" % (number % 10), b"v")
+    assert (
+        len(draft.record.revisions) == 1 and len(deltas.decode_delta(draft.record.revisions.last.delta).siblings) == 10
+    )
+    limit = records.size_of(draft.record) + 1000
+    for _ in range(50):
+        maps.hash_set(draft, limit, b"same", b"v" * 600)
+    with pytest.raises(CollectionTooLarge):
+        maps.hash_set(draft, limit, b"other", b"v" * 600)
+    assert len(draft.record.rows[b"same"]) == 1 and b"other" not in draft.record.rows
+
+
 @pytest.mark.parametrize("seed", range(6))
 def test_each_state_of_a_map_is_its_own_dict(seed, monkeypatch):
     monkeypatch.setattr(in_place_map, "CHANGES_MIN", (2, 64)[seed % 2])
@@ -139,7 +179,10 @@ def test_each_state_of_a_map_is_its_own_dict(seed, monkeypatch):
         index, model = states[-1] if rng.random() < 0.8 else rng.choice(states)
         changes = {b"%d" % rng.randrange(20): rng.choice((None, 0.0, 1.0, 2.0)) for _ in range(rng.randrange(4))}
         states.append(
-            (index.changed(changes), {name: each for name, each in (model | changes).items() if each is not None})
+            (
+                index.set(*next(iter(changes.items()))) if len(changes) == 1 else index.changed(changes),
+                {name: each for name, each in (model | changes).items() if each is not None},
+            )
         )
         index, model = rng.choice(states[-rng.choice((3, 500)) :])
         assert [index.get(b"%d" % each) for each in range(20)] == [model.get(b"%d" % each) for each in range(20)]

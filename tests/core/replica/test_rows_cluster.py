@@ -7,15 +7,17 @@ from tests.core.nodes import Cluster, Heard
 from tests.core.outages import isolate, rejoin, settle
 from tests.core.roles import parts
 
+from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import QUORUM, STRONG, Level
 from ringwise.core.coordinator.reads.explain import Explanation
 from ringwise.core.data import collection_excerpts, collection_sync, versions
 from ringwise.core.data import indexed_collection as rows
 from ringwise.core.data.keys import BucketIncarnation
-from ringwise.core.data.record import encoded
+from ringwise.core.data.record import encode, encoded
 from ringwise.core.errors import Failure, QuorumNotReached
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
+from ringwise.core.replica import catch_up
 
 ROW = BucketIncarnation(0, 1).row_key(b"k")
 LIMIT = 1 << 25
@@ -321,6 +323,31 @@ def test_a_reader_gets_no_supplement_from_before_its_question(scene: Scene) -> N
     assert b"later" in scene.members(second)
 
 
+def test_pages_are_of_one_state_while_changes_go_on(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The collection changes between the question and the work of the worker, and between the pages."""
+    monkeypatch.setattr(catch_up, "PAGE_BYTES", 20_000)
+    (owner, *_), (reader, *_) = parts(scene)[:2]
+    store, fetched, asked = scene.stores[scene.nodes.index(owner)], [], []
+
+    def change(number: int) -> None:
+        scene.update(owner, "set_add", LIMIT, b"later-%d" % number)
+        scene.update(owner, "set_remove", b"member-%d" % number)
+        scene.run()
+
+    change(100)  # so that no earlier supplement will do
+    compute = store.compute
+    monkeypatch.setattr(store, "compute", lambda *job: asked.append((store.records[ROW].state(), job)))
+    reader.catch_up.fetch(owner.id, slot_of(b"k"), ROW, b"", fetched.append)
+    scene.run()
+    change(0)
+    ((state, job),) = asked
+    compute(*job)
+    for number in range(1, 20):
+        change(number)
+        scene.pass_time(10)
+    assert list(map(encoded, fetched)) == [encode(state)] != [encoded(store.records[ROW])]
+
+
 def test_a_collection_that_was_built_anew_has_no_old_members_for_a_reader_without_a_copy(scene: Scene) -> None:
     """It has read the old one, and the tombstone was collected."""
     owner, other = parts(scene)[0][0], parts(scene)[1][0]
@@ -332,6 +359,7 @@ def test_a_collection_that_was_built_anew_has_no_old_members_for_a_reader_withou
     names = [b"new-%d" % each for each in range(COUNT)]
     scene.update(owner, "set_add", LIMIT, *names)
     scene.run()
+    scene.pass_time(10)  # a long step runs in a tick
     assert scene.members(other) == set(names)
 
 

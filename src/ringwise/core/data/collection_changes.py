@@ -6,7 +6,7 @@ join of two complete states, would give: tests/core/data/test_in_place.py compar
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
+from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence, Set
 from operator import attrgetter
 from typing import TypeAlias
 
@@ -16,18 +16,21 @@ from ringwise.core.data.causal_context import Context, DotSet, Progress
 from ringwise.core.data.counter import is_session
 from ringwise.core.data.deltas import Revision
 from ringwise.core.data.indexed_collection import (
+    CONTRIBUTIONS,
     IN_ORDER,
     OTHERS_MAX,
+    ROLE_CHARS,
     IndexedCollection,
     Rows,
     as_indexed,
-    create,
     encode,
+    following,
     name_of,
     unshared,
 )
 from ringwise.core.data.list_rows import ListRows, Row
 from ringwise.core.data.or_map import STREAM, score_in_row
+from ringwise.core.data.or_set import MARK
 from ringwise.core.data.record import (
     CHECKSUM_BYTES,
     DELTA,
@@ -44,6 +47,7 @@ from ringwise.core.data.record import (
 from ringwise.core.data.stream_rows import NAME
 
 _dot_of = attrgetter("actor", "counter")
+COVERED_MAX = 8  # dots that a list holds as fast as a set
 _DELTA_FORM = bytes([DELTA])
 _NO_ROWS: Mapping[bytes, Row | None] = {}
 # What a delta means for a state: the progress after it, its complete changes, the versions that come, and the dots that go.
@@ -120,6 +124,8 @@ def merge_delta(record: bytes, encoded_delta: bytes, generic: Join) -> bytes:
 
 def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> IndexedCollection | None:
     """The join of a state and a delta; None if it is no single collection, or has too many other versions. HOT"""
+    if len(delta.siblings) == 1 and (after := _after_one(state, delta, encoded_delta)) is not None:
+        return after
     role, before = state.content_type, state.progress
     if not role:
         return None  # it has no members, so the delta decides its type
@@ -153,10 +159,52 @@ def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
     totals = state.totals
     revision = Revision(state[:CHECKSUM_BYTES], before, changes, encoded_delta, totals.stamp)
     revisions = state.revisions.and_then(revision, totals.size)
-    after = create(role, rows, others, totals.after(added, removed), progress, state.world, state.partial, revisions)
-    after.removed, after.sorted_index = state.removed, state.sorted_index
+    after = following(state, rows, others, totals.after(added, removed), progress, revisions)
     if changed and state.kind is not None:
         _update_indexes(after, changed)
+    return after
+
+
+def _after_one(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> IndexedCollection | None:
+    """`with_delta` for what most commands write: the next version of its actor, about one member, which covers only versions
+    that the state has. None for any other delta. HOT"""
+    (new,), covered, before, rows = delta.siblings, delta.covered, state.progress, state.rows
+    dot = actor, counter = new.actor, new.counter
+    if before.vector.get(actor) != counter - 1 or before.cloud or before.missing:
+        return None
+    if delta.overwritten or delta.repeated or state.is_shared or len(covered) > COVERED_MAX or not rows.size:
+        return None
+    role, others, totals, index = new.content_type, state.others, state.totals, state.sorted_index
+    removed: list[Sibling] = []
+    added: Row
+    is_entry = role == state.content_type
+    if is_entry or (role in CONTRIBUTIONS and role[:ROLE_CHARS] == state.content_type):
+        name, added = name_of(new), (new,)
+    elif role == MARK and len(delta.names) == 1 and len(others) < OTHERS_MAX:
+        name, added, others = delta.names[0], (), _joined(others, (new,), covered, removed)
+    else:
+        return None
+    row: Row | None = None
+    if type(rows) is ListRows:
+        at_end = rows.popped(covered, removed) if not added else rows.pushed(name, new) if is_entry else None
+        if at_end is None or len(removed) != len(covered):
+            return None
+        rows = at_end
+    else:
+        row = _joined(mine, added, covered, removed) if (mine := rows.get(name)) else added
+        if len(removed) != len(covered) or not (row or rows.size > 1):
+            return None
+        rows = rows.set(name, row or None)
+    vector = {**before.vector, actor: counter}
+    revisions = state.revisions.and_then(
+        Revision(state[:CHECKSUM_BYTES], before, (dot,), encoded_delta, totals.stamp), totals.size
+    )
+    after = following(state, rows, others, totals.after(delta.siblings, removed), Progress(vector), revisions)
+    if index is not None:
+        after.sorted_index = index.set(name, score_in_row(row) if row else None)
+    may_be_removed = (state.removed.size or not is_entry) and row is not None
+    if may_be_removed and (removal := after.removal_stamp(row or ())) != state.removed.get(name):
+        after.removed = state.removed.set(name, removal)
     return after
 
 
@@ -200,7 +248,7 @@ def _names_in(versions: Iterable[Sibling]) -> list[bytes]:
     return [name_of(each) for each in versions if is_row(each)]
 
 
-def _joined(mine: Row, new: Sequence[Sibling], covered: Set[Dot], removed: list[Sibling]) -> Row:
+def _joined(mine: Row, new: Sequence[Sibling], covered: Container[Dot], removed: list[Sibling]) -> Row:
     """The versions of a member after a change. Those that go are added to `removed`. HOT"""
     left = [*new]
     for each in mine:

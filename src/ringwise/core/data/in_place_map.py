@@ -43,6 +43,13 @@ class Table(Struct, gc=False):
             elif name in entries:
                 del entries[name]
 
+    def set(self, name: bytes, old: Any, value: Any) -> None:
+        """`put` of one value, in the place of the `old` one."""
+        if value is not None:
+            self.entries[name] = value
+        elif old is not None:
+            del self.entries[name]
+
     def copy(self) -> Self:
         return type(self)(self.entries.copy())
 
@@ -131,6 +138,20 @@ class InPlaceMap(Mapping[bytes, V]):
         table.put(changes)
         after = _new(type(self))
         after._note, after._searched, after.size = following, 0, len(table.entries)
+        return after
+
+    def set(self, name: bytes, value: V | None) -> Self:
+        """The same for one name. HOT"""
+        note = self._note
+        table = note.table
+        if note.replaced is not None or table.changes >= self.size + CHANGES_MIN:
+            return self.changed({name: value})
+        table.changes += 1
+        after = _new(type(self))
+        after._note = note.following = _Note(table)
+        note.replaced = {name: (old := table.entries.get(name))}
+        table.set(name, old, value)
+        after._searched, after.size = 0, len(table.entries)
         return after
 
     def _newest(self) -> _Note:

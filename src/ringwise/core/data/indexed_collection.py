@@ -68,7 +68,7 @@ ENCODED_MAX = 4  # encoded states that are kept
 DECODED_MAX = 4  # indexed collections that are kept, of records that the store has as bytes
 _WITH_MISSING = WITH_MISSING[0]
 _NEVER = 1 << 64  # above any stamp
-_VERSION_BYTES_MIN = 40
+_VERSION_BYTES_MIN, _HEAD_BYTES = 40, 56
 _as_bytes = Struct(">QB").pack
 CONTRIBUTIONS = {kind.contribution for kind in maps.KINDS.values()}
 IN_ORDER = maps.LIST.entry, maps.STREAM.entry  # their rows are a `ListRows`
@@ -213,7 +213,7 @@ _encoded: dict[bytes, bytes] = {}
 def name_of(row: Sibling) -> bytes:
     """The member or field that a version belongs to."""
     value = row.value
-    return value if row.content_type[:ROLE_CHARS] == MEMBER else value[4 : 4 + int.from_bytes(value[:4], "big")]
+    return value if row.content_type == MEMBER else value[4 : 4 + int.from_bytes(value[:4])]
 
 
 def as_indexed(record: bytes) -> IndexedCollection | None:
@@ -287,34 +287,40 @@ def index_state(state: Record, missing: Iterable[Dot] = ()) -> IndexedCollection
     progress = Progress.of(state, missing)
     role = types.pop()
     by_name = ListRows.of(list(sorted_in_runs(rows.items()))) if role in IN_ORDER else InPlaceMap(rows)
-    indexed = create(role, by_name, tuple(others), totals, progress, state.world, state.partial, Revisions())
-    stamps = zip(rows, map(indexed.removal_stamp, rows.values()), strict=True)
-    indexed.removed = InPlaceMap({name: stamp for name, stamp in stamps if stamp is not None})
-    indexed.sorted_index = None
-    return indexed
+    empty = IndexedCollection()
+    empty.content_type, empty.kind, empty.world, empty.partial = role, maps.KINDS.get(role), state.world, state.partial
+    stamps = zip(rows, map(empty.removal_stamp, rows.values()), strict=True)
+    empty.removed = InPlaceMap({name: stamp for name, stamp in stamps if stamp is not None})
+    empty.sorted_index = None
+    return following(empty, by_name, tuple(others), totals, progress, Revisions())
 
 
-def create(
-    content_type: str,
+def following(
+    state: IndexedCollection,
     rows: Rows,
     others: tuple[Sibling, ...],
     totals: Totals,
     progress: Progress,
-    world: int,
-    partial: int,
     revisions: Revisions,
 ) -> IndexedCollection:
-    """A collection that still lacks `removed` and `sorted_index`. HOT"""
+    """The next state, which still has `removed` and `sorted_index` of this one. HOT"""
     vector, cloud = sorted(progress.vector.items()), sorted(progress.cloud) if progress.cloud else ()
-    checksum = totals.hash ^ xxh3_64_intdigest(pack((vector, cloud, world, partial)))  # as `record.head_hash`
-    created = IndexedCollection(_as_bytes(checksum, ROWS))
-    created.content_type, created.kind = content_type, maps.KINDS.get(content_type)
-    created.rows, created.others, created.totals = rows, others, totals
-    created.progress, created.world, created.partial = progress, world, partial
-    created.revisions = revisions
-    created.encoded_size = size = totals.size + 64 + records.ENTRY_BYTES * (len(vector) + len(cloud))
-    created.memory_size = size + STATE_BYTES + ROW_BYTES * rows.size + revisions.size
-    return created
+    head = pack((vector, cloud, state.world, state.partial))  # as in `record.head_hash`
+    after = IndexedCollection(_as_bytes(totals.hash ^ xxh3_64_intdigest(head), ROWS))
+    after.content_type = state.content_type
+    after.kind = state.kind
+    after.rows = rows
+    after.others = others
+    after.totals = totals
+    after.progress = progress
+    after.removed = state.removed
+    after.sorted_index = state.sorted_index
+    after.revisions = revisions
+    after.world = state.world
+    after.partial = state.partial
+    after.encoded_size = size = totals.size + len(head) + _HEAD_BYTES
+    after.memory_size = size + ROW_BYTES * rows.size + revisions.size + STATE_BYTES
+    return after
 
 
 def copy_of(state: IndexedCollection) -> IndexedCollection:

@@ -6,15 +6,14 @@ Both follow from the record alone, without a clock. So a store can count its key
 from __future__ import annotations
 
 from collections.abc import Sequence
-from operator import attrgetter
 from typing import NamedTuple
 
 from ringwise.core.data import or_map as maps
 from ringwise.core.data import record as records
 from ringwise.core.data import versions
 from ringwise.core.data.counter import CONTRIBUTION, EXPIRY, VisibleValue, cut_in, is_session
-from ringwise.core.data.indexed_collection import as_indexed
-from ringwise.core.data.or_set import MARK, cut_of_mark, deleted_below, expired_stamp
+from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed
+from ringwise.core.data.or_set import MARK, Members, cut_of_mark, deleted_below, expired_stamp
 from ringwise.core.data.record import COUNT_AT, FORM_AT, GENERAL, PAGED, PLAIN, REGISTER, Sibling, is_row
 from ringwise.core.hybrid_clock import wall_of
 
@@ -53,12 +52,12 @@ def lifetime(record: bytes) -> Lifetime:
     if form == REGISTER:
         ordinary = records.state_in_register(record)
         return lifetime(ordinary) if ordinary else Lifetime(0, 0)
-    indexed = as_indexed(record)
+    indexed = as_indexed(record) if form != GENERAL else None
     if indexed is not None and indexed.is_pure:
-        if indexed.world or any(map(is_session, indexed.vector)) or not versions.visible_version(record, 0):
+        if indexed.world or is_session(max(indexed.progress.vector, default=b"")) or not _has_members(indexed):
             return _by_trial(record)
         found = _of_collection(indexed.others, indexed.totals.stamp) or _by_trial(record)
-        return found._replace(due_ms=0) if indexed.removed else found
+        return found._replace(due_ms=0) if indexed.removed.size else found
     state = records.unpack_general(record[COUNT_AT:]) if form == GENERAL else records.unpack(record)
     siblings = state.siblings
     if state.world or (state.vector and is_session(state.vector[-1][0])):
@@ -66,9 +65,23 @@ def lifetime(record: bytes) -> Lifetime:
     if len(siblings) == 1 and not (only := siblings[0]).content_type:  # as a SET with an expiry or a DEL leaves it
         ends_ms = 0 if only.tombstone else only.expiry_ms or NEVER
         return Lifetime(ends_ms, ends_ms or wall_of(only.stamp))
+    role = siblings[0].content_type if siblings else ""
+    for each in siblings:
+        if each.content_type != role or each.expiry_ms or (role == CONTRIBUTION and each.value[:1] != b"\0"):
+            break
+    else:
+        if role == CONTRIBUTION or role in maps.ROLES:  # as most counters and small collections are
+            return FOR_EVER
     roles = {each.content_type for each in siblings}
     evident = _of_counter(siblings) if roles <= _COUNTER_ROLES else _of_small_collection(siblings, roles)
     return evident or _by_trial(record)
+
+
+def _has_members(indexed: IndexedCollection) -> bool:
+    """Before any expiry. HOT"""
+    if indexed.others and (maps.Fields if indexed.kind else Members).of_rows(indexed, 0) is None:
+        return versions.visible_version(indexed, 0) is not None
+    return indexed.rows.size > indexed.removed.size
 
 
 def _of_counter(siblings: Sequence[Sibling]) -> Lifetime | None:
@@ -108,7 +121,10 @@ def _of_small_collection(siblings: Sequence[Sibling], roles: set[str]) -> Lifeti
 
 def _of_collection(others: Sequence[Sibling], stamp: int) -> Lifetime | None:
     """For a collection that has members, and no stamp above this one. None if some of them outlive the first expiry."""
-    first = min((each for each in others if each.expiry_ms), key=attrgetter("expiry_ms"), default=None)
+    first = None
+    for each in others:
+        if each.expiry_ms and (first is None or each.expiry_ms < first.expiry_ms):
+            first = each
     if first is None:
         return FOR_EVER
     return Lifetime(first.expiry_ms, first.expiry_ms) if stamp < expired_stamp([first], first.expiry_ms) else None

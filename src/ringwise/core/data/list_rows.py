@@ -9,7 +9,7 @@ so fifty pushes cost little more than one, and a reader can keep a state for man
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Mapping, Sequence, Set
+from collections.abc import Container, Iterator, Mapping, Sequence, Set
 from itertools import chain
 from operator import attrgetter
 from typing import Any, TypeAlias
@@ -23,6 +23,7 @@ Chunks: TypeAlias = tuple[tuple[Sibling, ...], ...]  # only a list without entri
 
 CHUNK_MAX = 512  # a change copies one chunk and the tuple of all: with 100,000 entries both are about as long
 _SEARCH_STEPS = 32  # to find an entry in a chunk costs as much as a look at so many
+END_MAX = 32  # entries of a chunk at an end that changes one by one: to copy an entry is to fetch it from memory
 
 value_of = attrgetter("value")
 _dot_of = attrgetter("actor", "counter")
@@ -120,8 +121,9 @@ class ListRows(Mapping[Position, Row]):
             raise KeyError(name)
         return row
 
-    def set(self, name: Position, row: Row) -> ListRows:
+    def set(self, name: Position, row: Row | None) -> ListRows:
         """The state in which a position has these versions."""
+        row = row or ()
         number, at = locate(self.chunks, name)
         chunk, shown = self.chunks[number], (max(row, key=age_key),) if row else ()
         was_there = at < len(chunk) and position_of(chunk[at]) == name
@@ -135,8 +137,44 @@ class ListRows(Mapping[Position, Row]):
         """The same for several positions."""
         rows = self
         for name, row in changes.items():
-            rows = rows.set(name, row or ())
+            rows = rows.set(name, row)
         return rows
+
+    def pushed(self, position: Position, entry: Sibling) -> ListRows | None:
+        """The state with one more entry; None unless that is beyond an end of a list that has some. HOT"""
+        chunks = [*self.chunks]
+        if position > position_of((end := chunks[-1])[-1]):
+            if len(end) < END_MAX:
+                chunks[-1] = end + (entry,)  # noqa: RUF005  # one copy less
+            elif len(chunks) > 1 and len(chunks[-2]) + len(end) <= CHUNK_MAX:
+                chunks[-2:] = chunks[-2] + end, (entry,)
+            else:
+                chunks.append((entry,))
+        elif position >= position_of((end := chunks[0])[0]):
+            return None
+        elif len(end) < END_MAX:
+            chunks[0] = (entry,) + end  # noqa: RUF005
+        elif len(chunks) > 1 and len(chunks[1]) + len(end) <= CHUNK_MAX:
+            chunks[:2] = (entry,), end + chunks[1]
+        else:
+            chunks.insert(0, (entry,))
+        return ListRows(tuple(chunks), self.size + 1, self.several)
+
+    def popped(self, dots: Container[Dot], removed: list[Sibling]) -> ListRows | None:
+        """The state without the entry at one end, if that has one of these dots; it is added to `removed`. HOT"""
+        chunks = [*self.chunks]
+        if self.several or self.size < 2:
+            return None
+        if ((entry := (end := chunks[0])[0]).actor, entry.counter) in dots:
+            chunks[:1] = (end[1:END_MAX], end[END_MAX:]) if len(end) > END_MAX else (end[1:],) if len(end) > 1 else ()
+        elif ((entry := (end := chunks[-1])[-1]).actor, entry.counter) in dots:
+            chunks[-1:] = (
+                (end[:-END_MAX], end[-END_MAX:-1]) if len(end) > END_MAX else (end[:-1],) if len(end) > 1 else ()
+            )
+        else:
+            return None
+        removed.append(entry)
+        return ListRows(tuple(chunks), self.size - 1, self.several)
 
     def without(self, names: Sequence[Position], dots: Set[Dot], removed: list[Sibling]) -> ListRows | None:
         """The state without the entries with these dots, which are added to `removed`. `names`: their positions, sorted. None if

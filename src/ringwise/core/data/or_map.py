@@ -32,7 +32,7 @@ import msgspec
 from ringwise.core.data import counter as counters
 from ringwise.core.data.counter import EXPIRY, Number, age_key, amount_in, collection_expiry, cut_in, is_value, text_of
 from ringwise.core.data.or_set import MARK, MEMBER, Members, Rows, cut_of_mark, expired_stamp, obsolete_registers
-from ringwise.core.data.record import Sibling
+from ringwise.core.data.record import Sibling, entries
 from ringwise.core.data.sorted_index import ScoredMember
 
 
@@ -107,9 +107,28 @@ def score_in(entry: Sibling) -> float:
 
 
 def score_in_row(versions: Sequence[Sibling]) -> float | None:
-    """The score of a member of a sorted set whose key has no later cut; None if it does not exist. HOT"""
-    if len(versions) == 1 and versions[0].content_type == SORTED.entry:
-        return score_in(versions[0])
+    """The score of a member of a sorted set whose key has no later cut; None if it does not exist. Its versions, of which it has
+    some, are in their order. HOT"""
+    scores: list[float] = []
+    base = tag = actor = None
+    for each in versions:  # mostly an entry or a cut, and one contribution to it for each actor
+        if each.content_type == SORTED.entry and base is None:
+            base = each
+        elif each.content_type != SORTED.contribution or each.actor == actor:
+            break
+        elif tag is None:
+            tag, actor = each.value[:-_SCORE_BYTES], each.actor
+        elif each.value.startswith(tag):
+            actor = each.actor
+        else:
+            break
+        scores += _double.unpack_from(each.value, -_SCORE_BYTES)
+    else:
+        if tag is None:
+            return scores[0]
+        tag = tag[_LENGTH_BYTES + _length.unpack_from(tag)[0] :]
+        if tag[:1] == b"\0" if base is None else tag == b"\1" + entries.pack(base.actor, base.counter):
+            return sum_of_scores(scores)
     field = Field(SORTED, versions, 0)
     return field.score if field.base is not None or field.counted else None
 

@@ -112,7 +112,7 @@ class Members:
                     cut, ended = max(cut, stamp := expired_stamp([each], wall_ms)), max(ended, stamp)
             else:
                 return None
-        members.cut = cut
+        members.cut = 0 if cls is Members else cut
         return members if ended <= rows.totals.oldest_stamp else None
 
     def mark(self, cut: int = 0, *, always: bool = False) -> tuple[list[tuple[str, bytes]], list[Sibling]]:

@@ -40,25 +40,28 @@ class _Scores(Table, gc=False):
         return self.order
 
     def put(self, changes: Mapping[bytes, float | None]) -> None:
-        """HOT"""
-        scores, order = self.entries, self.order or self.in_order()
-        if type(order) is list and len(order) + len(changes) > LIST_MAX:
-            order = self.order = SortedList(order)
-        is_list = type(order) is list
         for name, score in changes.items():
-            if (old := scores.get(name)) is not None:
-                if is_list:
-                    del order[bisect_left(order, (old, name))]
-                else:
-                    order.remove((old, name))
+            self.set(name, self.entries.get(name), score)
+
+    def set(self, name: bytes, old: float | None, score: float | None) -> None:
+        """HOT"""
+        order = self.order or self.in_order()
+        if old is None and type(order) is list and len(order) >= LIST_MAX:
+            order = self.order = SortedList(order)
+        if type(order) is list:
+            if old is not None:
+                del order[bisect_left(order, (old, name))]
             if score is not None:
-                scores[name] = score
-                if is_list:
-                    insort(order, (score, name))
-                else:
-                    order.add((score, name))
-            elif old is not None:
-                del scores[name]
+                insort(order, (score, name))
+        else:
+            if old is not None:
+                order.remove((old, name))
+            if score is not None:
+                order.add((score, name))
+        if score is not None:
+            self.entries[name] = score
+        elif old is not None:
+            del self.entries[name]
 
     def copy(self) -> Self:
         return type(self)(self.entries.copy(), order=self.in_order().copy())

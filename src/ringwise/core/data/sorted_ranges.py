@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Mapping, Sequence
+from functools import lru_cache
 from math import inf, isinf
 from operator import itemgetter
 from typing import TypeAlias
@@ -16,7 +17,7 @@ import msgspec
 from sortedcontainers import SortedList  # type: ignore[import-untyped]
 
 from ringwise.core.data.or_map import LazyMapping
-from ringwise.core.data.sorted_index import ScoredMember
+from ringwise.core.data.sorted_index import ScoredMember, SortedIndex
 from ringwise.core.errors import BadRange
 
 NOT_A_FLOAT = "min or max is not a float"
@@ -64,6 +65,8 @@ def _double(text: bytes) -> float | None:
 
 def ranked(scores: Mapping[bytes, float]) -> Ranked:
     """(score, member) in order. Callers must not keep it: it may be the index of the key (core/data/sorted_index.py)."""
+    if type(scores) is SortedIndex:
+        return scores.members()
     index = scores.fields.in_order if isinstance(scores, LazyMapping) else None
     return index if index is not None else sorted((score, member) for member, score in scores.items())
 
@@ -146,6 +149,7 @@ def _bytes_positions(all_: Ranked, lower: tuple[bytes, bytes], upper: tuple[byte
     return first, end
 
 
+@lru_cache(maxsize=256)  # clients ask for the same few ranks again and again
 def _integer(text: bytes) -> int:
     if not _INTEGER.fullmatch(text) or not -(2**63) <= (number := int(text)) < 2**63:
         raise BadRange(NOT_AN_INTEGER)

@@ -323,7 +323,14 @@ def fields(record: bytes, wall_ms: int) -> Mapping[bytes, bytes] | None:
 def scores(record: bytes, wall_ms: int) -> Mapping[bytes, float] | None:
     """The members of a sorted set and their scores; none if the key is absent; None if it is no sorted set."""
     kind = maps.SORTED
+    if type(record) is IndexedCollection and record.sorted_index is not None and _shows_all(record, wall_ms):
+        return record.sorted_index
     return fields_in(kind, record, wall_ms).scores() if allows_type(kind.entry, record, wall_ms) else None
+
+
+def _shows_all(indexed: IndexedCollection, wall_ms: int) -> bool:
+    """Whether the versions of all fields count, and the key has no other type. HOT"""
+    return not indexed.others or maps.Fields.of_rows(indexed, wall_ms) is not None
 
 
 def hyperloglog_value(record: bytes, wall_ms: int) -> bytes | None:

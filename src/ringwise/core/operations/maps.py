@@ -5,26 +5,45 @@ A change writes a version for each field. If that replaces a version on which a 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from math import inf, isnan
+from typing import cast
 
 from ringwise.core.data import or_map as maps
 from ringwise.core.data import versions
-from ringwise.core.data.counter import amount_text, checked_sum, decimal_of, last_of_each_actor, total_of
+from ringwise.core.data.counter import amount_text, checked_sum, decimal_of, text_of, total_of
 from ringwise.core.data.indexed_collection import IndexedCollection
-from ringwise.core.data.or_map import HASH, SORTED, Fields, Kind, Payload, pack_field, score_bytes, score_from
+from ringwise.core.data.or_map import (
+    HASH,
+    SORTED,
+    Field,
+    Fields,
+    Kind,
+    Payload,
+    pack_field,
+    score_bytes,
+    score_from,
+    score_in,
+    sum_of_scores,
+)
 from ringwise.core.data.or_set import MARK, mark_value
+from ringwise.core.data.record import Sibling
 from ringwise.core.data.sorted_ranges import Range, Ranked, ranked
 from ringwise.core.errors import FieldNotANumber, ScoreNotANumber, WrongType
 from ringwise.core.operations.draft import GT, LT, NX, XX, Draft
 from ringwise.core.operations.long_change import AT_ONCE, in_parts
+from ringwise.core.operations.row_writes import NewRows, RowWrites, write_rows
 
 COUNTS_CHANGED = 16  # ZADD with CH
+_NO_ROWS: NewRows = {}
 
 
-def _fields(kind: Kind, draft: Draft, names: Iterable[bytes] = ()) -> Fields:
-    """With `names`, it may lack other fields. Raises WrongType."""
+def _fields(kind: Kind, draft: Draft, names: Sequence[bytes] = ()) -> Fields:
+    """With `names`, it may lack other fields. Raises WrongType. HOT"""
+    pending = draft.sum
+    if type(pending) is RowWrites and names and pending.goes_on(kind.entry, names):
+        return pending.members  # type: ignore[return-value]  # by its role
     record = draft.record
     if type(record) is IndexedCollection:
         if record.kind is kind and (fields := Fields.of_rows(record, draft.wall_ms)) is not None:
@@ -39,15 +58,26 @@ def _fields(kind: Kind, draft: Draft, names: Iterable[bytes] = ()) -> Fields:
 
 
 def hash_set(draft: Draft, bytes_max: int, *pairs: bytes) -> int:
-    """`pairs`: field, value, … Returns how many fields are new."""
+    """`pairs`: field, value, … Returns how many fields are new. HOT"""
     if len(pairs) > AT_ONCE:
         return in_parts(draft, pairs, lambda part: hash_set(draft, bytes_max, *part))
-    fields, added = _fields(HASH, draft, pairs[::2]), 0
-    values: dict[bytes, Payload] = {}
+    pending = draft.sum
+    if type(pending) is RowWrites and pending.goes_on(HASH.entry, ()) and pending.has_room(pairs, bytes_max):
+        # An entry may take the place of a version that is not written yet.
+        fields, unwritten = cast("Fields", pending.members), pending.new
+    else:
+        fields, unwritten = _fields(HASH, draft, pairs[::2]), _NO_ROWS
+    added = 0
+    new: NewRows = {}
+    replaced: list[Sibling] = []
     for at in range(0, len(pairs), 2):
-        added += pairs[at] not in values and fields.value(pairs[at]) is None
-        values[pairs[at]] = pairs[at + 1]
-    _write_entries(draft, fields, values, bytes_max)
+        name = pairs[at]
+        entry, covered = fields.replaced_by(name, pairs[at + 1])
+        if name not in new and name not in unwritten:
+            added += not (covered and (covered[0].content_type == HASH.entry or fields.of(name).exists))
+        new[name] = HASH.entry, entry
+        replaced += covered
+    write_rows(draft, fields, new, replaced, bytes_max, HASH.noun)
     return added
 
 
@@ -77,51 +107,55 @@ def _meets(old: float | None, new: float, conditions: int) -> bool:
 
 def _write_entries(draft: Draft, fields: Fields, payloads: Mapping[bytes, Payload], bytes_max: int) -> None:
     """Writes an entry for each field, which replaces the known versions of it."""
-    added, marks = fields.mark(fields.cut)
-    replaced = fields.obsolete + marks
+    new: NewRows = {}
+    replaced: list[Sibling] = []
     for name, payload in payloads.items():
         entry, covered = fields.replaced_by(name, payload)
-        added.append((fields.kind.entry, entry))
+        new[name] = fields.kind.entry, entry
         replaced += covered
-    draft.write_each(added, replaced, bytes_max, fields.kind.noun)
+    write_rows(draft, fields, new, replaced, bytes_max, fields.kind.noun)
 
 
-def hash_increment(draft: Draft, bytes_max: int, field: bytes, amount: bytes, is_decimal: bool = False) -> None:
-    fields = _fields(HASH, draft, [field])
-    checked_sum(fields.of(field), decimal_of(amount) if is_decimal else int(amount), FieldNotANumber)
-    _contribute(draft, fields, field, lambda amounts: amount_text(total_of(amount, amounts)), bytes_max)
+def hash_increment(draft: Draft, bytes_max: int, name: bytes, amount: bytes, is_decimal: bool = False) -> bytes:
+    """Returns the value."""
+    fields = _fields(HASH, draft, (name,))
+    field, actor = fields.of(name), draft.dots.last_actor(draft.written)
+    checked_sum(field, decimal_of(amount) if is_decimal else int(amount), FieldNotANumber)
+    own = amount_text(total_of(amount, [maps.amount_of(each) for each in field.counted if each.actor == actor]))
+    value = total_of(field.payload, [own, *[maps.amount_of(each) for each in field.counted if each.actor != actor]])
+    _contribute(draft, fields, name, field, actor, own, bytes_max)
+    return text_of(value)
 
 
-def score_increment(draft: Draft, bytes_max: int, conditions: int, member: bytes, amount: Payload) -> bool:
-    """Returns whether the sum meets the conditions. Raises ScoreNotANumber."""
-    fields = _fields(SORTED, draft, [member])
+def score_increment(draft: Draft, bytes_max: int, conditions: int, member: bytes, amount: Payload) -> float | None:
+    """Returns the score; None if it would not meet the conditions. Raises ScoreNotANumber. HOT"""
+    fields = _fields(SORTED, draft, (member,))
+    field, actor = fields.of(member), draft.dots.last_actor(draft.written)
     old = fields.score(member)
-    if not _meets(old, inf, conditions & (NX | XX)):
-        return False
-    new = (old or 0.0) + score_from(amount)
-    if isnan(new):
+    if conditions and not _meets(old, inf, conditions & (NX | XX)):
+        return None
+    own = score_from(amount)
+    if isnan(new := (old or 0.0) + own):
         raise ScoreNotANumber
-
-    def total(amounts: list[Payload]) -> Payload:
-        return score_bytes(maps.sum_of_scores([score_from(each) for each in (amount, *amounts)]))
-
-    if is_met := _meets(old, new, conditions):
-        _contribute(draft, fields, member, total, bytes_max)
-    return is_met
+    if conditions and not _meets(old, new, conditions):
+        return None
+    parts = [] if field.base is None else [score_in(field.base)]
+    for each in field.counted:
+        if each.actor == actor:
+            own = sum_of_scores((own, score_in(each)))
+        else:
+            parts.append(score_in(each))
+    _contribute(draft, fields, member, field, actor, score_bytes(own), bytes_max)
+    return sum_of_scores((*parts, own))
 
 
 def _contribute(
-    draft: Draft, fields: Fields, name: bytes, total: Callable[[list[bytes]], bytes], bytes_max: int
+    draft: Draft, fields: Fields, name: bytes, field: Field, actor: bytes, total: bytes, bytes_max: int
 ) -> None:
-    """Writes this actor's contribution to a field. It replaces the last ones, whose amounts `total` adds to the new one."""
-    field, kind = fields.of(name), fields.kind
-    own = field.of_actor(actor := draft.dots.last_actor(draft.record))
-    added, marks = fields.mark(fields.cut)
-    amounts = [maps.amount_of(each) for each in last_of_each_actor(own)]
-    added.append((kind.contribution, pack_field(name, field.tag + total(amounts))))
-    draft.write_each(
-        added, [*fields.obsolete, *marks, *own], bytes_max, kind.noun, draft.origin(actor, field.base, field.counted)
-    )
+    """Writes this actor's contribution to a field, in the place of its last ones."""
+    new = {name: (fields.kind.contribution, pack_field(name, field.tag + total))}
+    origin = draft.origin(actor, field.base, field.counted)
+    write_rows(draft, fields, new, field.of_actor(actor), bytes_max, fields.kind.noun, origin)
 
 
 def hash_remove(draft: Draft, *names: bytes) -> int:

@@ -6,14 +6,21 @@ from functools import partial
 from random import Random
 
 from ringwise.core.data import versions
+from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.or_set import MARK, MEMBER, Members, deleted_below, mark_value
 from ringwise.core.errors import WrongType
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.long_change import AT_ONCE, in_parts
+from ringwise.core.operations.row_writes import RowWrites, write_rows
 from ringwise.core.operations.strings import delete
 
 
 def _members(draft: Draft) -> Members:
+    """HOT"""
+    record = draft.record
+    is_indexed_set = type(record) is IndexedCollection and record.content_type == MEMBER
+    if is_indexed_set and (members := Members.of_rows(record, draft.wall_ms)) is not None:  # type: ignore[arg-type]
+        return members
     if not versions.allows_type(MEMBER, draft.record, draft.wall_ms):
         raise WrongType
     return versions.members_in(draft.record, draft.wall_ms)
@@ -23,12 +30,14 @@ def set_add(draft: Draft, bytes_max: int, *members: bytes) -> int:
     """A version for each new member; those that have expired go. Returns how many are new."""
     if len(members) > AT_ONCE:
         return in_parts(draft, members, lambda part: set_add(draft, bytes_max, *part))
-    some = versions.versions_for(MEMBER, draft.record, draft.wall_ms, members)
-    present = _members(draft) if some is None else Members(some, draft.wall_ms)
-    added = [(MEMBER, member) for member in dict.fromkeys(members) if member not in present.by_name]
+    if type(pending := draft.sum) is RowWrites and pending.goes_on(MEMBER, members):
+        present = pending.members
+    else:
+        some = versions.versions_for(MEMBER, draft.record, draft.wall_ms, members)
+        present = _members(draft) if some is None else Members(some, draft.wall_ms)
+    added = {member: (MEMBER, member) for member in members if member not in present.by_name}
     if added:
-        mark, marks = present.mark()
-        draft.write_each(mark + added, present.obsolete + marks, bytes_max)
+        write_rows(draft, present, added, (), bytes_max)
     return len(added)
 
 

@@ -56,8 +56,7 @@ def hincrbyfloat(
 
 
 def _increment(view: View, key: Key, field: bytes, amount: bytes, is_decimal: bool) -> bytes:
-    view.apply(key, maps.hash_increment, view.node.config.collection_bytes_max, field, amount, is_decimal)
-    return view.fields(key).get(field, b"0")
+    return view.apply(key, maps.hash_increment, view.node.config.collection_bytes_max, field, amount, is_decimal)
 
 
 @read

@@ -21,9 +21,11 @@ from ringwise.server.execute.arguments import limit_for
 from ringwise.server.execute.parser import AnyOf, Data, Key, Late, Member, MemberPairs, Options, choice
 from ringwise.server.execute.shapes import Members, read, step
 from ringwise.server.execute.view import View
-from ringwise.wire.replies import Double, Value
+from ringwise.wire.replies import Double, Encoded, Value
 
 NOT_A_FLOAT = "ERR value is not a valid float"
+_WHOLE_BELOW = 1e15  # such a score is written with all its digits
+_PAIR, _TWO = b"*2\r\n$%d\r\n%b\r\n,%b\r\n", b"$%d\r\n%b\r\n$%d\r\n%b\r\n"  # a member and its score, in RESP3 and RESP2
 
 Scores = Mapping[bytes, float]
 
@@ -73,8 +75,8 @@ def _amount(_view: View, key: Key, amount: bytes, member: Data) -> tuple[bytes, 
 
 
 def _increment(view: View, key: bytes, member: Member, amount: bytes, conditions: int) -> Value:
-    is_met = view.apply(key, maps.score_increment, view.node.config.collection_bytes_max, conditions, member, amount)
-    return Double(view.scores(key).get(member, 0.0)) if is_met else None
+    score = view.apply(key, maps.score_increment, view.node.config.collection_bytes_max, conditions, member, amount)
+    return None if score is None else Double(score)
 
 
 zincrby = step(_increment, prepare=_amount)
@@ -135,4 +137,12 @@ class WithScores(Options):
 
 def in_order(view: View, members: Ranked, *, scores: bool) -> Value:
     """A reply with members, alone or with their scores."""
-    return pairs(view, with_scores(members)) if scores else [member for _, member in members]
+    if not scores:
+        return [member for _, member in members]
+    parts, is_paired = [], view.protocol == 3
+    for score, member in members:  # HOT: the page of a leaderboard
+        text = b"%d" % score if 0 < score < _WHOLE_BELOW and score.is_integer() else Double(score).text
+        parts.append(
+            _PAIR % (len(member), member, text) if is_paired else _TWO % (len(member), member, len(text), text)
+        )
+    return Encoded(b"*%d\r\n%b" % (len(parts) * (2 - is_paired), b"".join(parts)))

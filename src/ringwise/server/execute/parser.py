@@ -174,7 +174,8 @@ class Parser:
 
     def __init__(self, body: Callable[..., object], prepare: Callable[..., Sequence[Any]] | None) -> None:
         self._prepare, parameters = prepare, _parameters(prepare or body)
-        self._members = list(enumerate(_parameters(body) if prepare else parameters))
+        marked = [(at, each, _unwrapped(each.annotation)[1]) for at, each in enumerate(_parameters(body))]
+        self._members = [each for each in marked if MEMBER in each[2] or MEMBER_PAIRS in each[2]]
         rest = parameters.pop() if parameters[-1].kind is Parameter.VAR_POSITIONAL else None
         self._count, self._rest = len(parameters), _converter(rest.annotation) if rest else None
         # The table has checked that the words are there up to the first parameter that needs a reader.
@@ -206,8 +207,8 @@ class Parser:
 
     def members(self, values: Sequence[Any]) -> Names:
         """The members or fields among parsed arguments; None if the command may be about others."""
-        for at, each in self._members:
-            if MEMBER in (marks := _unwrapped(each.annotation)[1]):
+        for at, each, marks in self._members:
+            if MEMBER in marks:
                 return list(values[at:]) if each.kind is Parameter.VAR_POSITIONAL else [values[at]]
             if MEMBER_PAIRS in marks:
                 return list(values[at][::2])

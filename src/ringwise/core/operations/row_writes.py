@@ -1,0 +1,73 @@
+"""Successive writes of members of one indexed collection become one change (B5): a hot key costs one delta for each hold."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec import Struct
+
+from ringwise.core.data.indexed_collection import IndexedCollection
+from ringwise.core.data.or_set import Members
+from ringwise.core.data.record import Sibling
+from ringwise.core.operations.draft import Draft
+
+ROWS_MAX = 256  # a few milliseconds
+VERSION_BYTES_MAX = 100  # of the record for a version, beside its value; with the entry of a new actor
+
+NewRows = dict[bytes, tuple[str, bytes]]  # by name: the content type and the value of a version
+
+
+class RowWrites(Struct, gc=False):
+    """Versions that are not in the record yet."""
+
+    members: Members  # of the record, and so without these
+    role: str  # the content type of the collection
+    new: NewRows
+    replaced: list[Sibling]
+    size: int  # of the record with them, at most
+
+    @property
+    def number(self) -> int:
+        return len(self.new)
+
+    def goes_on(self, role: str, names: Sequence[bytes]) -> bool:
+        """Whether `members` serves one more write, of these members of such a collection."""
+        return self.role == role and len(self.new) < ROWS_MAX and self.new.keys().isdisjoint(names)
+
+    def has_room(self, parts: Sequence[bytes], bytes_max: int) -> bool:
+        """Whether versions with these names and values will surely join them."""
+        return self.size + sum(map(len, parts)) + VERSION_BYTES_MAX * len(parts) <= bytes_max
+
+    def write(self, draft: Draft) -> None:
+        draft.write_each([*self.new.values()], self.replaced)
+
+
+def write_rows(
+    draft: Draft,
+    members: Members,
+    new: NewRows,
+    replaced: Sequence[Sibling],
+    bytes_max: int,
+    noun: str = "set",
+    origin: int = 0,
+) -> None:
+    """Writes a version for each of some members, and covers what is obsolete. Raises CollectionTooLarge. HOT"""
+    record, pending = draft.written, draft.sum
+    marks, old_marks = members.mark(members.cut) if members.cut or members.obsolete else ((), ())
+    if (
+        type(record) is IndexedCollection
+        and members.by_name is record.rows
+        and not (origin or marks or members.obsolete)
+    ):
+        size = pending.size if type(pending) is RowWrites else record.encoded_size
+        for _, value in new.values():
+            size += len(value) + VERSION_BYTES_MAX
+        if size <= bytes_max or not bytes_max:
+            if type(pending) is not RowWrites:
+                draft.sum = RowWrites(members, record.content_type, new, [*replaced], size)
+                return
+            pending.new |= new
+            pending.replaced += replaced
+            pending.size = size
+            return
+    draft.write_each([*marks, *new.values()], [*members.obsolete, *old_marks, *replaced], bytes_max, noun, origin)
