@@ -11,6 +11,7 @@ from ringwise.core.data.or_map import HASH, score_bytes
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.operations import copy, counters, hyperloglogs, maps, sets
 from ringwise.core.operations.draft import Draft
+from ringwise.core.slices import Slices
 
 BUCKET = Bucket(BucketRules())
 
@@ -33,7 +34,9 @@ class Change:
 
     def apply(self, dots, record, stamp, wall_ms, bucket=BUCKET):
         draft = Draft(record, wall_ms, wall_ms, dots, Stopped(0, stamp), bucket)
-        self.result = draft.apply(self.operation, *self.arguments)
+        slices = Slices()  # a long change may pause
+        slices.run(lambda: setattr(self, "result", draft.apply(self.operation, *self.arguments)), lambda: None)
+        slices.tick()
         return draft.record
 
 
