@@ -243,6 +243,16 @@ def test_many_entries_go_in_parts_through_a_node_without_a_copy():
     assert (client("XTRIM k MAXLEN 1"), client("XLEN k")) == (10, 1)
 
 
+@pytest.mark.parametrize("form", [NEVER, ALWAYS])
+def test_a_stream_is_no_list_and_a_list_no_stream(form):
+    with opening(form):
+        client = Client()
+        client("XADD s 1 f v")
+        client("RPUSH l a")
+        for line in ("LLEN s", "RPUSH s a", "LPOP s", "HLEN s", "ZCARD s", "SCARD s", "XLEN l", "XADD l * f v"):
+            assert client(line).startswith("WRONGTYPE"), line
+
+
 def test_a_full_stream_takes_entries_that_replace_others_and_can_be_read():
     client, value = Client(), b"x" * 1_000_000
     replies = [client(f"XADD k {at} f", value) for at in range(1, 35)]

@@ -138,7 +138,7 @@ def elements(record: bytes, wall_ms: int) -> Elements | None:
         entries = [each for each in siblings if each.content_type == ENTRY and not each.flags]
         others = siblings[: len(siblings) - len(entries)]  # if one has a value, an entry may be here in its place
         found = Elements((entries,), len(entries), _NONE, others)
-    elif type(rows := indexed.rows) is ListRows:
+    elif type(rows := indexed.rows) is ListRows and indexed.kind is LIST:
         found = Elements(rows.chunks, rows.size, rows.several, others := indexed.others)
     else:
         return _by_fields(record, wall_ms)
