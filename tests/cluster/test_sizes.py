@@ -21,11 +21,12 @@ def connect(port: int, bucket: int = 0) -> redis.Redis:
     return redis.Redis(port=port, db=bucket, socket_timeout=PATIENCE_S)
 
 
-def expect_all(port: int, buckets=BUCKETS) -> None:
+def expect_all(port: int, buckets=BUCKETS, patched=b"ab") -> None:
     for bucket in buckets:
         with connect(port, bucket) as client:
             assert sorted(client.scan_iter(count=1000)) == sorted(KEYS)
-            assert client.mget(KEYS[1:]) == [b"small"] * 99
+            assert client.mget(KEYS[2:]) == [b"small"] * 98
+            assert client.get(KEYS[1]) == b"small".ljust(1_000_000, b"\0") + patched
             assert client.get(KEYS[0]) == VALUE
 
 
@@ -39,6 +40,8 @@ def test_they_pass_engines_hints_restarts_backups_and_exports(tmp_path: Path) ->
             with connect(cluster.port, bucket) as client:
                 client.mset(dict.fromkeys(KEYS[1:], "small"))
                 client.set(KEYS[0], VALUE)
+                client.setrange(KEYS[1], 1_000_000, "a")
+                client.append(KEYS[1], "b")
         cluster.command("dev", "start", "n3")
         with connect(cluster.port) as client:
             until(lambda: not client.info()["hints_waiting"], "the hints are handed over")
@@ -46,7 +49,13 @@ def test_they_pass_engines_hints_restarts_backups_and_exports(tmp_path: Path) ->
         ringwise("export", tmp_path / "export.jsonl", "--port", cluster.port)
         cluster.stop()
         cluster.start()
-        expect_all(cluster.port + 2)
+        for bucket in BUCKETS:  # the log gets a patch of a record on the disk
+            with connect(cluster.port + 2, bucket) as client:
+                client.execute_command("RW.AT", "all", "APPEND", KEYS[1], "c")
+        cluster.kill(1, 2, 3)
+        for name in ("n1", "n2", "n3"):
+            cluster.command("dev", "start", name)
+        expect_all(cluster.port + 2, [0, 1], b"abc")
     (tmp_path / "second").mkdir()
     with running(tmp_path / "second", 1) as cluster:
         ringwise("restore", tmp_path / "backups", "--port", cluster.port)

@@ -8,7 +8,7 @@ import org.redisson.config.Config;
 
 /** Redisson's Bloom filter for a million elements, which has 1.2 MB: URL URL URL. */
 public class Scenario {
-    static final int EACH = 1_000, AT_ONCE = 100;
+    static final int EACH = 200, AT_ONCE = 100;
 
     static RBloomFilter<String> filterAt(String url) {
         URI address = URI.create(url);

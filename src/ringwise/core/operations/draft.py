@@ -76,7 +76,7 @@ class Draft(Struct, eq=False):
 
     def apply(self, operation: Callable[Concatenate[Draft, P], T], /, *arguments: P.args, **named: P.kwargs) -> T:
         """Runs an operation of a client. If it creates the key, this gets the time to live of its bucket."""
-        if not self.bucket.rules.ttl_s or self.sum is not None or self._exists():
+        if not self.bucket.rules.ttl_s or self.sum is not None or self.exists():
             return operation(self, *arguments, **named)
         result = operation(self, *arguments, **named)
         if (created := self.visible()) is not None and not created.expiry_ms:
@@ -87,7 +87,7 @@ class Draft(Struct, eq=False):
         """What the key shows, of any type; None if it is absent."""
         return versions.visible_version(self.record, self.wall_ms)
 
-    def _exists(self) -> bool:
+    def exists(self) -> bool:
         return versions.visible_version(records.head_of(self.record), self.wall_ms) is not None
 
     def string(self) -> Sibling | None:

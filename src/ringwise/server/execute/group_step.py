@@ -250,4 +250,4 @@ def _fingerprint(draft: Draft) -> bytes:
     """It changes with each write of the key, at its expiry, and when its bucket is emptied."""
     if not draft.record:
         return ABSENT + draft.bucket.row_key(b"")
-    return b"+" + xxh3_128_digest(msgpack.encode((versions.seen_dots(draft.record).lists(), draft.visible() is None)))
+    return b"+" + xxh3_128_digest(msgpack.encode((versions.seen_dots(draft.record).lists(), not draft.exists())))
