@@ -36,7 +36,7 @@ from harness.ledger import Key, Ledger, Operation
 from harness.trials import Parser, Trial
 
 from checks.chaos_load import Load
-from checks.hostile_load import Crowd, Write, without_numbers
+from checks.hostile_load import ANSWER_S, Crowd, Write, without_numbers
 
 BYSTANDER_RATE = 150.0  # operations a second, over all nodes
 IDLE_S = 5.0
@@ -87,6 +87,8 @@ class Scene:
     refusals: tuple[str, ...] = ()  # how texts begin that are stated for this case
     options: tuple[str, ...] = ()  # of `ringwise serve`
     pause_s: float = 0.0
+    answer_s: float = ANSWER_S
+    memory_mb_max: int = 0  # of a node; 0: any
 
 
 def hot_collections(site: Site) -> list[Iterator[Write]]:
@@ -235,6 +237,9 @@ SCENES = {
         size=3,
         size_quick=1,
         value_bytes=16 * MEBIBYTE,
+        options=("--memtable-mb", "128", "--cache-mb", "128"),
+        answer_s=60.0,  # each waits for the nineteen others
+        memory_mb_max=1_200,  # two memtables, the cache, a request of each client, and the copies of one on its way
         one_node=True,
         refusals=("OOM ", "TRYAGAIN "),
     ),
@@ -329,7 +334,7 @@ class Play:
         scene = self.scene
         report.say("  preparing")
         works = scene.works(site)
-        crowd = Crowd(site.ports[: 1 if scene.one_node else None], works, scene.pause_s)
+        crowd = Crowd(site.ports[: 1 if scene.one_node else None], works, scene.pause_s, scene.answer_s)
         with scene.fault(site) if scene.fault else nullcontext():
             system = servers.running("ringwise", "Ringwise", site.ports)
             system.settle()
@@ -416,7 +421,7 @@ class Play:
                 break
             time.sleep(0.5)
         report.say("  writing again, and reading back")
-        again = Crowd([*site.ports[1:], site.ports[0]], works[:AGAIN_CLIENTS], self.scene.pause_s)
+        again = Crowd([*site.ports[1:], site.ports[0]], works[:AGAIN_CLIENTS], self.scene.pause_s, self.scene.answer_s)
         uvloop.run(again.run(min(AGAIN_S, self._seconds)))
         result.errors_afterwards = dict(again.errors)
         result.kept = site.ledger.acknowledged()
@@ -434,6 +439,8 @@ class Play:
         if self._slowest_max_ms and result.slowest_ms > self._slowest_max_ms:
             slowest = ", ".join(f"{each:,} at {name}" for name, each in result.slowest_by_node_ms.items())
             failures.append(f"the bystander waited for more than {self._slowest_max_ms:g} ms: {slowest}")
+        if 0 < self.scene.memory_mb_max < result.memory_mb:
+            failures.append(f"a node has used {result.memory_mb:,} MiB of memory")
         said = [line for look in result.during for line in look.attention]
         if not any(self.scene.attention in line for line in said or [""]):
             failures.append(f"`ringwise status` said nothing about the {self.scene.attention}")

@@ -35,7 +35,10 @@ def without_numbers(text: str) -> str:
 class Crowd:
     """Clients that write, each with one command under way, until the time is over."""
 
-    def __init__(self, ports: Sequence[int], works: Iterable[Iterator[Write]], pause_s: float = 0.0) -> None:
+    def __init__(
+        self, ports: Sequence[int], works: Iterable[Iterator[Write]], pause_s: float = 0.0, answer_s: float = ANSWER_S
+    ) -> None:
+        self.answer_s = answer_s
         self.pause_s = pause_s  # of a client between two writes
         self.answered = 0
         self.slowest_s = 0.0
@@ -63,7 +66,7 @@ class Crowd:
     def _sweep(self) -> None:
         now = time.monotonic()
         for client in self._clients:
-            if client.pending and now - client.sent_s > ANSWER_S:
+            if client.pending and now - client.sent_s > self.answer_s:
                 client.give_up()
 
 
@@ -130,7 +133,7 @@ class _Client(asyncio.Protocol):
             self._send()
 
     def give_up(self) -> None:
-        self._doubt(f"no answer within {ANSWER_S:g} s")
+        self._doubt(f"no answer within {self.crowd.answer_s:g} s")
         if self.transport is not None:
             self.transport.abort()
 

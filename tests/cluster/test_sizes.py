@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import http.client
+import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.parse import quote
 
@@ -77,3 +79,25 @@ def test_http_takes_them(shared) -> None:
     with connection.getresponse() as answer:
         assert answer.read() == VALUE
     connection.close()
+
+
+@pytest.mark.long
+def test_twenty_writers_wait_for_each_other_but_a_bystander_does_not(cluster) -> None:
+    """Its wait is compared with theirs, so that a busy machine does no harm. `python -m checks.hostile` judges milliseconds."""
+
+    def seconds_of(client: redis.Redis, key: str, value: bytes) -> float:
+        began_s = time.monotonic()
+        assert client.set(key, value)
+        return time.monotonic() - began_s
+
+    def write(number: int) -> float:
+        with redis.Redis(port=cluster.port, socket_timeout=5 * PATIENCE_S) as client:
+            return seconds_of(client, f"large:{number}", VALUE)
+
+    with ThreadPoolExecutor(20) as pool, cluster.client(1) as bystander:
+        writers, waits = [pool.submit(write, number) for number in range(20)], []
+        while not all(each.done() for each in writers):
+            waits.append(seconds_of(bystander, "small", b"v"))
+            time.sleep(0.02)
+        assert max(waits) < max(each.result() for each in writers) / 3
+        assert bystander.info("memory")["used_memory_peak"] < 4 * 20 * len(VALUE)

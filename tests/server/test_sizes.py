@@ -41,11 +41,12 @@ class Caller(Connection):
 @pytest.mark.parametrize(
     "setting",
     [
-        [],
-        [("RW.CONSISTENCY", "linearizable")],
-        [("RW.BUCKET", "SET", "1", "GROUPED", "yes"), ("SELECT", "1")],
+        pytest.param([], id="plain"),
+        pytest.param([("RW.CONSISTENCY", "linearizable")], id="linearizable", marks=pytest.mark.long),
+        pytest.param(
+            [("RW.BUCKET", "SET", "1", "GROUPED", "yes"), ("SELECT", "1")], id="grouped", marks=pytest.mark.long
+        ),
     ],
-    ids=["plain", "linearizable", "grouped"],
 )
 def test_the_largest_value_under_the_longest_key_passes_a_node_without_a_copy(setting):
     cluster = Moves(4)
@@ -121,3 +122,34 @@ def test_a_hint_with_a_long_key_counts_as_many():
     while first.hints.waiting:
         cluster.pass_time(10)
     assert first.hints.room(640)
+
+
+@pytest.mark.parametrize(
+    "making", [("SET", "k", VALUE[:3_000_000]), ("SETRANGE", "k", "0", VALUE[:3_000_000])], ids=["plain", "paged"]
+)
+def test_a_pipeline_gets_large_values_one_by_one_and_only_while_it_reads(making):
+    cluster = Cluster()
+    call = Caller(cluster, cluster.nodes[0])
+    call(*making)
+    call.session.receive(request("GET", "k") * 3 + request("SET", "k", "v") + request("GET", "k"))
+    cluster.run()
+    call.settle_one()
+    assert call.take() == bulk(VALUE[:3_000_000])
+    call.session.pause_writing()
+    for _ in range(5):
+        call.settle_one()
+    assert not call.output
+    call.session.resume_writing()
+    for _ in range(10):
+        call.settle_one()
+    assert call.take() == bulk(VALUE[:3_000_000]) * 2 + b"+OK\r\n" + bulk(b"v")
+
+
+def test_no_large_sender_is_read_while_the_largest_value_is_unanswered():
+    cluster = Cluster()
+    node = cluster.nodes[0]
+    node.put(b"k", VALUE, QUORUM, Heard(), 0)
+    cluster.step(node)
+    assert node.peers.congested()
+    cluster.run()
+    assert not node.peers.congested()

@@ -210,6 +210,9 @@ class Client:
     def after_earlier(self, batch: object, index: int, answer: Callable[[], None]) -> None:
         raise NotImplementedError
 
+    def when_writable(self, batch: object, index: int, answer: Callable[[], None]) -> None:
+        raise NotImplementedError
+
     def push(self, message: bytes) -> None:
         raise NotImplementedError
 

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from ringwise.core.data.record import size_of
 from ringwise.core.data.versions import value_of
 from ringwise.core.errors import Failure
 from ringwise.core.events.kinds import KEY_MISS
+from ringwise.core.operations.string_parts import text_of
 from ringwise.core.sink import Sink
 from ringwise.server.connection.clients import Client
 from ringwise.wire.replies import BULK_HEADERS, CRLF, OK, bulk, error
 from ringwise.wire.resp import Request
 
+LARGE_BYTES = 2 * 1024 * 1024  # of a record
 _HEADERS_READY = len(BULK_HEADERS)
 
 
@@ -38,6 +41,8 @@ class ReplyBatch(Sink):
     def found(self, index: int, record: bytes) -> None:
         client = self.client
         try:
+            if (len(record) > LARGE_BYTES or type(record) is not bytes) and self._put_off(index, record):
+                return
             value = value_of(record, client.now.wall_ms) if record else None
         except Failure as failure:
             self.failed(index, failure)
@@ -57,6 +62,17 @@ class ReplyBatch(Sink):
         if not client.is_dirty:
             client.is_dirty = True
             client.node.dirty.append(client)
+
+    def _put_off(self, index: int, record: bytes) -> bool:
+        """A pipeline may ask for a thousand large values. So the reply with one is made only when the client can take it."""
+        client = self.client
+        text = text_of(record, client.now.wall_ms) if size_of(record) > LARGE_BYTES else None
+        if text is not None:
+            client.clients.plain_hits += 1
+            client.when_writable(
+                self, index, lambda: self.fill(index, b"".join((b"$%d\r\n" % len(text), text[:], CRLF)))
+            )
+        return text is not None
 
     def failed(self, index: int, failure: Failure) -> None:
         self.fill(index, error(failure.reply()))

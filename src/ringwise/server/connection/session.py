@@ -110,6 +110,7 @@ class Session(Client):
         self._close = close
         self._unsent_bytes = unsent_bytes
         self._deferred: dict[tuple[object, int], Callable[[], None]] = {}  # by batch and index
+        self._large: dict[tuple[object, int], Callable[[], None]] = {}  # the same, for `when_writable`
         self._pause_reading = pause_reading
         self._resume_reading = resume_reading
         self._batches: deque[ReplyBatch] = deque()
@@ -174,11 +175,19 @@ class Session(Client):
         else:
             answer()
 
+    def when_writable(self, batch: object, index: int, answer: Callable[[], None]) -> None:
+        """The same for a large reply: in a turn of its own, and only while the client reads."""
+        if batch in self._batches:
+            self._large[batch, index] = answer
+            self.in_next_turn(self._run_deferred)
+
     def _first_unanswered(self) -> tuple[object, int]:
         return next(((each, each.replies.index(None)) for each in self._batches if None in each.replies), (None, 0))
 
     def _run_deferred(self) -> None:
         while answer := self._deferred.pop(self._first_unanswered(), None):
+            answer()
+        if not (self._client_is_slow or self.is_dirty) and (answer := self._large.pop(self._first_unanswered(), None)):
             answer()
 
     # What the shell calls.
@@ -223,7 +232,7 @@ class Session(Client):
             data = b"".join(batch.replies)  # type: ignore[arg-type]
         else:
             data = self._ready_prefix()
-            if self._deferred:
+            if self._deferred or self._large:
                 self.in_next_turn(self._run_deferred)
         if data:
             self._write(data)
@@ -283,6 +292,8 @@ class Session(Client):
 
     def resume_writing(self) -> None:
         self._client_is_slow = False
+        if self._large:
+            self.in_next_turn(self._run_deferred)
         if self._backlog:
             self._resume_later()
 
@@ -297,6 +308,7 @@ class Session(Client):
         self.node.bucket.watchers.discard(self._update_level)
         self._batches.clear()
         self._backlog.clear()
+        self._large.clear()
         self.closing = self.gone = True
         self.is_dirty = True  # never again in node.dirty
         if self.blocked is not None:
