@@ -10,6 +10,7 @@ from ringwise.server.commands.key_info import type_of
 from ringwise.server.commands.pages import ScanOptions, cursor_of, matcher_of
 from ringwise.server.commands.unsupported import NEVER, unknown_command
 from ringwise.server.errors import CommandError, wrong_arity
+from ringwise.server.execute.call import Command
 from ringwise.server.execute.function import Function, function_of
 from ringwise.server.execute.group_step import GroupView
 from ringwise.server.execute.view import DONE
@@ -36,7 +37,7 @@ class ScriptCalls:
         command = view.table.find(line[0])
         if command is None:
             return error(unknown_command(line)) if line[0].lower().decode("latin-1") in NEVER else UNKNOWN
-        if not command.accepts(len(line)):
+        if not command.accepts(len(line)) or (command.subcommands and not _fits_subcommand(command, line)):
             return WRONG_ARITY
         function = command.handler if isinstance(command.handler, Function) else function_of(view.table, line)
         if function is None or command.is_script:
@@ -50,6 +51,11 @@ class ScriptCalls:
         if view.pending_bytes > PENDING_BYTES_MIN:
             self._hold(view.pending_bytes)
         return reply
+
+
+def _fits_subcommand(command: Command, line: Request) -> bool:
+    subcommand = command.by_name.get(b"".join(line[1:2]).lower())
+    return subcommand is None or subcommand.accepts(len(line))
 
 
 def _without_keys(view: GroupView, name: str, line: Request, protocol: int) -> bytes:
