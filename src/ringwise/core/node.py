@@ -33,6 +33,7 @@ from ringwise.core.coordinator.reads.explain import Explanations
 from ringwise.core.coordinator.reads.read import Get, ReadCoordinator
 from ringwise.core.coordinator.updates.exclusion import Exclusions
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
+from ringwise.core.coordinator.updates.settling import Settling
 from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.coordinator.updates.waiters import Waiters
 from ringwise.core.coordinator.writes.relay import Relay
@@ -75,6 +76,7 @@ from ringwise.core.replica.replica import Replica
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.restore import RestoreReceiver
 from ringwise.core.replica.shared_state import SharedState, TopologyChange
+from ringwise.core.replica.step_acceptor import StepAcceptor
 from ringwise.core.replica.store_interface import Store
 from ringwise.core.sink import Sink
 from ringwise.core.slices import Slices
@@ -159,6 +161,7 @@ class Node:
         self.reservations = reservations = Reservations(shared, started_ms)
         self.acceptor = RegisterAcceptor(shared, reservations)
         self.replica = Replica(shared, self.catch_up, self.hints, self.acceptor, self.eviction)
+        self.step_acceptor = step_acceptor = StepAcceptor(shared, reservations, self.replica)
         self.restore = RestoreReceiver(shared)
         self._relay = Relay(shared, self.replica)
 
@@ -175,8 +178,9 @@ class Node:
         self.relays = self.writes.quorum.relays
         self.waiters = Waiters(shared)
         self.scans = ScanCoordinator(shared, reads)
-        held = HeldKeys(shared, reads, self.writes, self.scans, self.eviction)
+        held = HeldKeys(shared, reads, self.writes, self.scans, self.eviction, step_acceptor)
         self.updates = Updates(shared, forming, forwarding, registers, held, reservations)
+        self._settling = settling = Settling(shared, step_acceptor, reservations, self.updates.finish)
         self.reserving = self.updates.reserving
         self.exclusions = Exclusions(self.id, self.reserving)
         self.pubsub = Broker(peers, topology, self.now, config, started_ms)
@@ -189,12 +193,12 @@ class Node:
         self.key_counts = KeyCounter(shared)
         self._explanations = Explanations(shared, self.hints, self.fallbacks)
 
-        self.repair = AntiEntropy(shared, self.catch_up, self.eviction, reservations, registers.settle)
+        self.repair = AntiEntropy(shared, self.catch_up, self.eviction, settling.holds_up, registers.settle)
         self.bootstrap = Bootstrap(shared, self.repair.responder, self.catch_up)
         self.surplus_copies = SurplusCopies(shared, self.hints)
         self.given_up = GivenUpSlots(shared, self.hints, registers.settle)
         background: list[Background] = [self.writes.quorum, self.repair, self.hints, self.merging, self.catch_up]
-        background += [self.surplus_copies, held]
+        background += [self.surplus_copies, held, settling]
         self._barrier = QuiescenceBarrier(shared, background)
         self.rebalancing = Rebalancing(shared, paxos, self.bootstrap, self.given_up, self._barrier.ask)
         self._tombstones = LocalTombstones(shared, self._barrier, registers)
@@ -219,6 +223,7 @@ class Node:
             self.hints,
             registers,
             self.acceptor,
+            step_acceptor,
             self.reserving,
         )
 
@@ -248,6 +253,10 @@ class Node:
             messages.Read: self.replica.read,
             messages.Reserve: reservations.receive,
             messages.Vouch: reservations.answer_vouch,
+            messages.Wanted: lambda _link, message: self.updates.wanted(message.name),
+            messages.PrepareStep: step_acceptor.receive,
+            messages.AcceptStep: step_acceptor.receive,
+            messages.Settled: step_acceptor.receive_settled,
             messages.Granted: self.reserving.receive,
             messages.Awaiting: self.waiters.receive,
             messages.Wake: self.waiters.woken,
@@ -396,6 +405,7 @@ class Node:
         self.forwarding.tick()
         self.reservations.tick()
         self.updates.tick()
+        self._settling.tick()
         self.waiters.tick()
         self.registers.tick()
         self.hints.tick()

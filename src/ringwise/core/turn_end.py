@@ -27,6 +27,7 @@ from ringwise.core.peers.messages import ReadReply, WriteReply, encode
 from ringwise.core.replica.register_acceptor import RegisterAcceptor
 from ringwise.core.replica.replica import Replica
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.replica.step_acceptor import StepAcceptor
 
 Replies: TypeAlias = list[tuple[Link, WriteReply | ReadReply]]  # to other coordinators
 
@@ -54,6 +55,7 @@ class TurnEnd(NodeProtocol):
         hints: HintedHandoff,
         registers: Registers,
         acceptor: RegisterAcceptor,
+        step_acceptor: StepAcceptor,
         reserving: Reserving,
     ) -> None:
         super().__init__(shared)
@@ -66,6 +68,7 @@ class TurnEnd(NodeProtocol):
         self._hints = hints
         self._registers = registers
         self._acceptor = acceptor
+        self._step_acceptor = step_acceptor
         self._reserving = reserving
         self._unsynced: deque[_Acknowledgements] = deque()
 
@@ -120,6 +123,8 @@ class TurnEnd(NodeProtocol):
             else:
                 self._acknowledge(own_writes, own_reads, replies)
             is_answered = bool(own_writes or own_reads)
+        if self._step_acceptor.waiting:  # behind the acknowledgements of the writes that came with the votes
+            is_answered = self._go_on_with_steps() or is_answered
         if self._forward_receiver.replies:
             self._forward_receiver.send_replies()
         return bool(
@@ -132,6 +137,10 @@ class TurnEnd(NodeProtocol):
             or self._forwarding.open
             or self._loader.to_fetch
         )
+
+    def _go_on_with_steps(self) -> bool:
+        """An acknowledgement may just have led to another vote, which the log lacks."""
+        return bool(self._journal.entries) or self._step_acceptor.note_logged()
 
     def _acknowledge(self, writes: list[WriteBatch], reads: list[ReadBatch], replies: Replies) -> None:
         for link, reply in replies:

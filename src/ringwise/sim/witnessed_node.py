@@ -10,6 +10,7 @@ from ringwise.core.data import record
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.collection_changes import covering
 from ringwise.core.data.dots import DotSource
+from ringwise.core.data.keys import HINTS
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.register import is_register
 from ringwise.core.errors import Failure
@@ -73,7 +74,8 @@ class WitnessedStore(Store):
     owns: Callable[[int], bool]  # whether this node owns a slot: only what owners drop tells something about the others
 
     def put(self, slot: int, rkey: bytes, base: bytes | None, record: bytes) -> None:
-        if is_register(record):  # its states replace each other without siblings: checks/linearizability.py
+        # These states replace each other without siblings: those of a register (checks/linearizability.py), and votes on steps.
+        if is_register(record) or rkey.startswith(HINTS.prefix):
             super().put(slot, rkey, base, record)
             return
         if self.owns(slot):

@@ -53,6 +53,7 @@ from ringwise.core.peers.tally import new_positions
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.late_writes import LATE
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
+from ringwise.core.replica.step_rows import STEPS
 
 BUCKET = HINTS
 # A row needs a record. This one has no meaning, and is the same for every hint.
@@ -463,7 +464,8 @@ class HintedHandoff(NodeProtocol):
             return
         self._load_tries = 0
         for position, key in names:
-            self._check(position >> POSITION_BITS, key)
+            if not key.startswith(STEPS):
+                self._check(position >> POSITION_BITS, key)
         if upto < end:
             self._list(upto, end)
             return

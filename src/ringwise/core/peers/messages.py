@@ -43,6 +43,7 @@ NO_ROOM = 8  # it cannot keep one more hint, so it is no fallback (R4)
 OBSOLETE_FRAME = 9  # the frame is older than a quiescence of all members, so no request waits for it (V8)
 LACKING = 10  # it still fetches the missing parts of a large collection
 LINEARIZABLE = 11  # the key is linearizable, and takes no ordinary writes (V10)
+OUTBID = 12  # it has promised a greater ballot for the group (R12)
 
 
 class _Request(msgspec.Struct, array_like=True, frozen=True):
@@ -495,6 +496,61 @@ class Vouched(Answer, frozen=True, tag=91):
     vouches: bool
 
 
+class Wanted(msgspec.Struct, array_like=True, frozen=True, tag=92):
+    """Another node waits for a reservation that the receiver keeps (R12)."""
+
+    name: bytes
+
+
+class _AboutStep(_Request, frozen=True):
+    slot: int
+    scope: int  # of the level (R10)
+    name: bytes  # the row key under which the group is reserved
+    ballot: bytes
+    keeps: bool  # the sender keeps its reservation until it is wanted
+
+
+class PrepareStep(_AboutStep, frozen=True, tag=93):
+    """Asks for a promise, and compares records of the group (R12)."""
+
+    settled: bytes  # the greatest that the sender knows
+    rkeys: list[bytes]
+    checksums: list[bytes]
+    only_reads: bool  # an owner whose log has failed may answer, too
+
+
+class AcceptStep(_AboutStep, frozen=True, tag=94):
+    """The changes of some steps, as a chunk; b"" if there are none."""
+
+    stamp: int
+    changes: bytes
+    is_chosen: bool = False  # if the receiver accepts them. Then it also takes them as a Write with this id
+
+
+class StepVote(Answer, frozen=True, tag=95):
+    refused: int = 0
+    ballot: bytes = NO_BALLOT  # the last that it has accepted; with OUTBID, that it has promised
+    changes: bytes = b""  # of that ballot, unless they are settled
+    differing: list[int] = []  # positions of the compared records
+    has_doubt: bool = False  # it has not heard how an earlier ballot has ended
+    is_logged: bool = True
+
+
+class SettledStep(NamedTuple):
+    name: bytes
+    slot: int
+    scope: int
+    ballot: bytes
+
+
+class Settled(msgspec.Struct, array_like=True, frozen=True, tag=96):
+    """A majority has the changes of these steps as ordinary records. With an id, it is logged, and answered by a StepVote."""
+
+    id: int
+    steps: list[SettledStep]
+    hands_over: bool = False  # the receiver is a new owner, and has to remember them (T4)
+
+
 class Line(NamedTuple):
     """The blocked commands of one node that wait for one key (core/coordinator/updates/waiters.py)."""
 
@@ -576,6 +632,11 @@ Message: TypeAlias = (
     | Granted
     | Vouch
     | Vouched
+    | Wanted
+    | PrepareStep
+    | AcceptStep
+    | StepVote
+    | Settled
     | Awaiting
     | Wake
     | BusySlots

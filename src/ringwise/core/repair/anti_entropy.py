@@ -43,7 +43,6 @@ from ringwise.core.repair.tally import RepairTally
 from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.merkle_tree import GROUP_SLOTS, LEAF_BITS, LEAF_SHIFT, LEAVES
-from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 SLOTS_AT_ONCE = 16  # of 64 leaves: an answer of 9 KB
@@ -224,7 +223,7 @@ class AntiEntropy(NodeProtocol):
         shared: SharedState,
         catch_up: CatchUp,
         eviction: Eviction,
-        reservations: Reservations,
+        holds_up: Callable[[NodeId], bool],
         settle_register: Callable[[bytes], None],
     ) -> None:
         """`settle_register` gets the row key of a linearizable key whose owners cannot be repaired (V10)."""
@@ -233,7 +232,7 @@ class AntiEntropy(NodeProtocol):
         self.eviction = eviction
         self.settle_register = settle_register
         self.tally = RepairTally()
-        self.responder = HashResponder(shared, self.tally, reservations)
+        self.responder = HashResponder(shared, self.tally, holds_up)
         self._due_ms: float | None = None  # the next round
         self.slot: int | None = None  # the only one that this round compares
         self.report: RoundReport | None = None  # of the last round that was asked for

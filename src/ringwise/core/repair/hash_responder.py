@@ -7,6 +7,7 @@ that do not exist.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from operator import mul
 
@@ -18,7 +19,6 @@ from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import DIGEST_BYTES, DigestsReply, GetDigests, GetHashes, HashesReply, NodeId, encode
 from ringwise.core.repair.tally import RepairTally
 from ringwise.core.replica.merkle_tree import GROUP_SLOTS, LEAVES
-from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 PAGE_KEYS = 200  # 6 KB of usual keys, and a millisecond or two of the event loop, during which requests wait
@@ -55,9 +55,10 @@ def _to_send(record: bytes) -> bytes:
 class HashResponder(NodeProtocol):
     """Knows the hashes of this node, for its peers and for its own comparisons."""
 
-    def __init__(self, shared: SharedState, tally: RepairTally, reservations: Reservations) -> None:
+    def __init__(self, shared: SharedState, tally: RepairTally, holds_up: Callable[[NodeId], bool]) -> None:
+        """`holds_up`: whether steps from before a change of owners keep this node from listing its keys for a peer."""
         super().__init__(shared)
-        self._reservations = reservations
+        self._holds_up = holds_up
         self._tally = tally
         self._shared_slots: dict[NodeId, bytes] = {}  # under this epoch:
         self._shared_slots_epoch = 0
@@ -101,7 +102,7 @@ class HashResponder(NodeProtocol):
     def send_digests(self, link: Link, question: GetDigests) -> None:
         """Answers with the keys of a range, when the store has listed them."""
         refusal = self._refuse_epoch(question.epoch)
-        if not refusal and self._reservations.has_older():  # R11
+        if not refusal and self._holds_up(link.peer):  # R11, R12
             refusal = messages.OVERLOADED
         if not refusal and question.roots:
             roots = self.roots(*slots_of_range(question.start, question.end))

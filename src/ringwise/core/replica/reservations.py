@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from itertools import takewhile
 from typing import Protocol
 
-from ringwise.core.cluster.ring import group_row
+from ringwise.core.cluster.ring import group_row, slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, UNKNOWN
 from ringwise.core.peers import messages
@@ -69,6 +69,7 @@ class Reservations(NodeProtocol):
         # Keys whose last holder has written another record than this node has, and since when. Its write may be on the way.
         self._doubted: dict[bytes, float] = {}
         self._between: dict[bytes, list[Callable[[], None]]] = {}
+        self._kept: dict[int, Callable[[], None]] = {}  # by slot
         self.ended_early = 0
 
     def is_held(self, rkey: bytes) -> bool:
@@ -78,6 +79,19 @@ class Reservations(NodeProtocol):
     def after_holder(self, rkey: bytes, then: Callable[[], None]) -> None:
         """Calls `then` between the present holder of the key and the next one."""
         self._between.setdefault(group_row(rkey), []).append(then)
+        self._want(slot_of_row(rkey))
+
+    def when_wanted(self, peer: NodeId, slot: int, name: bytes, then: Callable[[], None]) -> None:
+        """Calls `then`, now or later, when the node should not keep the reservation of a grouped bucket any longer (R12)."""
+        holder = self._holders.get(name)
+        if holder is None or holder[0].peer != peer or self._queues.get(name) or name in self._between:
+            then()
+        else:
+            self._kept[slot] = then
+
+    def _want(self, slot: int) -> None:
+        if slot in self._kept:
+            self._kept.pop(slot)()
 
     def has_older(self) -> bool:
         """Whether a key is held under an older topology, so that a new owner must not copy it yet (T4)."""
@@ -97,6 +111,7 @@ class Reservations(NodeProtocol):
             holder = self._holders[rkey]
             if holder[0].peer != asker.peer:
                 self._queues.setdefault(rkey, {})[asker.peer] = asker
+                self._want(slot)
                 return False
             if holder[0].id > asker.id:  # a frame that came late
                 return False

@@ -1,10 +1,11 @@
 """The hold of a group of keys (R12), from its reservation to its write.
 
-    the steps run on this node's copies ─▶ the keys that they have used are read at R owners ─ equal ─▶ one write with all changes
-                       ▲                                                                      │
-                       └────────────────────────── one differs, or was on disk ◀──────────────┘
+    the steps run on this node's copies ─▶ the owners compare the used keys ─ equal ─▶ they agree on the changes ─▶ one write
+                       ▲                                    │
+                       └── one differs, and is read ◀───────┘
 
-So a step needs one read, however it finds its keys. Nothing is stored before all of them have been read.
+So a step needs one comparison, however it finds its keys. If the owners have changes of an earlier holder pending, these take the
+place of the steps, which then begin again. Without an agreement (agreement.py), as in a minority at `quorum`, each key is read.
 """
 
 from __future__ import annotations
@@ -12,15 +13,17 @@ from __future__ import annotations
 from functools import partial
 
 from ringwise.core.coordinator.keyspace.scan import Page
+from ringwise.core.coordinator.updates.agreement import Agreement, Promise, merge_pending
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import HELD, SECOND_READ, WRITING, HeldKey, Hold, Holds, Waiting
 from ringwise.core.data import collection_sync, versions
 from ringwise.core.data.record import CHECKSUM_BYTES, size_of
 from ringwise.core.data.register import is_register
-from ringwise.core.errors import Busy, Failure, Refused, as_unknown
+from ringwise.core.errors import Busy, Failure, Refused, UnknownOutcome, as_unknown
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, NeedsMore, Outcome, WideStep
 from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
+from ringwise.core.peers.messages import NodeId, encode_rows
 from ringwise.core.replica.shared_state import SharedState
 from ringwise.core.slices import Later
 
@@ -28,6 +31,8 @@ from ringwise.core.slices import Later
 CHANGES_BYTES_MAX, SHARED_BYTES_MAX = 48 * 1024 * 1024, 4 * 1024 * 1024
 LISTED_MAX, PAGE_NAMES = 10_000, 250  # keys of a bucket that a step can list, deleted ones included
 ROUNDS_SHARE = 0.75  # of the time for which the reservation lasts. Afterwards, no further keys are read
+NOT_FINISHED = "an earlier step on these keys could not be finished, nothing else was done; try again"
+NOT_STORED = "a key has changed its kind meanwhile; try again"
 TOO_SLOW = "the step has not found all its keys while they were reserved, nothing was done; try again"
 
 
@@ -38,7 +43,8 @@ class _Key(HeldKey):
         self._group, self._hold, self.key, self.rkey = group, hold, key, hold.bucket.row_key(key)
         self.slot, self.bucket, self.level = hold.slot, hold.bucket, hold.level
         self.differs, self.all_answered = False, None
-        self.is_read = self.has_votes = False
+        self.is_compared = self.is_read = self.has_votes = False
+        self.is_alike = True  # no read was needed
         self.is_target = False  # of an operation that may change it
         self.others = b""  # what other owners have added
         self.local: bytes | None = None  # as the last run has found it; None: on disk
@@ -84,6 +90,12 @@ class GroupHold(Drafts):
         self._rounds = 0
         self._has_changes = False
         self.is_reserved = bool(hold.owners)
+        self._agreement: Agreement | None = None
+        self._compared: list[_Key] = []  # in the last prepare
+        self._pending = b""  # changes of an earlier holder, which run in the place of the steps
+        self._late: dict[bytes, bytes] = {}  # those of them whose keys have become linearizable (V10)
+        self._afters: dict[_Key, bytes] = {}  # the records to write
+        self._is_pinned = self._is_proposed = self._is_on_fallback = False
 
     # -- what the steps see
 
@@ -93,7 +105,7 @@ class GroupHold(Drafts):
             if self.bucket.group_of(key) != self._hold.key:
                 raise NeedsMore(key)
             held = self._keys[key] = _Key(self, self._hold, key)
-            held.is_read = self._is_name_read and key == self._hold.key
+            held.is_read = self._is_name_read and key == self._hold.key and self._agreement is None
         if draft is None:
             local = held.local = self._shared.store.find(held.slot, held.rkey)
             held.record = versions.merge(local or b"", held.others)
@@ -135,6 +147,13 @@ class GroupHold(Drafts):
         self._outcomes: list[Outcome | Failure | None] = []  # None: the step goes to the register of its key
         self._guesses: list[Waiting] = []  # steps that have used what is not read yet
         self._size = 0
+        self._is_confirmed = (
+            False  # a majority has kept its promise since this run, so no later step has come before it
+        )
+        if self._pending:
+            self._is_guess = False
+            self._late = merge_pending(self, self._pending)
+            return
         for waiting in hold.running:
             self._is_guess = False
             self._outcomes.append(self._outcome(waiting))
@@ -177,37 +196,100 @@ class GroupHold(Drafts):
         is_counted = not draft.sum and type(draft.record) is bytes
         return outcome, size_of_change(self._keys[waiting.key].record, draft.record) if is_counted else 0
 
-    def _go_on(self) -> None:
+    def _go_on(self, is_just_confirmed: bool = False) -> None:
         """Nothing is under way."""
         hold, find = self._hold, self._shared.store.find
         used = [self._keys[key] for key in self._drafts]
         unsure = [each for each in used if not each.is_sure or find(each.slot, each.rkey) is None]
+        writes = bool(self._pending) or any(map(self._may_change, used))
+        is_final = is_just_confirmed and not (writes or unsure or self._wants_list)  # whatever SETs have come since
         if hold.failure is not None:
             self._end()
-        elif self._held.is_stale(hold):
-            self._let_go()
-            self._holds.begin_again(hold)
-        elif self._is_outdated or not all(_is_same(find(each.slot, each.rkey), each.local or b"") for each in used):
+        elif self._held.is_stale(hold) or (self.is_sloppy and self._agreement is not None):
+            self._begin_again()
+        elif self._is_outdated or not (is_final or all(_is_same(find(e.slot, e.rkey), e.local or b"") for e in used)):
             self.run()
+        elif self._needs_promise(used, writes, is_read=not (unsure or self._wants_list)):
+            self._prepare([] if self._pending else [each for each in used if not each.is_compared], writes)
         elif unsure or self._wants_list:
             self._read(unsure)
         else:
             self._write(used)
 
-    # -- reading
+    def _may_change(self, held: _Key) -> bool:
+        draft = self._drafts[held.key]
+        return draft.record is not held.record or draft.evicted_stamp is not None
 
-    def _read(self, unsure: list[_Key]) -> None:
-        hold, self._rounds = self._hold, self._rounds + 1
-        if self._rounds > 2 and self._held.share_used(hold) > ROUNDS_SHARE:
+    def _begin_again(self) -> None:
+        self._let_go()
+        self._holds.begin_again(self._hold)
+
+    def _begin_round(self, is_counted: bool) -> bool:
+        """False if the steps that still look for their keys were refused, and the others run again."""
+        hold, self._rounds = self._hold, self._rounds + is_counted
+        if is_counted and self._rounds > 2 and self._held.share_used(hold) > ROUNDS_SHARE:
             late = self._guesses or hold.running
             hold.running = [each for each in hold.running if each not in late]
             for each in late:
                 each.sink.failed(each.index, Busy(TOO_SLOW))
             self.run()
-            return
-        self._open = 1 + len(unsure) + self._wants_list
+            return False
+        self._is_pinned = True
         for key in self._drafts:
             self._shared.store.pin(self._keys[key].rkey)
+        return True
+
+    # -- the promise
+
+    def _needs_promise(self, used: list[_Key], writes: bool, is_read: bool) -> bool:
+        """The key that has the name of the group is only fenced while it is alone, as it is without this class (R11)."""
+        hold, agreement = self._hold, self._agreement
+        if agreement is None:
+            is_group = self._wants_list or any(hold.bucket.grouped or each.key != hold.key for each in used)
+            return hold.is_exact and is_group
+        if not self._pending and not all(each.is_compared for each in used):
+            return True
+        return is_read and not (agreement.may_accept if writes else self._is_confirmed)
+
+    def _prepare(self, compared: list[_Key], writes: bool) -> None:
+        if not self._begin_round(is_counted=bool(compared)):
+            return
+        hold = self._hold
+        if self._agreement is None:
+            self._agreement = Agreement(self._shared, self._held.polls, self._held.acceptor, hold, self)
+            for each in self._keys.values():  # a read counts only after the promise
+                each.is_read = False
+            if hold.bucket.grouped and hold.owners:
+                hold.keeps = True
+                self._holds.release_when_wanted(hold)
+        self._compared = compared
+        checksums = [each.record[:CHECKSUM_BYTES] for each in compared]
+        self._agreement.prepare([each.rkey for each in compared], checksums, not writes)
+
+    def promised(self, promise: Promise) -> None:
+        unread, self._is_confirmed = set(promise.unread), True
+        for at, held in enumerate(self._compared):
+            held.is_compared, held.is_read = True, at not in unread and held.local is not None and not held.others
+        self._compared = []
+        if promise.pending and promise.pending != self._pending:
+            self._pending, self._is_outdated = promise.pending, True
+            for held in self._keys.values():
+                held.is_read = False
+        self._go_on(is_just_confirmed=True)
+
+    def not_agreed(self, failure: Failure | None) -> None:
+        if failure is None:
+            self._begin_again()
+        else:
+            self._hold.failure, self._has_changes = failure, isinstance(failure, UnknownOutcome)
+            self._end()
+
+    # -- reading
+
+    def _read(self, unsure: list[_Key]) -> None:
+        if not self._begin_round(is_counted=self._agreement is None):
+            return
+        self._open = 1 + len(unsure) + self._wants_list
         for held in unsure:
             if held.is_sure:
                 self._shared.loader.load(held.slot, held.rkey, self.ended, self.failed)
@@ -218,7 +300,7 @@ class GroupHold(Drafts):
         self.ended()
 
     def found(self, held: _Key, record: bytes, is_second: bool) -> None:
-        held.is_read = True
+        held.is_read, held.is_alike = True, False
         if record and not _is_same(self._shared.store.find(held.slot, held.rkey) or b"", record):
             held.others, self._is_outdated = record, True
             self._held.holding.add(self)
@@ -226,6 +308,7 @@ class GroupHold(Drafts):
         self.ended()
 
     def note_fallback(self) -> None:
+        self._is_on_fallback |= self._hold.state is WRITING
         if not self.is_sloppy:
             self.is_sloppy = self._is_outdated = True
             self._hold.fallback_counted(0)
@@ -250,21 +333,56 @@ class GroupHold(Drafts):
     # -- writing
 
     def _write(self, used: list[_Key]) -> None:
-        hold, keys = self._hold, self._held
-        afters = {held: keys.with_tombstone(self._drafts[held.key]) for held in used}
+        keys, agreement = self._held, self._agreement
+        self._afters = {held: keys.with_tombstone(self._drafts[held.key]) for held in used}
+        changed = {held: after for held, after in self._afters.items() if after is not held.record}
+        if agreement is None or not (changed or self._pending or (agreement.has_doubt and agreement.may_accept)):
+            self._store(b"")
+            return
+        self._open = 1
+        if changed and keys.batch_for(next(iter(changed)), self._go_on) is None:  # afterwards it is too late to refuse
+            return
+        changes = self._pending
+        if changed and not changes:
+            self._is_proposed = True
+            keys.writes.batches.proposed.update({held.rkey: after for held, after in changed.items()})
+            changes = encode_rows([(e.slot, e.rkey, e.record[:CHECKSUM_BYTES], after) for e, after in changed.items()])
+        is_alike = all(held.is_alike and held.key != self._hold.key for held in changed)
+        agreement.accept(changes, may_be_stored=self._is_proposed and is_alike)
+
+    def chosen(self, stored_at: NodeId) -> None:
+        self._has_changes = self._is_proposed or bool(self._pending)
+        self._hold.state = WRITING
+        for rkey, state in self._late.items():
+            self._shared.late_writes.keep(rkey, state)
+        self._store(stored_at)
+
+    def _store(self, stored_at: NodeId) -> None:
+        """As ordinary records. A plain SET may have changed this node's own while the owners agreed."""
+        hold, keys, afters, find = self._hold, self._held, self._afters, self._shared.store.find
         batch, self._open = None, 1
-        for held in used:  # each may send the open batches, so all get the last one
-            if afters[held] is not held.record and (batch := keys.batch_for(held, self._go_on)) is None:
+        present = {held: find(held.slot, held.rkey) for held, after in afters.items() if after is not held.record}
+        if any(record is None or is_register(record) for record in present.values()):
+            self.failed(Busy(NOT_STORED))
+            return
+        for held in present:  # each may send the open batches, so all get the last one
+            if (batch := keys.batch_for(held, partial(self._store, b""))) is None:
                 return
-        hold.state, self._has_changes = WRITING, batch is not None
+        if batch is not None and stored_at and batch.local and batch.need > 1:
+            batch = keys.writes.batches.open_apart(batch, stored_at)
+        hold.state, self._has_changes = WRITING, self._has_changes or batch is not None
         first = len(batch.rows) if batch else 0
         for held, after in afters.items():
-            is_changed, is_large = after is not held.record, type(held.record) is not bytes
+            is_changed, is_large = held in present, type(held.record) is not bytes
             confirms = bool(held.record) and (is_large or not is_changed) and keys.is_on_too_few(held)
             self._open += is_changed + confirms
             if batch is not None and is_changed:
                 hold.written = after[:CHECKSUM_BYTES] if held.key == hold.key else hold.written
-                keys.writes.batches.add(batch, held.slot, held.rkey, held.local or b"", after, held, 0)
+                local = present[held] or b""
+                state = after if _is_same(local, held.local or b"") else versions.merge(local, after)
+                keys.writes.batches.add(batch, held.slot, held.rkey, local, state, held, 0)
+                if batch.local:
+                    keys.writes.batches.proposed.pop(held.rkey, None)
             if confirms:
                 keys.writes.confirm(held.key, after, held.level, held, 0, held.bucket)
         if batch is not None:
@@ -286,13 +404,28 @@ class GroupHold(Drafts):
 
     def _let_go(self) -> None:
         self._held.holding.discard(self)
-        for held in self._keys.values() if self._rounds else ():
+        proposed = self._held.writes.batches.proposed
+        for held in self._keys.values() if self._is_pinned else ():
             self._shared.store.unpin(held.rkey)
-        self._keys = {}  # they refer to this object, which only the garbage collector could free then
+            if self._is_proposed and held.rkey in proposed:  # V2: another holder may still store these dots
+                self._shared.dots.retire(proposed.pop(held.rkey))
+        if self._agreement is not None:
+            is_written = self._hold.state is WRITING and self._hold.failure is None and not self._is_on_fallback
+            self._agreement.end(is_written)
+        # They refer to this object, which only the garbage collector could free then.
+        self._keys, self._afters, self._agreement = {}, {}, None
 
     def _end(self) -> None:
         hold = self._hold
         self._let_go()
+        if self._pending:  # the steps have not run
+            hold.state, hold.written = HELD, b""
+            if hold.failure is None and not self._is_on_fallback:
+                self._holds.begin_again(hold)
+                return
+            hold.failure = Busy(NOT_FINISHED) if self._has_changes or hold.failure is None else hold.failure
+            self._holds.end(hold)
+            return
         if hold.failure is None or self._has_changes:
             ran, hold.running = hold.running, []
             for waiting, outcome in zip(ran, self._outcomes, strict=True):

@@ -10,6 +10,7 @@ from ringwise.core.consistency import level_named
 from ringwise.core.coordinator.keyspace.scan import ScanCoordinator
 from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.coordinator.updates.hold import SECOND_READ, HeldKey, Hold
+from ringwise.core.coordinator.updates.poll import Polls
 from ringwise.core.coordinator.writes.batch import WriteBatch
 from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data import versions
@@ -20,6 +21,7 @@ from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.strings import DELETE
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.replica.step_acceptor import StepAcceptor
 
 
 class HeldKeys(NodeProtocol):
@@ -32,9 +34,11 @@ class HeldKeys(NodeProtocol):
         writes: WriteCoordinator,
         scans: ScanCoordinator,
         eviction: Eviction,
+        acceptor: StepAcceptor,
     ) -> None:
         super().__init__(shared)
         self._reads, self.writes, self.scan, self._eviction = reads, writes, scans.scan, eviction
+        self.acceptor, self.polls = acceptor, Polls(shared)
         self._lag = stamp_at(self._config.update_lag_ms)
         self.holding: set[object] = set()  # holds that keep records of other owners
 

@@ -2,6 +2,8 @@
 
 RESERVING ─ granted ─▶ HELD: it reads, and the steps run ─▶ WRITING ─▶ FENCING ─▶ RELEASED ─ steps wait ─▶ RESERVING
                          └─ nothing to write, or it has to begin again ────────────────▲
+
+The hold of a grouped bucket is KEPT instead of RELEASED, until another node wants it or no step comes.
 """
 
 from __future__ import annotations
@@ -27,8 +29,8 @@ HOLD_PARTS_MAX = 500
 HOLD_BYTES_MAX = 128 * 1024
 SECOND_READ = 1  # its index
 
-State = Enum("State", "RESERVING HELD WRITING FENCING RELEASED")
-RESERVING, HELD, WRITING, FENCING, RELEASED = State  # faster than the attributes
+State = Enum("State", "RESERVING HELD WRITING FENCING KEPT RELEASED")
+RESERVING, HELD, WRITING, FENCING, KEPT, RELEASED = State  # faster than the attributes
 
 
 class Waiting(Struct, eq=False):
@@ -53,6 +55,7 @@ class Holds(Protocol):
     def read(self, hold: Hold) -> None: ...
     def apply(self, hold: Hold, found: bytes) -> None: ...
     def run_anew(self, waiting: Waiting, bucket: Bucket, in_register: bool) -> None: ...
+    def release_when_wanted(self, hold: Hold) -> None: ...
     def fence(self, hold: Hold) -> None: ...
     def end(self, hold: Hold) -> None: ...
 
@@ -81,11 +84,11 @@ class HeldKey(Sink):
 class Hold(Claim, HeldKey):
     """The steps of this node on one key or group, and the sink of their read and their write."""
 
-    stored_ms: float  # since when it is FENCING
+    stored_ms: float  # since when it is FENCING or KEPT
 
     __slots__ = (
-        "_updates", "all_answered", "bucket", "differs", "failure", "is_wide", "key", "running", "state", "stored_ms",
-        "vouched", "waiting", "writes", "written",
+        "_updates", "all_answered", "bucket", "differs", "failure", "is_wide", "keeps", "key", "running", "state",
+        "stored_ms", "vouched", "waiting", "writes", "written",
     )  # fmt: skip
 
     def __init__(
@@ -116,6 +119,7 @@ class Hold(Claim, HeldKey):
         self.state, self.differs, self.all_answered = HELD, False, None
         self.written, self.writes = b"", 0  # the checksum, and how many writes have still to end
         self.failure: Failure | None = None
+        self.keeps = False  # the reservation after these steps
         # Whether the acknowledgement of the write has shown that the other owner's grant stood; None until it comes.
         self.vouched: bool | None = None if len(self.owners) == 2 else False
         self._updates.read(self)

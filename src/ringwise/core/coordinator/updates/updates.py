@@ -25,7 +25,7 @@ from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.coordinator.updates.fence import Fence
 from ringwise.core.coordinator.updates.group_hold import CHANGES_BYTES_MAX, GroupHold, size_of_change
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
-from ringwise.core.coordinator.updates.hold import FENCING, HELD, RELEASED, RESERVING, WRITING, Hold, Waiting
+from ringwise.core.coordinator.updates.hold import FENCING, HELD, KEPT, RELEASED, RESERVING, WRITING, Hold, Waiting
 from ringwise.core.coordinator.updates.reserving import Reserving
 from ringwise.core.data import versions
 from ringwise.core.data.keys import BUCKET_BYTES
@@ -34,16 +34,17 @@ from ringwise.core.data.register import is_register
 from ringwise.core.errors import Busy, Failure, Overloaded, QuorumNotReached, UnknownOutcome, as_unknown
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import NeedsMore, WideStep
-from ringwise.core.operations.table import COMMANDS, DELETE, MISTAKES, Step, failure_of
+from ringwise.core.operations.table import COMMANDS, DELETE, MISTAKES, READ_LATEST, Step, failure_of
 from ringwise.core.replica.reservations import IN_REGISTER, Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
-from ringwise.core.sink import Sink
+from ringwise.core.sink import NULL_SINK, Sink
 from ringwise.core.slices import Later
 
 WAITING_MAX = 10_000  # steps on one key or group
 # Request timeouts until a step is refused: longer than a reservation lasts, and shorter than a forwarding node waits (R1).
 DEADLINE_TIMEOUTS = 1.15
 RENEWAL_SHARE = 0.25  # of the time for which a reservation lasts
+KEPT_MS = 20  # without a step. If its node hangs meanwhile, others have to wait for a request timeout
 KEY_IS_BUSY = "other updates have held the key for a request timeout, nothing was done; try again"
 
 
@@ -68,7 +69,6 @@ class Updates(NodeProtocol):
         self._reservations = reservations
         self.reserving = Reserving(shared, reservations)
         self._holds: dict[bytes, Hold] = {}  # by the row key of their name
-        self._fences: dict[Hold, Fence] = {}
 
     def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
         """The sink gets `updated`, or `replied` for a step of commands. HOT"""
@@ -96,6 +96,8 @@ class Updates(NodeProtocol):
             hold.waiting.append(Waiting(key, step, level, sink, index, self._now.now_ms))
             if not hold.running:
                 hold.note_arrival()
+                if hold.state is KEPT:
+                    self._resume(hold)
         else:
             sink.failed(index, Overloaded("key", WAITING_MAX))
 
@@ -226,20 +228,19 @@ class Updates(NodeProtocol):
             return
         hold.state, hold.stored_ms = FENCING, self._now.now_ms
         if hold.vouched is not None:
-            self._fences[hold] = Fence(self._shared, hold, hold.written, partial(self._fenced, hold))
-            self._fences[hold].begin(self._reservations)
+            Fence(self._keys.polls, hold, self._reservations, hold.written, partial(self._fenced, hold))
 
     def _fenced(self, hold: Hold, failure: Failure | None) -> None:
-        del self._fences[hold]
         hold.failure = failure
         self.end(hold)
 
     def end(self, hold: Hold) -> None:
         """Releases the key, and answers the steps. HOT"""
         assert hold.state is not RESERVING and hold.state is not RELEASED
-        self.reserving.release(hold, hold.written)
-        running, hold.running = hold.running, []
-        hold.state, hold.tries, failure = RELEASED, 0, hold.failure
+        running, hold.running, failure = hold.running, [], hold.failure
+        hold.state, hold.tries, keeps = RELEASED, 0, hold.keeps and failure is None
+        if not keeps:
+            self.reserving.release(hold, hold.written)
         for each in running:
             outcome = each.outcome
             if failure is not None:
@@ -250,10 +251,50 @@ class Updates(NodeProtocol):
                 each.sink.updated(each.index, *outcome)
             else:
                 each.sink.failed(each.index, outcome)
-        if hold.waiting:
+        if keeps:
+            self._keep(hold)
+        elif hold.waiting:
             self.begin(hold)
         else:
             del self._holds[hold.rkey]
+
+    # -- the reservation of a grouped bucket is kept while no other node wants it (R12)
+
+    def _keep(self, hold: Hold) -> None:
+        hold.state, hold.stored_ms = KEPT, self._now.now_ms
+        if not hold.keeps:
+            self.wanted(hold.rkey)
+        elif hold.waiting:
+            self._resume(hold)
+
+    def _resume(self, hold: Hold) -> None:
+        """At the end of the turn, so that all steps of the turn share the reservation."""
+
+        def go_on() -> None:
+            if hold.keeps and not hold.has_lapsed and hold.waiting and hold.waiting[0].level.code == hold.level.code:
+                hold.began_ms, hold.told = self._now.now_ms, (None,)
+                hold.held()
+            else:
+                self.reserving.release(hold)
+                self.begin(hold)
+
+        hold.state = RESERVING
+        self._keys.acceptor.after_log(go_on)
+
+    def release_when_wanted(self, hold: Hold) -> None:
+        self._reservations.when_wanted(self._me, hold.slot, hold.rkey, partial(self.wanted, hold.rkey))
+
+    def wanted(self, name: bytes) -> None:
+        if (hold := self._holds.get(name)) is not None:
+            hold.keeps = False
+            if hold.state is KEPT:
+                hold.state = RELEASED
+                self.reserving.release(hold)
+                self.begin(hold)
+
+    def finish(self, key: bytes, level: Level, bucket: Bucket) -> None:
+        """Runs an empty step, which first finishes the changes that are pending in the group of the key."""
+        self.run(key, Step(READ_LATEST), level, NULL_SINK, 0, bucket)
 
     def _fail(self, waiting: Waiting, failure: Failure) -> None:
         """The read or the write has failed. A step that was refused stays so, and a sink may keep a reply for later (R14)."""
@@ -283,12 +324,13 @@ class Updates(NodeProtocol):
     def _tick_held(self) -> None:
         """Renews the reservations that last long, and asks other owners in the place of a slow one."""
         now_ms = self._now.now_ms
-        for fence in list(self._fences.values()):
-            fence.tick()
+        self._keys.polls.tick()
         for hold in [each for each in self._holds.values() if each.state is not RESERVING]:
             if hold.state in (RESERVING, RELEASED):
                 continue
-            if now_ms - hold.renewed_ms > self._config.request_timeout_ms * RENEWAL_SHARE:
+            if hold.state is KEPT and now_ms - hold.stored_ms >= KEPT_MS:
+                self.wanted(hold.rkey)
+            elif now_ms - hold.renewed_ms > self._config.request_timeout_ms * RENEWAL_SHARE:
                 self.reserving.renew(hold)
             is_waiting = hold.state is FENCING and hold.vouched is None
             if is_waiting and now_ms - hold.stored_ms >= self._hedge_ms(hold.owners):

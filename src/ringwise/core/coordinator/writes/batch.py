@@ -93,6 +93,7 @@ class WriteBatch(QuorumBatch[WriteRequest]):
     joined: frozenset[int] = field(
         init=False, default=frozenset()
     )  # rows that stay in the frame of the one before (R12)
+    stored_at: NodeId = field(init=False, default=b"")  # an owner that has acknowledged all rows already (R12)
     sent_again: frozenset[int] = field(init=False, default=frozenset())  # positions that later batches have (T4)
     greater_stamps: dict[int, int] = field(init=False, default_factory=dict)  # that owners know, by position (V5)
     # Set when the batch is sent:
@@ -164,6 +165,19 @@ class WriteBatches(NodeProtocol):
         super().__init__(shared)
         self.open: dict[int, WriteBatch] = {}  # by bucket, group of owners and level
         self.sent: dict[int, WriteBatch] = {}  # unanswered, by id: the oldest first
+        # V2: records that wait for the agreement of their group (R12). Their dots are issued, but not yet in the store.
+        self.proposed: dict[bytes, bytes] = {}
+
+    def avoid_proposed(self, rkey: bytes) -> None:
+        """Before a write that does not replace a proposed record: it gets a new actor."""
+        if rkey in self.proposed:
+            self._dots.retire(self.proposed[rkey])
+
+    def open_apart(self, like: WriteBatch, stored_at: NodeId) -> WriteBatch:
+        """A batch for the changes of one group, which another owner has stored."""
+        batch = self.open[-self._peers.next_id()] = WriteBatch(like.replicas, like.need, False, like.sloppy, like.local)
+        batch.is_healthy, batch.stored_at = like.is_healthy, stored_at
+        return batch
 
     def add(
         self, batch: WriteBatch, slot: int, rkey: bytes, local_record: bytes, record: bytes, sink: Sink, index: int
@@ -256,6 +270,7 @@ class WriteBatches(NodeProtocol):
                 flags = batch.blind, batch.sloppy, batch.local, batch.is_repair, False, batch.has_collections
                 parts.append(WriteBatch(batch.replicas, batch.need, *flags))
                 parts[-1].is_healthy, parts[-1].is_again = batch.is_healthy, batch.is_again
+                parts[-1].stored_at = batch.stored_at
             parts[-1].rows.append(row)
         return parts
 

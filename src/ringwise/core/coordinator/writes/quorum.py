@@ -91,6 +91,8 @@ class WriteQuorum(NodeProtocol):
         is_fallback = by_owner.pop(self._me, None) is None and batch.local and batch.sloppy
         if is_fallback:
             self._take_place(batch, by_owner)
+        if batch.stored_at and by_owner.pop(batch.stored_at, None):
+            batch.tally.add(batch.stored_at, batch.tally.positions)
         if batch.is_repair:  # a local read has found nothing wrong in other data centres
             by_owner = {owner: all_ for owner, all_ in by_owner.items() if owner not in batch.replicas.distant}
         if self._topology.spans_datacenters and not (is_fallback or batch.in_pages):
@@ -241,7 +243,7 @@ class WriteQuorum(NodeProtocol):
         fresh = request.count_answer(self._peers, reply.positions and request.in_batch(reply.positions))
         if request.stands_for:
             batch.by_fallback = batch.by_fallback.union(fresh)
-        elif not batch.blind and not batch.is_repair:
+        elif reply.term and not (batch.blind or batch.is_repair):
             for i in fresh:
                 batch.sinks[i].acknowledged(request.peer, batch.id, reply.term)
         if batch.tally.open:

@@ -90,6 +90,7 @@ class ShadowedWrites(NodeProtocol):
         )
         stamp = self._clock.issue()
         again = self._batches.open_internal(slot, rkey, batch.need, True, batch)
+        self._batches.avoid_proposed(rkey)
         record = self._dots.write(local_record, write, stamp_above(greater_stamp, stamp))
         self._batches.add(again, slot, rkey, local_record, record, sink, index)
 

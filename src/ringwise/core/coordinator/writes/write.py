@@ -81,7 +81,7 @@ class WriteCoordinator(NodeProtocol):
         self._fallbacks = fallbacks
         self.batches = WriteBatches(shared)
         self.quorum = WriteQuorum(shared, self.batches, registers, hints, fallbacks)
-        self.open = self.batches.open
+        self.open, self._proposed = self.batches.open, self.batches.proposed
         # These leave before a write of their key, or the owners would seem to differ.
         self._open_reads = reads.open_keys
         self._owner_set = self._topology.owner_set
@@ -127,9 +127,12 @@ class WriteCoordinator(NodeProtocol):
         elif old and old[FORM_AT] == REGISTER:
             self._registers.write(key, Write(value, "", 0, expiry_ms), sink, index, bucket)
         else:
+            base = old[:8]
+            if self._proposed and rkey in self._proposed:  # it comes after that step, if the step takes effect
+                old = versions.merge(old, self._proposed[rkey])
             if not stamp or stamp <= versions.max_stamp(old):
                 stamp = self._clock.issue()
-            base, record = old[:8], self._dots.put(old, value, stamp, expiry_ms)
+            record = self._dots.put(old, value, stamp, expiry_ms)
             self._stage(slot, rkey, base, record)
             batch.rows.append((slot, rkey, base, record, sink, index))
 
@@ -193,6 +196,7 @@ class WriteCoordinator(NodeProtocol):
             stamp = 0
         elif stamp <= greatest:
             stamp = self._clock.issue()
+        self.batches.avoid_proposed(rkey)
         record = self._dots.write(local_record, write, stamp)
         if len(record) > (limit := self._config.siblings_bytes_max) and versions.adds_sibling(local_record, record):
             sink.failed(index, SiblingsTooLarge(len(record), limit))

@@ -1,0 +1,93 @@
+"""A *poll*: the holder of a reservation asks the owners one question, until a majority has said yes (R11, R12).
+
+It asks those that have granted the reservation. If one of them says no, is lost or is slow, it asks all.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from ringwise.core.cluster.quorum import LOST, PENDING, WON
+from ringwise.core.coordinator.updates.reserving import Claim
+from ringwise.core.peers.link import Request
+from ringwise.core.peers.messages import NodeId
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+
+BYTES_A_TIMEOUT = 4 * 1024 * 1024  # a large question gets more time
+
+
+class Polls(NodeProtocol):
+    """The polls of a node that have not ended."""
+
+    def __init__(self, shared: SharedState) -> None:
+        super().__init__(shared)
+        self.peers, self.topology = self._peers, self._topology
+        self.open: dict[Poll, None] = {}
+
+    def tick(self) -> None:
+        for poll in list(self.open):
+            waited_ms = self._now.now_ms - poll.started_ms
+            more_ms = self._timeout_ms * len(poll.frame) / BYTES_A_TIMEOUT
+            poll.tick(waited_ms >= self._hedge_ms(poll.awaited) + more_ms / 4, waited_ms >= self._timeout_ms + more_ms)
+
+
+class Poll(Request):
+    """A subclass sets `frame`, calls `ask`, and passes each answer to `note`."""
+
+    frame = b""
+
+    def __init__(self, polls: Polls, claim: Claim) -> None:
+        self._polls, self._peers, topology = polls, polls.peers, polls.topology
+        self.replicas = topology.in_scope(topology.owner_set[claim.slot], claim.level.read_scope)
+        self.id, self.started_ms = self._peers.next_id(), self._peers.now.now_ms
+        self.answers: dict[NodeId, bool | None] = {}  # None: there will be none
+        self.awaited = {self._peers.me}
+        polls.open[self] = None
+
+    def end(self, is_won: bool) -> None:
+        raise NotImplementedError
+
+    @property
+    def is_open(self) -> bool:
+        return self in self._polls.open
+
+    @property
+    def agreed(self) -> list[NodeId]:
+        return [owner for owner, answer in self.answers.items() if answer]
+
+    def close(self) -> None:
+        """Further answers are ignored."""
+        del self._polls.open[self]
+
+    def ask(self, owners: Iterable[NodeId]) -> None:
+        for owner in self._peers.up(owners):
+            if owner not in self.answers and owner not in self.awaited and self._peers.ask(owner, self, self.frame):
+                self.awaited.add(owner)
+
+    def _ask_all(self) -> None:
+        self.ask(filter(self.replicas.has_vote, self.replicas.writers))
+
+    def lost(self, peer: NodeId) -> None:
+        self.note(peer, None)
+
+    def note(self, owner: NodeId, answer: bool | None) -> None:
+        self.awaited.discard(owner)
+        self.answers.setdefault(owner, answer)
+        self._count()
+
+    def _count(self, is_late: bool = False) -> None:
+        if not self.is_open:
+            return
+        agreed = self.agreed
+        outcome = self.replicas.outcome(agreed, () if is_late else self.awaited)
+        if outcome is LOST and not is_late:
+            self._ask_all()
+            outcome = self.replicas.outcome(agreed, self.awaited)
+        if outcome is not PENDING:
+            self.close()
+            self.end(outcome is WON)
+
+    def tick(self, is_slow: bool, is_late: bool) -> None:
+        if self.is_open and is_slow and not is_late:
+            self._ask_all()
+        self._count(is_late)

@@ -1,0 +1,170 @@
+"""Ends what the steps on groups have left at this owner (R12), once a group has been idle for a request timeout.
+
+    a step is open ─▶ this node runs an empty step, which finishes what is pending, or makes sure that it never takes effect
+    it is settled  ─▶ every other owner is told, and acknowledges ─▶ this node forgets the group
+
+So a healthy cluster remembers only the groups of the last seconds. While an owner is away, the others remember the last ballot of
+each group that they change, because that owner may come back with older changes. A new owner gets these ballots before it copies
+a slot (T4).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consistency import EACH, EACH_QUORUM, LOCAL, LOCAL_STRONG, STRONG, Level
+from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
+from ringwise.core.peers.link import Link, Request
+from ringwise.core.peers.messages import Answer, NodeId, Settled, SettledStep, StepVote, encode
+from ringwise.core.replica.reservations import Reservations
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.replica.step_acceptor import GroupVotes, StepAcceptor
+
+CHECKED_MAX = 400  # groups in a tick: about a millisecond
+BLOCKED_MAX = 20  # of these that have to wait for an owner
+_LEVELS = {LOCAL: LOCAL_STRONG, EACH: EACH_QUORUM}
+
+
+@dataclass(eq=False)
+class _Notice(Request):
+    """Tells one owner of settled steps."""
+
+    settling: Settling
+    steps: list[SettledStep] = field(default_factory=list)
+    then: list[Callable[[], None]] = field(default_factory=list)  # when it has acknowledged them
+    id: int = 0
+    started_ms: float = 0.0
+
+    def answer(self, link: Link, message: Answer) -> None:
+        self.settling.answered(link.peer, self.id)
+        for then in self.then if isinstance(message, StepVote) and not message.refused else ():
+            then()
+
+
+class Settling(NodeProtocol):
+    """`finish` runs an empty step on the group of a key."""
+
+    def __init__(
+        self,
+        shared: SharedState,
+        acceptor: StepAcceptor,
+        reservations: Reservations,
+        finish: Callable[[bytes, Level, Bucket], None],
+    ) -> None:
+        super().__init__(shared)
+        self._acceptor, self._reservations, self._finish = acceptor, reservations, finish
+        self.answered = self._peers.answered
+        # By new owner: the epoch, and the groups of whose ballots it has still to hear.
+        self._handovers: dict[NodeId, tuple[int, dict[bytes, bytes]]] = {}
+
+    @property
+    def is_quiescent(self) -> bool:
+        """V8: changes that are finished later may have an old value."""
+        since_ms = self._now.now_ms - self._config.request_timeout_ms
+        return self._acceptor.is_loaded and all(each.since_ms > since_ms for each in self._acceptor.pending.values())
+
+    def tick(self) -> None:
+        acceptor = self._acceptor
+        if not acceptor.is_loaded:
+            acceptor.load()
+        elif acceptor.to_check and not self._store.failed:
+            self._check_some()
+
+    def _check_some(self) -> None:
+        acceptor, notices, blocked = self._acceptor, dict[NodeId, _Notice](), 0
+        idle_ms = self._now.now_ms - self._timeout_ms
+        for _ in range(min(CHECKED_MAX, len(acceptor.to_check))):
+            name = acceptor.to_check.popleft()
+            group = acceptor.groups[name]
+            is_void = name[:BUCKET_BYTES] not in self._live or not self._topology.stores(self._peers.me, group.slot)
+            is_idle = group.used_ms <= idle_ms and name not in self._reservations.names
+            if is_void or (not group.is_open and (group.is_known or (is_idle and not group.row))):
+                acceptor.forget(name)
+                continue
+            acceptor.to_check.append(name)
+            if is_idle:
+                group.used_ms = self._now.now_ms
+            if is_idle and group.is_open:
+                self._run_empty_step(name, group)
+            elif not (is_idle and self._tell_all(name, group, notices)):
+                blocked += 1
+                if blocked >= BLOCKED_MAX:
+                    break
+        for owner, notice in notices.items():
+            self._send(owner, notice, hands_over=False)
+
+    def _run_empty_step(self, name: bytes, group: GroupVotes) -> None:
+        if self._peers.me in self._topology.serving[group.slot]:
+            bucket = self._buckets.get(int.from_bytes(name[:BUCKET_NUMBER_BYTES], "big"))
+            self._finish(b"{%b}" % key_of(name), _LEVELS.get(group.scope, STRONG), bucket)
+
+    def _tell_all(self, name: bytes, group: GroupVotes, notices: dict[NodeId, _Notice]) -> bool:
+        """Returns whether all owners are up."""
+        self._acceptor.shrink(name, group)
+        replicas = self._topology.in_scope(self._topology.owner_set[group.slot], group.scope)
+        untold = {*replicas.writers} - {self._peers.me, *replicas.distant}
+        if not all(map(self._peers.is_up, untold)):
+            return False
+        step, epoch = SettledStep(name, group.slot, group.scope, group.settled), self._topology.epoch
+
+        def told(owner: NodeId) -> None:
+            untold.discard(owner)
+            if not untold and group.settled == step.ballot and self._topology.changed[group.slot] <= epoch:
+                group.is_known = True
+
+        for owner in sorted(untold):
+            notice = notices.get(owner) or notices.setdefault(owner, _Notice(self))
+            notice.steps.append(step)
+            notice.then.append(partial(told, owner))
+        group.is_known = not untold
+        return True
+
+    def _send(self, owner: NodeId, notice: _Notice, hands_over: bool) -> None:
+        notice.id, notice.started_ms = self._peers.next_id(), self._now.now_ms
+        self._peers.ask(owner, notice, encode(Settled(notice.id, notice.steps, hands_over)))
+
+    # -- moves
+
+    def holds_up(self, peer: NodeId) -> bool:
+        """T4: whether this node must not list its keys for a peer yet, since steps from before a change of owners are open here,
+        or the peer is a new owner and has not heard of them."""
+        acceptor, topology = self._acceptor, self._topology
+        acceptor.load()
+        if self._reservations.has_older():  # R11
+            return True
+        if any(group.epoch < topology.changed[group.slot] for group in acceptor.pending.values()):
+            return True
+        if (acceptor.is_loaded and not acceptor.groups) or all(each.filling != peer for each in topology.sets):
+            self._handovers.pop(peer, None)
+            return False
+        if not acceptor.is_loaded:
+            return True
+        if self._handovers.get(peer, (0, {}))[0] != topology.changed_max:
+            fills = topology.slots_where(lambda replicas: replicas.filling == peer)
+            ballots = {
+                name: max(each.asked, each.settled) for name, each in acceptor.groups.items() if fills[each.slot]
+            }
+            self._handovers[peer] = topology.changed_max, ballots
+        self._hand_over(peer, self._handovers[peer][1])
+        return bool(self._handovers[peer][1])
+
+    def _hand_over(self, peer: NodeId, ballots: dict[bytes, bytes]) -> None:
+        notice = _Notice(self)
+        for name, ballot in list(islice(ballots.items(), CHECKED_MAX)):
+            group = self._acceptor.groups.get(name)
+            if group is None:
+                del ballots[name]
+            elif group.settled >= ballot:
+                notice.steps.append(SettledStep(name, group.slot, group.scope, group.settled))
+
+        def handed_over() -> None:
+            if sum(ballots.pop(step.name, None) is not None for step in notice.steps):
+                self._hand_over(peer, ballots)
+
+        if notice.steps:
+            notice.then.append(handed_over)
+            self._send(peer, notice, hands_over=True)

@@ -1,0 +1,308 @@
+"""An owner's part in the agreement on the steps of a group (R12). The holder's part is in updates/agreement.py.
+
+    promised ─▶ accepted: its changes are *pending*, in a row of the log ─▶ *settled*: a majority has them as ordinary records
+        ─▶ every owner knows that, so none has older changes pending ─▶ forgotten (updates/settling.py)
+
+The rules are those of a register (R7) whose state is the changes of the last step. A step without changes is settled at once.
+
+Invariants
+* A vote is told when the log has it, and in sync mode `batch` when the disk has it (S3).
+* A promise is in memory only. The log has a *ceiling* above all of them, and after a start the node takes no lower ballot.
+* A group that this node does not remember has promised the *floor*, which is above the ballots of all forgotten groups.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from itertools import takewhile
+from math import inf
+
+from msgspec import structs
+
+from ringwise.core.cluster.ring import slot_of
+from ringwise.core.data import record as records
+from ringwise.core.data.keys import BUCKET_BYTES, HINTS, POSITION_BITS
+from ringwise.core.data.register import NO_BALLOT, ballot_of, node_in, stamp_of
+from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.peers import messages
+from ringwise.core.peers.link import Link
+from ringwise.core.peers.messages import AcceptStep, NodeId, PrepareStep, Settled, StepVote, Wanted, Write, encode
+from ringwise.core.replica.replica import Replica
+from ringwise.core.replica.reservations import Reservations
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.replica.step_rows import STEPS, StoredStep, decode_row, encode_row
+
+CEILING_LEAD = stamp_at(1_000)  # so the ceiling is logged once a second
+NAMES_LOADED, LOAD_TRIES_MAX = 1000, 20
+DOUBT_MS = 60_000  # after a start, another owner may have pending changes for which this node has given a promise
+
+
+@dataclass(eq=False, slots=True)
+class GroupVotes:
+    """What an owner knows of the last steps on a group."""
+
+    slot: int
+    scope: int  # of their level (R10)
+    promised: bytes
+    asked: bytes = NO_BALLOT  # the greatest ballot of a holder that has asked this owner
+    accepted: bytes = NO_BALLOT
+    settled: bytes = NO_BALLOT
+    changes: bytes = b""  # a chunk, while they are pending
+    epoch: int = 0  # since which some are
+    since_ms: float = -inf  # the same by the clock
+    used_ms: float = 0.0
+    is_known: bool = False  # all other owners have acknowledged that `settled` is
+    row: bytes = b""  # the checksum of its row, if it has one
+    is_row_old: bool = False  # the row has an earlier ballot, or changes that are settled
+
+    @property
+    def is_open(self) -> bool:
+        """Whether a holder has begun a step, of whose end this owner has not heard."""
+        return self.asked > self.settled
+
+
+@dataclass(slots=True)
+class _AfterLog:
+    then: Callable[[], None]
+    position: int = -1  # of the log, at the end of its turn
+
+
+class StepAcceptor(NodeProtocol):
+    """Votes for the holders on this node and on others."""
+
+    def __init__(self, shared: SharedState, reservations: Reservations, replica: Replica) -> None:
+        super().__init__(shared)
+        self._reservations, self._replica = reservations, replica
+        self._slot = slot_of(STEPS)  # of the rows
+        self.groups: dict[bytes, GroupVotes] = {}  # by the row key of their name
+        self.pending: dict[bytes, GroupVotes] = {}  # those of them with changes
+        self.to_check: deque[bytes] = deque()  # each of them once, unless it is being checked (updates/settling.py)
+        self._floor = self._first_floor = NO_BALLOT
+        self._greatest = 0  # the stamp of all ballots that this node has seen
+        self._ceiling = GroupVotes(0, 0, NO_BALLOT)
+        self._doubts_until_ms = 0.0
+        self._early: list[Callable[[], None]] | None = []  # calls that wait until the rows are loaded
+        self._loading = self._load_tries = 0
+        self.waiting: deque[_AfterLog] = deque()
+
+    @property
+    def is_loaded(self) -> bool:
+        return self._early is None
+
+    def when_loaded(self, then: Callable[[], None]) -> None:
+        if self._early is None:
+            then()
+        else:
+            self._early.append(then)
+            self.load()
+
+    def new_ballot(self) -> bytes:
+        self._greatest = max(self._greatest, self._clock.last) + 1
+        return ballot_of(self._greatest, self._dots.prefix)
+
+    def note_ballot(self, ballot: bytes) -> None:
+        self._greatest = max(self._greatest, stamp_of(ballot))
+
+    # -- votes
+
+    def receive(self, link: Link, message: PrepareStep | AcceptStep) -> None:
+        if self._early is not None:
+            self.when_loaded(partial(self.receive, link, message))
+            return
+        self._shared.requests += 1
+        vote = self.vote(link.peer, message)
+        if isinstance(message, AcceptStep) and message.is_chosen and not vote.refused:
+            self._replica.write(link, Write(message.id, message.epoch, message.stamp, message.changes))
+        if message.keeps:
+            self._reservations.when_wanted(
+                link.peer, message.slot, message.name, partial(self._want, link, message.name)
+            )
+        only_reads = isinstance(message, PrepareStep) and message.only_reads
+        self.tell(vote, lambda told: self._peers.post(link, encode(told)), only_reads)
+
+    def _want(self, link: Link, name: bytes) -> None:
+        self._peers.post(link, encode(Wanted(name)))
+
+    def vote(self, holder: NodeId, message: PrepareStep | AcceptStep) -> StepVote:
+        """It counts only after `tell`."""
+        topology, name, ballot = self._topology, message.name, message.ballot
+        if message.epoch > topology.epoch:
+            return StepVote(message.id, messages.BEHIND)
+        is_void = name[:BUCKET_BYTES] not in self._live or holder in topology.former
+        if is_void or topology.changed[message.slot] > message.epoch:
+            return StepVote(message.id, messages.STALE)
+        group = self.groups.get(name)
+        has_doubt = self._now.now_ms < self._doubts_until_ms and (group is None or group.promised <= self._first_floor)
+        group = group or self._add(name, message.slot, message.scope)
+        if isinstance(message, PrepareStep):
+            self._settle(name, group, message.settled)
+        if ballot < group.promised:
+            return StepVote(message.id, messages.OUTBID, group.promised)
+        has_doubt |= group.is_open and group.asked != ballot
+        group.asked, group.scope = ballot, message.scope
+        self._promise(group, ballot)
+        if isinstance(message, AcceptStep):
+            return self._accept(group, message)
+        found = map(self._store.find, [message.slot] * len(message.rkeys), message.rkeys)
+        differing = [
+            at
+            for at, (record, checksum) in enumerate(zip(found, message.checksums, strict=False))
+            if record is None or record[: records.CHECKSUM_BYTES] != checksum
+        ]
+        return StepVote(message.id, 0, group.accepted, group.changes, differing, has_doubt)
+
+    def _accept(self, group: GroupVotes, message: AcceptStep) -> StepVote:
+        if self._store.failed or self._store.is_full:
+            return StepVote(message.id, messages.NOT_WRITING)
+        if not message.changes:
+            self._settle(message.name, group, message.ballot)
+        elif message.ballot > group.accepted:
+            if not group.changes:
+                group.epoch, group.since_ms = message.epoch, self._now.now_ms
+            group.accepted, group.changes = message.ballot, message.changes
+            self.pending[message.name] = group
+        self._log(message.name, group)
+        return StepVote(message.id)
+
+    def _add(self, name: bytes, slot: int, scope: int) -> GroupVotes:
+        group = self.groups[name] = GroupVotes(slot, scope, self._floor, used_ms=self._now.now_ms)
+        self.to_check.append(name)
+        return group
+
+    def _promise(self, group: GroupVotes, ballot: bytes) -> None:
+        group.promised, group.used_ms = max(group.promised, ballot), self._now.now_ms
+        self.note_ballot(ballot)
+        if ballot > self._ceiling.accepted and not self._store.failed:
+            self._ceiling.accepted = ballot_of(stamp_of(ballot) + CEILING_LEAD, self._dots.prefix)
+            self._log(b"", self._ceiling)
+
+    def tell(self, vote: StepVote, then: Callable[[StepVote], None], only_reads: bool = False) -> None:
+        """Calls `then` when the vote counts, or with a refusal if the log has failed."""
+
+        def logged() -> None:
+            if not self._store.failed:
+                then(vote)
+            else:
+                then(structs.replace(vote, is_logged=False) if only_reads else StepVote(vote.id, messages.NOT_WRITING))
+
+        self.after_log(logged)
+
+    def after_log(self, then: Callable[[], None]) -> None:
+        """Calls `then` at the end of this turn, or when the log of this turn is synced (S3)."""
+        self.waiting.append(_AfterLog(then))
+
+    def note_logged(self) -> bool:
+        """The log has all of this turn. Returns whether anything has gone on."""
+        store, waiting, due = self._store, self.waiting, []
+        for each in takewhile(lambda each: each.position < 0, reversed(waiting)):
+            each.position = store.position
+        while waiting and (store.failed or not store.waits_for_sync or waiting[0].position <= store.synced):
+            due.append(waiting.popleft())
+        for each in due:
+            each.then()
+        return bool(due)
+
+    # -- the end of a step
+
+    def receive_settled(self, link: Link, message: Settled) -> None:
+        if self._early is not None:
+            self.when_loaded(partial(self.receive_settled, link, message))
+            return
+        for name, slot, scope, ballot in message.steps:
+            if name[:BUCKET_BYTES] in self._live:
+                group = self.settle(name, slot, scope, ballot)
+                if message.id and (group.is_row_old or (message.hands_over and not group.row)):
+                    self._log(name, group)
+        if message.id:
+            self.tell(StepVote(message.id), lambda told: self._peers.post(link, encode(told)))
+
+    def settle(self, name: bytes, slot: int, scope: int, ballot: bytes) -> GroupVotes:
+        """A majority has the changes of this ballot as ordinary records, so all changes up to it can be dropped."""
+        group = self.groups.get(name) or self._add(name, slot, scope)
+        self._settle(name, group, ballot)
+        return group
+
+    def _settle(self, name: bytes, group: GroupVotes, ballot: bytes) -> None:
+        if ballot > group.settled:
+            group.settled, group.is_known = ballot, False
+            self._promise(group, ballot)
+            if ballot >= group.accepted:
+                group.accepted, group.changes, group.is_row_old = ballot, b"", bool(group.row)
+                self.pending.pop(name, None)
+
+    def shrink(self, name: bytes, group: GroupVotes) -> None:
+        """Settled changes leave the row."""
+        if group.is_row_old:
+            self._log(name, group)
+
+    def forget(self, name: bytes) -> None:
+        group = self.groups.pop(name)
+        self.pending.pop(name, None)
+        self._floor = max(self._floor, group.promised)
+        if group.row:
+            self._journal.store(self._slot, HINTS.row_key(STEPS + name), group.row, b"")
+
+    # -- rows
+
+    def _log(self, name: bytes, group: GroupVotes) -> None:
+        if not self._store.failed:
+            row = encode_row(StoredStep(group.slot, group.scope, group.epoch, group.accepted, group.changes))
+            self._journal.store(self._slot, HINTS.row_key(STEPS + name), group.row, row)
+            group.row, group.is_row_old = row[: records.CHECKSUM_BYTES], False
+
+    def load(self) -> None:
+        """Begins to load the rows after a start, or tries again."""
+        if self._early is not None and not self._loading:
+            self._list(self._slot << POSITION_BITS)
+
+    def _list(self, start: int) -> None:
+        self._loading += 1
+        if not self._store.names(HINTS.prefix, start, self._slot + 1 << POSITION_BITS, NAMES_LOADED, self._listed):
+            self._loading -= 1
+
+    def _listed(self, names: list[tuple[int, bytes]] | None, upto: int) -> None:
+        if names is None and (tries := self._load_tries) < LOAD_TRIES_MAX:  # then `hints_unreadable` reports the slot
+            self._loading, self._load_tries = self._loading - 1, tries + 1
+            return
+        keys = [key for _, key in names or () if key.startswith(STEPS)]
+        self._restore(keys, upto if names is not None else self._slot + 1 << POSITION_BITS)
+
+    def _restore(self, keys: list[bytes], upto: int, is_fetched: bool = False) -> None:
+        """A row that is damaged counts as lost, as after a power cut. The scrub reports it (S4)."""
+        while keys:
+            rkey = HINTS.row_key(keys[-1])
+            row = self._store.find(self._slot, rkey)
+            if row is None and not is_fetched:
+                if not self._store.load(self._slot, rkey, partial(self._restore, keys, upto, True)):
+                    self._loading -= 1
+                return
+            name, is_fetched = keys.pop()[len(STEPS) :], False
+            if row and name not in self.groups:
+                self._restore_row(name, row)
+        self._loading -= 1
+        if upto < self._slot + 1 << POSITION_BITS:
+            self._list(upto)
+            return
+        self._floor = self._first_floor = self._ceiling.accepted
+        self.note_ballot(self._floor)
+        self._doubts_until_ms = self._now.now_ms + DOUBT_MS if self._ceiling.row else 0.0
+        for group in self.groups.values():
+            group.promised = self._floor
+        early, self._early = self._early or [], None
+        for then in early:
+            then()
+
+    def _restore_row(self, name: bytes, row: bytes) -> None:
+        stored = decode_row(row)
+        group = self._add(name, stored.slot, stored.scope) if name else self._ceiling
+        group.accepted, group.changes, group.epoch = stored.ballot, stored.changes, stored.epoch
+        group.asked, group.row = stored.ballot, row[: records.CHECKSUM_BYTES]
+        if not stored.changes:
+            group.settled = stored.ballot
+            return
+        self.pending[name] = group
+        if node_in(stored.ballot) == self._peers.me:
+            self._dots.renew(self._rng.randbytes(4))  # V2: after a clean stop, it would issue these dots again

@@ -1,0 +1,38 @@
+"""The rows in which an owner keeps its votes on the steps of groups (R12). They lie among the hints, all in one slot.
+
+key of the row    {step}, in the place of an owner | row key of the group's name, or nothing for the ceiling
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from ringwise.core.data import record as records
+
+STEPS = b"{step}"
+_ACTOR = bytes(records.ACTOR_BYTES)
+
+
+class StoredStep(msgspec.Struct, array_like=True, frozen=True):
+    slot: int
+    scope: int
+    epoch: int
+    ballot: bytes
+    changes: bytes
+
+
+_decoder = msgspec.msgpack.Decoder(StoredStep)
+
+
+def encode_row(step: StoredStep) -> bytes:
+    """A plain record. Its dot has no meaning, since each row replaces the one before."""
+    return records.with_checksum(_HEAD + msgspec.msgpack.encode(step))
+
+
+def decode_row(row: bytes) -> StoredStep:
+    """Of a record that is intact."""
+    return _decoder.decode(memoryview(row)[records.CHECKSUM_BYTES + len(_HEAD) :])
+
+
+_EMPTY = records.Record([(_ACTOR, 1)], [], [records.Sibling(_ACTOR, 1, 0, 0, 0, "", False, b"")])
+_HEAD = records.encode(_EMPTY)[records.CHECKSUM_BYTES :]
