@@ -84,6 +84,9 @@ class StepAcceptor(NodeProtocol):
         self._greatest = 0  # the stamp of all ballots that this node has seen
         self._ceiling = GroupVotes(0, 0, NO_BALLOT)
         self._doubts_until_ms = 0.0
+        self.voted_epoch = (
+            0  # before the start. The node may have lost that document, and must not judge by an older one
+        )
         self._early: list[Callable[[], None]] | None = []  # calls that wait until the rows are loaded
         self._loading = self._load_tries = 0
         self.waiting: deque[_AfterLog] = deque()
@@ -249,7 +252,8 @@ class StepAcceptor(NodeProtocol):
 
     def _log(self, name: bytes, group: GroupVotes) -> None:
         if not self._store.failed:
-            row = encode_row(StoredStep(group.slot, group.scope, group.epoch, group.accepted, group.changes))
+            epochs = group.epoch, self._topology.epoch
+            row = encode_row(StoredStep(group.slot, group.scope, *epochs, group.accepted, group.changes))
             self._journal.store(self._slot, HINTS.row_key(STEPS + name), group.row, row)
             group.row, group.is_row_old = row[: records.CHECKSUM_BYTES], False
 
@@ -297,6 +301,7 @@ class StepAcceptor(NodeProtocol):
 
     def _restore_row(self, name: bytes, row: bytes) -> None:
         stored = decode_row(row)
+        self.voted_epoch = max(self.voted_epoch, stored.logged_epoch)
         group = self._add(name, stored.slot, stored.scope) if name else self._ceiling
         group.accepted, group.changes, group.epoch = stored.ballot, stored.changes, stored.epoch
         group.asked, group.row = stored.ballot, row[: records.CHECKSUM_BYTES]

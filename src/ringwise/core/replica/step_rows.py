@@ -16,7 +16,8 @@ _ACTOR = bytes(records.ACTOR_BYTES)
 class StoredStep(msgspec.Struct, array_like=True, frozen=True):
     slot: int
     scope: int
-    epoch: int
+    epoch: int  # since which changes are pending
+    logged_epoch: int
     ballot: bytes
     changes: bytes
 

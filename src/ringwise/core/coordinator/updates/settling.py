@@ -71,7 +71,7 @@ class Settling(NodeProtocol):
         acceptor = self._acceptor
         if not acceptor.is_loaded:
             acceptor.load()
-        elif acceptor.to_check and not self._store.failed:
+        elif acceptor.to_check and not self._store.failed and self._topology.epoch >= acceptor.voted_epoch:
             self._check_some()
 
     def _check_some(self) -> None:

@@ -1,0 +1,65 @@
+"""Each rule of the fence (R11) and of the agreement (R12) has a transcript that goes wrong without it."""
+
+import pytest
+from tests.core.replacing import FAST, LIVE
+from tests.core.transcript import Scene, plays_as_written
+
+from ringwise.core.config import NodeConfig
+from ringwise.core.coordinator.updates.agreement import Agreement
+from ringwise.core.coordinator.updates.group_hold import GroupHold
+from ringwise.core.coordinator.updates.settling import Settling
+from ringwise.core.coordinator.updates.updates import Updates
+from ringwise.core.data.keys import HINTS
+from ringwise.core.replica.reservations import Reservations
+from ringwise.core.replica.step_acceptor import StepAcceptor
+from ringwise.core.replica.step_rows import STEPS
+
+
+def ignore_pending(self, promise, promised=GroupHold.promised):
+    promised(self, promise._replace(pending=b""))
+
+
+def forget_at_once(_self, _name, group, _notices):
+    group.is_known = True
+    return True
+
+
+PLANTED = {
+    "no fence": ("reservations/holder_is_late", Updates, "fence", Updates.end),
+    "every owner vouches": ("reservations/holder_is_late", Reservations, "vouch", lambda *_: True),
+    "updates have the time of the clock": ("reservations/set_overlaps_an_update", NodeConfig, "update_lag_ms", 0),
+    "no agreement": ("steps/next_holder_finishes", GroupHold, "_needs_promise", lambda *_, **__: False),
+    "pending changes are ignored": ("steps/next_holder_finishes", GroupHold, "promised", ignore_pending),
+    "a reader has no doubt": (
+        "steps/reader_has_not_seen_it",
+        Agreement,
+        "has_doubt",
+        property(lambda _: False, lambda *_: None),
+    ),
+    "votes are not logged": ("steps/holder_dies_after_the_choice", StepAcceptor, "_log", lambda *_: None),
+    "nobody finishes an idle step": ("steps/holder_dies_after_the_choice", Updates, "finish", lambda *_: None),
+    "a ballot is forgotten early": ("steps/owner_comes_back_late", Settling, "_tell_all", forget_at_once),
+    "a new owner gets no ballots": ("steps/new_owner_knows_the_ballot", Settling, "holds_up", lambda *_: False),
+}
+
+
+@pytest.mark.parametrize("fault", PLANTED)
+def test_a_planted_fault_is_found(fault, monkeypatch):
+    transcript, *patch = PLANTED[fault]
+    monkeypatch.setattr(*patch, raising=fault != "a reader has no doubt")
+    assert not plays_as_written(transcript)
+
+
+def test_owners_forget_a_group_only_when_all_know_its_last_step():
+    scene, row = Scene(3, FAST), HINTS.row_key(STEPS + LIVE.row_key(b"k"))
+
+    def remembered():
+        rows = sum(bool(node.store.records.get(row)) for node in scene.nodes)
+        return sum(len(node.step_acceptor.groups) for node in scene.nodes), rows
+
+    scene.command("cut", "c")
+    assert scene.command("a>", "MSET {k}a 1 {k}b 1") == ["a< OK"]
+    scene.command("tick", "2500")
+    assert remembered() == (2, 2)
+    scene.command("heal")
+    scene.until(lambda: remembered() == (0, 0))
