@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 import pytest
 from tests.server.fake import Connection
 from tests.server.racing import Racing, encoded, says
@@ -119,14 +117,13 @@ def test_a_client_that_disconnects_takes_nothing(line, change, check, left, unde
 
 
 def cut_off_while_it_pops(line):
-    """The other owners stop once the node of the client has its exclusion."""
+    """The other owners stop once the node of the client has proposed its pop."""
     cluster = Racing()
     cluster.client()("RPUSH {k} x y")
     cluster.run()
     node = cluster.nodes[0]
-    stored = partial(node.store.find, node.bucket.slot_of(b"{k}"), node.bucket.row_key(b"{k}"))
-    before, client = stored(), cluster.client(node).start(says(line))
-    cluster.until(lambda: stored() != before)
+    client = cluster.client(node).start(says(line))
+    cluster.until(lambda: node.writes.batches.proposed)
     cluster.frozen.update(each.id for each in cluster.nodes[1:])
     rest(cluster, 3 * node.config.request_timeout_ms)
     return cluster, client

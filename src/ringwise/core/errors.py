@@ -119,7 +119,7 @@ class UnknownOutcome(Failure):
 
 
 class Overtaken(UnknownOutcome):
-    """Another update may have run on the same state, so the reply of this one must reach no client (R11, R12)."""
+    """Another update may have run on the same state, so the reply of this one must reach no client (R11)."""
 
 
 def as_unknown(error: Failure) -> Failure:

@@ -80,6 +80,17 @@ def applied(record: bytes, patch: bytes) -> LargeString | None:
     return state
 
 
+def rebuilt(record: bytes, patch: bytes) -> bytes:
+    """The state after a patch, from any record that still has the value of its base; else b""."""
+    content = _decode(patch)
+    edits = [edit for _, edits in content.revisions for edit in edits]
+    for value in (*(each.value for each in records.unpack(record).siblings), b""):
+        state = create(content.head, Pages.of(value).edited(edits))
+        if state[:CHECKSUM_BYTES] == patch[:CHECKSUM_BYTES]:
+            return state
+    return b""
+
+
 def value_to_patch(record: bytes) -> bytes | None:
     """The value of an ordinary record to which the edits of a first patch apply."""
     newest = newest_of(records.unpack(record).siblings) if record and record[FORM_AT] in (PLAIN, GENERAL) else None

@@ -19,11 +19,11 @@ from msgspec import structs
 from ringwise.core.consistency import MAJORITY
 from ringwise.core.coordinator.updates.hold import Hold
 from ringwise.core.coordinator.updates.poll import Poll, Polls
-from ringwise.core.data import deltas, versions
+from ringwise.core.data import deltas, patches, versions
 from ringwise.core.data.indexed_collection import indexed_if_large
 from ringwise.core.data.keys import BUCKET_BYTES, key_of
 from ringwise.core.data.register import NO_BALLOT
-from ringwise.core.errors import Failure, Overtaken, QuorumNotReached, WritesStopped
+from ringwise.core.errors import Failure, QuorumNotReached, UnknownOutcome, WritesStopped
 from ringwise.core.operations.group import Drafts, NeedsMore
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
@@ -70,9 +70,12 @@ def merge_pending(drafts: Drafts, changes: bytes) -> dict[bytes, bytes]:
         try:
             draft = drafts.open(key_of(rkey), False)
         except NeedsMore:
-            late[rkey] = deltas.as_partial_state(change) if deltas.is_delta(change) else change
+            if not patches.is_patch(change):
+                late[rkey] = deltas.as_partial_state(change) if deltas.is_delta(change) else change
             continue
-        if draft.record or not deltas.is_delta(change):  # S7: else the collection was evicted
+        if patches.is_patch(change):  # without its base, the record has the change, or a SET that counts as later
+            draft.record = versions.merge(draft.record, patches.rebuilt(draft.record, change))
+        elif draft.record or not deltas.is_delta(change):  # S7: else the collection was evicted
             draft.record = versions.merge(draft.record, indexed_if_large(change))
     return late
 
@@ -91,10 +94,6 @@ class _Round(Poll):
     def send(self) -> None:
         self.frame = encode(self.question)
         self.ask(self._agreement.hold.owners)
-
-    def _ask_all(self) -> None:
-        if self.frame:
-            super()._ask_all()
 
     def answer(self, link: Link, message: Answer) -> None:
         if isinstance(message, WriteReply) and not (message.positions or message.refused):
@@ -121,7 +120,7 @@ class _Round(Poll):
         if self.is_open and self._agreement.has_moved(self.question.epoch):
             self.close()
             self._agreement.moved(self)
-        else:
+        elif self.frame or is_late:  # else it waits for this node's own log
             super().tick(is_slow, is_late)
 
     def end(self, is_won: bool) -> None:
@@ -139,6 +138,7 @@ class Agreement:
         self.may_accept = False  # a majority has logged its promise
         self._is_clear = False  # a majority has promised, and had nothing pending
         self._comparers: set[NodeId] = set()  # the owners that have answered each prepare
+        self._writers: Sequence[NodeId] = ()  # of the slot, when this node accepted the changes
         self._is_sent = False  # an owner may have accepted the changes
 
     def prepare(self, rkeys: list[bytes], checksums: list[bytes], only_reads: bool) -> None:
@@ -168,6 +168,11 @@ class Agreement:
         others = [owner for owner in poll.replicas.writers if owner != self._me and poll.replicas.has_vote(owner)]
         if may_be_stored and all(poll.replicas.is_majority((self._me, owner)) for owner in others):
             poll.question = structs.replace(poll.question, is_chosen=True)
+        if not self._shared.topology.stores(self._me, hold.slot):
+            poll.send()
+            poll.note(self._me, None)
+            return
+        self._writers = poll.replicas.writers
         own = self.acceptor.vote(self._me, poll.question)
         if own.refused:
             poll.close()
@@ -195,7 +200,7 @@ class Agreement:
 
     def _unknown(self, poll: _Round) -> None:
         detail = "it takes effect as a whole or not at all"
-        self._proposer.not_agreed(Overtaken(poll.replicas.needed(MAJORITY), len(poll.agreed), detail))
+        self._proposer.not_agreed(UnknownOutcome(poll.replicas.needed(MAJORITY), len(poll.agreed), detail))
 
     def has_moved(self, epoch: int) -> bool:
         return self._shared.topology.changed[self.hold.slot] > epoch or self._is_flushed
@@ -206,9 +211,13 @@ class Agreement:
 
     def moved(self, poll: _Round) -> None:
         """T4: the present owners are asked to accept the same. They have the votes of the earlier ones (settling.py)."""
+        topology = self._shared.topology
+        writers = topology.sets[topology.owner_set[self.hold.slot]].writers
         if not isinstance(poll.question, AcceptStep) or not self._is_sent or self._is_flushed:
             self._proposer.not_agreed(None)
-        elif self._shared.topology.stores(self._me, self.hold.slot):
+        elif self._me in writers or {*writers} <= {
+            *self._writers
+        }:  # no other one knows of all ballots that were forgotten
             self.accept(poll.question.changes)
         else:
             self._unknown(poll)

@@ -17,7 +17,8 @@ from ringwise.core.coordinator.updates.agreement import Agreement, Promise, merg
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import HELD, SECOND_READ, WRITING, HeldKey, Hold, Holds, Waiting
 from ringwise.core.data import collection_sync, versions
-from ringwise.core.data.record import CHECKSUM_BYTES, size_of
+from ringwise.core.data.large_string import LargeString
+from ringwise.core.data.record import CHECKSUM_BYTES, UNKNOWN, size_of
 from ringwise.core.data.register import is_register
 from ringwise.core.errors import Busy, Failure, Refused, UnknownOutcome, as_unknown
 from ringwise.core.operations.draft import Draft
@@ -55,6 +56,12 @@ class _Key(HeldKey):
         may_be_evicted = self.is_target and not self.record and self.bucket.rules.evicts and self.all_answered is None
         return self.is_read and not may_be_evicted
 
+    @property
+    def base(self) -> bytes:
+        """Of its pending change. The patch of a large string is of use only if a majority has the state that it fits."""
+        is_lone = not self.is_alike and type(self._group.open(self.key, False).record) is LargeString
+        return UNKNOWN if is_lone else self.record[:CHECKSUM_BYTES]
+
     def fallback_counted(self, index: int) -> None:
         self._group.note_fallback()
 
@@ -89,7 +96,7 @@ class GroupHold(Drafts):
         self._open = 0  # reads, loads or writes
         self._rounds = 0
         self._has_changes = False
-        self.is_reserved = bool(hold.owners)
+        self.is_reserved, hold.undecided = bool(hold.owners), None
         self._agreement: Agreement | None = None
         self._compared: list[_Key] = []  # in the last prepare
         self._pending = b""  # changes of an earlier holder, which run in the place of the steps
@@ -282,6 +289,9 @@ class GroupHold(Drafts):
             self._begin_again()
         else:
             self._hold.failure, self._has_changes = failure, isinstance(failure, UnknownOutcome)
+            self._hold.undecided = {
+                each.rkey: after for each, after in self._afters.items() if after is not each.record
+            }
             self._end()
 
     # -- reading
@@ -346,7 +356,7 @@ class GroupHold(Drafts):
         if changed and not changes:
             self._is_proposed = True
             keys.writes.batches.proposed.update({held.rkey: after for held, after in changed.items()})
-            changes = encode_rows([(e.slot, e.rkey, e.record[:CHECKSUM_BYTES], after) for e, after in changed.items()])
+            changes = encode_rows([(each.slot, each.rkey, each.base, after) for each, after in changed.items()])
         is_alike = all(held.is_alike and held.key != self._hold.key for held in changed)
         agreement.accept(changes, may_be_stored=self._is_proposed and is_alike)
 

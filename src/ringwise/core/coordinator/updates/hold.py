@@ -85,10 +85,11 @@ class Hold(Claim, HeldKey):
     """The steps of this node on one key or group, and the sink of their read and their write."""
 
     stored_ms: float  # since when it is FENCING or KEPT
+    undecided: dict[bytes, bytes] | None  # with `failure`: the records of steps that may still be dropped, by row key
 
     __slots__ = (
         "_updates", "all_answered", "bucket", "differs", "failure", "is_wide", "keeps", "key", "running", "state",
-        "stored_ms", "vouched", "waiting", "writes", "written",
+        "stored_ms", "undecided", "vouched", "waiting", "writes", "written",
     )  # fmt: skip
 
     def __init__(
@@ -97,7 +98,7 @@ class Hold(Claim, HeldKey):
         self._updates, self.reserving, self.tries = updates, updates.reserving, 0
         self.is_wide = False  # its steps need more than the key whose name is reserved (R12)
         self.key, self.slot, self.rkey = key, slot, rkey
-        self.bucket, self.peer, self.request = bucket, me, None
+        self.bucket, self.peer, self.request, self.undecided = bucket, me, None, None
         self.state, self.waiting = RESERVING, [first]
         self.running: list[Waiting] = []
 

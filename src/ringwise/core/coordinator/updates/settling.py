@@ -98,8 +98,8 @@ class Settling(NodeProtocol):
             self._send(owner, notice, hands_over=False)
 
     def _run_empty_step(self, name: bytes, group: GroupVotes) -> None:
-        if self._peers.me in self._topology.serving[group.slot]:
-            bucket = self._buckets.get(int.from_bytes(name[:BUCKET_NUMBER_BYTES], "big"))
+        bucket = self._buckets.get(int.from_bytes(name[:BUCKET_NUMBER_BYTES], "big"))
+        if bucket is not None and self._peers.me in self._topology.serving[group.slot]:
             self._finish(b"{%b}" % key_of(name), _LEVELS.get(group.scope, STRONG), bucket)
 
     def _tell_all(self, name: bytes, group: GroupVotes, notices: dict[NodeId, _Notice]) -> bool:

@@ -244,7 +244,7 @@ class Updates(NodeProtocol):
         for each in running:
             outcome = each.outcome
             if failure is not None:
-                self._fail(each, as_unknown(failure) if hold.written else failure)
+                self._fail(hold, each, as_unknown(failure) if hold.written else failure)
             elif isinstance(outcome, bytes):
                 each.sink.replied(each.index, outcome)
             elif isinstance(outcome, tuple):
@@ -296,14 +296,24 @@ class Updates(NodeProtocol):
         """Runs an empty step, which first finishes the changes that are pending in the group of the key."""
         self.run(key, Step(READ_LATEST), level, NULL_SINK, 0, bucket)
 
-    def _fail(self, waiting: Waiting, failure: Failure) -> None:
+    def _fail(self, hold: Hold, waiting: Waiting, failure: Failure) -> None:
         """The read or the write has failed. A step that was refused stays so, and a sink may keep a reply for later (R14)."""
         sink, index, outcome = waiting.sink, waiting.index, waiting.outcome
+        slot, undecided = hold.slot, hold.undecided or {}
+
+        def deliver(reply: bytes) -> None:
+            """A later step has finished or dropped what was undecided (R12)."""
+            records = [(self._store.find(slot, rkey), after) for rkey, after in undecided.items()]
+            if not records or any(record and versions.has_seen_all(record, after) for record, after in records):
+                sink.replied(index, reply)
+            else:
+                sink.failed(index, failure)
+
         is_kept = (
             type(failure) is UnknownOutcome
             and isinstance(outcome, bytes)
             and outcome
-            and sink.holds_on(index, partial(sink.replied, index, outcome))
+            and sink.holds_on(index, partial(deliver, outcome))
         )
         if not is_kept:
             sink.failed(index, outcome if isinstance(outcome, Failure) else failure)

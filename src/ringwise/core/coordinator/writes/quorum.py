@@ -91,7 +91,8 @@ class WriteQuorum(NodeProtocol):
         is_fallback = by_owner.pop(self._me, None) is None and batch.local and batch.sloppy
         if is_fallback:
             self._take_place(batch, by_owner)
-        if batch.stored_at and by_owner.pop(batch.stored_at, None):
+        if batch.stored_at in by_owner:
+            del by_owner[batch.stored_at]
             batch.tally.add(batch.stored_at, batch.tally.positions)
         if batch.is_repair:  # a local read has found nothing wrong in other data centres
             by_owner = {owner: all_ for owner, all_ in by_owner.items() if owner not in batch.replicas.distant}
