@@ -189,10 +189,10 @@ class Reserving(NodeProtocol):
                 request.released[rkey] = written
 
     def renew(self, claim: Claim) -> None:
-        """The time for which the owners keep a claim that is held begins anew."""
+        """The time for which the owners keep a claim begins anew."""
         claim.renewed_ms = self._now.now_ms
         self._local.renew(self._me, claim.rkey)
-        for owner in claim.owners if self._topology.is_upgraded else ():
+        for owner in claim.owners[: claim.asked] if self._topology.is_upgraded else ():
             if (link := self._peers.links.get(owner)) is not None:
                 self._peers.post(link, encode(Vouch(0, claim.slot, claim.rkey, b"")))
 
@@ -241,9 +241,9 @@ class Reserving(NodeProtocol):
         self._begin_again([each for each in claims if change.ended or changed[each.slot] > each.epoch])
 
     def tick(self) -> None:
-        """Gives up an owner that is silent, after twice the time with each try. No claim gets older than half the time for
+        """Gives up an owner that is silent, after twice the time with each try. A claim is renewed after half the time for
         which its first owner keeps it. A slow node waits longer (B3), unless another node has granted the claim."""
-        now_ms, late = self._now.now_ms, []
+        now_ms, late, queued = self._now.now_ms, [], []
         for claim in self._claims.values():
             if now_ms - claim.began_ms < self._config.hedge_ms:
                 break
@@ -256,9 +256,23 @@ class Reserving(NodeProtocol):
                 claim.tries += 1
             elif not is_old:
                 continue
+            elif self._topology.is_upgraded and not (claim.has_lapsed or (request and self._silent_ms(request))):
+                queued.append(claim)
+                continue
             late.append(claim)
+        for claim in queued:
+            self._ask_again(claim)
         if late:
             self._begin_again(late)
+
+    def _ask_again(self, claim: Claim) -> None:
+        """It keeps its grants and its place in the queue. The grant that it waits for may have been lost."""
+        self.renew(claim)
+        claim.began_ms = self._now.now_ms
+        self._claims[claim.rkey] = self._claims.pop(claim.rkey)
+        if claim.request is not None:
+            claim.asked -= 1
+            self.go_on(claim)
 
     def _silent_ms(self, request: _Request) -> float:
         if request.id <= self._answered.get(request.peer, 0):
