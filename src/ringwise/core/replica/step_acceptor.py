@@ -53,6 +53,7 @@ class GroupVotes:
     changes: bytes = b""  # a chunk, while they are pending
     epoch: int = 0  # since which some are
     since_ms: float = -inf  # the same by the clock
+    settled_ms: float = -inf
     used_ms: float = 0.0
     is_known: bool = False  # all other owners have acknowledged that `settled` is
     row: bytes = b""  # the checksum of its row, if it has one
@@ -230,7 +231,7 @@ class StepAcceptor(NodeProtocol):
 
     def _settle(self, name: bytes, group: GroupVotes, ballot: bytes) -> None:
         if ballot > group.settled:
-            group.settled, group.is_known = ballot, False
+            group.settled, group.settled_ms, group.is_known = ballot, self._now.now_ms, False
             self._promise(group, ballot)
             if ballot >= group.accepted:
                 group.accepted, group.changes, group.is_row_old = ballot, b"", bool(group.row)

@@ -13,6 +13,7 @@ Invariant: a step uses only a read that began after it arrived, because a plain 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from itertools import filterfalse
 
@@ -45,6 +46,7 @@ WAITING_MAX = 10_000  # steps on one key or group
 DEADLINE_TIMEOUTS = 1.15
 RENEWAL_SHARE = 0.25  # of the time for which a reservation lasts
 KEPT_MS = 20  # without a step. If its node hangs meanwhile, others have to wait for a request timeout
+QUEUED_TIMEOUTS = 2  # more, while the group is in use: across data centres, each holder takes several long round trips
 KEY_IS_BUSY = "other updates have held the key for a request timeout, nothing was done; try again"
 
 
@@ -69,6 +71,7 @@ class Updates(NodeProtocol):
         self._reservations = reservations
         self.reserving = Reserving(shared, reservations)
         self._holds: dict[bytes, Hold] = {}  # by the row key of their name
+        self._busy: list[Callable[[], None]] = []  # each ends, in the next tick, that a slot counts as busy (B6)
 
     def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
         """The sink gets `updated`, or `replied` for a step of commands. HOT"""
@@ -322,6 +325,7 @@ class Updates(NodeProtocol):
         """Refuses the steps that have waited past their deadline."""
         self.reserving.tick()
         self._tick_held()
+        self._wait_for_progress()
         late_ms = self._now.now_ms - DEADLINE_TIMEOUTS * self._config.request_timeout_ms
         for hold in [each for each in self._holds.values() if each.waiting and each.waiting[0].arrived_ms <= late_ms]:
             is_late = partial(self._is_late, hold.slot)
@@ -346,6 +350,18 @@ class Updates(NodeProtocol):
             if is_waiting and now_ms - hold.stored_ms >= self._hedge_ms(hold.owners):
                 hold.vouched = False
                 self.fence(hold)
+
+    def _wait_for_progress(self) -> None:
+        """While the steps of other nodes on a group follow each other, those that wait get more time, as behind a long step."""
+        now_ms, timeout_ms, groups = self._now.now_ms, self._config.request_timeout_ms, self._keys.acceptor.groups
+        ends, self._busy = self._busy, []
+        for end in ends:
+            end()
+        for hold in self._holds.values() if groups else ():
+            waited_ms = now_ms - hold.waiting[0].arrived_ms if hold.waiting else 0.0
+            group = groups.get(hold.rkey) if timeout_ms / 2 < waited_ms < QUEUED_TIMEOUTS * timeout_ms else None
+            if group is not None and now_ms - group.settled_ms < timeout_ms / 2:
+                self._busy.append(self._long_steps.keep_busy(hold.slot))
 
     def _is_late(self, slot: int, waiting: Waiting) -> bool:
         """A slow node waits longer (B3), and so does a step behind a long one (B6). But a forwarded DEL does not: its sender
