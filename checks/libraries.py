@@ -27,7 +27,7 @@ SECONDS_MAX = 120  # of one scenario
 # With all that they need beyond the extra `test`, so that pip resolves nothing.
 PACKAGES = {
     "python": """
-        Beaker==1.14.1 dogpile.cache==1.5.0 Flask-Caching==2.5.1 decorator==5.3.2 stevedore==5.10.0
+        Beaker==1.14.1 dogpile.cache==1.5.0 Flask-Caching==2.5.1 decorator==5.3.2 stevedore==5.10.0 portalocker==4.5.0
         arq==0.28.0 cashews==7.6.0 channels==4.3.2 channels_redis==4.3.0 fastapi-cache2==0.2.2 Flask-Limiter==4.1.1 limits==5.8.0
         pottery==3.0.1 pyrate-limiter==4.6.0 python-engineio==4.15.3 python-redis-lock==4.0.1 python-socketio==5.20.0
         rq==3.1.0 slowapi==0.1.10 taskiq==0.13.0 taskiq-redis==1.2.4 walrus==0.9.8
@@ -40,7 +40,7 @@ PACKAGES = {
         bullmq@6.9.0 connect-redis@8.0.1 express-session@1.18.1 ioredis@5.4.1 rate-limit-redis@4.2.0 redlock@5.0.0-beta.2""",
 }
 ORDINARY = """
-    Beaker dogpile-cache Flask-Caching rails-cache redisson
+    Beaker dogpile-cache Flask-Caching rails-cache redisson portalocker spring-session
     django-redis django-cache django-ratelimit django-waffle aiocache Flask-Session redis-py cachelib redis-dict huey cashews
     pyrate-limiter limits Flask-Limiter slowapi pottery python-socketio"""
 GROUPED = "python-redis-lock walrus channels_redis arq fastapi-cache2 rq taskiq bullmq"

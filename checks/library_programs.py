@@ -30,4 +30,5 @@ def java(name: str) -> list[str | Path]:
 PROGRAMS: dict[str, Callable[[], list[str | Path]]] = {
     "rails-cache": partial(ruby, "rails_cache.rb", "ruby-activesupport", "ruby-redis"),
     "redisson": partial(java, "redisson"),
+    "spring-session": partial(java, "spring-session"),
 }

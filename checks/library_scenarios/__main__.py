@@ -6,6 +6,7 @@ import json
 import sys
 
 import caches
+import holders
 import large_caches
 import limiters
 import locks
@@ -13,7 +14,9 @@ import queues
 
 name = sys.argv[1].lower().replace("-", "_")
 scenario = next(
-    getattr(module, name) for module in (caches, large_caches, limiters, locks, queues) if hasattr(module, name)
+    getattr(module, name)
+    for module in (caches, holders, large_caches, limiters, locks, queues)
+    if hasattr(module, name)
 )
 urls = sys.argv[2:] * 2
 print(json.dumps(asyncio.run(scenario(urls)) if inspect.iscoroutinefunction(scenario) else scenario(urls)))
