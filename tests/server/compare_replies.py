@@ -85,7 +85,6 @@ DIFFERENCES = (
     Difference(
         "keys are not tracked", (b"CLIENT", b"TRACKING", b"on"), b"-ERR client-side caching is not served", sent=False
     ),
-    Difference("every command is answered", (b"CLIENT", b"REPLY", b"OFF"), b"-ERR CLIENT REPLY OFF", sent=False),
     Difference("settings belong to the start", (b"CONFIG", b"SET", b"port", b"1"), b"-ERR CONFIG SET failed", sent=False),
     Difference("nothing is kept", (b"CONFIG", b"REWRITE"), b"-ERR CONFIG REWRITE is not served", b"-ERR"),
     *(

@@ -29,7 +29,8 @@ def random_write(rng):
             # A command that names a key twice changes it once. A key that expires at once never exists here.
             keys = command.keys_of(line) if command.accepts(len(line)) else []
             is_past = name == b"set" and any(word.upper() in (b"EXAT", b"PXAT") for word in line)
-            if b"" not in line and not is_past and (name != b"mset" or len(set(keys)) == len(keys)):
+            may_only_grow = name == b"bitfield" and b"FAIL" in map(bytes.upper, line)  # Redis tells no growth then
+            if b"" not in line and not (is_past or may_only_grow) and (name != b"mset" or len(set(keys)) == len(keys)):
                 return line
 
 

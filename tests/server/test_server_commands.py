@@ -202,7 +202,6 @@ def test_role_and_what_cluster_clients_send() -> None:
     ] * 5
     assert both("CLIENT GETREDIR") == -1
     assert both("CLIENT TRACKINGINFO") == [b"flags", [b"off"], b"redirect", -1, b"prefixes", []]
-    assert "not served" in both("CLIENT REPLY OFF")
 
 
 def test_info_has_what_clients_look_for() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 from typing import Annotated
 
 from ringwise import __version__
@@ -171,15 +172,14 @@ def client_switch(call: Call) -> None:
 
 
 def client_reply(call: Call) -> None:
-    """Every command gets a reply, so that clients can count them."""
-    if call.arguments[2].upper() == b"ON":
-        call.reply(OK)
-    elif call.arguments[2].upper() in (b"OFF", b"SKIP"):
-        raise CommandError(
-            "ERR CLIENT REPLY OFF and SKIP are not served: without replies a client cannot know which writes failed"
-        )
-    else:
+    """CLIENT REPLY ON | OFF | SKIP. Only ON is answered."""
+    client, how = call.client, call.arguments[2].upper()
+    if how not in (b"ON", b"OFF", b"SKIP"):
         raise CommandError(SYNTAX)
+    if how != b"ON" and call.order is not client.order:
+        raise CommandError("ERR CLIENT REPLY OFF and SKIP are not served inside a MULTI")
+    client.unanswered = 0 if how == b"ON" else inf if how == b"OFF" else max(1, client.unanswered)
+    call.reply(OK if how == b"ON" else b"")
 
 
 def client_tracking(call: Call) -> None:

@@ -117,7 +117,7 @@ CLIENT = (
     _row("tracking", -3, ABOUT, NO_KEYS, connection.client_tracking, "Accepts only OFF"),
     _row("trackinginfo", 2, ABOUT, NO_KEYS, _answers(_NOT_TRACKING), "Says that tracking is off"),
     _row("getredir", 2, ABOUT, NO_KEYS, _answers(-1), "Returns -1, because no key is tracked"),
-    _row("reply", 3, ABOUT, NO_KEYS, connection.client_reply, "Accepts only ON"),
+    _row("reply", 3, ABOUT, NO_KEYS, connection.client_reply, "Drops later replies, or the next one: ON | OFF | SKIP"),
     _row("unpause", 2, ABOUT, NO_KEYS, _answers(DONE), "Accepted. No client is paused"),
 )
 COMMAND = (

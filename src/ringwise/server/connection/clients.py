@@ -164,6 +164,7 @@ class Client:
         self.node = self._home
         self.set_protocol(2)
         self.name = b""
+        self.unanswered: float = 0  # so many commands get no reply, by CLIENT REPLY
         self.reads_replicas = False  # since READONLY
         self.queue: CommandQueue | None = None  # since MULTI
         self.watch: Watch | None = None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 from ringwise.core.data.record import size_of
 from ringwise.core.data.versions import value_of
@@ -85,6 +86,13 @@ class ReplyBatch(Sink):
         if not client.is_dirty:
             client.is_dirty = True
             client.node.dirty.append(client)
+
+
+class Unheard(list[bytes | None]):
+    """Reply slots that drop what they get."""
+
+    def __setitem__(self, index: Any, reply: Any) -> None:
+        super().__setitem__(index, reply if isinstance(index, slice) else b"")
 
 
 class Pushes(ReplyBatch):

@@ -20,7 +20,7 @@ from collections.abc import Callable
 from ringwise.server.connection.clients import Client, Clients
 from ringwise.server.connection.command_queue import CommandQueue
 from ringwise.server.connection.order import runs_alone
-from ringwise.server.connection.reply_batch import Pushes, ReplyBatch
+from ringwise.server.connection.reply_batch import Pushes, ReplyBatch, Unheard
 from ringwise.server.errors import printable
 from ringwise.server.execute.call import Command, CommandTable
 from ringwise.server.execute.transaction import queue_up
@@ -49,6 +49,7 @@ UNREAD_BYTES_MAX = 32 * 1024 * 1024
 _WHILE_LISTENING = frozenset(
     ("subscribe", "psubscribe", "ssubscribe", "unsubscribe", "punsubscribe", "sunsubscribe", "ping", "quit", "reset")
 )
+_ANSWERED_ALWAYS = frozenset(name.encode() for name in _WHILE_LISTENING - {"ping", "quit"})
 _new = object.__new__
 _GET, _SET = frozenset((b"GET", b"get")), frozenset((b"SET", b"set"))
 _OPTION_UNITS_MS = {b"EX": 1000, b"ex": 1000, b"PX": 1, b"px": 1}
@@ -324,6 +325,8 @@ class Session(Client):
         batch.began_ms, batch.replies = self.now.now_ms, [None] * count
         self._batches.append(batch)
         self._open += count
+        if self.unanswered:
+            self._mute_first(requests, batch)
         if self.queue is not None:
             self._run_queued(self.queue, requests, batch)
             return
@@ -361,6 +364,15 @@ class Session(Client):
         self.clients.commands_total += index
         self.last_active_ms, self.last_command, self.last_argument = self.now.wall_ms, name, key
 
+    def _mute_first(self, requests: list[Request], batch: ReplyBatch) -> None:
+        """For CLIENT REPLY: the batch keeps one command, and drops its reply. Confirmations of subscriptions are no replies."""
+        self._put_back(requests, batch, 1)
+        del requests[1:]
+        self.unanswered -= 1
+        words = [word.lower() for word in requests[0][:3]]
+        if not (words[0] in _ANSWERED_ALWAYS or words == [b"client", b"reply", b"on"]):
+            batch.replies = Unheard([None])
+
     def _look_up(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:
         """Runs a command by the table, unless it has to wait. Returns whether the next one may run. HOT"""
         line, table = requests[index], self._table
@@ -372,6 +384,7 @@ class Session(Client):
         if index + 1 < len(requests) and (
             self._updating
             or self.closing
+            or self.unanswered
             or not self.authenticated
             or self.queue is not None
             or (self.topics and (self.is_listening or self._batches[-1] is not batch))  # it has got its own message
@@ -433,6 +446,7 @@ class Session(Client):
         del batch.replies[index:]
         if not batch.replies:
             self._batches.pop()
+            self.unanswered += isinstance(batch.replies, Unheard)  # its command has not run
         return False
 
     def _drain(self) -> None:
@@ -447,8 +461,8 @@ class Session(Client):
             room = self._window - self._open
             if room <= 0:
                 return
-            if self._updating:
-                if self.order.follows_update(*self._table.innermost(backlog[0])):
+            if self._updating or self.unanswered:
+                if self._updating and self.order.follows_update(*self._table.innermost(backlog[0])):
                     return
                 room = 1
             before = len(backlog)
