@@ -38,8 +38,8 @@ class Game(NamedTuple):
 
 
 _SWAPS = "GETSET {n}00", "MULTI; GET @; SET @ {n}00; EXEC", "WATCH @; GET @; MULTI; SET @ {n}00; EXEC"
-UPDATES = *_SWAPS, "EVAL getset 1 @ {n}00", "GETDEL", "INCR", "APPEND {n}", "DEL"
-STRING = Game("GET", (*UPDATES, "SET {n}05", "SET {n}05"))
+UPDATES = *_SWAPS, "EVAL getset 1 @ {n}00", "GETDEL", "INCR", "APPEND {n}"
+STRING, PLAIN = Game("GET", (*UPDATES, "DEL")), Game("GET", (*UPDATES, "SET {n}05", "SET {n}05"))
 SET = Game("SMEMBERS", ("SADD a", "SADD {n}", "DEL"))
 LIST = Game("LRANGE 0 -1", ("RPUSH {n} {n}b", "LPUSH {n}", "LPOP", "RPOP", "BLPOP 0.5"))
 STREAM = Game(
@@ -109,8 +109,8 @@ class Races:
         rng = self._rng
         races = [self._group() for _ in range(on_groups - 1)] + [(self._group()[0], LARGE)]
         for bucket in rng.choices(self._buckets, k=on_keys):
-            game = rng.choice((STRING, STRING, STRING, SET, LIST, STREAM))
-            is_conditional = game is STRING and bucket in self._ordered
+            game = rng.choice((STRING, PLAIN, PLAIN, SET, LIST, STREAM))
+            is_conditional = game in (STRING, PLAIN) and bucket in self._ordered
             races.append((self._key(bucket), game.with_steps(*["SETNX {n}07"] * 3 * is_conditional)))
         for key, game in races:
             at_ms = rng.uniform(RACE_MS / 2, RACE_MS)
