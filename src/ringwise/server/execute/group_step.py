@@ -11,6 +11,8 @@ from msgspec import Struct, msgpack
 from xxhash import xxh3_128_digest
 
 from ringwise.core.data import versions
+from ringwise.core.data.indexed_collection import IndexedCollection
+from ringwise.core.data.record import size_of
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, Refused, ScriptNeedsMajority
 from ringwise.core.events.publisher import Announcement
@@ -125,7 +127,7 @@ class GroupView(View):
         if draft.sum is not None:
             self.pending_bytes += sum(map(len, self.arguments))
         elif (after := draft.written) is not before:
-            self._count_change(key, after, given)
+            self._count_change(key, before, after, given)
         return result
 
     def send(
@@ -141,12 +143,15 @@ class GroupView(View):
         self.is_conditional |= agreed
         return super().send(key, operation, *given)
 
-    def _count_change(self, key: bytes, record: bytes, arguments: Sequence[object]) -> None:
+    def _count_change(self, key: bytes, before: bytes, record: bytes, arguments: Sequence[object]) -> None:
         if type(record) is bytes:
             self.pending_bytes += len(record) - self._record_bytes.get(key, 0)
             self._record_bytes[key] = len(record)
-        else:  # a large collection shares its other members with the state before
-            self.pending_bytes += sum([len(each) for each in arguments if isinstance(each, bytes)])
+        else:  # a large collection or string shares the rest with the state before
+            given = sum([len(each) for each in arguments if isinstance(each, bytes)])
+            self.pending_bytes += (
+                given if isinstance(record, IndexedCollection) else max(given, size_of(record) - size_of(before))
+            )
 
     def integer(self, key: bytes) -> int:
         pending = self.drafts.open(key, False).sum
