@@ -51,6 +51,10 @@ class Function:
 
     # -- what a transaction has to know
 
+    def is_long(self, line: Request) -> bool:
+        """It has very many members, and needs nothing of its transaction. So it is not parsed before it runs."""
+        return False
+
     def reads_first(self, values: Sequence[Any]) -> bool:
         return False
 

@@ -19,11 +19,12 @@ from ringwise.core.events.publisher import Announcement
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, NeedsMore, NoStep, WideStep
 from ringwise.core.operations.table import COMMANDS, Arguments, Step
+from ringwise.core.slices import pause
 from ringwise.server.commands.key_events import announce, announce_misses
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import CommandTable
 from ringwise.server.execute.function import Function, function_of
-from ringwise.server.execute.key_step import KeyStep, reply_to
+from ringwise.server.execute.key_step import ARGUMENTS_MAX, KeyStep, reply_to
 from ringwise.server.execute.view import NO_RECORDS, Plan, View
 from ringwise.server.node_interface import Node
 from ringwise.wire.replies import Value, error
@@ -211,12 +212,20 @@ class GroupStep(WideStep):
         fingerprints = {key: _fingerprint(drafts.draft(key)) for key in task.watched} if task.watched else task.watched
         replies: list[bytes] = []
         room, later, slices = REPLIES_BYTES_MAX, [], self._node.slices
+        needed = AMONG_ALL if drafts.in_register else AMONG_LOCAL
         with slices:
             for line in task.lines if fingerprints == task.watched or not any(task.watched.values()) else ():
-                if replies:
+                if len(line) > ARGUMENTS_MAX:
+                    pause()
+                elif replies:
                     slices.check()
                 view.later = []
                 replies.append(view.run(function_of(self._table, line), line, task.protocol))
+                if (view.later or task.publishes) and task.exclusion < needed:
+                    drafts.undo(mark)
+                    if self.announcement is not None:
+                        self.announcement.begin()
+                    return NEEDS_EXCLUSION + bytes([needed])
                 later.append(view.later)
                 room -= len(replies[-1]) + (sum(map(len, chain.from_iterable(view.later))) if view.later else 0)
                 if room < 0:
@@ -225,13 +234,6 @@ class GroupStep(WideStep):
             raise ScriptNeedsMajority(drafts.bucket.label)
         if view.is_conditional and drafts.bucket.rules.conditions == "agreed" and not drafts.in_register:
             self._ask_for_agreement(drafts, mark)
-        if task.exclusion != AMONG_ALL and (any(later) or (task.publishes and replies)):
-            needed = AMONG_ALL if drafts.in_register else AMONG_LOCAL
-            if task.exclusion < needed:
-                drafts.undo(mark)
-                if self.announcement is not None:
-                    self.announcement.begin()
-                return NEEDS_EXCLUSION + bytes([needed])
         return replies[0] if later == [[]] and not fingerprints else msgpack.encode((fingerprints, replies, later))
 
     def _ask_for_agreement(self, drafts: Drafts, mark: int) -> None:

@@ -206,6 +206,9 @@ class _Needs:
         self.names: set[bytes] | None = set()
         for function, line in commands:
             call.node.slices.check()
+            if function.is_long(line):
+                self.names = None
+                continue
             view = view_of(call.node, line, call.client.protocol)
             try:
                 values = function.parse(view)

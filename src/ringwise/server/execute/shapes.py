@@ -32,6 +32,7 @@ from ringwise.server.execute.key_step import ARGUMENTS_MAX, BYTES_MAX, KeyStep
 from ringwise.server.execute.plan import ANSWERED, PlanView, after_writes, finished, split
 from ringwise.server.execute.view import NO_RECORDS, Ending, Plan, View
 from ringwise.wire.replies import Encoded, Value, encode
+from ringwise.wire.resp import Request
 
 MEMBERS_AT_ONCE = 500  # a few milliseconds of the event loop
 _OF_ABSENT_KEYS = tuple(each + b"\r\n" for each in b"$-1 _ *-1 *0 %0 ~0 :0 :-2 +none".split())  # replies
@@ -122,7 +123,7 @@ class StepFunction(Function):
         if self.read_if and self.read_if(*values):
             view = PlanView.of(call)
             view.run(_read(self, view, values))
-        elif len(line) > MEMBERS_AT_ONCE and self.splits and self._is_long(self.splits, call, view, values):
+        elif len(line) > MEMBERS_AT_ONCE and self.splits and self._goes_in_parts(self.splits, call, view, values):
             view = PlanView.of(call)
             view.run(self._in_parts(self.splits, view, self.splits.first(view, *values)))
         else:
@@ -132,7 +133,10 @@ class StepFunction(Function):
     def reads_first(self, values: Sequence[Any]) -> bool:
         return self.read_if is not None and self.read_if(*values)
 
-    def _is_long(self, members: Members, call: Call, view: View, values: Sequence[Any]) -> bool:
+    def is_long(self, line: Request) -> bool:
+        return self.splits is not None and len(line) > ARGUMENTS_MAX
+
+    def _goes_in_parts(self, members: Members, call: Call, view: View, values: Sequence[Any]) -> bool:
         count = (len(call.arguments) - members.first(view, *values)) // members.width
         return count > members.whole_max and not (call.is_queued or keys_of_step(call))
 
