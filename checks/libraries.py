@@ -37,14 +37,15 @@ PACKAGES = {
         wrapt==2.5.2 wsproto==1.3.2""",
     "arq": "redis==5.2.1",  # it needs an older redis-py
     "node": """
-        bullmq@6.9.0 connect-redis@8.0.1 express-session@1.18.1 ioredis@5.4.1 rate-limit-redis@4.2.0 redlock@5.0.0-beta.2""",
+        bull@4.16.5 bullmq@6.9.0 connect-redis@8.0.1 express-session@1.18.1 ioredis@5.4.1
+        rate-limit-redis@4.2.0 redlock@5.0.0-beta.2""",
 }
 ORDINARY = """
     Beaker dogpile-cache Flask-Caching rails-cache redisson portalocker spring-session
     django-redis django-cache django-ratelimit django-waffle aiocache Flask-Session redis-py cachelib redis-dict huey cashews
     pyrate-limiter limits Flask-Limiter slowapi pottery python-socketio"""
-GROUPED = "python-redis-lock walrus channels_redis arq fastapi-cache2 rq taskiq bullmq"
-NODE = "connect-redis rate-limit-redis redlock bullmq"
+GROUPED = "python-redis-lock walrus channels_redis arq fastapi-cache2 rq taskiq laravel bull bullmq"
+NODE = "connect-redis rate-limit-redis redlock bull bullmq"
 
 
 def install(name: str) -> Path:

@@ -37,6 +37,28 @@ const scenarios = {
     return { runs, sum: results.reduce((sum, each) => sum + each), counts };
   },
 
+  // All jobs are due before a worker runs. The first one that looks moves them, a thousand in each script.
+  async bull() {
+    const Queue = require("bull");
+    const [jobs, errors] = [20_000, []];
+    const queues = urls.map((url) => new Queue("due", url).on("error", (error) => errors.push(error.message)));
+    await queues[0].add({}, { delay: 1 });
+    const { client } = queues[0]; // copies of that job are made in a tenth of the time
+    const [first, score] = [await client.hgetall("bull:due:1"), await client.zscore("bull:due:delayed", 1)];
+    for (let next = 2; next <= jobs; next += 500) {
+      const [ids, copies] = [Array.from({ length: Math.min(500, jobs + 1 - next) }, (_, at) => next + at), client.multi()];
+      for (const id of ids) copies.hset(`bull:due:${id}`, first);
+      await copies.zadd("bull:due:delayed", ...ids.flatMap((id) => [score, id])).exec();
+    }
+    let worked = 0;
+    const held = new Promise(() => {}); // each worker keeps its first job
+    for (const queue of queues) queue.process(() => (worked++, held));
+    while (!errors.length && (worked < queues.length || (await queues[1].getDelayedCount()))) await sleep(200);
+    const { waiting, active, delayed } = await queues[2].getJobCounts();
+    await Promise.all(queues.map((queue) => queue.close(true)));
+    return { waiting, active, delayed, errors };
+  },
+
   async "connect-redis"(clients) {
     const { RedisStore } = require("connect-redis");
     const stores = clients.map((client) => new RedisStore({ client }));

@@ -32,6 +32,30 @@ def huey(urls):
     return result
 
 
+# As the queue of Laravel, which is PHP, does it: before each pop, one script moves all due jobs.
+MIGRATE = """
+    local due = redis.call('zrangebyscore', KEYS[1], '-inf', ARGV[1])
+    if next(due) ~= nil then
+        redis.call('zremrangebyrank', KEYS[1], 0, #due - 1)
+        for at = 1, #due, 100 do
+            redis.call('rpush', KEYS[2], unpack(due, at, math.min(at + 99, #due)))
+            for _ = at, math.min(at + 99, #due) do redis.call('rpush', KEYS[3], 1) end
+        end
+    end
+    return due"""
+
+
+def laravel(urls):
+    from redis import Redis
+
+    clients, keys = [Redis.from_url(url, socket_timeout=60) for url in urls], ["queue:delayed", "queue", "queue:notify"]
+    jobs = [f'{{"id":{number},"job":"App.Jobs.SendMail","attempts":0}}'.encode() for number in range(20_000)]
+    clients[0].zadd(keys[0], {job: number for number, job in enumerate(jobs)})
+    moved = together(lambda client: len(client.eval(MIGRATE, 3, *keys, len(jobs))), clients)
+    left, told = clients[1].zcard(keys[0]), clients[1].llen(keys[2])
+    return {"moved": sorted(moved), "left": left, "told": told, "in order": clients[2].lrange(keys[1], 0, -1) == jobs}
+
+
 async def arq(urls):
     from arq import Worker, create_pool, func
     from arq.connections import RedisSettings
