@@ -23,7 +23,8 @@ LARGE_BYTES = 512 * 1024  # of such collections in one frame: some 7,000 short m
 @dataclass(eq=False)
 class _Waiting:
     rkeys: frozenset[bytes]
-    store: Callable[[Chunk], None]
+    sent: Chunk
+    stores: list[Callable[[Chunk], None]]  # it may come twice: as the changes of a step, and as their write (R12)
     chunk: Chunk | None = None  # when it is ready
 
 
@@ -40,10 +41,15 @@ class LargeWrites(NodeProtocol):
 
     def take(self, chunk: Chunk, store: Callable[[Chunk], None]) -> bool:
         """Returns whether the write has to wait. Then `store` gets its chunk later, with the indexes."""
+        for each in self.waiting:
+            if each.sent == chunk:
+                each.stores.append(store)
+                return True
         is_large = sum(map(len, filter(is_worth_an_index, chunk.records))) >= LARGE_BYTES
         if not is_large and all(each.rkeys.isdisjoint(chunk.rkeys) for each in self.waiting):
             return False
-        self.waiting.append(write := _Waiting(frozenset(chunk.rkeys), store, None if is_large else _indexed(chunk)))
+        write = _Waiting(frozenset(chunk.rkeys), chunk, [store], None if is_large else _indexed(chunk))
+        self.waiting.append(write)
         if is_large:
             ends = [self._long_steps.keep_busy(slot) for slot in set(chunk.slots)]
             self._store.compute(partial(_indexed, chunk), partial(self._made, write, ends))
@@ -60,6 +66,7 @@ class LargeWrites(NodeProtocol):
         waiting, self.waiting = self.waiting, []
         for each in waiting:
             if each.chunk is not None and all(each.rkeys.isdisjoint(other.rkeys) for other in self.waiting):
-                each.store(each.chunk)
+                for store in each.stores:
+                    store(each.chunk)
             else:
                 self.waiting.append(each)
