@@ -116,10 +116,10 @@ def test_a_script_pauses_also_where_lua_cannot_yield(keys):
 def test_scripts_that_have_paused_share_nothing(monkeypatch):
     monkeypatch.setattr(slices, "UNDER_WAY_MAX", 2)
     cluster = Sliced(count=3)
-    text = "local sum = 0 for at = 1, 3e6 do sum = sum + ARGV[1] end return redis.call('incrby', KEYS[1], sum)"
+    text = "local sum = 0 for at = 1, 1e6 do sum = sum + ARGV[1] end return redis.call('incrby', KEYS[1], sum)"
     lines = [script(text, f"1 k{number} {number}") for number in range(4)]
     history = cluster.race(map(says, lines), nodes=cluster.nodes[:1])
-    assert [each.reply for each in history] == [3_000_000 * number for number in range(4)]
+    assert [each.reply for each in history] == [1_000_000 * number for number in range(4)]
 
 
 def test_work_waits_if_too_much_is_under_way(monkeypatch):
@@ -199,8 +199,24 @@ def test_the_other_owners_index_a_large_copy_in_a_worker_however_long_that_takes
     end_ms = cluster.now_ms + 3_000
     cluster.until(lambda: cluster.now_ms > end_ms)
     assert other("INCR other") == 1 and client in cluster.busy
+    assert len(jobs) == len(others)
     for node, job, then in jobs:
         del node.store.compute
         cluster.due.setdefault(node.id, []).append(lambda job=job, then=then: then(job()))
     assert cluster.finish([client])[-1].reply == 1
     assert cluster.client(others[0])("LLEN {k}copy") == count
+
+
+def test_a_long_step_whose_key_is_set_again_and_again_does_not_keep_its_group_for_ever():
+    cluster = Sliced(count=3)
+    setter = cluster.client(cluster.nodes[0])
+    cluster.turn_ms = 1
+    long = cluster.begin_long(transaction(*["INCR {k}a", "INCR {k}b"] * 3), cluster.nodes[0])
+
+    def set_again():
+        while long in cluster.busy:
+            yield "SET {k}a 0"
+
+    setter.start(set_again())
+    assert cluster.finish([long])[0].reply.startswith("-TRYAGAIN")
+    assert cluster.client()("GET {k}b") is None

@@ -34,6 +34,8 @@ LISTED_MAX, PAGE_NAMES = 10_000, 250  # keys of a bucket that a step can list, d
 ROUNDS_SHARE = 0.75  # of the time for which the reservation lasts. Afterwards, no further keys are read
 NOT_FINISHED = "an earlier step on these keys could not be finished, nothing else was done; try again"
 NOT_STORED = "a key has changed its kind meanwhile; try again"
+LONG_RUNS_MAX = 10  # no deadline ends a long step, and plain SETs could make it begin again for ever
+TOO_OFTEN = f"the step has had to begin again {LONG_RUNS_MAX} times, nothing was done; try again"
 TOO_SLOW = "the step has not found all its keys while they were reserved, nothing was done; try again"
 
 
@@ -94,7 +96,7 @@ class GroupHold(Drafts):
         self._keys: dict[bytes, _Key] = {}
         self._listed: list[bytes] | Failure | None = None
         self._open = 0  # reads, loads or writes
-        self._rounds = 0
+        self._rounds = self._long_runs = 0
         self._has_changes = False
         self.is_reserved, hold.undecided = bool(hold.owners), None
         self._agreement: Agreement | None = None
@@ -141,7 +143,12 @@ class GroupHold(Drafts):
             self._run_steps()
         except Later:
             self._keep(len(self._outcomes) + 1)
-            self._shared.long_steps.run(self._hold.slot, self._run_steps, self._go_on)
+            self._long_runs += 1
+            if self._long_runs > LONG_RUNS_MAX:
+                self._hold.failure = Busy(TOO_OFTEN)
+                self._end()
+            else:
+                self._shared.long_steps.run(self._hold.slot, self._run_steps, self._go_on)
         else:
             self._go_on()
 
