@@ -24,7 +24,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.collection_changes import after_own_delta
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES, key_of, storage_key
-from ringwise.core.data.record import CHECKSUM_BYTES, Indexed, memory_size_of, size_of
+from ringwise.core.data.record import CHECKSUM_BYTES, Indexed, size_of
 from ringwise.core.data.register import is_register
 from ringwise.core.handoff.hints import BUCKET as HINTS
 from ringwise.core.replica.counts import Counts
@@ -51,6 +51,7 @@ from ringwise.storage.walk import Walks
 
 NEW_BUCKETS_MAX = 64  # whose complete slots are known: 20 KB each
 JUDGED_BYTES = 4 * 1024 * 1024  # that a page of a scan reads from the disk
+_ONLY_BYTES = frozenset([bytes])
 
 
 class Records:
@@ -151,6 +152,8 @@ class Records:
         tables, has_older, note_before = self.tables, self._has_older, self._written_before.append
         others: list[int] = []
         records = list(records)
+        if not _ONLY_BYTES.issuperset(map(type, records)):
+            self._collection_bytes += sum(each.memory_size for each in records if isinstance(each, Indexed))
         unlisted = b"?" if has_older else b""  # the first is no base
         for position, rkey in enumerate(rkeys):
             table = tables[slots[position]]
@@ -162,6 +165,8 @@ class Records:
                     found = self._reads.read_now(slot, rkey, len(base) > CHECKSUM_BYTES)  # a delta needs it again
                 if type(found) is IndexedCollection and (state := after_own_delta(found, base, records[position])):
                     records[position] = state
+                    if found is not present:
+                        self._collection_bytes += state.memory_size
                 elif found is None or (
                     found[:CHECKSUM_BYTES] != base
                     # Without a record here, it is taken unless it is a delta, or a state that the owners vote on.
@@ -171,10 +176,7 @@ class Records:
                     continue
                 present = found
             note_before(present)
-            record = records[position]
-            if type(record) is not bytes and type(table.get(rkey)) is not type(record):
-                self._collection_bytes += memory_size_of(record)
-            table[rkey] = record
+            table[rkey] = records[position]
         if others:
             replaced = bytearray(b"\x01") * len(rkeys)
             for position in others:

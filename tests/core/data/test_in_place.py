@@ -202,6 +202,15 @@ def test_a_state_that_is_held_keeps_a_bounded_number_of_changes():
     assert notes <= 100 + in_place_map.CHANGES_MIN and set(held.values()) == {0}
 
 
+def test_a_long_chain_of_changes_is_freed_without_a_deep_stack():
+    held = newest = InPlaceMap(dict.fromkeys(range(100_000), 0))
+    for number in range(100_000):
+        newest = newest.set(number, 1)
+    assert held.get(99_999) == 0
+    del held
+    assert newest.get(99_999) == 1
+
+
 def test_a_thread_sees_one_state_while_changes_go_on():
     names = [b"%d" % each for each in range(50)]
     newest, wrong, reads = [(InPlaceMap(dict.fromkeys(names, 0)), 0)], [], []

@@ -6,8 +6,8 @@ All states share one dict, which has the entries of the newest. A change first n
        │              │              │
     {a: old} ─────▶ {b: old} ─────▶ end        the dict
 
-So whoever holds an earlier state pays for it: he looks into the dict, and then through the notes since. Python frees the notes
-before the oldest state that is held.
+So whoever holds an earlier state pays for it: a read looks into the dict, and then through the notes since. Python frees the
+notes before the oldest state that is held.
 
 Invariants
 * A note is linked before the dict changes, and is never altered. So any thread may read any state, without a lock.
@@ -90,7 +90,9 @@ class InPlaceMap(Mapping[bytes, V]):
         return value
 
     def __contains__(self, name: object) -> bool:
-        return self.get(name) is not None  # type: ignore[arg-type]
+        note = self._note
+        is_there = name in note.table.entries
+        return is_there if note.replaced is None else self.get(name) is not None  # type: ignore[arg-type]
 
     def __getitem__(self, name: bytes) -> V:
         value: V | None = self.get(name)

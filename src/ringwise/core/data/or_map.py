@@ -21,7 +21,7 @@ Fields expire as members of a set do.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, ItemsView, Iterator, Mapping, Sequence
 from fractions import Fraction
 from math import fsum, inf
 from struct import Struct
@@ -407,6 +407,10 @@ class LazyMapping(Mapping[bytes, V]):
 
     def __contains__(self, name: object) -> bool:
         return isinstance(name, bytes) and self._read(name) is not None
+
+    def items(self) -> ItemsView[bytes, V]:
+        read = self._read
+        return {name: value for name in self.fields.by_name if (value := read(name)) is not None}.items()
 
     def __len__(self) -> int:
         return self.fields.count

@@ -30,13 +30,21 @@ def sorted_in_runs(items: Iterable[T]) -> Iterator[T]:
     return iter(runs[0]) if len(runs) == 1 else merge(*runs)
 
 
+class _LongOrder(SortedList):  # type: ignore[misc]
+    def copy(self) -> _LongOrder:
+        """Its own method sorts all members again, which takes ten times as long."""
+        same = _LongOrder()
+        same._lists, same._maxes, same._len = list(map(list.copy, self._lists)), self._maxes.copy(), self._len
+        return same
+
+
 class _Scores(Table, gc=False):
     order: Any = None  # a list or a SortedList; None in a snapshot, until somebody needs it
 
     def in_order(self) -> Any:
         if self.order is None:
             members = sorted_in_runs(zip(self.entries.values(), self.entries, strict=True))
-            self.order = SortedList(members) if len(self.entries) > LIST_MAX else list(members)
+            self.order = _LongOrder(members) if len(self.entries) > LIST_MAX else list(members)
         return self.order
 
     def put(self, changes: Mapping[bytes, float | None]) -> None:
@@ -47,7 +55,7 @@ class _Scores(Table, gc=False):
         """HOT"""
         order = self.order or self.in_order()
         if old is None and type(order) is list and len(order) >= LIST_MAX:
-            order = self.order = SortedList(order)
+            order = self.order = _LongOrder(order)
         if type(order) is list:
             if old is not None:
                 del order[bisect_left(order, (old, name))]
