@@ -121,19 +121,21 @@ def test_a_value_that_was_set_is_read_in_place_and_gets_patches(expiry, monkeypa
     assert (client("GET k"), client("TTL k")) == ("a" * 99_999 + "bc", 100 if expiry else -1)
 
 
-def test_writers_at_all_nodes_lose_nothing_and_send_no_string(monkeypatch):
+@pytest.mark.parametrize("key", ["k", "{k}of-a-group"])
+def test_writers_at_all_nodes_lose_nothing_and_send_no_string(key, monkeypatch):
     """Their patches overtake each other, and readers meet owners that are ahead or behind."""
     cluster = Racing(4, seed=1)
-    cluster.client()(f"SETBIT k {8 * MEGABYTE} 1")
-    cluster.race(says("STRLEN k") for _ in cluster.nodes)
+    cluster.client()(f"SETBIT {key} {8 * MEGABYTE} 1")
+    cluster.race(says(f"STRLEN {key}") for _ in cluster.nodes)
     programs = [
-        says(*(f"SETBIT k {8 * at + client} 1;GETBIT k {8 * at + client}" for at in range(40))) for client in range(8)
+        says(*(f"SETBIT {key} {8 * at + client} 1;GETBIT {key} {8 * at + client}" for at in range(40)))
+        for client in range(8)
     ]
     history = []
     logged, sent, _ = Meter(cluster, monkeypatch).of(lambda: history.extend(cluster.race(programs)))
     assert {each.reply for each in history} == {1}
     assert logged + sent < MEGABYTE
-    assert {versions.value_of(stored(node), 0)[:41] for node in cluster.owners} == {b"\xff" * 40 + b"\0"}
+    assert {versions.value_of(stored(node, key.encode()), 0)[:41] for node in cluster.owners} == {b"\xff" * 40 + b"\0"}
 
 
 def change(model, rng):

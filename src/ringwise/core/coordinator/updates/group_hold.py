@@ -26,6 +26,7 @@ from ringwise.core.operations.group import Drafts, NeedsMore, Outcome, WideStep
 from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
 from ringwise.core.peers.messages import NodeId, encode_rows
 from ringwise.core.replica.shared_state import SharedState
+from ringwise.core.sink import NullSink
 from ringwise.core.slices import Later
 
 # Of one step, as many as a full MULTI can make, and of the steps before it in its hold. Together they fit into a frame.
@@ -48,6 +49,9 @@ class _Key(HeldKey):
         self.differs, self.all_answered = False, None
         self.is_compared = self.is_read = self.has_votes = False
         self.is_alike = True  # no read was needed
+        self.shared: bytes | None = (
+            None  # the checksum of a record that was brought to W owners; b"" if that has failed
+        )
         self.is_target = False  # of an operation that may change it
         self.others = b""  # what other owners have added
         self.local: bytes | None = None  # as the last run has found it; None: on disk
@@ -61,8 +65,9 @@ class _Key(HeldKey):
     @property
     def base(self) -> bytes:
         """Of its pending change. The patch of a large string is of use only if a majority has the state that it fits."""
-        is_lone = not self.is_alike and type(self._group.open(self.key, False).record) is LargeString
-        return UNKNOWN if is_lone else self.record[:CHECKSUM_BYTES]
+        checksum = self.record[:CHECKSUM_BYTES]
+        is_lone = not (self.is_alike or (checksum and self.shared == checksum))
+        return UNKNOWN if is_lone and type(self._group.open(self.key, False).record) is LargeString else checksum
 
     def fallback_counted(self, index: int) -> None:
         self._group.note_fallback()
@@ -86,6 +91,21 @@ class _Key(HeldKey):
             self.found(index, b"")
         else:
             self._group.failed(error)
+
+
+class _Sharing(NullSink):
+    """Brings the record of a key to W owners. If that fails, the pending change is the whole string."""
+
+    def __init__(self, group: GroupHold, held: _Key) -> None:
+        self._group, self._held, self._checksum = group, held, held.record[:CHECKSUM_BYTES]
+        held.shared = b""
+
+    def stored(self, index: int, record: bytes) -> None:
+        self._held.shared = self._checksum
+        self._group.ended()
+
+    def failed(self, index: int, error: Failure) -> None:
+        self._group.ended()
 
 
 class GroupHold(Drafts):
@@ -227,8 +247,20 @@ class GroupHold(Drafts):
             self._prepare([] if self._pending else [each for each in used if not each.is_compared], writes)
         elif unsure or self._wants_list:
             self._read(unsure)
+        elif self._agreement is not None and not self._pending and (lone := list(filter(self._is_to_share, used))):
+            self._open = 1 + len(lone)
+            for held in lone:
+                self._held.writes.confirm(held.key, held.record, held.level, _Sharing(self, held), 0, held.bucket)
+            self.ended()
         else:
             self._write(used)
+
+    def _is_to_share(self, held: _Key) -> bool:
+        """V3: owners that lack some patches of a large string get these first, so that the step needs only its own."""
+        if held.is_alike or held.shared is not None or type(held.record) is not LargeString:
+            return False
+        after = self._drafts[held.key].record
+        return after is not held.record and type(after) is LargeString
 
     def _may_change(self, held: _Key) -> bool:
         draft = self._drafts[held.key]
