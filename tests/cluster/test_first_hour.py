@@ -20,7 +20,7 @@ from .conftest import free_base
         ("docs/operate/resize.md", 8),
         ("docs/use/recipes.md", 24),
         ("docs/use/locks.md", 11),
-        ("docs/internals/pictures.md", 14),
+        ("docs/internals/pictures.md", 13),
     ],
 )
 def test_everything_goes_as_the_page_says(page: str, commands: int, tmp_path: Path) -> None:

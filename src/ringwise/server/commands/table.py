@@ -133,7 +133,7 @@ CONFIG = (
     _row("rewrite", 2, "admin loading stale", NO_KEYS, server_info.config_rewrite,
          "Refused: it needs a settings file; the settings of a node are options of `ringwise serve`"),
     _row("set", -4, "admin loading stale", NO_KEYS, server_info.config_set,
-         "Changes rw.multi, slowlog-log-slower-than or slowlog-max-len, on this node and until it ends"),
+         "Changes notify-keyspace-events for the cluster; or rw.multi or slowlog-* on this node, until it ends"),
 )
 FUNCTION = (
     _row("load", -3, "write noscript", NO_KEYS, functions.load, "Stores a library of functions on all nodes: [REPLACE] code"),
