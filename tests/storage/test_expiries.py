@@ -37,7 +37,7 @@ class Watched(Machine):
         return {each for each in ends if NOW_MS < each[0] < self.wall_ms - 1_300} - self.found.keys()
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in (2, 3))])
 def test_random_writes_flushes_and_collection(seed):
     rng, machine = random.Random(seed), Watched()
 
