@@ -8,6 +8,7 @@ from itertools import count
 import hiredis
 from tests.server.fake import request
 
+from ringwise.core.cluster.document import FORMAT
 from ringwise.sim.nemesis import Nemesis
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import Simulation
@@ -86,7 +87,7 @@ class World:
         self.machines, self.network = self.cluster.machines, self.cluster.network
         self.nemesis = Nemesis(self.cluster, self.rng, False, faults)
         self.numbers, self.clients, self.messages = count(), [], []
-        self.until(lambda: all(node.topology.format == 11 for node in self.cluster.nodes))
+        self.until(lambda: all(node.topology.format == FORMAT for node in self.cluster.nodes))
 
     def run(self, duration_ms):
         self.scheduler.run(self.scheduler.now_ms + duration_ms)
