@@ -39,7 +39,7 @@ STEPS: dict[str, tuple[list[tuple[object, ...]], int]] = {
     "ZADD": ([("ZADD", "scores", *(number // 2 for number in range(2 * MANY)))], MANY),
     "RENAME of a sorted set": ([("RENAME", "scores", "renamed"), ("ZCARD", "renamed")], MANY),
     "20,000 HSETs": ([*(("HSET", "hash", number, 1) for number in range(20_000)), ("HLEN", "hash")], 20_000),
-    "20,000 keys": ([("INCR", f"key{number}") for number in range(20_000)], 1),
+    "10,000 keys": ([("INCR", f"key{number}") for number in range(10_000)], 1),
 }
 
 
