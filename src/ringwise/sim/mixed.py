@@ -28,6 +28,7 @@ from ringwise.sim.races import GROUPED, RACE_MS, STRUCK_MS, Races
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import INDEXED_BYTES_MIN, READ_ATTEMPTS, READ_PAUSE_MS, Report, Simulation
 from ringwise.sim.small_ring import replaced, small_ring
+from ringwise.sim.streams import Streams
 from ringwise.storage import memory
 
 KEYS = 120
@@ -82,6 +83,7 @@ class MixedSimulation(Simulation):
         )  # in the races
         keeping = [name for name in self._buckets if name != MEMORY] + [GROUPED] * self._grouped
         self._races = Races(self.cluster, random.Random(-seed), keeping, self._ordered)
+        self._streams = Streams(self.cluster, random.Random(f"streams {seed}"), keeping[-1]) if seed % 5 < 2 else None
 
     def run(self) -> None:
         indexed_bytes = self._rng.choice((INDEXED_BYTES_MIN, indexed_collection.INDEX_FROM_BYTES_DEFAULT))
@@ -96,13 +98,14 @@ class MixedSimulation(Simulation):
             self._work()
             self._settle()
             before = list(self.history.operations)
-            operations = [each for each in before if each.kind != "race"]
+            operations = [each for each in before if each.kind not in ("race", "log")]
             self._acknowledged = sum(operation.outcome == "ok" for operation in before)
             self.violations += self._read_and_check(self.cluster, operations)
             self.history.operations = before
             if self._backups is not None:
                 self._check_restore(self._backups)
             self._check_races(has_faults=True)
+            self.violations += self._streams.check() if self._streams else []
             self._race()
 
     def _prepare(self) -> None:
@@ -125,6 +128,8 @@ class MixedSimulation(Simulation):
         for number in range(KEYS):
             at_ms = rng.uniform(scheduler.now_ms, from_ms if number % 2 else until_ms)
             self._keys.append(plan_key(cluster, rng, rng.choice(self._buckets), number, at_ms, until_ms + AFTER_MS))
+        if self._streams:
+            self._streams.plan(until_ms)
         nemesis = Nemesis(cluster, rng, self.scenario.power, self.scenario.faults)
         nemesis.plan(from_ms, until_ms - AFTER_MS, faults_min=2, faults_max=4)
         for at_ms in (scheduler.now_ms, rng.uniform(from_ms, until_ms - STRUCK_MS), until_ms + AFTER_MS - STRUCK_MS):
@@ -183,7 +188,7 @@ class MixedSimulation(Simulation):
         saved = [
             replace(each, outcome="unknown") if each.outcome == "ok" and each.ended_ms >= backups.began_ms else each
             for each in self.history.operations
-            if each.began_ms <= backups.ended_ms and each.kind != "race" and may_have_written(each)
+            if each.began_ms <= backups.ended_ms and each.kind not in ("race", "log") and may_have_written(each)
         ]
         self.violations += [replace(each, check="restored") for each in self._read_and_check(new.cluster, saved)]
         self.violations += new.violations
@@ -228,6 +233,7 @@ class MixedSimulation(Simulation):
             "one down": self._has_one_down,
             "skew": self._skew_ms,
             "backup": self._backups,
+            "streams": self._streams,
         }
         names = [str(self.scenario).strip(), *self._buckets[1:], *(name for name, on in features.items() if on)]
         return replace(super().report(), scenario=", ".join(names))

@@ -26,6 +26,7 @@ Types and buckets:
 Mixed histories:
 
     last, partial         a key shows its last acknowledged write (`last_write`)
+    entry, delivered, pending     a stream loses no entry, and its group misses none (`streams`)
     restored              the same in a cluster that was restored from a backup
     serial                racing steps on a key or a group fit one order (`serial_order`)
 

@@ -1,0 +1,33 @@
+"""Mixed histories find a stream that loses an entry, and a group that misses one."""
+
+import pytest
+
+from ringwise.core.data import or_stream
+from ringwise.core.operations import stream_groups, streams
+from ringwise.sim.mixed import MixedSimulation, run_mixed
+
+
+def twins_are_one_row(patch):
+    patch.setattr(streams, "tag_of", lambda *_: b"the same")
+
+
+def a_group_goes_on_behind_its_last_id(patch):
+    patch.setattr(or_stream.Stream, "undelivered", lambda self, group: self.after(group.last))
+
+
+def a_delivery_is_not_noted(patch):
+    patch.setattr(stream_groups._Visit, "give", lambda *_: None)
+
+
+@pytest.mark.parametrize(
+    ("fault", "check"),
+    [
+        pytest.param(twins_are_one_row, "entry", marks=pytest.mark.long),
+        pytest.param(a_group_goes_on_behind_its_last_id, "delivered", marks=pytest.mark.long),
+        (a_delivery_is_not_noted, "pending"),
+    ],
+)
+def test_random_seeds_find_a_planted_fault(fault, check, monkeypatch):
+    fault(monkeypatch)
+    seeds = (seed for seed in range(1, 300) if "streams" in MixedSimulation(seed).report().scenario)
+    assert any(each.startswith(check) for seed in seeds for each in run_mixed(seed).violations)
