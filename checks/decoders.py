@@ -70,7 +70,7 @@ from ringwise.core.operations import stream_groups, streams
 from ringwise.core.operations.draft import Draft
 from ringwise.core.peers import messages
 from ringwise.core.repair.hash_responder import unpack_slots
-from ringwise.core.replica import restore
+from ringwise.core.replica import restore, step_rows
 from ringwise.runtime.datagram_encryption import DatagramCipher
 from ringwise.runtime.peer_authentication import NotAMember, PasswordAuthenticator
 from ringwise.runtime.settings import StartError
@@ -621,6 +621,12 @@ def peer_frame() -> Decoder:
 
     samples = list(map(messages.encode, _examples(messages.Message)))
     return Decoder(samples, decode, (FrameDamaged, Dropped), True, lambda data: frame(data[8:]))
+
+
+@covers("core/replica/step_rows.py")
+def vote_on_a_step() -> Decoder:
+    row = step_rows.encode_row(step_rows.StoredStep(7, 0, 2, 3, BALLOT, CHUNKS[0]))
+    return Decoder([row], step_rows.decode_row, IN_MESSAGE)
 
 
 @covers("core/peers/messages.py")

@@ -117,6 +117,8 @@ class StepAcceptor(NodeProtocol):
             self.when_loaded(partial(self.receive, link, message))
             return
         self._shared.requests += 1
+        if isinstance(message, AcceptStep) and message.changes and not message.is_chosen:
+            messages.decode_chunk(message.changes)  # bad bytes close the link now, and do not wait in the log
         vote = self.vote(link.peer, message)
         if isinstance(message, AcceptStep) and message.is_chosen and not vote.refused:
             self._replica.write(link, Write(message.id, message.epoch, message.stamp, message.changes))
@@ -216,7 +218,7 @@ class StepAcceptor(NodeProtocol):
             self.when_loaded(partial(self.receive_settled, link, message))
             return
         for name, slot, scope, ballot in message.steps:
-            if name[:BUCKET_BYTES] in self._live:
+            if name[:BUCKET_BYTES] in self._live and self._topology.stores(self._peers.me, slot):
                 group = self.settle(name, slot, scope, ballot)
                 if message.id and (group.is_row_old or (message.hands_over and not group.row)):
                     self._log(name, group)
