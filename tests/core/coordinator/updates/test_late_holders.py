@@ -63,3 +63,43 @@ def test_owners_forget_a_group_only_when_all_know_its_last_step():
     assert remembered() == (2, 2)
     scene.command("heal")
     scene.until(lambda: remembered() == (0, 0))
+
+
+@pytest.mark.parametrize(
+    ("first", "change", "read", "shown"),
+    [
+        ("SADD {k}a " + " ".join(f"member{at}" for at in range(500)), "SREM {k}a member7", "SCARD {k}a", "499"),
+        ("SETRANGE {k}a 5000 x", "SETRANGE {k}a 1 y", "GETRANGE {k}a 1 1", "y"),
+        ("SET {k}a 1", "DEL {k}a", "EXISTS {k}a", "0"),
+    ],
+    ids=["delta", "patch", "tombstone"],
+)
+def test_another_node_finishes_each_form_of_change(first, change, read, shown):
+    scene = Scene(3, FAST)
+    scene.command("a>", first)
+    scene.command("drop", "c>*", "AcceptStep")
+    assert scene.command("c>", f"MULTI; {change}; SET {{k}}b 1; EXEC") == []
+    assert scene.command("cut", "c") == ["c< -UNKNOWN"]
+    scene.command("crash", "b")
+    scene.command("heal", "ac>ac")
+    assert scene.command("a>", f"MULTI; {read}; GET {{k}}b; EXEC") == [f"a< [{shown}, 1]"]
+
+
+def test_a_blocked_pop_that_was_dropped_does_not_deliver_its_element():
+    scene = Scene(3, FAST)
+    scene.command("a>", "RPUSH {k}q x y")
+    scene.command("drop", "c>*", "AcceptStep")
+    scene.command("c>", "BLPOP {k}q 0")
+    assert scene.command("cut", "c") == []
+    assert scene.command("a>", "LPOP {k}q") == ["a< x"]
+    assert scene.command("heal") + scene.command("tick", "500") == ["c< -UNKNOWN"]
+
+
+def test_a_grouped_bucket_is_read_while_all_logs_have_failed():
+    scene = Scene(3, FAST)
+    scene.command("a>", "RW.BUCKET SET 1 GROUPED yes")
+    scene.command("a>", "SELECT 1; SET n 1")
+    for name in "abc":
+        scene.command("disk", name, "failed")
+    scene.command("tick", "1100")
+    assert scene.command("b>", "SELECT 1; GET n") == ["b< 1"]

@@ -150,7 +150,7 @@ class Agreement:
         if self._ballot == NO_BALLOT:
             self._ballot = acceptor.new_ballot()
         settled = group.settled if (group := acceptor.groups.get(hold.rkey)) else NO_BALLOT
-        head = 0, 0, hold.slot, hold.level.read_scope, hold.rkey, self._ballot, hold.bucket.grouped
+        head = 0, 0, hold.slot, hold.level.read_scope, hold.rkey, self._ballot, hold.keeps
         poll = _Round(self, PrepareStep(*head, settled, rkeys, checksums, only_reads))
         if not hold.owners and not poll.replicas.is_majority([self._me, *self._shared.peers.up(poll.replicas.writers)]):
             poll.close()
@@ -163,7 +163,7 @@ class Agreement:
     def accept(self, changes: bytes, may_be_stored: bool = False) -> None:
         """`may_be_stored`: the other owners have the records from which the changes were made."""
         hold = self.hold
-        head = 0, 0, hold.slot, hold.level.read_scope, hold.rkey, self._ballot, hold.bucket.grouped
+        head = 0, 0, hold.slot, hold.level.read_scope, hold.rkey, self._ballot, hold.keeps
         poll = _Round(self, AcceptStep(*head, self._shared.clock.last, changes))
         others = [owner for owner in poll.replicas.writers if owner != self._me and poll.replicas.has_vote(owner)]
         if may_be_stored and all(poll.replicas.is_majority((self._me, owner)) for owner in others):
