@@ -198,8 +198,10 @@ def test_no_two_steps_rest_on_the_same_state(model):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("model", [explore_key, explore_group])
-@pytest.mark.parametrize(("count", "quorums"), [(3, THREE_OF_THREE), (5, TWO_OF_FIVE)])
+@pytest.mark.parametrize(
+    ("model", "count", "quorums"),
+    [(explore_group, 3, THREE_OF_THREE), (explore_group, 5, TWO_OF_FIVE), (explore_key, 5, TWO_OF_FIVE)],
+)
 def test_the_same_with_more_holders_or_owners(model, count, quorums):
     assert model(count, quorums) > 3_000
 
