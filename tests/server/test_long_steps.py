@@ -220,3 +220,15 @@ def test_a_long_step_whose_key_is_set_again_and_again_does_not_keep_its_group_fo
     setter.start(set_again())
     assert cluster.finish([long])[0].reply.startswith("-TRYAGAIN")
     assert cluster.client()("GET {k}b") is None
+
+
+def test_a_script_moves_2000_due_jobs():
+    cluster = Sliced("grouped", 3)
+    jobs = [f"job{number}" for number in range(2_000)]
+    cluster.ask("ZADD delayed " + " ".join(f"{at} {job}" for at, job in enumerate(jobs)))
+    text = """
+        local due = redis.call('zrangebyscore', KEYS[1], '-inf', ARGV[1])
+        for _, job in ipairs(due) do redis.call('zrem', KEYS[1], job) redis.call('rpush', KEYS[2], job) end
+        return #due"""
+    assert cluster.ask(script(text, "2 delayed ready 9999")) == len(jobs)
+    assert (cluster.ask("LRANGE ready 0 -1"), cluster.ask("EXISTS delayed")) == (jobs, 0)

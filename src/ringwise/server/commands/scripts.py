@@ -49,7 +49,7 @@ def run_script(
         if is_read_only and b"no-writes" not in flags:
             raise CommandError("ERR Can not execute a script with write flag using *_ro command.")
         is_read_only = b"no-writes" in flags
-    if (limit_ms := node.config.script_ms_max) > UNRENEWED_MS_MAX and not document_of(node).is_upgraded:
+    if (limit_ms := node.config.script_ms_max) > UNRENEWED_MS_MAX and not node.topology.is_upgraded:
         limit_ms = UNRENEWED_MS
     lua, mark = interpreter(), view.begin_script()
     calls, seed = ScriptCalls(view, not is_read_only, lua.hold), node.rng.getrandbits(31)
