@@ -1,6 +1,6 @@
-"""Celery and dramatiq, unmodified, on a grouped bucket: each task runs once, and what happens to the tasks when nodes are killed.
+"""Celery, dramatiq, RQ and BullMQ, unmodified, on a grouped bucket: each task runs once, and none is lost when nodes fail.
 
-    python -m checks.task_queues [--tasks 10000] [--only celery] [--kills 1] [--redis]
+    python -m checks.task_queues [--tasks 10000] [--only celery] [--kills 1] [--pause] [--redis]
 
 Two workers are connected to different nodes, and the sender to that of the second worker. Each task appends its number to a file,
 so the count does not rest on the cluster. In the run with faults, nodes get SIGKILL and are started again:
@@ -9,6 +9,7 @@ so the count does not rest on the cluster. In the run with faults, nodes get SIG
 2. Once the first half has run, the node of the first worker (`--kills` times). No task may be lost here either. But
    Celery takes a task with BRPOP, and notes it with a second command. If the kill falls between them, this check fails.
 
+With `--pause`, they get SIGSTOP and SIGCONT instead.
 `--redis` shows the same for Redis: it runs the second part on a redis-server that syncs each write, with one worker.
 """
 
@@ -31,17 +32,21 @@ from harness import report, servers
 from harness.servers import BenchmarkError, Process
 from harness.trials import Parser, Trial
 
+from checks import libraries
+
 APPS = Path(__file__).resolve().with_name("task_queue_apps")
 LIBRARIES = APPS.parents[1] / "build" / "task-queues"
-PACKAGES = "celery[redis]==5.5.3", "dramatiq==1.18.0"
+PACKAGES = "celery[redis]==5.5.3", "dramatiq==1.18.0", "rq==3.1.0"
 WORKERS = {
     "celery": "celery -A celery_app worker --concurrency 1 --without-gossip --without-mingle --hostname worker{number}",
     "dramatiq": "dramatiq dramatiq_app --processes 1 --threads 4",
+    "rq": "rq_app",
+    "bullmq": "bullmq_app",
 }
 # Until the unfinished tasks of a worker go back into the queue: with faults, and without.
 ABANDONED_S, NEVER_S = 5, 3_600
 DOWN_S = ABANDONED_S + 1.0
-SILENT_S_MAX = 45.0  # without a new task
+SILENT_S_MAX = 90.0  # without a new task; RQ needs more than a minute to find an abandoned one
 REPEATS_S = 2.0  # after the last task, so that a repetition would be counted
 
 
@@ -65,6 +70,13 @@ class Server(NamedTuple):
         self.start()
         servers.until(partial(servers.answers, self.port), "the killed server answers")
 
+    def pause(self) -> None:
+        os.kill(pid := servers.pids_listening([self.port])[0], signal.SIGSTOP)
+        try:
+            time.sleep(DOWN_S)
+        finally:
+            os.kill(pid, signal.SIGCONT)
+
 
 def _ringwise(stack: ExitStack, directory: Path) -> list[Server]:
     """In the order of their ids."""
@@ -87,22 +99,19 @@ def _redis(stack: ExitStack, directory: Path) -> list[Server]:
 class Run:
     """The programs of one library on some servers. Its methods raise BenchmarkError if one of them fails."""
 
-    def __init__(self, trial: Trial, tasks: int, abandoned_s: int) -> None:
-        self._trial, self._tasks = trial, tasks
+    def __init__(self, trial: Trial, tasks: int, abandoned_s: int, pauses: bool) -> None:
+        self._trial, self._tasks, self._pauses = trial, tasks, pauses
         self._file = trial.directory / "runs"
         self._file.touch()
         self._settings = f"RUNS={self._file}", f"ABANDONED_S={abandoned_s}", f"PYTHONPATH={APPS}{os.pathsep}{LIBRARIES}"
         self._programs: list[Process] = []
 
     def start(self, name: str, server: Server, words: str) -> Process:
-        line = [
-            "env",
-            f"BROKER=redis://127.0.0.1:{server.port}/1",
-            *self._settings,
-            sys.executable,
-            "-m",
-            *words.split(),
-        ]
+        first, *rest = words.split()
+        command = [sys.executable, "-m", first]
+        if (script := APPS / f"{first}.js").exists():
+            command = [f"NODE_PATH={libraries.install('node') / 'node_modules'}", "node", str(script)]
+        line = ["env", f"BROKER=redis://127.0.0.1:{server.port}/1", *self._settings, *command, *rest]
         self._programs.append(program := Process(line, self._trial.directory / f"{name}.log"))
         self._trial.callback(_end, program)
         return program
@@ -128,8 +137,8 @@ class Run:
         if is_reached := self.wait_for(lambda counts: len(counts) >= done):
             if (done := len(self.counts())) == self._tasks:
                 raise BenchmarkError(f"all tasks have run before {whose} was killed; send more with --tasks")
-            report.say(f"{whose} is killed after {done:,} tasks")
-            server.kill()
+            report.say(f"{whose} is {'paused' if self._pauses else 'killed'} after {done:,} tasks")
+            (server.pause if self._pauses else server.kill)()
         return is_reached
 
 
@@ -139,11 +148,11 @@ def _end(program: Process) -> None:
         program.popen.wait()
 
 
-def run(trial: Trial, library: str, tasks: int, kills: int, on_redis: bool) -> tuple[Counter[int], int]:
+def run(trial: Trial, library: str, tasks: int, kills: int, on_redis: bool, pauses: bool) -> tuple[Counter[int], int]:
     """How often each task has run, and how often the server of a worker was killed."""
     all_servers = (_redis if on_redis else _ringwise)(trial, trial.directory / "servers")
     used = all_servers[-2:]
-    programs = Run(trial, tasks, ABANDONED_S if kills else NEVER_S)
+    programs = Run(trial, tasks, ABANDONED_S if kills else NEVER_S, pauses)
     for at, server in enumerate(used):
         programs.start(f"worker{at}", server, WORKERS[library].format(number=at))
     sender = programs.start("sender", used[-1], f"{library}_app {tasks}")
@@ -161,19 +170,20 @@ def run(trial: Trial, library: str, tasks: int, kills: int, on_redis: bool) -> t
     return programs.counts(), killed
 
 
-def check(trial: Trial, tasks: int, only: str | None, kills: int, redis: bool) -> None:
+def check(trial: Trial, tasks: int, only: str | None, kills: int, redis: bool, pause: bool) -> None:
     install()
     rows = []
-    for library, faults in product([only] if only else WORKERS, [kills] if redis else sorted({0, kills})):
-        cluster = "Redis, killed" if redis else "nodes killed" if faults else "healthy"
+    for library, faults in product([only] if only else WORKERS, [kills] if redis or pause else sorted({0, kills})):
+        fault = "paused" if pause else "killed"
+        cluster = f"Redis, {fault}" if redis else f"nodes {fault}" if faults else "healthy"
         with trial.part(f"{library}, {cluster}") as part:
-            runs, killed = run(part, library, tasks, faults, redis)
+            runs, killed = run(part, library, tasks, faults, redis, pause)
             lost, repeats = tasks - len(runs), runs.total() - len(runs)
             part.expect(not lost, f"{lost:,} tasks are lost")
             part.expect(faults or not repeats, f"{repeats:,} tasks were repeated without a fault")
         rows.append([library, cluster, tasks, killed, lost, repeats])
         report.say(f"{library}, {cluster}: {lost:,} lost, {repeats:,} repeats")
-    trial.table("Tasks", ("library", "cluster", "tasks", "kills under a worker", "lost", "repeats"), rows, 2)
+    trial.table("Tasks", ("library", "cluster", "tasks", "faults under a worker", "lost", "repeats"), rows, 2)
 
 
 if __name__ == "__main__":
@@ -181,5 +191,6 @@ if __name__ == "__main__":
     parser.add_argument("--tasks", type=int, default=10_000)
     parser.add_argument("--only", choices=WORKERS)
     parser.add_argument("--kills", type=int, default=1, help="of the node of a worker; 0: only the healthy run")
+    parser.add_argument("--pause", action="store_true", help="pause nodes in the place of killing them")
     parser.add_argument("--redis", action="store_true", help="kill a redis-server in the place of the cluster")
     parser.run(check)
