@@ -257,6 +257,10 @@ def test_a_script_gets_an_error_for_a_subcommand_with_too_many_arguments():
     assert "Wrong number of args" in Racing().client()("EVAL return(redis.call('xgroup','destroy','k','g','x')) 1 k")
 
 
+def test_help_takes_no_arguments():
+    assert Client()("XINFO HELP x") == "ERR wrong number of arguments for 'xinfo|help' command"
+
+
 def test_a_full_stream_takes_entries_that_replace_others_and_can_be_read():
     client, value = Client(), b"x" * 1_000_000
     replies = [client(f"XADD k {at} f", value) for at in range(1, 35)]

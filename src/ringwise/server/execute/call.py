@@ -242,9 +242,7 @@ def with_subcommands(name: str, subcommands: tuple[Command, ...]) -> Handler:
 
 def subcommand_of(name: str, table: CommandTable, arguments: Request) -> Command:
     """The subcommand that a command line names; raises CommandError if there is none, or its number of arguments is wrong."""
-    if arguments[1].lower() == b"help" and len(arguments) == 2:
-        return _help(name, table)
-    subcommand = table.find(arguments[1])
+    subcommand = _help(name, table) if arguments[1].lower() == b"help" else table.find(arguments[1])
     if subcommand is None:
         raise CommandError(unknown_subcommand(name, arguments[1]))
     if not subcommand.accepts(len(arguments)):
