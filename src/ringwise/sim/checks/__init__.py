@@ -45,4 +45,45 @@ The cluster, mostly when all faults are over:
     filled                a node whose disk was lost gets its data back (`bootstrap`)
     linearizable          one order explains all replies about a linearizable key (`linearizability`)
     exception             no node raises one
+
+What the checks let pass, but for those of mixed histories (`last_write`):
+
+* A write with W = 1 counts as unknown if a disk was emptied later, a member was removed, or a record of its key was damaged.
+  Reason: its only copy may be destroyed.
+* Only one machine of a history loses data, and power fails only with `batch`. Reason: no node can restore what all have lost;
+  `periodic` acknowledges before it syncs.
+* A flush may remove a write that began before the flush ended; a later one, too, if no majority of the owners acknowledged
+  it. Reason: a node that has not heard of the flush writes to the old incarnation (T5). That write is concurrent with the
+  flush, and counts as earlier whatever the clocks say.
+* A flush with an unknown outcome may take effect until a later one does. A read of less than a majority may show a flushed
+  value. Reason: Paxos may finish the flush later, and a minority may not know it.
+* A read, scan, update or `SET` need not see an earlier write if their quorums need not meet. The last read has to see all.
+  Reason: R + W ≤ N, a fallback node counted, or they were in different data centres (R2, R10).
+* If members change, only majorities meet. If N changes, `all` counts as a majority, and numbers count for nothing. Reason:
+  earlier and later owners share no more (T4).
+* `copies`, `placed`, `votes`, `moved` and `filled` skip writes for which a fallback node counted; the last three also those
+  with W = 1. Reason: they are about quorums of owners. `lost` checks these writes.
+* `moved` and `filled` skip flushed buckets and damaged keys; `votes` skips writes during which the move took a step. Reason:
+  the owners that must have the write are not certain. `lost` checks these writes.
+* If the tombstone of a `DEL` cannot be told from others, any tombstone from its time on counts. Reason: unlike a value, it
+  does not name its command.
+* Collected tombstones count as seen, and may be missing. Reason: all owners had them (V8).
+* A blind write may be stored twice, and so may an increment of a session. Reason: it is sent to a second owner if the first
+  one dies (R1), or repeated by its client (V9).
+* A version that replaced a `SET` before the reply counts in its place. Reason: the two are concurrent (V5).
+* The order of a pipeline is not checked in the first two seconds, or while frames are reordered. A read may show a later
+  write if another client uses the key, or a merge function runs. Reason: the cluster still forms; TCP keeps the order; a
+  repair or a merge may bring the write (B1).
+* A member may be missing once a removal was sent, unless that was refused. Reason: the removal may have taken effect.
+* A HyperLogLog may have registers that are too great. Reason: other elements may have set them.
+* Expiries may be off by the difference of the clocks. The last read of a bucket with a time to live may be empty, and keys
+  with a short expiry are only checked to be collected. Reason: each node judges by its own clock. Mixed histories check short
+  expiries.
+* A linearizable value may expire at any time after its expiry. Reason: it expires by an agreed change (V10).
+* Siblings may stay after a merge function has failed. Reason: it is not called again at once.
+* Hints alone must make owners equal only if no node crashed and no hint was dropped. Repair must find nothing only if no
+  frame was lost. Reason: repair brings what a coordinator forgot (R5).
+* A running node may be called dead within 12 s of a fault. Reason: the suspicion may come from the fault (R6).
+* A tenth of the histories may have too few acknowledged operations to count. They are checked all the same. Reason: faults
+  are random.
 """

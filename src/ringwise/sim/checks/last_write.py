@@ -5,7 +5,37 @@
 
 The *parts* of a key are the value of a string, the fields of a hash, the members of a set, the elements of a list, the
 entries of a stream, and the increments of a counter, each of which adds a bit of its own.
-docs/internals/testing.md lists what this check lets pass.
+
+What this check, and that of races (serial_order.py), let pass:
+
+* Either of two writes may win if they overlap, or are closer than the skew of the clocks (0 or 300 ms). Reason: only clocks
+  can order writes that have not seen each other.
+* `SET NX`, `SET XX`, `EXPIRE`, `HDEL` and `SREM` that reply nil or 0 are no writes. `DEL` always is one. Reason: the reply
+  says that nothing was done.
+* If a field was written twice, it may survive an `HDEL`, also with the earlier value if two nodes wrote them. If a key was
+  written twice, it may survive a `PEXPIRE`. Reason: these commands act on the writes that they find (V9, V10), and their
+  reply does not tell which.
+* A value with a short expiry and a later long one may be there or not. Reason: the second expiry may have found another
+  value.
+* A counter may go on past a `DEL` that replied 0, if a later increment has added to it. Reason: the key shows the sum that
+  the last client was told (V5).
+* An increment may be missing if its reply shows that it missed an earlier `SET`, `DEL` or expiry. Reason: it was added to the
+  value that these replace, so it is concurrent with them, and counts as earlier whatever the clocks say (V9).
+* A key of a `memory` bucket may be absent, or lack all writes before some moment. Reason: it may have been evicted, and begun
+  anew (S7).
+* A write that ends after a backup has begun may be in it or not. Reason: the snapshots are made one after another (S8).
+* Under faults, only `GETSET` and its kin, `SET`, `INCR` and `RPOP` race on a key outside a group. Reason: the write of a late
+  update merges (R11). Only for these is that the same as running late.
+* Races avoid `memory` buckets, and use one data centre at the default level. `EXEC` after `WATCH` may always reply nil.
+  Reason: updates are ordered only among the owners that their level counts, and while these keep the key (R11).
+* No `DEL` races with a plain `SET`. Reason: it has the stamp of the clock (V5). So it may remove a `SET` that is under way,
+  and still reply 0.
+* Plain `SET`s overlap steps on only one key of a group. Reason: a `SET` reserves nothing, so a step may see a later one of
+  another key, and miss this one.
+* A list may lack one element for each pop with an unknown outcome, but none behind a remaining element of the same push.
+  Reason: the pop may have taken it, and its reply is lost.
+* Outside races, reads before the end are not checked. Reason: with fallback nodes or several data centres, they may be old
+  (R2, R10).
 """
 
 from collections.abc import Iterator, Sequence
