@@ -484,13 +484,14 @@ def field_increment_written_as_a_sum(patch: Patch) -> None:
 
     def put(draft, bytes_max, field, amount, *_):
         shown = (versions.fields(draft.record, draft.wall_ms) or {}).get(field, b"0")
-        OPERATIONS["hash_set"](draft, bytes_max, field, b"%d" % (int(shown) + int(amount)))
+        OPERATIONS["hash_set"](draft, bytes_max, field, total := b"%d" % (int(shown) + int(amount)))
+        return total
 
     replace_operation(patch, "hash_increment", put)
 
 
 def contributions_of_others_replaced(patch: Patch) -> None:
-    """V9: a contribution includes those of others, so their next contributions count twice."""
+    """V9: a contribution replaces those of others, too, so their amounts are lost."""
     patch.setattr(Field, "of_actor", lambda self, _actor: self.counted)
 
 
