@@ -52,6 +52,9 @@ class Changes(Cluster):
         heard = Heard()
         self.nodes[number].update(b"k", operation, arguments, level, heard, 0)
         self.run()
+        for _ in range(20):  # the fence of an update may ask the owners again in a later tick (R11)
+            if not heard.outcomes:
+                self.pass_time(10)
         assert heard.outcomes[0][0] == "updated", heard.outcomes
 
     def change(self, number: int, adds: bool, level: Level) -> None:

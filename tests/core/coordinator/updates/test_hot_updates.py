@@ -201,6 +201,8 @@ def test_changes_that_do_not_fit_into_one_frame_are_not_coalesced(chunks: list[i
         member = b"%d" % index + bytes(big)
         cluster.nodes[0].update(b"s", "set_add", (1 << 30, member), QUORUM, heard, index)
     cluster.run()
+    for _ in range(10):  # workers index the large records
+        cluster.pass_time(10)
     assert [outcome for outcome, _ in replies(heard)] == ["updated"] * 12
     assert checksums(cluster, 0) == checksums(cluster, 1) == checksums(cluster, 2)
     assert fits(cluster, chunks)
