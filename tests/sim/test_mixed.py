@@ -39,6 +39,11 @@ def a_step_uses_a_grant_from_before_its_arrival(patch):
     patch.setattr(Claim, "note_arrival", lambda _self: None)
 
 
+def an_update_has_the_stamp_of_the_clock(patch):
+    draft_of = HeldKeys.draft_of
+    patch.setattr(HeldKeys, "draft_of", lambda *given: draft_of(*given[:-1], is_exact=False))
+
+
 def a_transaction_is_a_batch(patch):
     patch.setattr(OneStep, "run", lambda *_: False)
 
@@ -62,6 +67,7 @@ def a_restore_takes_one_copy(patch):
         (a_cache_that_missed_writes_keeps_its_keys, "memory, 3 hints", "last: memory"),
         (a_key_is_released_before_its_update, "nodes", "serial"),
         (a_step_uses_a_grant_from_before_its_arrival, "nodes", "serial"),
+        (an_update_has_the_stamp_of_the_clock, "nodes", "serial"),
         pytest.param(a_transaction_is_a_batch, "grouped", "serial", marks=pytest.mark.long),
         pytest.param(a_step_trusts_its_own_copies, "grouped", "serial", marks=pytest.mark.long),
         pytest.param(a_restore_takes_one_copy, "backup", "restored", marks=pytest.mark.long),

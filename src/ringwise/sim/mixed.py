@@ -24,7 +24,7 @@ from ringwise.sim.machine import Machine
 from ringwise.sim.member_changes import MemberChanges
 from ringwise.sim.mixed_workload import EXPIRY_MS_MAX, READS, Pipeline, plan_key
 from ringwise.sim.nemesis import Nemesis
-from ringwise.sim.races import GROUPED, RACE_MS, STRUCK_MS, Races
+from ringwise.sim.races import GROUPED, LEAD_MS, RACE_MS, STRUCK_MS, Races
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import INDEXED_BYTES_MIN, READ_ATTEMPTS, READ_PAUSE_MS, Report, Simulation
 from ringwise.sim.small_ring import replaced, small_ring
@@ -33,7 +33,8 @@ from ringwise.storage import memory
 
 KEYS = 120
 RACES, GROUP_RACES = 16, 6  # without faults
-STRIKES = "pause", "pause", "pause", "crash", "cut", "mute"  # faults that hit a race
+STRIKES = "pause", "pause", "pause", "crash", "crash", "cut", "split", "mute"  # faults that hit a race
+RACE_STRIKES = 10  # in a history of races only
 SEQUENCES = 8  # keys with plain SETs between their updates
 CALM_MS = 500.0  # before the first fault. Half of the keys begin in it
 FAULTS_MS = 8_000.0
@@ -95,18 +96,21 @@ class MixedSimulation(Simulation):
             replaced(memory, "ENTRY_BYTES", 100_000 if self._evicts else memory.ENTRY_BYTES),  # room for ten keys
         ):
             self._prepare()
-            self._work()
-            self._settle()
-            before = list(self.history.operations)
-            operations = [each for each in before if each.kind not in ("race", "log")]
-            self._acknowledged = sum(operation.outcome == "ok" for operation in before)
-            self.violations += self._read_and_check(self.cluster, operations)
-            self.history.operations = before
-            if self._backups is not None:
-                self._check_restore(self._backups)
-            self._check_races(has_faults=True)
-            self.violations += self._streams.check() if self._streams else []
-            self._race()
+            self._run()
+
+    def _run(self) -> None:
+        self._work()
+        self._settle()
+        before = list(self.history.operations)
+        self._acknowledged = sum(operation.outcome == "ok" for operation in before)
+        operations = [each for each in before if each.kind not in ("race", "log")]
+        self.violations += self._read_and_check(self.cluster, operations)
+        self.history.operations = before
+        if self._backups is not None:
+            self._check_restore(self._backups)
+        self._check_races(has_faults=True)
+        self.violations += self._streams.check() if self._streams else []
+        self._race()
 
     def _prepare(self) -> None:
         rng = self._rng
@@ -132,7 +136,7 @@ class MixedSimulation(Simulation):
             self._streams.plan(until_ms)
         nemesis = Nemesis(cluster, rng, self.scenario.power, self.scenario.faults)
         nemesis.plan(from_ms, until_ms - AFTER_MS, faults_min=2, faults_max=4)
-        for at_ms in (scheduler.now_ms, rng.uniform(from_ms, until_ms - STRUCK_MS), until_ms + AFTER_MS - STRUCK_MS):
+        for at_ms in (from_ms - LEAD_MS, rng.uniform(from_ms, until_ms - STRUCK_MS), until_ms + AFTER_MS - STRUCK_MS):
             scheduler.at(at_ms, self._races.strike, nemesis, STRIKES, "strong")
         changes = MemberChanges(cluster, rng, nemesis.losing)
         for _ in range(rng.randint(1, 2) * self.scenario.spares):
@@ -251,5 +255,41 @@ def _read(cluster: Cluster, machine: Machine, keys: Sequence[bytes]) -> dict[byt
     return readings
 
 
+class RaceSimulation(MixedSimulation):
+    """Only races, and more faults that hit them. Some follow each other so closely that they hit the recovery from another."""
+
+    def __init__(self, seed: int, write: Callable[[str], None] | None = None) -> None:
+        super().__init__(seed, write)
+        self.command = self.command.replace("--mixed", "--races")
+        self._backups = None
+
+    def _run(self) -> None:
+        cluster, scheduler, rng = self.cluster, self._scheduler, self._rng
+        nemesis = Nemesis(cluster, rng, self.scenario.power)
+        changes = MemberChanges(cluster, rng, nemesis.losing)
+        for _ in range(2 * self.scenario.spares):
+            scheduler.after(rng.uniform(0, FAULTS_MS), nemesis.begin, changes.draw())
+        # While only one node is late, each has a majority. Then `quorum` promises as much as `strong`.
+        is_one_late = not self.scenario.spares and rng.random() < 0.25
+        for _ in range(RACE_STRIKES // (1 + is_one_late)):
+            if is_one_late:
+                self._races.strike(nemesis, ["pause"], "quorum")
+            else:
+                self._races.strike(nemesis, STRIKES, "strong", victims=rng.choice((1, 1, 2)))
+            scheduler.run(scheduler.now_ms + STRUCK_MS * (1.5 if is_one_late else rng.random()))
+        scheduler.run(scheduler.now_ms + STRUCK_MS)
+        nemesis.mend()
+        self._settle()
+        self._acknowledged = sum(operation.outcome == "ok" for operation in self.history.operations)
+        self._check_races(has_faults=True)
+
+    def _counts(self) -> bool:
+        return self._acknowledged >= len(self.history.operations) / 10
+
+
 def run_mixed(seed: int, write: Callable[[str], None] | None = None) -> Report:
     return MixedSimulation(seed, write).run_and_report()
+
+
+def run_races(seed: int, write: Callable[[str], None] | None = None) -> Report:
+    return RaceSimulation(seed, write).run_and_report()

@@ -22,7 +22,7 @@ from ringwise.sim.network import Quality
 FAULTS_MIN = 5
 FAULTS_MAX = 11
 # About as many as a node has in a few steps. Most goes wrong while a request is under way.
-STRIKE_EVENTS = ("action", 80), ("send", 12), ("send", 12)
+STRIKE_EVENTS = ("action", 100), ("send", 12), ("send", 24)
 DISORDER_LASTS_MS = 2_000.0  # frames that were sent in it still travel
 JUMP_MS_MIN = 120_000
 JUMP_MS_MAX = 2 * 86_400_000
@@ -91,7 +91,8 @@ class Nemesis:
             self._scheduler.at(self._rng.uniform(from_ms, until_ms), self.begin, changes.draw())
 
     def strike(self, machine: Machine, kinds: Sequence[str]) -> None:
-        """Let one of these faults hit a process between any two of its next actions: "pause", "crash", "cut" or "mute"."""
+        """Let one of these faults hit a process between any two of its next actions: "pause" or "crash"; "cut" from all
+        others, or "split" from some of them; or "mute"."""
         fault = self._strike(machine, self._rng.choice(kinds))
 
         def hit() -> None:
@@ -225,9 +226,10 @@ class Nemesis:
             machine.start()
         else:
             others = [each.name for each in self._machines if each is not machine]
-            directions = {(name, other) for other in others} | {(other, name) for other in others if kind == "cut"}
+            others = self._rng.sample(others, len(others) // 2) if kind == "split" else others
+            directions = {(name, other) for other in others} | {(other, name) for other in others if kind != "mute"}
             self._scheduler.after(0.0, machine.resume)
-            yield from self._block(directions, f"{name} is {kind} within its work", duration_ms)
+            yield from self._block(directions, f"{name} is {kind} within its work: {' '.join(others)}", duration_ms)
 
     # Disks.
 

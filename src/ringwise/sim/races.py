@@ -117,22 +117,26 @@ class Races:
             times_ms = [at_ms + rng.expovariate(0.5) for _ in range(rng.randint(4, 8))]
             self._plan(key, game, "default", rng.choice(self._cluster.members).datacenter, times_ms)
 
-    def strike(self, nemesis: Nemesis, faults: Sequence[str], level: str) -> None:
+    def strike(self, nemesis: Nemesis, faults: Sequence[str], level: str, victims: int = 1) -> None:
         """Races begin now, most of their first steps through a node that one of the faults is about to hit. Others follow."""
         rng = self._rng
         if not (machines := self._staying()):
             return
-        races = [(self._key(rng.choice(self._buckets)), rng.choice(FENCED)) for _ in range(STRUCK_RACES)]
-        victim = rng.choice([each for each in machines if _owns(each, races[0][0])] or machines)
+        races = [self._group() for _ in range(STRUCK_RACES - 1)]
+        races.append((self._key(rng.choice(self._buckets)), rng.choice(FENCED)))
+        owners = [each for each in machines if _owns(each, races[0][0])] or machines
+        victim, *others = rng.sample(owners, min(victims, len(owners)))
+        datacenter = victim.datacenter if rng.random() < 0.5 else ""
         for key, game in races:
             times_ms = [LEAD_MS + rng.expovariate(1.0) for _ in range(EARLY_STEPS)]
             times_ms += [LEAD_MS + rng.triangular(0, STRUCK_MS - LEAD_MS) for _ in range(5)]
-            self._plan(key, game, level, "", times_ms, victim)
-        self._scheduler.after(LEAD_MS, nemesis.strike, victim, faults)
+            self._plan(key, game, f"local_{level}" if datacenter else level, datacenter, times_ms, victim)
+        for each in (victim, *others):
+            self._scheduler.after(LEAD_MS, nemesis.strike, each, faults)
 
     def plan_sequence(self, remote: Machine) -> None:
         """Plain SETs through any node, each followed by an update through a remote one. Each SET overlaps a step of the remote
-        node that changes nothing."""
+        node, which often changes nothing."""
         rng, scheduler = self._rng, self._scheduler
         key = self._key(rng.choice(self._buckets), rng.choice(("%d", "{%d}", "{%d}x")))
         self._unchecked[key] = STRING, "default", remote.datacenter
@@ -145,7 +149,7 @@ class Races:
         def go_on(left: int) -> None:
             if left:
                 update = partial(send, rng.choice(UPDATES).format(n=left), partial(go_on, left - 1))
-                send("PERSIST")
+                send(rng.choice(("PERSIST", rng.choice(UPDATES).format(n=left + SETS))))
                 scheduler.after(rng.uniform(0, 2 * REMOTE_MS), send, f"SET {left}5", update)
 
         scheduler.after(rng.uniform(0, RACE_MS / 10), go_on, SETS)

@@ -1,0 +1,71 @@
+"""Histories of races pass, and find a step that is not exact when a rule of R11 or R12 is taken out."""
+
+import pytest
+
+from ringwise.core.coordinator.updates.agreement import Agreement
+from ringwise.core.coordinator.updates.group_hold import GroupHold
+from ringwise.core.coordinator.updates.updates import Updates
+from ringwise.core.data.register import NO_BALLOT
+from ringwise.core.replica.step_acceptor import StepAcceptor
+from ringwise.sim.mixed import RaceSimulation, run_races
+
+
+def a_late_update_is_not_fenced(patch):
+    apply = Updates.apply
+
+    def in_time(self, hold, found):
+        hold.has_lapsed, hold.renewed_ms = False, self._now.now_ms
+        apply(self, hold, found)
+
+    patch.setattr(Updates, "apply", in_time)
+    patch.setattr(Updates, "fence", Updates.end)
+
+
+def a_group_needs_no_agreement(patch):
+    patch.setattr(GroupHold, "_needs_promise", lambda *_, **__: False)
+
+
+def an_owner_breaks_its_promise(patch):
+    vote = StepAcceptor.vote
+
+    def forgetful(self, holder, message):
+        if group := self.groups.get(message.name):
+            group.promised = NO_BALLOT
+        return vote(self, holder, message)
+
+    patch.setattr(StepAcceptor, "vote", forgetful)
+
+
+def pending_changes_are_not_finished(patch):
+    """As with five owners, none stores the changes when it accepts them. Otherwise it would take two faults."""
+    promised, accept = GroupHold.promised, Agreement.accept
+    patch.setattr(Agreement, "accept", lambda self, changes, **_: accept(self, changes))
+    patch.setattr(GroupHold, "promised", lambda self, promise: promised(self, promise._replace(pending=b"")))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "fault",
+    [
+        a_late_update_is_not_fenced,
+        a_group_needs_no_agreement,
+        an_owner_breaks_its_promise,
+        pending_changes_are_not_finished,
+    ],
+)
+def test_random_seeds_find_a_planted_fault(fault, monkeypatch):
+    scenarios = {seed: RaceSimulation(seed).scenario for seed in range(1, 500)}
+    seeds = [seed for seed, each in scenarios.items() if each.nodes <= 4 and each.datacenters == 1]
+    with monkeypatch.context() as patch:
+        fault(patch)
+        seed = next(
+            (seed for seed in seeds if any(each.startswith("serial") for each in run_races(seed).violations)), 0
+        )
+    assert seed, "no seed finds it"
+    assert not run_races(seed).violations, "the seed fails without the fault, too"
+
+
+@pytest.mark.parametrize("seed", [2, *(pytest.param(each, marks=pytest.mark.long) for each in (1, 4, 7, 16))])
+def test_a_history_of_races_passes_and_counts(seed):
+    report = run_races(seed)
+    assert not report.violations and report.counts, str(report)
