@@ -15,7 +15,6 @@ sides of a partition answer.
 from __future__ import annotations
 
 import random
-import sys
 import threading
 import time
 from collections import Counter
@@ -24,86 +23,20 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any
 
-import redis
 from harness import report, servers
-from harness.clients import call
-from harness.network import Network, address_of
+from harness.hosts import NEWCOMER, PATIENCE_S, PORT, Cluster
+from harness.network import address_of
 from harness.trials import Parser, Trial
 
 from checks import django_site
 from checks.django_site import ACKNOWLEDGED, REFUSED, STALE, UNKNOWN, Session
 
-NODES, NEWCOMER = 5, 6
-PORT, PEER_PORT = 7379, 9379
 BROWSERS = 64  # at a time
 ACKNOWLEDGED_MIN = 0.02  # of a fault's sessions: so many changes, and so many logouts, while the fault lasts
-PATIENCE_S = 120.0
-POLL_S = 0.3  # the questions are a load of their own
 READ_AT_ONCE = 100
 HISTORIES_MAX = 10
 WRITES = ("SET NX", "SET", "DEL")
 HEADINGS = ("fault", "s", "created", "changed", "logged out", REFUSED, UNKNOWN, "stale reads")
-
-
-class Cluster:
-    def __init__(self, trial: Trial) -> None:
-        self.network = Network(trial, NEWCOMER)
-        self.serving: list[int] = []  # the nodes that get requests
-        self._trial, self._data = trial, trial.directory
-        self._processes: dict[int, servers.Process] = {}
-
-    def ask(self, node: int, *words: str) -> Any:
-        return call(PORT, *words, timeout_s=django_site.TIMEOUT_S, host=address_of(node))
-
-    def start(self, *nodes: int) -> None:
-        """The nodes get requests as soon as they answer."""
-        for node in nodes:
-            command = [*self.network.inside(node), sys.executable, "-m", "ringwise.cli", "serve", "--insecure"]
-            command += ["--name", f"n{node}", "--host", address_of(node), "--data-dir", str(self._data / f"n{node}")]
-            command += ["--expect", str(NODES), *(("--join", f"{address_of(1)}:{PEER_PORT}") if node > 1 else ())]
-            self._processes[node] = servers.Process(command, self._data / f"n{node}.log")
-            self._trial.callback(self._processes[node].stop)
-        for node in nodes:
-            servers.wait_until_ready(lambda node=node: self._answers(node), self._processes[node], f"n{node}")
-            self.serving = [*self.serving, node]
-
-    def kill(self, *nodes: int) -> None:
-        for node in nodes:
-            self._processes[node].popen.kill()
-        self.serving = [node for node in self.serving if node not in nodes]
-
-    def wait_for_moves(self) -> None:
-        self._until(lambda node: not self.ask(node, "RW.MEMBERS", "STATUS")["changing"], "the slots have moved")
-
-    def wait_for_leave(self, leaver: int) -> None:
-        self.serving = [node for node in self.serving if node != leaver]
-        servers.until(lambda: self._processes[leaver].popen.poll() is not None, f"n{leaver} has left", PATIENCE_S)
-        self.wait_for_moves()
-
-    def wait_for_links(self) -> None:
-        self._until(lambda node: self.ask(node, "INFO", "ringwise")["members_up"] == len(self.serving), "all are up")
-
-    def wait_for_hints(self) -> None:
-        self._until(lambda node: not self.ask(node, "INFO", "ringwise")["hints_waiting"], "all hints are delivered")
-
-    def repair(self) -> None:
-        """Compares all copies now, as the nodes do by themselves every ten seconds."""
-        for node in self.serving:
-            self.ask(node, "RW.REPAIR")
-        self._until(lambda node: not self.ask(node, "RW.REPAIR", "STATUS")["running"], "the repair is over")
-
-    def _answers(self, node: int) -> bool:
-        try:
-            return bool(self.ask(node, "PING"))
-        except redis.RedisError:
-            return False
-
-    def _until(self, holds: Callable[[int], bool], what: str) -> None:
-        def holds_everywhere() -> bool:
-            time.sleep(POLL_S)
-            return all(map(holds, self.serving))
-
-        servers.until(holds_everywhere, what, PATIENCE_S)
 
 
 @dataclass
@@ -240,10 +173,7 @@ def check(trial: Trial, sessions: int, seed: int) -> None:
         raise servers.BenchmarkError("--sessions must be at least 1")
     cluster = Cluster(trial)
     django_site.configure({node: f"redis://{address_of(node)}:{PORT}" for node in range(1, NEWCOMER + 1)})
-    cluster.start(1)
-    cluster.start(*range(2, NODES + 1))
-    cluster.wait_for_links()
-    cluster.wait_for_moves()
+    cluster.form()
     browsers = Browsers(cluster, trial.enter_context(ThreadPoolExecutor(BROWSERS)), seed)
     faults, every, zero_s = faults_of(cluster), [Session() for _ in range(sessions)], time.monotonic()
     earlier: list[Session] = []

@@ -10,8 +10,14 @@ A cut drops packets without an answer, so connections stand until TCP gives them
 from __future__ import annotations
 
 import ctypes
+import fcntl
 import os
+import select
+import struct
 import subprocess
+import threading
+import time
+from collections import deque
 from collections.abc import Collection, Sequence
 from contextlib import ExitStack
 from itertools import permutations
@@ -20,6 +26,7 @@ from pathlib import Path
 from harness.servers import BenchmarkError
 
 CLONE_NEWUSER, CLONE_NEWNET = 0x10000000, 0x40000000
+TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x1, 0x1000
 
 
 def address_of(host: int) -> str:
@@ -55,6 +62,22 @@ class Network:
         _ip([f"rule del {rule}" for rule in self._rules])
         self._rules = []
 
+    def move_away(self, host: int, delay_ms: float) -> None:
+        """From now on, each packet between this host and another one takes so much longer. For one host only.
+
+        The packets pass through a TUN device and a thread, because many kernels lack netem.
+        """
+        try:
+            device = os.open("/dev/net/tun", os.O_RDWR)
+            fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", b"away", IFF_TUN | IFF_NO_PI))
+        except OSError as error:
+            raise BenchmarkError(f"cannot create a TUN device: {error}") from error
+        for name in ("all", "away"):
+            Path("/proc/sys/net/ipv4/conf", name, "rp_filter").write_text("0")
+        threading.Thread(target=_delay, args=(device, delay_ms / 1000), daemon=True).start()
+        ways = [f"iif host{each}" + f" to {address_of(host)}" * (each != host) for each in self._holders]
+        _ip(["link set away up", "route add default dev away table 1", *(f"rule add {way} table 1" for way in ways)])
+
     def _add(self, stack: ExitStack, host: int) -> None:
         command = ["unshare", "--net", "sh", "-c", "echo; exec cat"]
         holder = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
@@ -67,6 +90,16 @@ class Network:
         )
         setup = ["link set lo up", "link set eth0 up", f"addr add {address_of(host)}/24 dev eth0"]
         _ip([*setup, f"route add default via {router}"], self.inside(host))
+
+
+def _delay(device: int, delay_s: float) -> None:
+    packets: deque[tuple[float, bytes]] = deque()
+    while True:
+        if select.select([device], [], [], max(0, packets[0][0] - time.monotonic()) if packets else None)[0]:
+            packet = os.read(device, 65536)
+            packets.append((time.monotonic() + delay_s, packet))
+        while packets and packets[0][0] <= time.monotonic():
+            os.write(device, packets.popleft()[1])
 
 
 def _ip(commands: list[str], behind: Sequence[str] = ()) -> None:
