@@ -131,7 +131,7 @@ class Draft(Struct, eq=False):
         if counted:
             return max([each.flags for each in counted])
         stamp = self.clock.issue() - self.lag
-        return stamp_above(versions.max_stamp(self._record), stamp) if self.lag else stamp
+        return stamp_above(versions.max_stamp(self._record), stamp) if self._record and self.lag else stamp
 
     def expire(self, expiry_ms: int) -> None:
         """A new expiry in the place of the others (V7). 0: never."""

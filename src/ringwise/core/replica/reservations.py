@@ -127,7 +127,7 @@ class Reservations(NodeProtocol):
             if written:
                 if rkey in self._doubted:
                     del self._doubted[rkey]
-                if peer != self._peers.me and self.checksum(holder[1], rkey) != written:
+                if peer != self._peers.me and (self._store.find(holder[1], rkey) or b"")[:CHECKSUM_BYTES] != written:
                     self._doubted[rkey] = self._now.now_ms
             if rkey in self._queues or rkey in self._between:
                 self._end(rkey)

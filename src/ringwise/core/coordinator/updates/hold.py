@@ -93,10 +93,18 @@ class Hold(Claim, HeldKey):
     )  # fmt: skip
 
     def __init__(
-        self, updates: Holds, me: NodeId, key: bytes, slot: int, rkey: bytes, bucket: Bucket, first: Waiting
+        self,
+        updates: Holds,
+        me: NodeId,
+        key: bytes,
+        slot: int,
+        rkey: bytes,
+        bucket: Bucket,
+        first: Waiting,
+        is_wide: bool,
     ) -> None:
         self._updates, self.reserving, self.tries = updates, updates.reserving, 0
-        self.is_wide = False  # its steps need more than the key whose name is reserved (R12)
+        self.is_wide = is_wide  # its steps need more than the key whose name is reserved (R12)
         self.key, self.slot, self.rkey = key, slot, rkey
         self.bucket, self.peer, self.request, self.undecided = bucket, me, None, None
         self.state, self.waiting = RESERVING, [first]
@@ -104,7 +112,7 @@ class Hold(Claim, HeldKey):
 
     def held(self) -> None:
         """Takes the steps that have the level of the reservation, as many as may share it. HOT"""
-        assert self.state is RESERVING and not self.running
+        assert self.state is RESERVING
         waiting = self.waiting
         if len(waiting) == 1 and waiting[0].level is self.level:
             self.running, self.waiting = waiting, self.running
@@ -155,18 +163,16 @@ class Hold(Claim, HeldKey):
             self._updates.apply(self, record)
 
     def stored(self, index: int, record: bytes) -> None:
-        assert self.state is WRITING
-        self.writes -= 1
-        if self.writes:
-            return
-        if self.vouched and not self.has_lapsed:
+        if self.writes > 1:
+            self.writes -= 1
+        elif self.vouched and not self.has_lapsed:
             self._updates.end(self)
         else:
             self._updates.fence(self)
 
     def acknowledged(self, owner: bytes, batch_id: int, term: int) -> None:
         """HOT"""
-        if self.vouched is None and (self.state is WRITING or self.state is FENCING):
+        if self.vouched is None:
             granter, request_id, granted_term = self.grant
             if owner == granter and batch_id > request_id:
                 self.vouched = term == granted_term != 0

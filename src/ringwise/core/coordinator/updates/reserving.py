@@ -104,6 +104,7 @@ class Reserving(NodeProtocol):
         self._choices: dict[int, tuple[Sequence[NodeId], bool, bool]] = {}  # by owners and level
         self._chosen_by: object = None  # what was known of the owners
         self._checked_ms, self._checked_epoch = -1.0, 0
+        self._ticked_ms = 0.0
         self.unreserved = 0  # reservations without a majority of the owners
 
     def reserve(self, claim: Claim, level: Level) -> None:
@@ -222,16 +223,24 @@ class Reserving(NodeProtocol):
             sync_topology(self._peers, self._topology, link, {message.refused})
         elif message.id > self._answered.get(link.peer, 0):
             self._answered[link.peer], self._heard_ms[link.peer] = message.id, self._now.now_ms
+        grant = link.peer, message.id, message.term
+        if self._now.now_ms - self._ticked_ms > self._config.request_timeout_ms:
+            self._note_pause()
         for rkey, checksum in message.checksums.items():
             claim = self._claims.get(rkey)
             if claim is not None and claim.request is not None and claim.request.id == message.id:
                 claim.told += (checksum,)
-                claim.grant = link.peer, message.id, message.term
+                claim.grant = grant
                 self.go_on(claim)
         if message.refused == messages.BEHIND:  # it has got the topology now
             self._begin_again(
                 [each for each in self._claims.values() if each.request and each.request.id == message.id]
             )
+
+    def _note_pause(self) -> None:
+        """The grants that this node finds after a pause have ended. Their writes would only get an unknown outcome."""
+        for claim in self._claims.values():
+            claim.has_lapsed |= self._now.now_ms - claim.renewed_ms > self._timeout_ms
 
     def link_down(self, peer: NodeId) -> None:
         self._begin_again([claim for claim in self._claims.values() if peer in claim.owners])
@@ -244,6 +253,9 @@ class Reserving(NodeProtocol):
         """Gives up an owner that is silent, after twice the time with each try. A claim is renewed after half the time for
         which its first owner keeps it. A slow node waits longer (B3), unless another node has granted the claim."""
         now_ms, late, queued = self._now.now_ms, [], []
+        if now_ms - self._ticked_ms > self._config.request_timeout_ms:
+            self._note_pause()
+        self._ticked_ms = now_ms
         for claim in self._claims.values():
             if now_ms - claim.began_ms < self._config.hedge_ms:
                 break

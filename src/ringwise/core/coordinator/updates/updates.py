@@ -91,8 +91,7 @@ class Updates(NodeProtocol):
             self._forwarding.send_step(key, step, level, sink, index, bucket)
         elif hold is None:
             waiting = Waiting(key, step, level, sink, index, self._now.now_ms)
-            hold = self._holds[reserved] = Hold(self, self._me, name, slot, reserved, bucket, waiting)
-            hold.is_wide = is_wide
+            hold = self._holds[reserved] = Hold(self, self._me, name, slot, reserved, bucket, waiting, is_wide)
             self.reserving.reserve(hold, level)
         elif len(hold.waiting) < WAITING_MAX:
             hold.is_wide |= is_wide
@@ -166,9 +165,7 @@ class Updates(NodeProtocol):
         """Runs the steps on this node's record, merged with what the other owners have. HOT"""
         assert hold.state is HELD
         slot, rkey, bucket = hold.slot, hold.rkey, hold.bucket
-        is_stale = self._topology.epoch != hold.epoch and self._keys.is_stale(hold)
-        if hold.has_lapsed or self._now.now_ms - hold.renewed_ms > self._config.request_timeout_ms:
-            is_stale |= hold.has_lapsed or self._now.now_ms - hold.renewed_ms > self._timeout_ms  # it would be too late
+        is_stale = hold.has_lapsed or (self._topology.epoch != hold.epoch and self._keys.is_stale(hold))
         local = b"" if is_stale else self._store.find(slot, rkey)
         if local is None:
             self._loader.load(slot, rkey, partial(self.apply, hold, found), partial(hold.failed, 0))
@@ -239,7 +236,6 @@ class Updates(NodeProtocol):
 
     def end(self, hold: Hold) -> None:
         """Releases the key, and answers the steps. HOT"""
-        assert hold.state is not RESERVING and hold.state is not RELEASED
         running, hold.running, failure = hold.running, [], hold.failure
         hold.state, hold.tries, keeps = RELEASED, 0, hold.keeps and failure is None
         if not keeps:

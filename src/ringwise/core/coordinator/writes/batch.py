@@ -21,8 +21,7 @@ from ringwise.core.data.counter import is_value
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.large_string import LargeString
-from ringwise.core.data.record import CHECKSUM_BYTES, UNKNOWN, Dot, head_of
-from ringwise.core.data.register import is_register
+from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, UNKNOWN, Dot, head_of
 from ringwise.core.peers.batch import OPEN, BatchRequest, QuorumBatch
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Answer, NodeId, WriteReply
@@ -186,15 +185,16 @@ class WriteBatches(NodeProtocol):
         node has now."""
         base = local_record[:CHECKSUM_BYTES]
         state = record
-        if isinstance(record, IndexedCollection):
-            batch.has_collections = True
-            state = local_record if record[:CHECKSUM_BYTES] == base else record.unconfirmed or record
-        elif type(record) is LargeString:
-            batch.has_collections = True
+        if type(record) is not bytes:
+            batch.has_collections |= isinstance(record, (IndexedCollection, LargeString))
+            if isinstance(record, IndexedCollection):
+                state = local_record if record[:CHECKSUM_BYTES] == base else record.unconfirmed or record
         if batch.local:
             self._journal.stage(slot, rkey, base, state)
         # An owner merges the record of a linearizable key, since it has promises of its own (V10).
-        batch.rows.append((slot, rkey, UNKNOWN if is_register(record) else base, record, sink, index))
+        batch.rows.append(
+            (slot, rkey, UNKNOWN if record and record[FORM_AT] == REGISTER else base, record, sink, index)
+        )
         return state
 
     def send_again(self, batch: WriteBatch, positions: Sequence[int]) -> None:

@@ -245,8 +245,9 @@ class WriteQuorum(NodeProtocol):
         if request.stands_for:
             batch.by_fallback = batch.by_fallback.union(fresh)
         elif reply.term and not (batch.blind or batch.is_repair):
+            sinks, owner, batch_id, term = batch.sinks, request.peer, batch.id, reply.term
             for i in fresh:
-                batch.sinks[i].acknowledged(request.peer, batch.id, reply.term)
+                sinks[i].acknowledged(owner, batch_id, term)
         if batch.tally.open:
             self._count(batch, request.stands_for or request.peer, fresh)
 
