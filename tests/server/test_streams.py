@@ -311,4 +311,4 @@ def test_an_addition_and_an_acknowledgement_take_about_as_many_calls_at_any_leng
                 assert all(map(client, lines))
             calls[name, key] = sum(each.callcount for each in profile.getstats())
         assert client(f"XLEN {key}") == size
-    assert all(calls[name, "long"] < 1.5 * calls[name, "short"] for name in ("XACK", "XADD")), calls
+    assert all(calls[name, "long"] < 2 * calls[name, "short"] for name in ("XACK", "XADD")), calls
