@@ -66,6 +66,6 @@ def test_random_seeds_find_a_planted_fault(fault, monkeypatch):
 
 
 @pytest.mark.parametrize("seed", [2, *(pytest.param(each, marks=pytest.mark.long) for each in (1, 4, 7, 16))])
-def test_a_history_of_races_passes_and_counts(seed):
+def test_a_history_of_races_passes(seed):
     report = run_races(seed)
-    assert not report.violations and report.counts, str(report)
+    assert not report.violations and report.acknowledged, str(report)
