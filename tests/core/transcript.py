@@ -6,7 +6,7 @@ Nodes a, b and c own the key k, and all keys with the tag {k}. d, e, … are its
 After each command, messages travel until all is quiet, but no time passes. A PATH is a>b, ab>cd or a>*. Without >, as in ab, it
 means both ways between these nodes and all others.
 
-    cluster 5 hints_max=0         makes the nodes, with fields of NodeConfig
+    cluster 5 hints_max=0         makes the nodes, with fields of NodeConfig. Other words are their data centres
     a> INCR k                     a new client of a sends a command, or several with ; between them. The last reply appears
                                   when it comes; of an error, only its code
     hold PATH, deliver [PATH]     messages wait, and go on
@@ -61,7 +61,9 @@ def play(text):
             continue
         try:
             if words[0] == "cluster":
-                scene = Scene(int(words[1]), replace(FAST, **settings(words[2:])))
+                datacenters = tuple(word for word in words[2:] if "=" not in word)
+                config = replace(FAST, **settings(word for word in words[2:] if "=" in word))
+                scene = Scene(int(words[1]), config, datacenters or ("",))
             else:
                 lines += [INDENT + each for each in scene.command(*words)]
         except Exception as error:
@@ -82,9 +84,9 @@ def settings(words):
 class Scene(Moves):
     """a, b and c own the key k, in the order of their ids. d, e, … are its fallback nodes, in their order."""
 
-    def __init__(self, count, config):
+    def __init__(self, count, config, datacenters=("",)):
         self.ids = {}  # by name
-        super().__init__(count, config)
+        super().__init__(count, config, datacenters)
         first = self.nodes[0]
         fallbacks = first.fallbacks.order(first.topology.sets[first.topology.owner_set[SLOT]])
         self.ids = dict(zip(ascii_lowercase, [*(node.id for node in self.owners), *fallbacks], strict=False))

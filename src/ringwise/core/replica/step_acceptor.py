@@ -23,6 +23,7 @@ from math import inf
 from msgspec import structs
 
 from ringwise.core.cluster.ring import slot_of
+from ringwise.core.consistency import LOCAL
 from ringwise.core.data import record as records
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, POSITION_BITS
 from ringwise.core.data.register import NO_BALLOT, ballot_of, node_in, stamp_of
@@ -45,7 +46,7 @@ class GroupVotes:
     """What an owner knows of the last steps on a group."""
 
     slot: int
-    scope: int  # of their level (R10)
+    scope: int  # of their levels (R10): LOCAL only if all were local
     promised: bytes
     asked: bytes = NO_BALLOT  # the greatest ballot of a holder that has asked this owner
     accepted: bytes = NO_BALLOT
@@ -142,13 +143,13 @@ class StepAcceptor(NodeProtocol):
             return StepVote(message.id, messages.STALE)
         group = self.groups.get(name)
         has_doubt = self._now.now_ms < self._doubts_until_ms and (group is None or group.promised <= self._first_floor)
-        group = group or self._add(name, message.slot, message.scope)
+        group = self._group(name, message.slot, message.scope)
         if isinstance(message, PrepareStep):
             self._settle(name, group, message.settled)
         if ballot < group.promised:
             return StepVote(message.id, messages.OUTBID, group.promised)
         has_doubt |= group.is_open and group.asked != ballot
-        group.asked, group.scope = ballot, message.scope
+        group.asked = ballot
         self._promise(group, ballot)
         if isinstance(message, AcceptStep):
             return self._accept(group, message)
@@ -172,6 +173,13 @@ class StepAcceptor(NodeProtocol):
             self.pending[message.name] = group
         self._log(message.name, group)
         return StepVote(message.id)
+
+    def _group(self, name: bytes, slot: int, scope: int) -> GroupVotes:
+        """Its scope never narrows, because an owner in another data centre may have older changes pending."""
+        group = self.groups.get(name) or self._add(name, slot, scope)
+        if scope not in (LOCAL, group.scope):
+            group.scope, group.is_known, group.is_row_old = scope, False, bool(group.row)
+        return group
 
     def _add(self, name: bytes, slot: int, scope: int) -> GroupVotes:
         group = self.groups[name] = GroupVotes(slot, scope, self._floor, used_ms=self._now.now_ms)
@@ -227,7 +235,7 @@ class StepAcceptor(NodeProtocol):
 
     def settle(self, name: bytes, slot: int, scope: int, ballot: bytes) -> GroupVotes:
         """A majority has the changes of this ballot as ordinary records, so all changes up to it can be dropped."""
-        group = self.groups.get(name) or self._add(name, slot, scope)
+        group = self._group(name, slot, scope)
         self._settle(name, group, ballot)
         return group
 

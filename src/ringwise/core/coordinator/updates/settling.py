@@ -113,7 +113,8 @@ class Settling(NodeProtocol):
 
         def told(owner: NodeId) -> None:
             untold.discard(owner)
-            if not untold and group.settled == step.ballot and self._topology.changed[group.slot] <= epoch:
+            is_same = group.settled == step.ballot and group.scope == step.scope
+            if not untold and is_same and self._topology.changed[group.slot] <= epoch:
                 group.is_known = True
 
         for owner in sorted(untold):
