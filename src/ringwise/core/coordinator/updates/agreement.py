@@ -137,6 +137,7 @@ class Agreement:
         self.has_doubt = False
         self.may_accept = False  # a majority has logged its promise
         self._is_clear = False  # a majority has promised, and had nothing pending
+        self._pending_ballot = NO_BALLOT  # of the changes that the last prepare has found
         self._comparers: set[NodeId] = set()  # the owners that have answered each prepare
         self._writers: Sequence[NodeId] = ()  # of the slot, when this node accepted the changes
         self._is_sent = False  # an owner may have accepted the changes
@@ -237,7 +238,8 @@ class Agreement:
             self._proposer.not_agreed(QuorumNotReached(poll.replicas.needed(MAJORITY), len(poll.agreed)))
 
     def _promised(self, poll: _Round, question: PrepareStep) -> None:
-        """This node's own state counts as it is now: it hears of a settled step before any owner forgets it."""
+        """All owners hear of a settled step before any forgets it. But one may have voted before it heard, and another after it
+        forgot. So this node's own state counts as it is now, and changes count as pending only if a second prepare finds them."""
         own = self.acceptor.groups.get(self.hold.rkey)
         if own is None:
             self._proposer.not_agreed(None)
@@ -245,6 +247,10 @@ class Agreement:
         votes = [*poll.votes, StepVote(0, 0, own.accepted, own.changes)]
         newest = max(votes, key=lambda vote: (vote.ballot, not vote.changes))
         self.has_doubt |= any(vote.has_doubt for vote in votes)
+        if newest.changes and newest.ballot != self._pending_ballot:
+            self._pending_ballot = newest.ballot
+            self.prepare(question.rkeys, question.checksums, only_reads=False)
+            return
         self._is_clear, self.may_accept = not newest.changes, all(vote.is_logged for vote in votes)
         replicas = poll.replicas
         self._comparers = {*poll.agreed} & (self._comparers or {*poll.agreed})
