@@ -11,7 +11,7 @@ import random
 import re
 import tempfile
 from collections.abc import Callable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -78,6 +78,7 @@ from ringwise.server.commands.table import TABLE, forwarded_commands
 from ringwise.server.execute.group_step import GroupStep, Task
 from ringwise.server.http import login, parse, values
 from ringwise.server.http.message import JSON, Refusal, Request
+from ringwise.server.scripting.lua.values import Values
 from ringwise.sim.disk import TornDisk
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage import backup, btree, cold_reads, compression, engines, entries, identity, sstable
@@ -774,6 +775,28 @@ def number() -> Decoder:
 @covers("core/data/sorted_ranges.py")
 def score() -> Decoder:
     return Decoder([b"-1.5e3", b"0x1.8p1", b"+inf"], lambda data: _present(score_of(data) is not None), (Dropped,))
+
+
+def _read_for_script(read: Callable[[Values], Any]) -> list[Any]:
+    """A mistake in the text is a token, too, so nothing may be raised."""
+    lua_values = Values(lambda: None)
+    tokens = list(read(lua_values))
+    with suppress(StopIteration):
+        while True:
+            tokens += lua_values.next_tokens()
+    return tokens
+
+
+@covers("server/scripting/lua/values.py", "server/scripting/lua/readers.py")
+def script_json() -> Decoder:
+    samples = [b'{"a": [1, -0, 2.5e3, true, null], "b": "\\ud83d\\ude00\\n"}', b'["\xff", 0x10, {}]']
+    return Decoder(samples, lambda data: _read_for_script(lambda each: each.read_json(data, 1000, True)))
+
+
+@covers("server/scripting/lua/values.py", "server/scripting/lua/readers.py")
+def script_msgpack() -> Decoder:
+    samples = [b"\x82\xa1a\x93\x01\xc3\xc0\x02\xcb" + bytes(8), b"\xdc\x00\x02\xd0\xff\xd9\x01\xff\x07"]
+    return Decoder(samples, lambda data: _read_for_script(lambda each: each.read_msgpack(data, 0, float("inf"))))
 
 
 @covers("core/glob.py")

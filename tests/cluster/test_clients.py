@@ -123,8 +123,8 @@ def test_redis_pys_default_pipeline_is_a_batch_in_order(shared: Cluster) -> None
                 0,
                 1,
             ]
-            with pytest.raises(redis.ResponseError, match="XLEN is not served"):
-                client.pipeline().set("batch", "lost").xlen("other").execute()
+            with pytest.raises(redis.ResponseError, match="SORT is not served"):
+                client.pipeline().set("batch", "lost").sort("other").execute()
             with pytest.raises(redis.ResponseError, match="watched keys need"):
                 client.pipeline().watch("batch", "other")
             assert client.get("batch") == str(node)
