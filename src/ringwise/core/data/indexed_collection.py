@@ -18,7 +18,6 @@ behaves as the bytes of the same state do: tests/core/data/test_indexed_collecti
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import chain
@@ -41,6 +40,7 @@ from ringwise.core.data.or_set import MARK, MEMBER
 from ringwise.core.data.record import (
     CHECKSUM_BYTES,
     FORM_AT,
+    REGISTER,
     REGISTER_BASE_AT,
     ROWS,
     ROWS_BODY_AT,
@@ -72,7 +72,8 @@ _VERSION_BYTES_MIN, _HEAD_BYTES = 40, 56
 _as_bytes = Struct(">QB").pack
 CONTRIBUTIONS = {kind.contribution for kind in maps.KINDS.values()}
 IN_ORDER = maps.LIST.entry, maps.STREAM.entry  # their rows are a `ListRows`
-_SORTED_ROLES = re.compile(b"|".join(re.escape(pack(role)) for role in (maps.SORTED.entry, maps.SORTED.contribution)))
+_SCORE, _SCORE_ADDED = pack(maps.SORTED.entry), pack(maps.SORTED.contribution)
+_LAST_VERSIONS_BYTES = 192  # these tell a sorted set. One with longer members has too few of them to need an index early
 
 Rows: TypeAlias = InPlaceMap[tuple[Sibling, ...]] | ListRows
 
@@ -249,23 +250,28 @@ def is_worth_an_index(record: bytes) -> bool:
     size = len(record)
     if size <= ROWS_BODY_AT or record[FORM_AT] != ROWS:
         return False
-    is_large = size >= INDEX_FROM_BYTES or record[ROWS_BODY_AT] == _WITH_MISSING
-    return is_large or (size * SORTED_SHARE >= INDEX_FROM_BYTES and bool(_SORTED_ROLES.search(record)))
+    if size >= INDEX_FROM_BYTES or record[ROWS_BODY_AT] == _WITH_MISSING:
+        return True
+    end = record[-_LAST_VERSIONS_BYTES:]
+    return size * SORTED_SHARE >= INDEX_FROM_BYTES and (_SCORE in end or _SCORE_ADDED in end)
 
 
 def indexed_if_large(record: bytes) -> bytes:
     """A record from a disk or a peer in the form in which the store keeps it."""
     if isinstance(record, LargeRegister):
         return record
-    if record[FORM_AT : FORM_AT + 1] == b"\x08":  # a linearizable key
+    form = record[FORM_AT] if len(record) > FORM_AT else None
+    if form == REGISTER:
         state = records.state_in_register(record)
         collection = indexed_if_large(state)
         head = record[: len(record) - len(state)]
         has_base = len(head) > REGISTER_BASE_AT
         return records.with_collection(head, collection) if isinstance(collection, Indexed) and not has_base else record
+    if form != ROWS:
+        return as_large(record) or record
     indexed = _index_bytes(record) if type(record) is bytes and is_worth_an_index(record) else None
     if indexed is None:
-        return as_large(record) or record
+        return record
     indexed.sort_members()
     return indexed
 

@@ -69,7 +69,7 @@ def as_large(record: bytes) -> LargeString | None:
     """None if the record has another form, or is damaged."""
     if type(record) is LargeString:
         return record
-    if not is_paged(record):
+    if len(record) <= FORM_AT or record[FORM_AT] != PAGED:
         return None
     head, value = records.split_paged(record)
     large = create(head, Pages.of(value))
