@@ -32,7 +32,7 @@ _NAMED_LATER = {
 }
 # The third release has lists, scripts, functions and grouped buckets. Libraries use one with a number.
 _NAMED_THIRD = {"tasks": "GROUPED yes ENGINE btree", "sessions": "CONDITIONS ordered"}
-_GROUPED_NUMBER = "1"
+GROUPED_NUMBER = "1"
 _LIBRARY = """#!lua name=jobs
 redis.register_function('take', function(keys)
   redis.call('HINCRBY', keys[2], redis.call('LPOP', keys[1]), 1)
@@ -85,7 +85,7 @@ def named_buckets(release: str) -> dict[str, str]:
 
 def buckets(release: str) -> list[str]:
     """All that get keys."""
-    return ["0", "5", *named_buckets(release), *([_GROUPED_NUMBER] if since(THIRD, release) else [])]
+    return ["0", "5", *named_buckets(release), *([GROUPED_NUMBER] if since(THIRD, release) else [])]
 
 
 def numbered(pattern: str, count: int) -> str:
@@ -146,7 +146,7 @@ def reads(release: str, prefix: str) -> list[str]:
     rules = [f"0 RW.BUCKET SHOW {name}" for name in named_buckets(release)]
     in_each, more = [*_READS], [*_MORE_READS]
     if since(THIRD, release):
-        rules += [f"0 RW.BUCKET SHOW {_GROUPED_NUMBER}", "0 FUNCTION LIST WITHCODE"]
+        rules += [f"0 RW.BUCKET SHOW {GROUPED_NUMBER}", "0 FUNCTION LIST WITHCODE"]
         in_each += _LIST_READS
         more += ["LRANGE L 0 -1", "LINDEX L 150", "EXPIRETIME L"]
     return rules + _in_buckets(release, prefix, in_each, more) + _in_groups(release, prefix, _STEP_READS)
@@ -157,13 +157,13 @@ def _in_buckets(release: str, prefix: str, in_each: Iterable[str], more: Iterabl
     return [
         f"{bucket} {command.replace(' ', ' ' + prefix, 1)}"
         for bucket in buckets(release)
-        for command in (*in_each, *(more if bucket in ("0", "pages", "cache", _GROUPED_NUMBER) else ()))
+        for command in (*in_each, *(more if bucket in ("0", "pages", "cache", GROUPED_NUMBER) else ()))
     ]
 
 
 def _in_groups(release: str, prefix: str, steps: Sequence[str]) -> list[str]:
     """Steps on several keys, whose names begin with `{0}`: with a hash tag, and in the grouped buckets."""
-    groups = {"0": f"{prefix}{{jobs}}", _GROUPED_NUMBER: prefix, "tasks": prefix} if since(THIRD, release) else {}
+    groups = {"0": f"{prefix}{{jobs}}", GROUPED_NUMBER: prefix, "tasks": prefix} if since(THIRD, release) else {}
     return [f"{bucket} {step.format(start)}" for bucket, start in groups.items() for step in steps]
 
 
@@ -171,7 +171,7 @@ def set_up(port: int, release: str) -> None:
     """Creates the buckets, and loads the functions."""
     run(port, [f"0 RW.BUCKET CREATE {name} {rules}" for name, rules in named_buckets(release).items()])
     if since(THIRD, release):
-        run(port, [f"0 RW.BUCKET SET {_GROUPED_NUMBER} GROUPED yes"])
+        run(port, [f"0 RW.BUCKET SET {GROUPED_NUMBER} GROUPED yes"])
         with redis.Redis(port=port, socket_timeout=TIMEOUT_S) as client:
             client.function_load(_LIBRARY)
 

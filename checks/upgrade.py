@@ -6,6 +6,7 @@ Five nodes run the earlier version, which `git archive` takes from the history o
 processes with redis-py (checks.chaos_load, "mixed") use every node at `quorum`: GET, SET, DEL and INCR. At each step, the keys of
 checks.releases change through a node of each version, and have to read as on a lone node that keeps the earlier version.
 Then a client of each node updates the same keys at once, so that updates are forwarded from either version to the other.
+All the time, transfers race in a grouped bucket and on a hash tag (checks.exact_load).
 
     for each node:  its clients end ─▶ it stops ─▶ the clients of the others go on ─▶ it starts with this version ─▶ new clients
 
@@ -17,17 +18,19 @@ A backup has to succeed after each node.
 from __future__ import annotations
 
 import argparse
+import random
 import shutil
 import subprocess
 import sys
 import tempfile
+import threading
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from functools import partial
 from itertools import permutations
 from pathlib import Path
-from threading import Barrier
 from typing import Any
 
 import redis
@@ -39,7 +42,8 @@ from redis.lock import Lock
 
 from checks import releases
 from checks.chaos_load import Load
-from checks.releases import RELEASES, VERSIONS, changes, creations, differences, reads, run
+from checks.exact_load import Bank
+from checks.releases import GROUPED_NUMBER, RELEASES, VERSIONS, changes, creations, differences, reads, run
 from ringwise import __version__
 from ringwise.cli.jobs import document_in
 from ringwise.core.cluster.document import FORMAT
@@ -51,6 +55,54 @@ RATE = 300.0  # operations a second, of all clients together
 OPERATIONS_MIN = 100  # by the clients of each node in each phase, however slow the machine
 PHASE_S_MAX = 90.0
 READABLE_S = 30.0
+BANK_PAUSE_S = 0.1  # at most, between two requests of a client
+
+
+class Banks:
+    """Two banks whose clients use any of the nodes in `ports`."""
+
+    def __init__(self, ports: list[int]) -> None:
+        self.ports = ports
+        clients = {(port, db): client_of(port, db=db) for port in ports for db in (0, int(GROUPED_NUMBER))}
+
+        def connect(db: int) -> redis.Redis:
+            return clients[random.choice(self.ports), db]
+
+        self._banks = [
+            Bank("grouped bank", partial(connect, int(GROUPED_NUMBER)), "bank", "script"),
+            Bank("bank on a hash tag", partial(connect, 0), "{bank}", "SETs"),
+        ]
+        for bank in self._banks:
+            servers.until(bank.open, f"the {bank.title} is open")
+        self._busy = [(role, threading.Lock()) for bank in self._banks for role in bank.roles]
+        self._over, self._pool = threading.Event(), ThreadPoolExecutor(len(self._busy))
+        self._clients = [self._pool.submit(self._repeat, *each) for each in self._busy]
+
+    def leave(self, port: int) -> None:
+        """Returns when no request to this node is under way."""
+        self.ports = [each for each in self.ports if each != port]
+        for _, busy in self._busy:
+            with busy:
+                pass
+
+    def stop(self) -> None:
+        self._over.set()
+        self._pool.shutdown()
+
+    def failures(self) -> list[str]:
+        self.stop()
+        for client in self._clients:
+            client.result()
+        for bank in self._banks:
+            bank.finish()
+            if errors := Counter(filter(None, bank.outcomes)):
+                bank.wrong.append(f"errors of clients: {dict(errors)}")
+        return [f"{bank.title}: {text}" for bank in self._banks for text in bank.wrong]
+
+    def _repeat(self, role: Callable[[], None], busy: threading.Lock) -> None:
+        while not self._over.wait(random.uniform(0, BANK_PAUSE_S)):
+            with busy:
+                role()
 
 
 class Upgrade:
@@ -65,6 +117,7 @@ class Upgrade:
         self._rate = rate / len(nodes)
         self._loads: dict[str, Load] = {}  # by node
         self._started = 0
+        self._banks = Banks([node.port for node in nodes])
         self.story = Ledger()
         self.failures: list[str] = []
 
@@ -76,12 +129,14 @@ class Upgrade:
         for number, node in enumerate(self._nodes, 1):
             report.say(f"upgrade {node.name}")
             self.story.add(self._loads.pop(node.name).stop())
+            self._banks.leave(node.port)
             node.stop()
             self._wait_for_clients()
             node.start()
             servers.until(node.takes_writes, f"{node.name} takes writes")
             servers.until(lambda: self._command("status").returncode == 0, "status is content")
             self._start_load(node)
+            self._banks.ports.append(node.port)
             self._wait_for_clients()
             self._check_versions(number)
             self._change_keys()
@@ -92,9 +147,11 @@ class Upgrade:
         self._wait_for_clients()
         for load in self._loads.values():
             self.story.add(load.stop())
+        self.failures += self._banks.failures()
         self._verify(expected)
 
     def abandon(self) -> None:
+        self._banks.stop()
         for load in self._loads.values():
             load.abandon()
 
@@ -139,7 +196,7 @@ class Upgrade:
     def _update_at_once(self, prefix: str) -> None:
         keys, names = [f"{prefix}{n}" for n in range(SHARED_KEYS)], [node.name for node in self._nodes]
         run(self._nodes[0].port, [f"0 SADD {key}:pool {' '.join(names)}" for key in keys])
-        together = Barrier(NODES, timeout=READABLE_S)
+        together = threading.Barrier(NODES, timeout=READABLE_S)
 
         def update(node: Node, key: str) -> list[Any]:
             me = node.name
