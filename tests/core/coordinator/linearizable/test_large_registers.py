@@ -42,6 +42,8 @@ class Scene(Cluster):
         index, before = len(self.heard.outcomes), self.sent + self._logged
         node.update(KEY, operation, arguments, LINEARIZABLE, self.heard, index)
         self.run()
+        if index not in self.heard.outcomes:
+            self.pass_time(10)  # B6: a long step begins in the next tick
         assert self.heard.outcomes[index][0] == "updated"
         return self.sent + self._logged - before
 
