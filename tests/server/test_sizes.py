@@ -153,3 +153,21 @@ def test_no_large_sender_is_read_while_the_largest_value_is_unanswered():
     assert node.peers.congested()
     cluster.run()
     assert not node.peers.congested()
+
+
+@pytest.mark.parametrize(
+    ("script", "arguments", "reply"),
+    [
+        ("return redis.call('set', KEYS[1] .. 'new', ARGV[1])", [VALUE], b"+OK\r\n"),
+        ("return redis.call('get', KEYS[1])", [], bulk(VALUE)),
+        ("return redis.call('set', KEYS[1] .. 'new', redis.call('get', KEYS[1]))", [], b"+OK\r\n"),
+        ("return redis.call('get', KEYS[1]) == ARGV[1] and redis.call('del', KEYS[1])", [VALUE], b":1\r\n"),
+    ],
+    ids=["write", "read", "copy", "compare"],
+)
+def test_a_script_can_use_the_largest_value(script, arguments, reply):
+    cluster = Moves(1)
+    call = Caller(cluster, cluster.nodes[0])
+    assert call("SET", "{k}", VALUE) == b"+OK\r\n"
+    got = call("EVAL", script, "1", "{k}", *arguments)
+    assert (got[:200], len(got)) == (reply[:200], len(reply))

@@ -28,9 +28,9 @@ from ringwise.server.execute.group_step import (
     Task,
     result_of,
 )
-from ringwise.server.execute.key_step import BYTES_MAX
 from ringwise.server.execute.plan import ANSWERED, PlanView
 from ringwise.server.execute.view import Plan
+from ringwise.server.scripting.lua.interpreter import PASSED_BYTES_MAX
 from ringwise.server.scripting.majority import level_to_write, run_scripts, run_without_majority
 from ringwise.wire.replies import Value
 from ringwise.wire.resp import Request
@@ -48,7 +48,7 @@ class ScriptFunction(Function):
         if self.by_digest and line[2] == b"1" and len(line) > 3 and (text := node.scripts.get(line[1])) is not None:
             line, key = [line[0], text, *line[2:]], line[3]
             is_usual = HASHTAG not in key and not (call.command.only_reads or node.scripts.has_published(text))
-            if is_usual and can_be(call, key) and sum(map(len, line)) <= BYTES_MAX:
+            if is_usual and can_be(call, key) and sum(map(len, line)) <= PASSED_BYTES_MAX:
                 task = Task(key, False, call.client.protocol, node.now.wall_ms, [line], {}, False, NO_EXCLUSION)
                 level = level_to_write(node, key, call.level)
                 call.begin_step(key, GroupStep.of(node, call.table, task), level, _Usual(call, task, level))
@@ -64,8 +64,8 @@ class ScriptFunction(Function):
             yield from view.wait(partial(scripts.fetch, [name.lower()]))
         assert self.resolve is not None, "the node that runs a script gets its text"
         line = yield from view.at_length(partial(self.resolve, call.client, call.arguments))
-        if sum(map(len, line)) > BYTES_MAX:
-            raise CommandError(f"ERR a script and its arguments have at most {BYTES_MAX} bytes")
+        if sum(map(len, line)) > PASSED_BYTES_MAX:
+            raise CommandError(f"ERR a script and its arguments have at most {PASSED_BYTES_MAX} bytes")
         keys = keys_of(call)
         if len(keys) == 1 or (not keys and bucket.grouped):
             yield from _on_group(view, keys, line)

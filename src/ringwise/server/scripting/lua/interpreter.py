@@ -30,13 +30,16 @@ RunCommand: TypeAlias = Callable[[Request, int], bytes]
 # A script pauses or stops after one more instruction, which takes longer the larger its strings are.
 TIME_MS_MAX = 100  # of the processor, for code that cannot pause. Steps have the limit of their node (core/config.py)
 MEMORY_BYTES_MAX = 16 * 1024 * 1024
+# What passes at once: the arguments of a script or of a command, or a reply. The largest value fits, with its key.
+PASSED_BYTES_MAX = 17 * 1024 * 1024
+COPIES = 5  # of the most that was passed, a script has room for so many: to read and return a value makes four
 REPLY_DEPTH_MAX = 128  # clients decode replies by recursion
 _KEPT_BYTES_MAX = 8 * 1024 * 1024  # between scripts: compiled ones, and garbage
 _SLICE = 64  # of arguments: Python must not push more strings than that without a look at the clock
 
 _LIMITS = {
     b"time": "it ran for more than {} ms (--script-ms-max)",
-    b"memory": f"it needs more than {MEMORY_BYTES_MAX // 2**20} MiB of memory",
+    b"memory": f"it needs more than {MEMORY_BYTES_MAX // 2**20} MiB of memory, or {COPIES} times what it has read",
     b"depth": f"its reply is nested more than {REPLY_DEPTH_MAX} deep",
 }
 
@@ -62,6 +65,7 @@ class Interpreter:
         self._line: Request = []
         self._began_s = self._time_ms_max = 0.0
         self._bytes_max = self._held_bytes = 0
+        self._passed_bytes = 0  # for which it has room
         self._open()
 
     def run(
@@ -83,12 +87,13 @@ class Interpreter:
         `check` is called every few milliseconds, and may pause. Raises ScriptLimit, or what `call` or `check` raises.
         """
         assert not self.ticker.running, "a script runs no script"
-        if len(text) + sum(map(len, arguments)) > MEMORY_BYTES_MAX:
-            raise ScriptLimit(b"memory")
+        self._bytes_max, self._held_bytes = self._lua.get_memory_used() + MEMORY_BYTES_MAX, 0
+        self._passed_bytes = MEMORY_BYTES_MAX // COPIES
+        if (size := len(text) + sum(map(len, arguments))) > self._passed_bytes:
+            self._make_room(size)
         if text != self._text:
             self._text, self._digest = text, digest_of(text)
         self._arguments, self._call, self._check, self._raised = arguments, call, check, None
-        self._bytes_max, self._held_bytes = self._lua.get_memory_used() + MEMORY_BYTES_MAX, 0
         time_ms_max = time_ms_max or TIME_MS_MAX
         self._began_s, self._time_ms_max = thread_time(), time_ms_max
         self.ticker.start()
@@ -110,6 +115,13 @@ class Interpreter:
             raise raised or ScriptLimit(limit, time_ms_max)
         finally:
             del raised  # or it would form a circle with its traceback
+
+    def _make_room(self, passed_bytes: int) -> None:
+        """Raises ScriptLimit."""
+        if passed_bytes > PASSED_BYTES_MAX:
+            raise ScriptLimit(b"memory")
+        self._bytes_max += COPIES * (passed_bytes - self._passed_bytes)
+        self._passed_bytes = passed_bytes
 
     def hold(self, size: int) -> None:
         """For `call`: the caller keeps so many bytes for the script, which count towards its memory. Raises ScriptLimit."""
@@ -151,6 +163,7 @@ class Interpreter:
             b"is_late": self._is_late,
             **Values(self._lift_limit).functions(),
             b"MEMORY_BYTES_MAX": MEMORY_BYTES_MAX,
+            b"PASSED_BYTES_MAX": PASSED_BYTES_MAX,
             b"REPLY_DEPTH_MAX": REPLY_DEPTH_MAX,
             b"SLICE": _SLICE,
         }
@@ -192,8 +205,8 @@ class Interpreter:
             assert self._call is not None
             whole, self._line = [*self._line, *line], []
             reply = self._call(whole, protocol)
-            if len(reply) > MEMORY_BYTES_MAX:
-                raise ScriptLimit(b"memory")
+            if len(reply) > self._passed_bytes:
+                self._make_room(len(reply))
         except BaseException as error:  # `run` raises it
             self._raised = error
             return None

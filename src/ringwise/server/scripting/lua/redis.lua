@@ -36,7 +36,7 @@ local function run(...)
       line[at] = guard.received(host.double(argument))
     end
   end
-  if bytes > host.MEMORY_BYTES_MAX then guard.stop("memory") end -- Python copies each of them
+  if bytes > host.PASSED_BYTES_MAX then guard.stop("memory") end -- Python copies each of them
   local first = 1
   while count - first >= SLICE do
     host.begin_command(unpack(line, first, first + SLICE - 1))
