@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from functools import partial
 from urllib.parse import quote_from_bytes
 
 import pytest
@@ -108,6 +109,17 @@ def test_a_megabyte_costs_at_most_three_times_100_bytes(kind, rules, first, monk
     for line in LINES:
         small, large = (meter.of(lambda key=key, line=line: run(line, key)) for key in ("{k}small", "{k}large"))
         assert large[0] <= 3 * small[0] and large[1] <= 3 * small[1] and large[2] < 1_000, (line, small, large)
+
+
+@pytest.mark.parametrize("events", ["E", "KEAm"])
+def test_what_needs_no_value_joins_no_pages(events, monkeypatch):
+    cluster = Racing()
+    client, meter = cluster.client(), Meter(cluster, monkeypatch)
+    client(f"CONFIG SET notify-keyspace-events {events};SETBIT k 800000 1")
+    cluster.run()  # the last owner has the string, too
+    reads = ["GETBIT k 99", "BITCOUNT k 50 60", "EXISTS k", "TTL k", "TYPE k", "SCAN 0 COUNT 99999 TYPE string"]
+    lines = [*reads, "SETBIT k 5 1", "APPEND k a", "EXPIRE k 1000"]
+    assert [line for line in lines if meter.of(partial(client, line))[2] > 100] == []
 
 
 @pytest.mark.parametrize("expiry", ["", ";EXPIRE k 100", " EX 100"])

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeAlias
 
 from ringwise.core.data import or_map, or_set, or_stream, stream_rows, versions
-from ringwise.core.data.record import CHECKSUM_BYTES, Sibling
+from ringwise.core.data.record import CHECKSUM_BYTES, Sibling, head_of
 
 # What has to differ for an event. It gets the record of a key that exists, what that shows, the time, and the command line.
 Measure: TypeAlias = Callable[[bytes, Sibling, int, Sequence[bytes]], object]
@@ -64,7 +64,7 @@ class Kind(NamedTuple):
 
     def look(self, record: bytes, wall_ms: int, line: Sequence[bytes] = ()) -> Look | None:
         """None if the key is absent."""
-        shown = versions.visible_version(record, wall_ms)
+        shown = versions.visible_version(head_of(record), wall_ms)
         return None if shown is None else Look(self.measure(record, shown, wall_ms, line), shown.expiry_ms)
 
     def events(self, before: Look | None, after: Look | None) -> list[Event]:
@@ -100,9 +100,9 @@ KINDS: dict[str, Kind] = {
     "set": Kind(("$", b"set"), ends_with=(DEL,), sets_expiry=True),
     "set_value": Kind(("$", b"set"), ends_with=(DEL,)),
     "pfmerge": Kind(("$", b"pfadd"), always),
-    **of_class("$", "setrange"),
+    **of_class("$", "setbit setrange"),
     **of_class("$", "append incrby incrbyfloat", always),
-    **of_class("$", "setbit pfadd", _value),
+    **of_class("$", "pfadd", _value),
     **of_class("l", "lpush rpush lpop rpop linsert lrem"),
     **of_class("l", "lset ltrim", always),
     **of_class("s", "sadd srem spop", _size),

@@ -22,6 +22,7 @@ from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.data import versions
 from ringwise.core.data.keys import POSITION_BITS
+from ringwise.core.data.record import head_of
 from ringwise.core.errors import Failure
 from ringwise.core.replica.counts import Counts
 from ringwise.server.commands.key_info import type_of
@@ -104,7 +105,7 @@ def scan(call: Call) -> Pages:
             key
             for key, record in page.found
             if (options.match is None or options.match(key))
-            and (not options.type or type_of(versions.visible_version(record, now.wall_ms)) == options.type)
+            and (not options.type or type_of(versions.visible_version(head_of(record), now.wall_ms)) == options.type)
         ]
         if 2 * alive >= count or names >= SCAN_NAMES or now.now_ms >= end_ms:
             break

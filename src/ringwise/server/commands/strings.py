@@ -11,6 +11,7 @@ from functools import partial
 from typing import Annotated, TypeAlias
 
 from ringwise.core.data import versions
+from ringwise.core.data.record import head_of
 from ringwise.core.operations import conditional as conditions
 from ringwise.core.operations import strings
 from ringwise.core.operations.conditional import DIFFERENT, EQUAL
@@ -59,7 +60,7 @@ def check_reply_size(size: int) -> None:
 
 @read(outlines=True)
 def exists(view: View, *keys: bytes) -> Value:
-    return sum(versions.visible_version(record, view.wall_ms) is not None for record in map(view.read, keys))
+    return sum(versions.visible_version(head_of(record), view.wall_ms) is not None for record in map(view.read, keys))
 
 
 class _SetOptions(Options):

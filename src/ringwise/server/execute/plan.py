@@ -19,6 +19,7 @@ from msgspec import msgpack
 
 from ringwise.core.consistency import Level
 from ringwise.core.data import versions
+from ringwise.core.data.record import head_of
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, WrongType
 from ringwise.core.operations.group import NeedsMore
@@ -243,7 +244,9 @@ class PlanView(View, Sink):
         total = 0
         for part in split(self, len(keys), KEYS_AT_ONCE):
             gather = yield from self._write([self.step(keys[at], DELETE) for at in part], len(keys), Outlines)
-            total += sum(versions.visible_version(record, self.wall_ms) is not None for record in gather.records)
+            total += sum(
+                versions.visible_version(head_of(record), self.wall_ms) is not None for record in gather.records
+            )
         return total
 
     def put(self, values: Mapping[bytes, bytes], expiry_ms: int = 0) -> Ending:

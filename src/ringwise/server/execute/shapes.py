@@ -17,7 +17,7 @@ from types import GeneratorType
 from typing import Any, NamedTuple, cast, overload
 
 from ringwise.core.data import versions
-from ringwise.core.data.record import EXCERPT, FORM_AT, GENERAL, PLAIN, size_of
+from ringwise.core.data.record import EXCERPT, FORM_AT, GENERAL, PLAIN, head_of, size_of
 from ringwise.core.events.kinds import KEY_MISS
 from ringwise.core.operations.table import COMMANDS, DELETE
 from ringwise.server.errors import CommandError
@@ -92,7 +92,7 @@ def _is_hit(record: bytes, reply: bytes, wall_ms: int) -> bool:
         record[FORM_AT] in (PLAIN, EXCERPT) or (record[FORM_AT] != GENERAL and reply not in _OF_ABSENT_KEYS)
     ):
         return True
-    return versions.visible_version(record, wall_ms) is not None
+    return versions.visible_version(head_of(record), wall_ms) is not None
 
 
 # -- steps

@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.data import versions
-from ringwise.core.data.record import Sibling
+from ringwise.core.data.record import Sibling, head_of
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import WrongType
 from ringwise.core.operations import strings
@@ -76,8 +76,8 @@ class View(Struct, eq=False):
         return self.records[key]
 
     def visible(self, key: bytes) -> Sibling | None:
-        """What the key shows, of any type."""
-        return versions.visible_version(self.read(key), self.wall_ms)
+        """What the key shows, of any type. A large string has no value here."""
+        return versions.visible_version(head_of(self.read(key)), self.wall_ms)
 
     def string(self, key: bytes) -> bytes | None:
         """This and the following raise WrongType."""

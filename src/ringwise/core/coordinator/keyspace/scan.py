@@ -32,7 +32,7 @@ from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.data import versions
 from ringwise.core.data.keys import KEY_AT, POSITION_BITS, USUAL_KEY_BYTES, position_of
 from ringwise.core.data.outline import outline
-from ringwise.core.data.record import size_of
+from ringwise.core.data.record import head_of, size_of
 from ringwise.core.data.register import decode
 from ringwise.core.errors import Failure, Overloaded, ReadNotAnswered
 from ringwise.core.peers import messages
@@ -299,7 +299,7 @@ class ScanCoordinator(NodeProtocol):
         for _, key in batch:
             if key in page.alive:
                 page.found.append((key, b""))
-            elif versions.visible_version(record := next(records), wall_ms) is not None:
+            elif versions.visible_version(head_of(record := next(records)), wall_ms) is not None:
                 page.found.append((key, record))
         if page.unread and page.unread[0][0] == page.position:
             self._resting.append(page)
