@@ -73,7 +73,8 @@ _as_bytes = Struct(">QB").pack
 CONTRIBUTIONS = {kind.contribution for kind in maps.KINDS.values()}
 IN_ORDER = maps.LIST.entry, maps.STREAM.entry  # their rows are a `ListRows`
 _SCORE, _SCORE_ADDED = pack(maps.SORTED.entry), pack(maps.SORTED.contribution)
-_LAST_VERSIONS_BYTES = 192  # these tell a sorted set. One with longer members has too few of them to need an index early
+# The end of a record tells a sorted set. One with longer members has too few of them to need an index early.
+_LAST_VERSIONS_BYTES = 192
 
 Rows: TypeAlias = InPlaceMap[tuple[Sibling, ...]] | ListRows
 
@@ -180,8 +181,8 @@ class IndexedCollection(Indexed):
         checksum = self[:CHECKSUM_BYTES]
         record = _encoded.get(checksum)
         if record is None:
-            if len(_encoded) >= ENCODED_MAX:
-                del _encoded[next(iter(_encoded))]
+            for old in list(_encoded)[: 1 - ENCODED_MAX]:  # a worker may do the same meanwhile
+                _encoded.pop(old, None)
             record = records.encode_rows(checksum, self.state(), sorted(self.progress.missing))
             _encoded[checksum] = record
         return record
