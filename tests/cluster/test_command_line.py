@@ -190,9 +190,13 @@ def test_heal_without_a_node_heals_all_and_disturbs_nobody_else(shell: Shell, cl
         assert shell.run("dev", "partition", node).returncode == 0
     assert b"no node is cut off" in shell.run("dev", "heal").stdout
     assert shell.json("status")["attention"] == []
-    downs = cluster.logs().count(" link_down ")
+
+    def downs() -> int:
+        return sum(path.read_text().count(" link_down ") for path in cluster.directory.glob("data/*.log"))
+
+    before = downs()
     assert shell.run("dev", "heal").returncode == 0
-    assert cluster.logs().count(" link_down ") == downs
+    assert downs() == before
 
 
 def test_heal_of_a_node_that_is_not_cut_off_says_so(shell: Shell) -> None:
