@@ -253,8 +253,9 @@ def is_worth_an_index(record: bytes) -> bool:
         return False
     if size >= INDEX_FROM_BYTES or record[ROWS_BODY_AT] == _WITH_MISSING:
         return True
-    end = record[-_LAST_VERSIONS_BYTES:]
-    return size * SORTED_SHARE >= INDEX_FROM_BYTES and (_SCORE in end or _SCORE_ADDED in end)
+    return size * SORTED_SHARE >= INDEX_FROM_BYTES and (  # `in` is slower for bytes
+        record.find(_SCORE, -_LAST_VERSIONS_BYTES) >= 0 or record.find(_SCORE_ADDED, -_LAST_VERSIONS_BYTES) >= 0
+    )
 
 
 def indexed_if_large(record: bytes) -> bytes:
