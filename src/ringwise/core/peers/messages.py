@@ -516,7 +516,7 @@ class PrepareStep(_AboutStep, frozen=True, tag=93):
     settled: bytes  # the greatest that the sender knows
     rkeys: list[bytes]
     checksums: list[bytes]
-    only_reads: bool  # an owner whose log has failed may answer, too
+    only_reads: bool  # no changes will follow. An owner whose log has failed may answer, too
 
 
 class AcceptStep(_AboutStep, frozen=True, tag=94):

@@ -8,6 +8,7 @@ The rules are those of a register (R7) whose state is the changes of the last st
 Invariants
 * A vote is told when the log has it, and in sync mode `batch` when the disk has it (S3).
 * A promise is in memory only. The log has a *ceiling* above all of them, and after a start the node takes no lower ballot.
+* Before a holder may propose changes, the row of the group says that a step is open. So it is still open after a start.
 * A group that this node does not remember has promised the *floor*, which is above the ballots of all forgotten groups.
 """
 
@@ -38,7 +39,6 @@ from ringwise.core.replica.step_rows import STEPS, StoredStep, decode_row, encod
 
 CEILING_LEAD = stamp_at(1_000)  # so the ceiling is logged once a second
 NAMES_LOADED, LOAD_TRIES_MAX = 1000, 20
-DOUBT_MS = 60_000  # after a start, another owner may have pending changes for which this node has given a promise
 
 
 @dataclass(eq=False, slots=True)
@@ -59,6 +59,7 @@ class GroupVotes:
     is_known: bool = False  # all other owners have acknowledged that `settled` is
     row: bytes = b""  # the checksum of its row, if it has one
     is_row_old: bool = False  # the row has an earlier ballot, or changes that are settled
+    is_row_open: bool = False
 
     @property
     def is_open(self) -> bool:
@@ -82,10 +83,9 @@ class StepAcceptor(NodeProtocol):
         self.groups: dict[bytes, GroupVotes] = {}  # by the row key of their name
         self.pending: dict[bytes, GroupVotes] = {}  # those of them with changes
         self.to_check: deque[bytes] = deque()  # each of them once, unless it is being checked (updates/settling.py)
-        self._floor = self._first_floor = NO_BALLOT
+        self._floor = NO_BALLOT
         self._greatest = 0  # the stamp of all ballots that this node has seen
         self._ceiling = GroupVotes(0, 0, NO_BALLOT)
-        self._doubts_until_ms = 0.0
         self.voted_epoch = (
             0  # before the start. The node may have lost that document, and must not judge by an older one
         )
@@ -141,18 +141,18 @@ class StepAcceptor(NodeProtocol):
         is_void = name[:BUCKET_BYTES] not in self._live or holder in topology.former
         if is_void or topology.changed[message.slot] > message.epoch:
             return StepVote(message.id, messages.STALE)
-        group = self.groups.get(name)
-        has_doubt = self._now.now_ms < self._doubts_until_ms and (group is None or group.promised <= self._first_floor)
         group = self._group(name, message.slot, message.scope)
         if isinstance(message, PrepareStep):
             self._settle(name, group, message.settled)
         if ballot < group.promised:
             return StepVote(message.id, messages.OUTBID, group.promised)
-        has_doubt |= group.is_open and group.asked != ballot
+        has_doubt = group.is_open and group.asked != ballot
         group.asked = ballot
         self._promise(group, ballot)
         if isinstance(message, AcceptStep):
             return self._accept(group, message)
+        if not (message.only_reads or group.is_row_open):
+            self._log(name, group)
         found = map(self._store.find, [message.slot] * len(message.rkeys), message.rkeys)
         differing = [
             at
@@ -264,9 +264,10 @@ class StepAcceptor(NodeProtocol):
     def _log(self, name: bytes, group: GroupVotes) -> None:
         if not self._store.failed:
             epochs = group.epoch, self._topology.epoch
-            row = encode_row(StoredStep(group.slot, group.scope, *epochs, group.accepted, group.changes))
+            stored = StoredStep(group.slot, group.scope, *epochs, group.accepted, group.changes, group.is_open)
+            row = encode_row(stored)
             self._journal.store(self._slot, HINTS.row_key(STEPS + name), group.row, row)
-            group.row, group.is_row_old = row[: records.CHECKSUM_BYTES], False
+            group.row, group.is_row_old, group.is_row_open = row[: records.CHECKSUM_BYTES], False, stored.is_open
 
     def load(self) -> None:
         """Begins to load the rows after a start, or tries again."""
@@ -301,11 +302,12 @@ class StepAcceptor(NodeProtocol):
         if upto < self._slot + 1 << POSITION_BITS:
             self._list(upto)
             return
-        self._floor = self._first_floor = self._ceiling.accepted
+        self._floor = self._ceiling.accepted
         self.note_ballot(self._floor)
-        self._doubts_until_ms = self._now.now_ms + DOUBT_MS if self._ceiling.row else 0.0
         for group in self.groups.values():
             group.promised = self._floor
+            if group.is_row_open:  # the ballot may have been any below the ceiling
+                group.asked = max(group.asked, self._floor)
         early, self._early = self._early or [], None
         for then in early:
             then()
@@ -315,7 +317,7 @@ class StepAcceptor(NodeProtocol):
         self.voted_epoch = max(self.voted_epoch, stored.logged_epoch)
         group = self._add(name, stored.slot, stored.scope) if name else self._ceiling
         group.accepted, group.changes, group.epoch = stored.ballot, stored.changes, stored.epoch
-        group.asked, group.row = stored.ballot, row[: records.CHECKSUM_BYTES]
+        group.asked, group.row, group.is_row_open = stored.ballot, row[: records.CHECKSUM_BYTES], stored.is_open
         if not stored.changes:
             group.settled = stored.ballot
             return

@@ -20,6 +20,7 @@ class StoredStep(msgspec.Struct, array_like=True, frozen=True):
     logged_epoch: int
     ballot: bytes
     changes: bytes
+    is_open: bool = False  # another owner may have changes pending under a ballot that this one has promised
 
 
 _decoder = msgspec.msgpack.Decoder(StoredStep)

@@ -136,6 +136,7 @@ class Agreement:
         # An earlier holder may have left changes at another owner. Unless a step is accepted, they can take effect later.
         self.has_doubt = False
         self.may_accept = False  # a majority has logged its promise
+        self.may_change = False  # and that a step is open
         self._is_clear = False  # a majority has promised, and had nothing pending
         self._pending_ballot = NO_BALLOT  # of the changes that the last prepare has found
         self._comparers: set[NodeId] = set()  # the owners that have answered each prepare
@@ -252,6 +253,7 @@ class Agreement:
             self.prepare(question.rkeys, question.checksums, only_reads=False)
             return
         self._is_clear, self.may_accept = not newest.changes, all(vote.is_logged for vote in votes)
+        self.may_change |= not question.only_reads
         replicas = poll.replicas
         self._comparers = {*poll.agreed} & (self._comparers or {*poll.agreed})
         # An owner may have compared its records just before it got a step that was not yet settled when this node asked.

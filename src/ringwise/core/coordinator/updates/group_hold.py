@@ -295,7 +295,7 @@ class GroupHold(Drafts):
             return hold.is_exact and is_group
         if not self._pending and not all(each.is_compared for each in used):
             return True
-        return is_read and not (agreement.may_accept if writes else self._is_confirmed)
+        return is_read and not (agreement.may_change if writes else self._is_confirmed)
 
     def _prepare(self, compared: list[_Key], writes: bool) -> None:
         if not self._begin_round(is_counted=bool(compared)):
