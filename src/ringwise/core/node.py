@@ -230,6 +230,7 @@ class Node:
         self.put: Put
         self.get: Get
         self._serve_home()
+        step_acceptor.load()
         self.scan = self.scans.scan
         self.flush = requests.flush
         self.flush_all = requests.flush_all

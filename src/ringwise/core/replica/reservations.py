@@ -11,7 +11,7 @@ Invariant: a queue has at most one entry for each node, because a node takes one
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import dataclass
 from itertools import takewhile
 from typing import Protocol
@@ -25,6 +25,7 @@ from ringwise.core.peers.messages import Granted, NodeId, Reserve, Vouch, Vouche
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 IN_REGISTER = b"R"  # in the place of a checksum: this owner would refuse an ordinary write (V10)
+IN_GROUP = b"G"  # the same: a step on the group with the name of the key may be open (R12)
 
 
 class Asker(Protocol):
@@ -71,10 +72,14 @@ class Reservations(NodeProtocol):
         self._between: dict[bytes, list[Callable[[], None]]] = {}
         self._kept: dict[int, Callable[[], None]] = {}  # by slot
         self.ended_early = 0
+        self.open_groups: Container[bytes] = ()  # their names (step_acceptor.py)
 
     def is_held(self, rkey: bytes) -> bool:
         """Whether the key, or its group, is reserved."""
         return bool(self._holders) and group_row(rkey) in self._holders
+
+    def is_held_by_other(self, peer: NodeId, name: bytes) -> bool:
+        return name in self._holders and self._holders[name][0].peer != peer
 
     def after_holder(self, rkey: bytes, then: Callable[[], None]) -> None:
         """Calls `then` between the present holder of the key and the next one."""
@@ -103,6 +108,8 @@ class Reservations(NodeProtocol):
         record = self._store.find(slot, rkey)
         if record and record[FORM_AT] == REGISTER:
             return IN_REGISTER
+        if rkey in self.open_groups and self._topology.is_upgraded:
+            return IN_GROUP
         return None if record is None else UNKNOWN if rkey in self._doubted else record[:CHECKSUM_BYTES]
 
     def reserve(self, asker: Asker, slot: int, rkey: bytes) -> bool:
@@ -195,7 +202,7 @@ class Reservations(NodeProtocol):
         if self.renew(peer, question.rkey):
             return True
         record = self._store.find(question.slot, question.rkey)
-        if not record or record[:CHECKSUM_BYTES] != question.written:
+        if not record or record[:CHECKSUM_BYTES] != question.written or question.rkey in self.open_groups:
             return False
         if (holder := self._holders.get(question.rkey)) is not None:
             self._end_early([(question.rkey, holder)])

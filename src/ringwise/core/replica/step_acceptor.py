@@ -67,6 +67,11 @@ class GroupVotes:
         return self.asked > self.settled
 
 
+class _AllNames:
+    def __contains__(self, name: object) -> bool:
+        return True
+
+
 @dataclass(slots=True)
 class _AfterLog:
     then: Callable[[], None]
@@ -82,6 +87,8 @@ class StepAcceptor(NodeProtocol):
         self._slot = slot_of(STEPS)  # of the rows
         self.groups: dict[bytes, GroupVotes] = {}  # by the row key of their name
         self.pending: dict[bytes, GroupVotes] = {}  # those of them with changes
+        self._open: set[bytes] = set()  # the names of those that are open
+        reservations.open_groups = _AllNames()  # until the rows are loaded
         self.to_check: deque[bytes] = deque()  # each of them once, unless it is being checked (updates/settling.py)
         self._floor = NO_BALLOT
         self._greatest = 0  # the stamp of all ballots that this node has seen
@@ -103,6 +110,9 @@ class StepAcceptor(NodeProtocol):
         else:
             self._early.append(then)
             self.load()
+
+    def is_open(self, name: bytes) -> bool:
+        return name in self._reservations.open_groups
 
     def new_ballot(self) -> bytes:
         self._greatest = max(self._greatest, self._clock.last) + 1
@@ -144,10 +154,14 @@ class StepAcceptor(NodeProtocol):
         group = self._group(name, message.slot, message.scope)
         if isinstance(message, PrepareStep):
             self._settle(name, group, message.settled)
-        if ballot < group.promised:
+        # R11: the holder of a grant that has told of no open step may update the key with this name, and will not prepare.
+        uses_name = isinstance(message, PrepareStep) and name in message.rkeys
+        if ballot < group.promised or (uses_name and self._reservations.is_held_by_other(holder, name)):
             return StepVote(message.id, messages.OUTBID, group.promised)
         has_doubt = group.is_open and group.asked != ballot
         group.asked = ballot
+        if group.is_open:
+            self._open.add(name)
         self._promise(group, ballot)
         if isinstance(message, AcceptStep):
             return self._accept(group, message)
@@ -243,6 +257,8 @@ class StepAcceptor(NodeProtocol):
         if ballot > group.settled:
             group.settled, group.settled_ms, group.is_known = ballot, self._now.now_ms, False
             self._promise(group, ballot)
+            if not group.is_open:
+                self._open.discard(name)
             if ballot >= group.accepted:
                 group.accepted, group.changes, group.is_row_old = ballot, b"", bool(group.row)
                 self.pending.pop(name, None)
@@ -254,6 +270,7 @@ class StepAcceptor(NodeProtocol):
 
     def forget(self, name: bytes) -> None:
         group = self.groups.pop(name)
+        self._open.discard(name)
         self.pending.pop(name, None)
         self._floor = max(self._floor, group.promised)
         if group.row:
@@ -308,6 +325,8 @@ class StepAcceptor(NodeProtocol):
             group.promised = self._floor
             if group.is_row_open:  # the ballot may have been any below the ceiling
                 group.asked = max(group.asked, self._floor)
+        self._open.update(name for name, group in self.groups.items() if group.is_open)
+        self._reservations.open_groups = self._open
         early, self._early = self._early or [], None
         for then in early:
             then()

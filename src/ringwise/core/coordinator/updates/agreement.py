@@ -158,7 +158,7 @@ class Agreement:
             poll.close()
             self._proposer.not_agreed(QuorumNotReached(poll.replicas.needed(MAJORITY), 1))
             return
-        own = acceptor.vote(self._me, structs.replace(poll.question, rkeys=[], checksums=[]))
+        own = acceptor.vote(self._me, structs.replace(poll.question, checksums=[]))
         poll.send()
         acceptor.tell(own, partial(poll.count, self._me), only_reads)
 

@@ -25,6 +25,7 @@ from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, NeedsMore, Outcome, WideStep
 from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
 from ringwise.core.peers.messages import NodeId, encode_rows
+from ringwise.core.replica.reservations import IN_GROUP
 from ringwise.core.replica.shared_state import SharedState
 from ringwise.core.sink import NullSink
 from ringwise.core.slices import Later
@@ -288,11 +289,11 @@ class GroupHold(Drafts):
     # -- the promise
 
     def _needs_promise(self, used: list[_Key], writes: bool, is_read: bool) -> bool:
-        """The key that has the name of the group is only fenced while it is alone, as it is without this class (R11)."""
+        """The key that has the name of the group is only fenced while it is alone (R11), unless an earlier step is open."""
         hold, agreement = self._hold, self._agreement
         if agreement is None:
             is_group = self._wants_list or any(hold.bucket.grouped or each.key != hold.key for each in used)
-            return hold.is_exact and is_group
+            return hold.is_exact and (is_group or IN_GROUP in hold.told or self._held.acceptor.is_open(hold.rkey))
         if not self._pending and not all(each.is_compared for each in used):
             return True
         return is_read and not (agreement.may_change if writes else self._is_confirmed)

@@ -36,7 +36,7 @@ from ringwise.core.errors import Busy, Failure, Overloaded, QuorumNotReached, Un
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import NeedsMore, WideStep
 from ringwise.core.operations.table import COMMANDS, DELETE, MISTAKES, READ_LATEST, Step, failure_of
-from ringwise.core.replica.reservations import IN_REGISTER, Reservations
+from ringwise.core.replica.reservations import IN_GROUP, IN_REGISTER, Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import NULL_SINK, Sink
 from ringwise.core.slices import Later
@@ -48,6 +48,7 @@ RENEWAL_SHARE = 0.25  # of the time for which a reservation lasts
 KEPT_MS = 20  # without a step. If its node hangs meanwhile, others have to wait for a request timeout
 QUEUED_TIMEOUTS = 2  # more, while the group is in use: across data centres, each holder takes several long round trips
 KEY_IS_BUSY = "other updates have held the key for a request timeout, nothing was done; try again"
+_NO_RECORD = frozenset({None, IN_REGISTER, IN_GROUP})  # in the place of a checksum
 
 
 class Updates(NodeProtocol):
@@ -144,8 +145,10 @@ class Updates(NodeProtocol):
         agree = hold.told.count(checksum) == len(hold.told) and checksum != UNKNOWN
         if not hold.running:  # they are past their deadline
             self.end(hold)
-        elif agree and checksum is not None and checksum != IN_REGISTER and not hold.is_wide:
+        elif agree and checksum not in _NO_RECORD and not hold.is_wide:
             self.apply(hold, b"")
+        elif checksum == IN_GROUP or IN_GROUP in hold.told:
+            self._widen(hold, is_read=False)
         elif hold.is_wide or (hold.may_widen() and not hold.are_grants_alike(checksum)):
             self._widen(hold, agree and checksum is not None)
         elif checksum is None:
