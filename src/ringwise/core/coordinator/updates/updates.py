@@ -34,11 +34,11 @@ from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, UNKNOWN
 from ringwise.core.data.register import is_register
 from ringwise.core.errors import Busy, Failure, Overloaded, QuorumNotReached, UnknownOutcome, as_unknown
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.group import NeedsMore, WideStep
+from ringwise.core.operations.group import Drafts, NeedsMore, WideStep
 from ringwise.core.operations.table import COMMANDS, DELETE, MISTAKES, READ_LATEST, Step, failure_of
 from ringwise.core.replica.reservations import IN_GROUP, IN_REGISTER, Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
-from ringwise.core.sink import NULL_SINK, Sink
+from ringwise.core.sink import NullSink, Sink
 from ringwise.core.slices import Later
 
 WAITING_MAX = 10_000  # steps on one key or group
@@ -49,6 +49,18 @@ KEPT_MS = 20  # without a step. If its node hangs meanwhile, others have to wait
 QUEUED_TIMEOUTS = 2  # more, while the group is in use: across data centres, each holder takes several long round trips
 KEY_IS_BUSY = "other updates have held the key for a request timeout, nothing was done; try again"
 _NO_RECORD = frozenset({None, IN_REGISTER, IN_GROUP})  # in the place of a checksum
+
+
+class _EmptyStep(WideStep):
+    """It opens no key, so it never goes to a register."""
+
+    def run_in(self, drafts: Drafts) -> bytes:
+        return b""
+
+
+class _NoClient(NullSink):
+    def replied(self, index: int, reply: bytes) -> None:
+        """Nobody waits for an empty step."""
 
 
 class Updates(NodeProtocol):
@@ -296,7 +308,7 @@ class Updates(NodeProtocol):
 
     def finish(self, key: bytes, level: Level, bucket: Bucket) -> None:
         """Runs an empty step, which first finishes the changes that are pending in the group of the key."""
-        self.run(key, Step(READ_LATEST), level, NULL_SINK, 0, bucket)
+        self.run(key, _EmptyStep(READ_LATEST, (), key, is_several=True), level, _NoClient(), 0, bucket)
 
     def _fail(self, hold: Hold, waiting: Waiting, failure: Failure) -> None:
         """The read or the write has failed. A step that was refused stays so, and a sink may keep a reply for later (R14)."""
