@@ -87,6 +87,8 @@ class StepAcceptor(NodeProtocol):
         self._slot = slot_of(STEPS)  # of the rows
         self.groups: dict[bytes, GroupVotes] = {}  # by the row key of their name
         self.pending: dict[bytes, GroupVotes] = {}  # those of them with changes
+        # Those whose row has changes, pending or settled, and when it was logged. The oldest come first.
+        self.logged_ms: dict[bytes, float] = {}
         self._open: set[bytes] = set()  # the names of those that are open
         reservations.open_groups = _AllNames()  # until the rows are loaded
         self.to_check: deque[bytes] = deque()  # each of them once, unless it is being checked (updates/settling.py)
@@ -270,6 +272,7 @@ class StepAcceptor(NodeProtocol):
 
     def forget(self, name: bytes) -> None:
         group = self.groups.pop(name)
+        self.logged_ms.pop(name, None)
         self._open.discard(name)
         self.pending.pop(name, None)
         self._floor = max(self._floor, group.promised)
@@ -285,6 +288,9 @@ class StepAcceptor(NodeProtocol):
             row = encode_row(stored)
             self._journal.store(self._slot, HINTS.row_key(STEPS + name), group.row, row)
             group.row, group.is_row_old, group.is_row_open = row[: records.CHECKSUM_BYTES], False, stored.is_open
+            self.logged_ms.pop(name, None)
+            if group.changes:
+                self.logged_ms[name] = self._now.now_ms
 
     def load(self) -> None:
         """Begins to load the rows after a start, or tries again."""
@@ -340,6 +346,6 @@ class StepAcceptor(NodeProtocol):
         if not stored.changes:
             group.settled = stored.ballot
             return
-        self.pending[name] = group
+        self.pending[name], self.logged_ms[name] = group, -inf
         if node_in(stored.ballot) == self._peers.me:
             self._dots.renew(self._rng.randbytes(4))  # V2: after a clean stop, it would issue these dots again

@@ -13,7 +13,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import islice
+from itertools import islice, takewhile
+from math import inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import EACH, EACH_QUORUM, LOCAL, LOCAL_STRONG, STRONG, Level
@@ -63,16 +64,27 @@ class Settling(NodeProtocol):
 
     @property
     def is_quiescent(self) -> bool:
-        """V8: changes that are finished later may have an old value."""
-        since_ms = self._now.now_ms - self._config.request_timeout_ms
-        return self._acceptor.is_loaded and all(each.since_ms > since_ms for each in self._acceptor.pending.values())
+        """V8: changes that are finished later may have an old value. After a start, all that are in a row count as pending."""
+        acceptor, since_ms = self._acceptor, self._now.now_ms - self._config.request_timeout_ms
+        are_rows_new = next(iter(acceptor.logged_ms.values()), inf) > since_ms
+        return (
+            acceptor.is_loaded and are_rows_new and all(each.since_ms > since_ms for each in acceptor.pending.values())
+        )
 
     def tick(self) -> None:
         acceptor = self._acceptor
         if not acceptor.is_loaded:
             acceptor.load()
         elif acceptor.to_check and not self._store.failed and self._topology.epoch >= acceptor.voted_epoch:
+            self._shrink_some()
             self._check_some()
+
+    def _shrink_some(self) -> None:
+        """Also the rows of groups that are never idle."""
+        acceptor, old_ms = self._acceptor, self._now.now_ms - self._config.request_timeout_ms / 2
+        old = takewhile(lambda item: item[1] <= old_ms, acceptor.logged_ms.items())
+        for name in list(islice((name for name, _ in old if name not in acceptor.pending), CHECKED_MAX)):
+            acceptor.shrink(name, acceptor.groups[name])
 
     def _check_some(self) -> None:
         acceptor, notices, blocked = self._acceptor, dict[NodeId, _Notice](), 0
