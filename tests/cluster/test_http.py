@@ -23,7 +23,7 @@ from tests.cluster.conftest import Cluster, until
 KEY = "/api/v1/kv/"
 MEBIBYTE = 1024 * 1024
 # How much a node may grow under input that is meant to make it grow.
-GROWTH_BYTES_MAX = 96 * MEBIBYTE
+GROWTH_BYTES_MAX = 128 * MEBIBYTE  # of which bodies may have 64
 
 
 @contextlib.contextmanager
@@ -124,6 +124,9 @@ def test_schemathesis_finds_nothing(shared: Cluster) -> None:
     """A bounded run. For a longer one, raise `-n`."""
     tool = str(Path(sys.executable).parent / "schemathesis")
     url = f"http://127.0.0.1:{shared.port + 1000}/api/v1/openapi.json"
+    # Its usual list of refusals lacks 431, which a key gets that is longer than a request line.
+    refusals = "expected-statuses = [400, 401, 403, 404, 405, 406, 409, 415, 422, 428, 429, 431, '5xx']"
+    (shared.directory / "schemathesis.toml").write_text(f"[checks.negative_data_rejection]\n{refusals}\n")
     done = subprocess.run(
         [tool, "run", url, "--checks", "all", "-n", "15", "--seed", "1", "--no-color"],
         cwd=shared.directory,
@@ -166,7 +169,7 @@ def test_bad_input_costs_the_client_that_sends_it_and_nobody_else(cluster: Clust
                     sock.sendall(sent)
                 return sock
 
-            halves = [dial(put + b"Content-Length: 1000000\r\n\r\n" + b"x" * 900_000) for _ in range(60)]
+            halves = [dial(put + b"Content-Length: 1000000\r\n\r\n" + b"x" * 900_000) for _ in range(90)]
             huge = dial(put + b"Content-Length: 600000000\r\n\r\n" + b"x" * 1_000_000)
             assert b" 413 " in huge.recv(200)
             garbage = dial(b"\x00\xff garbage\r\n" * 10_000)
