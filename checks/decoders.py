@@ -69,6 +69,7 @@ from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.operations import stream_groups, streams
 from ringwise.core.operations.draft import Draft
 from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import decode_chunk, encode_chunk
 from ringwise.core.repair.hash_responder import unpack_slots
 from ringwise.core.replica import restore, step_rows
 from ringwise.runtime.datagram_encryption import DatagramCipher
@@ -153,7 +154,7 @@ STATES = [
     records.encode(_state("\0z", entry_of(b"ann", score_bytes(1.5)))),
 ]
 RECORDS = [*STATES, register.encode(BALLOT, BALLOT, STATES[0], b"")]
-CHUNKS = [messages.encode_chunk([7], [RKEY], [b""], [each]) for each in RECORDS]
+CHUNKS = [encode_chunk([7], [RKEY], [b""], [each]) for each in RECORDS]
 
 
 def _example(kind: inspect.Type) -> Any:
@@ -248,7 +249,7 @@ def log_replay() -> Decoder:
     def decode(data: bytes) -> Any:
         return _present(Store(_disk_with(SEGMENT, data), ModelEngine(Medium()), _IdleWorker()).find(7, RKEY))
 
-    with_delta = messages.encode_chunk([7, 7], [RKEY, RKEY], [b"", STATES[2][:8] + b"\1"], [STATES[2], DELTA])
+    with_delta = encode_chunk([7, 7], [RKEY, RKEY], [b"", STATES[2][:8] + b"\1"], [STATES[2], DELTA])
     samples = [entry(each) for each in (*CHUNKS, with_delta)]
     errors = (StorageError, Dropped)
     return Decoder(samples, decode, errors, True, lambda data: entry(data[entries.HEADER_BYTES :]), cost=20)
@@ -630,11 +631,9 @@ def vote_on_a_step() -> Decoder:
     return Decoder([row], step_rows.decode_row, IN_MESSAGE)
 
 
-@covers("core/peers/messages.py")
+@covers("core/peers/chunks.py")
 def chunk() -> Decoder:
-    return Decoder(
-        CHUNKS, messages.decode_chunk, IN_MESSAGE, is_right=lambda _, rows: len(rows.slots) == len(rows.records)
-    )
+    return Decoder(CHUNKS, decode_chunk, IN_MESSAGE, is_right=lambda _, rows: len(rows.slots) == len(rows.records))
 
 
 @covers("server/execute/key_step.py")

@@ -31,7 +31,7 @@ from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import BTREE, ENGINES, LSM, MEMORY, BucketIncarnation, first_incarnation, storage_key
 from ringwise.core.data.versions import value_of
-from ringwise.core.peers.messages import Row, encode_rows
+from ringwise.core.peers.chunks import Row, encode_rows
 from ringwise.storage import btree, commitlog
 from ringwise.storage.btree import BtreeEngine
 from ringwise.storage.cache import RecordCache

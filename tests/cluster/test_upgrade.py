@@ -33,7 +33,7 @@ from harness import servers
 from tests.cluster.backup_commands import ringwise, running
 
 from ringwise.core.data import record
-from ringwise.core.peers.messages import decode_chunk
+from ringwise.core.peers.chunks import decode_chunk
 from ringwise.storage.commitlog import read_log, segments_of
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines import Engines

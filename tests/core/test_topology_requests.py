@@ -31,6 +31,7 @@ from ringwise.core.errors import (
 )
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.messages import ScanReply, WriteReply
 from ringwise.core.topology_requests import BUCKET_WAIT_MS, FLUSHES_MAX
 
@@ -295,7 +296,7 @@ def test_t5_frames_of_a_dead_incarnation_are_refused_whatever_their_epoch() -> N
     first, second, _ = cluster.nodes
     teach(cluster, second)
     rows = [OLD.row_key(b"k")]
-    chunk = messages.encode_chunk([slot_of(b"k")], rows, [b""], [b"record"])
+    chunk = encode_chunk([slot_of(b"k")], rows, [b""], [b"record"])
     link = cluster.back[first.id, second.id]
     second.receive(link, messages.Write(1, second.topology.epoch, 0, chunk))
     second.receive(link, messages.Read(2, second.topology.epoch, False, [slot_of(b"k")], rows, [b""]))

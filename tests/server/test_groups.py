@@ -9,7 +9,7 @@ from tests.server.racing import Grouped, Racing, says
 
 from ringwise.core.coordinator.keyspace import key_counts
 from ringwise.core.coordinator.updates import group_hold
-from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import decode_chunk
 from ringwise.server.execute import key_step
 from ringwise.wire.refusals import reason_in
 
@@ -153,8 +153,13 @@ def test_all_or_nothing_whenever_the_coordinator_dies(kind):
 
 def test_the_changes_of_a_step_are_one_frame(monkeypatch):
     cluster, sizes = Grouped("tagged", 3), []
-    decode = messages.decode_chunk
-    monkeypatch.setattr(messages, "decode_chunk", lambda data: (sizes.append(len(decode(data).rkeys)), decode(data))[1])
+
+    def decode(data):
+        sizes.append(len(decode_chunk(data).rkeys))
+        return decode_chunk(data)
+
+    for receiver in ("replica", "step_acceptor"):
+        monkeypatch.setattr(f"ringwise.core.replica.{receiver}.decode_chunk", decode)
     assert cluster.ask("MSET " + " ".join(f"{{k}}{n} {'x' * 100_000}" for n in range(6))) == "OK"
     assert set(sizes) == {6}
 

@@ -17,6 +17,7 @@ from ringwise.core.data.large_string import LargeString
 from ringwise.core.data.pages import Pages
 from ringwise.core.data.validation import check_record
 from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import decode_chunk
 from ringwise.storage.replay import Replay
 
 MEGABYTE = 1_000_000
@@ -304,6 +305,6 @@ def test_t6_nothing_is_paged_while_a_member_runs_the_release_before():
         node.topology.install(older)
         node.topology.formats[cluster.nodes[2].id] = FORMAT_BEFORE
     assert cluster.client()("SETBIT k 80000 1;APPEND k a;SETRANGE k 5 b") == 10_002
-    logged = [each for store in cluster.stores for chunk in store.log for each in messages.decode_chunk(chunk).records]
+    logged = [each for store in cluster.stores for chunk in store.log for each in decode_chunk(chunk).records]
     assert {each[records.FORM_AT] for each in logged} == {records.PLAIN}
     assert not isinstance(stored(cluster.nodes[0]), LargeString)

@@ -8,7 +8,7 @@ from typing import Any
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import BucketIncarnation
-from ringwise.core.peers.messages import encode_chunk
+from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.status_conditions import Conditions
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.storage.store import Store, StoreConfig

@@ -9,7 +9,7 @@ from tests.storage.machine import Machine
 from ringwise.core.cluster.ring import SLOTS, slot_of
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import POSITION_BITS
-from ringwise.core.peers.messages import encode_rows
+from ringwise.core.peers.chunks import encode_rows
 from ringwise.storage.walk import PAGE_KEYS_BYTES
 
 

@@ -20,7 +20,7 @@ from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import key_of, storage_key
 from ringwise.core.data.record import encode, encoded, pack, with_checksum
 from ringwise.core.data.versions import merge
-from ringwise.core.peers.messages import encode_chunk, encode_rows
+from ringwise.core.peers.chunks import encode_chunk, encode_rows
 from ringwise.sim.engine import ModelEngine
 from ringwise.storage.errors import BlockDamaged, DataLost, ReadFailed, StorageError
 from ringwise.storage.store import Store, StoreConfig

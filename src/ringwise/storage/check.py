@@ -12,7 +12,7 @@ import msgspec
 
 from ringwise.core.cluster.document import TopologyDamaged
 from ringwise.core.cluster.paxos import PaxosStateDamaged, saved_document
-from ringwise.core.peers.messages import decode_chunk
+from ringwise.core.peers.chunks import decode_chunk
 from ringwise.storage.backup import MANIFEST, Backup, Snapshot, passed_over, snapshots_in
 from ringwise.storage.commitlog import read_log, segments_of
 from ringwise.storage.disk import OsDisk

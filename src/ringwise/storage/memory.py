@@ -28,7 +28,7 @@ from ringwise.core.data.keys import BUCKET_BYTES, POSITION_BITS
 from ringwise.core.data.record import Indexed, memory_size_of
 from ringwise.core.data.register import is_register
 from ringwise.core.data.register_changes import is_change
-from ringwise.core.peers.messages import decode_chunk, encode_chunk
+from ringwise.core.peers.chunks import decode_chunk, encode_chunk
 from ringwise.storage.cache import SHARDS, RecordCache
 from ringwise.storage.cold_reads import ColdReads
 from ringwise.storage.compression import Compressor, train

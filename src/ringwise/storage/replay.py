@@ -16,7 +16,7 @@ from ringwise.core.data.record import CHECKSUM_BYTES, DOT_AT, FORM_AT, PLAIN, ST
 from ringwise.core.data.register import is_register
 from ringwise.core.data.register_changes import changed, is_change, is_included
 from ringwise.core.data.versions import max_stamp, merge
-from ringwise.core.peers.messages import decode_chunk
+from ringwise.core.peers.chunks import decode_chunk
 from ringwise.storage.engine import Engine
 from ringwise.storage.errors import BlockDamaged, ReadFailed
 

@@ -21,7 +21,7 @@ from typing import TypeVar
 
 from ringwise.core.data.keys import is_btree_row, is_memory_row
 from ringwise.core.hybrid_clock import wall_of
-from ringwise.core.peers.messages import encode_chunk
+from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.replica.store_interface import Backlog, LogFailed
 from ringwise.core.status_conditions import Conditions
 from ringwise.storage.checkpoints import Checkpoints

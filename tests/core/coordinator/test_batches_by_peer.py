@@ -10,6 +10,7 @@ from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import ALL, QUORUM
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import decode_chunk
 
 row_key = BucketIncarnation(0, 1).row_key
 
@@ -62,7 +63,7 @@ def test_each_peer_gets_one_frame_with_the_writes_of_its_keys():
     heard = scene.put()
     for peer, (write,) in scene.sent(messages.Write).items():
         expected = [row_key(key) for key in scene.keys if peer in scene.owners(key)]
-        assert messages.decode_chunk(write.chunk).rkeys == expected
+        assert decode_chunk(write.chunk).rkeys == expected
     scene.cluster.run()
     assert [kind for kind, _ in heard.outcomes.values()] == ["stored"] * 40
     assert all(scene.holders(key) == scene.owners(key) for key in scene.keys)

@@ -28,6 +28,7 @@ from ringwise.core.errors import Failure
 from ringwise.core.handoff.hints import BUCKET, HintedHandoff
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.peers.messages import NodeId, Write, WriteReply
 from ringwise.core.peers.requests import Peers
 from ringwise.core.replica.shared_state import SharedState, TopologyChange
@@ -197,7 +198,7 @@ class Keeper:
         self.journal.commit()
         changed: set[bytes] = set()
         for chunk in self.chunks:
-            columns = messages.decode_chunk(chunk)
+            columns = decode_chunk(chunk)
             for rkey, base, new in zip(columns.rkeys, columns.bases, columns.records, strict=True):
                 held = self.disk.pop(rkey, b"")
                 state = new if held[: record.CHECKSUM_BYTES] in (b"", base) else versions.merge(held, new)
@@ -230,7 +231,7 @@ class Keeper:
         """The owner takes all that was sent to it; the row keys."""
         taken: list[bytes] = []
         for write in self.sent(owner):
-            taken += messages.decode_chunk(write.chunk).rkeys
+            taken += decode_chunk(write.chunk).rkeys
             self.answer(owner, write)
         return taken
 

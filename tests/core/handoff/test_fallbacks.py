@@ -18,6 +18,7 @@ from ringwise.core.data.record import decode
 from ringwise.core.errors import Failure, QuorumNotReached
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import encode_chunk
 
 ROW = BucketIncarnation(0, 1).row_key(b"k")
 
@@ -227,7 +228,7 @@ def test_a_hint_for_a_former_owner_goes_to_the_present_owners() -> None:
 def test_a_node_that_is_no_member_has_no_fallback_node() -> None:
     cluster = Cluster(4)
     (a, *_), (d,) = parts(cluster)
-    chunk = messages.encode_chunk([slot_of(b"k")], [ROW], [b""], [b"r" * 30])
+    chunk = encode_chunk([slot_of(b"k")], [ROW], [b""], [b"r" * 30])
     d.receive(cluster.back[a.id, d.id], messages.Write(9, d.topology.epoch, 0, chunk, b"\xff" * 6))
     assert d.replica.replies[0][1].refused == [(0, messages.STALE)] and not held(cluster, d)
 
@@ -294,7 +295,7 @@ def test_v2_a_fallback_node_that_gets_an_old_state_back_issues_no_dot_twice() ->
         rejoin(cluster, owner)
     settle(cluster)
     assert not held(cluster, d)
-    chunk = messages.encode_chunk([slot_of(b"k")], [ROW], [b""], [first])
+    chunk = encode_chunk([slot_of(b"k")], [ROW], [b""], [first])
     d.receive(cluster.back[a.id, d.id], messages.Write(999, d.topology.epoch, d.clock.last, chunk, b.id))
     cluster.step(d)
     for owner in (a, b, c):

@@ -21,6 +21,7 @@ from ringwise.core.data.keys import POSITION_BITS, BucketIncarnation, key_of
 from ringwise.core.handoff import hints
 from ringwise.core.handoff.hints import FRAME_BYTES, FRAME_KEYS, LOAD_TRIES_MAX, SLOTS_LOADED
 from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.peers.messages import NodeId, Write, WriteReply
 from ringwise.core.replica.store_interface import NamesCallback
 
@@ -94,7 +95,7 @@ class History:
         self.missed.update({(owner, rkey): self.version for owner in missed})
 
     def receive(self, owner: NodeId, frame: Write, event: str) -> None:
-        chunk = messages.decode_chunk(frame.chunk)
+        chunk = decode_chunk(frame.chunk)
         half = len(chunk.rkeys) // 2 if event == "take half" else len(chunk.rkeys)
         if event == "ignore":
             return
@@ -512,7 +513,7 @@ def test_the_bytes_of_a_frame_and_of_an_owner_are_limited() -> None:
     keeper.connect(owner)
     keeper.tick()
     (frame,) = keeper.sent(owner)
-    assert messages.decode_chunk(frame.chunk).rkeys == [first] and keeper.hints.bytes == FRAME_BYTES
+    assert decode_chunk(frame.chunk).rkeys == [first] and keeper.hints.bytes == FRAME_BYTES
     keeper.tick(5)
     assert not keeper.sent(owner)
     keeper.answer(owner, frame)
@@ -623,7 +624,7 @@ def test_only_the_refused_keys_of_a_frame_are_sent_again() -> None:
     assert not keeper.peers.has_pending(frame.id)
     keeper.tick(int(keeper.config.hint_pause_ms * 1.5 / TICK_MS) + 1)
     (frame,) = keeper.sent(owner)
-    assert messages.decode_chunk(frame.chunk).rkeys == [rkeys[0], rkeys[2]]
+    assert decode_chunk(frame.chunk).rkeys == [rkeys[0], rkeys[2]]
     keeper.answer(owner, frame)
     assert keeper.hints.is_quiescent and not keeper.peers.has_pending(frame.id)
 

@@ -18,6 +18,7 @@ from ringwise.core.errors import Failure, QuorumNotReached
 from ringwise.core.handoff.hints import FRAME_BYTES
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.replica.store_interface import NamesCallback
 
 
@@ -62,7 +63,7 @@ def test_t5_a_frame_of_a_handover_is_of_one_incarnation() -> None:
     first.tick()
     first.end_turn()
     sent = [messages.decode(memoryview(frame)[8:]) for frame in cluster.links[first.id, third.id].wire]
-    chunks = [messages.decode_chunk(frame.chunk) for frame in sent if isinstance(frame, messages.Write)]
+    chunks = [decode_chunk(frame.chunk) for frame in sent if isinstance(frame, messages.Write)]
     assert sorted(chunk.rkeys for chunk in chunks) == [[rows[0]], [rows[1]]]
 
 

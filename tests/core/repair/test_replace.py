@@ -24,6 +24,7 @@ from ringwise.core.data.record import Record, Sibling
 from ringwise.core.errors import Failure, QuorumNotReached, Replaced, UnknownOutcome
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.messages import decode
 from ringwise.core.repair.pauses import Pauses
 from ringwise.core.topology_requests import LostMember
@@ -285,7 +286,7 @@ def test_a_write_of_an_earlier_epoch_that_waited_for_the_disk_is_refused() -> No
     rkey = LIVE.row_key(b"key-0")
     cluster.stores[1].cold.add(rkey)
     old = messages.Write(77, second.topology.epoch, second.clock.last, b"")
-    chunk = messages.encode_chunk([slot_of(b"key-0")], [rkey], [b""], [cluster.stores[0].records[rkey]])
+    chunk = encode_chunk([slot_of(b"key-0")], [rkey], [b""], [cluster.stores[0].records[rkey]])
     link = cluster.back[first.id, second.id]
     second.receive(link, messages.Write(77, old.epoch, old.stamp, chunk))
     cluster.step(second)

@@ -18,7 +18,8 @@ from ringwise.core.data.dots import DotSource
 from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.data.versions import Write
 from ringwise.core.peers import messages
-from ringwise.core.peers.messages import Read, ReadReply, WriteReply, decode_chunk, encode_chunk, encode_rows
+from ringwise.core.peers.chunks import decode_chunk, encode_chunk, encode_rows
+from ringwise.core.peers.messages import Read, ReadReply, WriteReply
 
 NAMES = count()
 CLUSTER = Cluster()

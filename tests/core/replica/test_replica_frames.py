@@ -22,7 +22,8 @@ from ringwise.core.data.keys import BucketIncarnation
 from ringwise.core.data.or_set import MEMBER
 from ringwise.core.data.record import Record, Sibling, encoded
 from ringwise.core.peers import messages
-from ringwise.core.peers.messages import Message, Read, ReadReply, Write, WriteReply, encode_chunk
+from ringwise.core.peers.chunks import decode_chunk, encode_chunk
+from ringwise.core.peers.messages import Message, Read, ReadReply, Write, WriteReply
 from ringwise.core.replica.replica import GAP_DOTS
 
 KEYS = [b"a", b"b", b"c"]
@@ -234,7 +235,7 @@ def test_t5_only_the_slots_that_changed_are_refused() -> None:
     stale = structs.replace(owner.write(), epoch=owner.topology.epoch - 1)
     assert owner.answers(stale) == [WriteReply(7, [0, 2], [], [(1, messages.STALE)])]
     assert owner.store.records == {RKEYS[0]: VALUES[0], RKEYS[2]: VALUES[2]}
-    assert [messages.decode_chunk(chunk).rkeys for chunk in owner.store.log] == [[RKEYS[0], RKEYS[2]]]
+    assert [decode_chunk(chunk).rkeys for chunk in owner.store.log] == [[RKEYS[0], RKEYS[2]]]
     expected = ReadReply(8, [0, 2], [(0, VALUES[0]), (2, VALUES[2])], [(1, messages.STALE)])
     for _ in range(2):
         assert owner.answers(structs.replace(owner.read(), epoch=owner.topology.epoch - 1)) == [expected]
@@ -296,7 +297,7 @@ def test_b4_a_write_to_a_cold_key_is_stored_and_logged_once_it_is_loaded() -> No
     owner.store.loaded()
     assert owner.answers() == [WriteReply(7, [1], [], [])]
     assert owner.store.records == dict(zip(RKEYS, LATER, strict=True))
-    logged = [row for chunk in owner.store.log for row in messages.decode_chunk(chunk).rkeys]
+    logged = [row for chunk in owner.store.log for row in decode_chunk(chunk).rkeys]
     assert sorted(logged) == RKEYS
 
 
@@ -436,7 +437,7 @@ def test_v3_deltas_are_logged_as_they_came() -> None:
             [as_sent(held[:8], more)[1], *LATER[1:]], bases=[held[:8] + b"\1", *(v[:8] for v in VALUES[1:])]
         )
         owner.answers(frame)
-        logged, sent = (sorted(messages.decode_chunk(each).records) for each in (owner.store.log[-1], frame.chunk))
+        logged, sent = (sorted(decode_chunk(each).records) for each in (owner.store.log[-1], frame.chunk))
         assert logged == sent and owner.store.records[RKEYS[0]] == more
 
 
@@ -463,7 +464,7 @@ def test_s2_a_new_collection_is_logged_even_if_its_base_is_its_own_checksum() ->
         held = added(b"", b"m")
         other = DotSource(b"others", b"inc1").put(b"", b"concurrent", 7)  # so the frame needs more than replacements
         assert owner.answers(owner.write([encoded(held), other, LATER[2]], bases=[held[:8], b"", VALUES[2][:8]]))
-        logged = [rkey for chunk in owner.store.log for rkey in messages.decode_chunk(chunk).rkeys]
+        logged = [rkey for chunk in owner.store.log for rkey in decode_chunk(chunk).rkeys]
         assert sorted(logged) == RKEYS and owner.store.records[RKEYS[0]] == held
 
 
@@ -484,12 +485,12 @@ def test_s2_news_from_an_excerpt_is_logged_as_a_state() -> None:
         )
         assert set(versions.members(owner.store.records[RKEYS[0]], 0) or ()) == {b"n"}
         replayed = dict.fromkeys(RKEYS, b"")
-        for columns in map(messages.decode_chunk, owner.store.log):
+        for columns in map(decode_chunk, owner.store.log):
             for rkey, record in zip(columns.rkeys, columns.records, strict=True):
                 if not is_excerpt(record):
                     replayed[rkey] = versions.merge(replayed[rkey], record)
         assert replayed == owner.store.records
         before = len(owner.store.log)
         owner.answers(owner.write([encoded(held), encoded(held), LATER[2]], bases=[b"", b"", VALUES[2][:8]]))
-        logged = [rkey for chunk in owner.store.log[before:] for rkey in messages.decode_chunk(chunk).rkeys]
+        logged = [rkey for chunk in owner.store.log[before:] for rkey in decode_chunk(chunk).rkeys]
         assert logged == [RKEYS[2]], "a collection that has not changed is in the log already"

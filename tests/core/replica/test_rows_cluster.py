@@ -17,6 +17,7 @@ from ringwise.core.data.record import encode, encoded
 from ringwise.core.errors import Failure, QuorumNotReached
 from ringwise.core.node import Node
 from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.replica import catch_up
 
 ROW = BucketIncarnation(0, 1).row_key(b"k")
@@ -308,7 +309,7 @@ def test_no_frame_carries_a_head_alone(scene: Scene) -> None:
     assert isinstance(held, rows.IndexedCollection) and len(held) == 9
     message = messages.ReadReply(1, [], [(0, held)], [])
     assert encoded(held) in messages.encode(message)
-    assert encoded(held) in messages.encode_chunk([1], [ROW], [b""], [held])
+    assert encoded(held) in encode_chunk([1], [ROW], [b""], [held])
 
 
 def test_a_reader_gets_no_supplement_from_before_its_question(scene: Scene) -> None:

@@ -47,8 +47,9 @@ from ringwise.core.data.keys import (
 )
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import Row, encode_offers
 from ringwise.core.peers.link import Link, Request
-from ringwise.core.peers.messages import Answer, NodeId, Row, WriteReply, encode
+from ringwise.core.peers.messages import Answer, NodeId, WriteReply, encode
 from ringwise.core.peers.tally import new_positions
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.late_writes import LATE
@@ -380,7 +381,7 @@ class HintedHandoff(NodeProtocol):
         missing = set(range(len(rkeys)))
         handover = Handover(self, hints, owner, rkeys, states, sequences, size, id_, self._now.now_ms, missing)
         self._clock.follow(max(versions.max_stamp(state) for _, _, _, state in offers), self._now.wall_ms)
-        frame = encode(messages.Write(id_, self._topology.epoch, self._clock.last, messages.encode_offers(offers)))
+        frame = encode(messages.Write(id_, self._topology.epoch, self._clock.last, encode_offers(offers)))
         hints.in_flight += size
         hints.allowance -= size
         self.bytes += size

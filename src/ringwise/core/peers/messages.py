@@ -4,8 +4,7 @@ A request has an `id` that is unique for its sender and run, and its answers rep
 position in the request. An empty list of positions means all, so the usual answer to a frame with a thousand writes has a few
 bytes.
 
-Records travel in *chunks*. A chunk has the writes of one batch that a node stores. Its bytes are the same in the frame
-and in the commit log of that node.
+Records travel in chunks (chunks.py).
 
 Nodes of this version and of the one before talk to each other (T6). So a message gets new fields only at its end, and with
 a default. A new type of message is sent only if all members can read the format that came with it.
@@ -13,21 +12,17 @@ a default. A new type of message is sent only if all members can read the format
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
 from typing import NamedTuple, TypeAlias
 
 import msgspec
 
 from ringwise.core.cluster.paxos_messages import PaxosMessage
-from ringwise.core.data.collection_sync import as_sent, encoded_or_stub, is_stub, stub
-from ringwise.core.data.record import UNKNOWN, encoded
-from ringwise.core.data.register import NO_BALLOT, is_register
+from ringwise.core.data.record import encoded
+from ringwise.core.data.register import NO_BALLOT
 from ringwise.core.data.versions import Write as WriteSpec
 from ringwise.wire.frame import frame
 
 NodeId: TypeAlias = bytes
-Row: TypeAlias = tuple[int, bytes, bytes, bytes]  # of a chunk: slot, row key, base, record
-OFFERED = UNKNOWN + b"\1"  # the base of a stub: no state has this digest
 DIGEST_BYTES = 8  # the digest of a state is the checksum of its record
 PROTOCOL_VERSION = 5  # nodes with different ones do not talk to each other, so it stays as it is (T6)
 
@@ -655,54 +650,3 @@ decode = _message_decoder.decode  # for the body of a frame
 def encode(message: Message) -> bytes:
     """A message as a frame."""
     return frame(_encode(message))
-
-
-class Chunk(msgspec.Struct, array_like=True, frozen=True):
-    """Writes of one batch. Parallel lists are encoded and decoded without a Python loop."""
-
-    slots: list[int]
-    rkeys: list[bytes]
-    bases: list[bytes]  # the digest of the state that a record was made from: a replica in this state need not merge
-    records: list[bytes]  # if the base has one byte more, a delta (core/data/deltas.py)
-
-
-_chunk_encoder = msgspec.msgpack.Encoder(enc_hook=encoded)
-_chunk_decoder = msgspec.msgpack.Decoder(Chunk)
-
-
-def encode_chunk(
-    slots: Sequence[int], rkeys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
-) -> bytes:
-    """Encodes a chunk from its columns, which have the same length."""
-    return _chunk_encoder.encode((slots, rkeys, bases, records))
-
-
-def encode_rows(rows: Sequence[Row], offered: Container[int] = ()) -> bytes:
-    """Encodes a chunk from one or more rows (slot, row key, base, record). A record made from its base becomes a delta, and one
-    at an `offered` position a stub."""
-    slots, rkeys, bases, records = zip(*rows, strict=True)
-    sent = [
-        (OFFERED, stub(record)) if position in offered else as_sent(base, record)
-        for position, (base, record) in enumerate(zip(bases, records, strict=True))
-    ]
-    return encode_chunk(slots, rkeys, [base for base, _ in sent], [record for _, record in sent])
-
-
-def encode_offers(rows: Sequence[Row]) -> bytes:
-    """Like encode_rows(), for peers whose states are unknown: a large record is replaced by a stub, and all have to merge."""
-    slots, rkeys, bases, records = zip(*rows, strict=True)
-    sent = [encoded_or_stub(record) for record in records]
-    # An owner merges the record of a linearizable key, since it has promises of its own (V10).
-    offered_bases = [
-        OFFERED if is_stub(record) else UNKNOWN if is_register(record) else base or UNKNOWN
-        for base, record in zip(bases, sent, strict=True)
-    ]
-    return encode_chunk(slots, rkeys, offered_bases, sent)
-
-
-def decode_chunk(chunk: bytes) -> Chunk:
-    """The columns of a chunk. Raises msgspec.DecodeError if the bytes are no chunk."""
-    columns = _chunk_decoder.decode(chunk)
-    if not len(columns.slots) == len(columns.rkeys) == len(columns.bases) == len(columns.records):
-        raise msgspec.ValidationError("columns of a chunk differ in length")
-    return columns

@@ -18,8 +18,9 @@ from ringwise.core.data.keys import BUCKET_BYTES, extra_room_of, is_memory_row
 from ringwise.core.data.record import size_of
 from ringwise.core.data.register import decode, is_register
 from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import Row, encode_offers
 from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import DIGEST_BYTES, Answer, NodeId, Row, WriteReply
+from ringwise.core.peers.messages import DIGEST_BYTES, Answer, NodeId, WriteReply
 from ringwise.core.repair.comparison import DifferingKey
 from ringwise.core.repair.record_fetch import RecordFetch
 from ringwise.core.repair.report import Reason, reason_of
@@ -112,7 +113,7 @@ class KeyExchange(RecordFetch):
                 break
             rows.append(self._outgoing.popleft())
         self._tally.sent += len(rows)
-        return messages.encode_offers(rows)
+        return encode_offers(rows)
 
     def answer(self, link: Link, message: Answer) -> None:
         if isinstance(message, WriteReply):

@@ -23,6 +23,7 @@ from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.large_string import LargeString, is_paged
 from ringwise.core.data.record import CHECKSUM_BYTES, encoded, is_intact, size_of
 from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, Fetch, FetchReply, NodeId, ReadReply, encode
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
@@ -215,9 +216,7 @@ class CatchUp(NodeProtocol):
         elif merged != local:
             base = local[:CHECKSUM_BYTES]
             # The longer base tells a replay to merge the record with the state that has this checksum.
-            self._journal.store(
-                slot, rkey, base, merged, chunk=messages.encode_chunk([slot], [rkey], [base + b"\1"], [record])
-            )
+            self._journal.store(slot, rkey, base, merged, chunk=encode_chunk([slot], [rkey], [base + b"\1"], [record]))
         self.end(question, merged)
 
     def end(self, question: MissingChanges, state: bytes | None) -> None:

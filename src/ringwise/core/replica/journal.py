@@ -9,7 +9,7 @@ from itertools import groupby
 
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import CHECKSUM_BYTES, size_of
-from ringwise.core.peers.messages import Chunk, Row, encode_chunk, encode_rows
+from ringwise.core.peers.chunks import Chunk, Row, encode_chunk, encode_rows
 from ringwise.core.replica.store_interface import LogFailed, Store
 
 CHUNK_ROWS_MAX, ROW_BYTES_MAX = 256, 16 * 1024  # a larger record begins a chunk

@@ -14,7 +14,7 @@ from msgspec import structs
 
 from ringwise.core.data.indexed_collection import indexed_if_large, is_worth_an_index
 from ringwise.core.operations.table import failure_of
-from ringwise.core.peers.messages import Chunk
+from ringwise.core.peers.chunks import Chunk
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 LARGE_BYTES = 512 * 1024  # of such collections in one frame: some 7,000 short members

@@ -25,11 +25,11 @@ from ringwise.core.data.record import CHECKSUM_BYTES, UNKNOWN, encoded
 from ringwise.core.data.register import NO_BALLOT, Register, is_fast, is_register, stamp_of
 from ringwise.core.data.register_changes import changed, is_change
 from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import Chunk, decode_chunk, encode_chunk
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import (
     AcceptStates,
     AskRegisters,
-    Chunk,
     CompareStates,
     Question,
     RegisterVotes,
@@ -140,7 +140,7 @@ class RegisterAcceptor(NodeProtocol):
 
     def accept_from(self, link: Link, message: AcceptStates) -> None:
         """Records of another node."""
-        chunk, size = messages.decode_chunk(message.chunk), messages.DIGEST_BYTES
+        chunk, size = decode_chunk(message.chunk), messages.DIGEST_BYTES
         slots, rkeys = chunk.slots, chunk.rkeys
         refusal = self._refusal_of(link, message, slots, rkeys)
         if refusal:
@@ -175,7 +175,7 @@ class RegisterAcceptor(NodeProtocol):
             slots, rkeys = [slots[position] for position in taken], [rkeys[position] for position in taken]
             bases, sent = [chunk.bases[position] for position in taken], [chunk.records[position] for position in taken]
             records = [records[position] for position in taken]
-            data = messages.encode_chunk(slots, rkeys, bases, sent)
+            data = encode_chunk(slots, rkeys, bases, sent)
             chunk = Chunk(slots, rkeys, bases, records)
         elif records is not chunk.records:
             chunk = Chunk(slots, rkeys, chunk.bases, records)

@@ -26,6 +26,7 @@ from ringwise.core.data.record import FORM_AT, PAGED, REGISTER, ROWS, UNKNOWN, s
 from ringwise.core.data.register import NO_BALLOT, decode, is_register
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import Chunk, decode_chunk
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, Read, ReadReply, Write, WriteReply
 from ringwise.core.rate_limit import KeyRateLimit
@@ -72,10 +73,10 @@ class Replica(NodeProtocol):
 
     # -- writes
 
-    def write(self, link: Link, message: Write, indexed: messages.Chunk | None = None) -> None:
+    def write(self, link: Link, message: Write, indexed: Chunk | None = None) -> None:
         """Merges the records of a frame into this node's own. `indexed`: its chunk, if it has waited. HOT"""
         self._shared.requests += 1
-        chunk, size = indexed or messages.decode_chunk(message.chunk), 0 if indexed else len(message.chunk)
+        chunk, size = indexed or decode_chunk(message.chunk), 0 if indexed else len(message.chunk)
         may_wait = size and (size >= LARGE_BYTES or self._large.waiting)
         if may_wait and self._large.take(chunk, partial(self.write, link, message)):
             return
@@ -102,7 +103,7 @@ class Replica(NodeProtocol):
             others = list(range(len(slots)))
         self._write_each(link, message, chunk, others)
 
-    def _keep_hints(self, message: Write, chunk: messages.Chunk) -> int:
+    def _keep_hints(self, message: Write, chunk: Chunk) -> int:
         """R2: keeps a hint for each key as a fallback node. Returns 0, or the reason for a refusal."""
         owner, rkeys = message.owner, chunk.rkeys
         if rkeys and is_memory_row(rkeys[0]):  # S7: a hint without a whole record would make owners evict theirs
@@ -117,7 +118,7 @@ class Replica(NodeProtocol):
         self._hints.keep(owner, rkeys, True)
         return 0
 
-    def _write_each(self, link: Link, message: Write, chunk: messages.Chunk, positions: list[int]) -> None:
+    def _write_each(self, link: Link, message: Write, chunk: Chunk, positions: list[int]) -> None:
         """Writes the records at these positions one by one. The others of the frame are in the memtable already."""
         reply = WriteReply(message.id, [], [], [], self._reservations.term if self._reserved else 0)
         unanswered = {at for at in positions if not self._write_one(link, message, chunk, at, reply)}
@@ -129,7 +130,7 @@ class Replica(NodeProtocol):
         self,
         link: Link,
         message: Write,
-        chunk: messages.Chunk,
+        chunk: Chunk,
         position: int,
         reply: WriteReply,
         fetches: int = PATCH_FETCHES,
@@ -265,7 +266,7 @@ class Replica(NodeProtocol):
             self._catch_up.bring(link.peer, slot, rkey, lambda _state: None)
 
     def _write_loaded(
-        self, link: Link, message: Write, chunk: messages.Chunk, position: int, fetches: int = PATCH_FETCHES
+        self, link: Link, message: Write, chunk: Chunk, position: int, fetches: int = PATCH_FETCHES
     ) -> None:
         """The old record is in memory now. Meanwhile, the log may have failed, or the slot or the bucket may have changed."""
         if self._write_one(link, message, chunk, position, self._late_write(link, message.id), fetches):

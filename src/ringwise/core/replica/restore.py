@@ -21,7 +21,7 @@ from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.data.validation import check_record
 from ringwise.core.errors import Failure, Overloaded, RecordDamaged, Refused
 from ringwise.core.hybrid_clock import STAMPS_END
-from ringwise.core.peers.messages import Row, encode_rows
+from ringwise.core.peers.chunks import Row, encode_rows
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.wire.frame import MEMBER_FRAME_BYTES_MAX
 

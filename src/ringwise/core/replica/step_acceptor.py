@@ -30,6 +30,7 @@ from ringwise.core.data.keys import BUCKET_BYTES, HINTS, POSITION_BITS
 from ringwise.core.data.register import NO_BALLOT, ballot_of, node_in, stamp_of
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import AcceptStep, NodeId, PrepareStep, Settled, StepVote, Wanted, Write, encode
 from ringwise.core.replica.replica import Replica
@@ -131,7 +132,7 @@ class StepAcceptor(NodeProtocol):
             return
         self._shared.requests += 1
         if isinstance(message, AcceptStep) and message.changes and not message.is_chosen:
-            messages.decode_chunk(message.changes)  # bad bytes close the link now, and do not wait in the log
+            decode_chunk(message.changes)  # bad bytes close the link now, and do not wait in the log
         vote = self.vote(link.peer, message)
         if isinstance(message, AcceptStep) and message.is_chosen and not vote.refused:
             self._replica.write(link, Write(message.id, message.epoch, message.stamp, message.changes))

@@ -15,7 +15,7 @@ from ringwise.core.data.indexed_collection import IndexedCollection, indexed_if_
 from ringwise.core.data.record import LargeRegister, encoded, is_intact, state_in_register
 from ringwise.core.data.register import Register, ballot_of
 from ringwise.core.node import Node
-from ringwise.core.peers.messages import encode_chunk, encode_rows
+from ringwise.core.peers.chunks import encode_chunk, encode_rows
 
 KEY = b"k"
 LIMIT = 1 << 25

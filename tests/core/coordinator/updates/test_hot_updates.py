@@ -18,7 +18,7 @@ from ringwise.core.data import versions
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.or_map import score_bytes
 from ringwise.core.data.record import encoded
-from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import decode_chunk
 from ringwise.server.commands.table import TABLE
 from ringwise.server.execute.key_step import KeyStep
 
@@ -64,7 +64,7 @@ def played(turns: Sequence[Sequence[tuple[str, bytes, int]]], together: bool = T
             if not together:
                 cluster.run()
         cluster.run()
-    sent = sum(len(messages.decode_chunk(chunk).rkeys) for chunk in cluster.stores[0].log)
+    sent = sum(len(decode_chunk(chunk).rkeys) for chunk in cluster.stores[0].log)
     return cluster, heard, sent
 
 

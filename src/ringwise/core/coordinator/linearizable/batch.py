@@ -24,6 +24,7 @@ from ringwise.core.data import register_changes
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.register import is_fast, votes_needed
 from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import Chunk, encode_chunk
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import AcceptStates, Answer, NodeId, Question, Vote, WriteReply, encode
 from ringwise.core.peers.topology_sync import sync_topology
@@ -126,8 +127,8 @@ class AcceptBatches(NodeProtocol):
         batch.id, batch.started_ms = self._peers.next_id(), self._now.now_ms
         slots, rkeys = [key.slot for key in batch.keys], [key.rkey for key in batch.keys]
         bases = [record[: messages.DIGEST_BYTES] for record in batch.present]
-        chunk = messages.Chunk(slots, rkeys, bases, batch.records)
-        data = messages.encode_chunk(slots, rkeys, bases, batch.sent)
+        chunk = Chunk(slots, rkeys, bases, batch.records)
+        data = encode_chunk(slots, rkeys, bases, batch.sent)
         digests = b"".join(map(registers.digest_of, batch.present))
         frame = encode(AcceptStates(batch.id, self._topology.epoch, self._clock.last, data, digests))
         me = self._peers.me

@@ -26,6 +26,7 @@ from ringwise.core.data.register import NO_BALLOT
 from ringwise.core.errors import Failure, QuorumNotReached, UnknownOutcome, WritesStopped
 from ringwise.core.operations.group import Drafts, NeedsMore
 from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import (
     AcceptStep,
@@ -36,7 +37,6 @@ from ringwise.core.peers.messages import (
     SettledStep,
     StepVote,
     WriteReply,
-    decode_chunk,
     encode,
 )
 from ringwise.core.peers.topology_sync import sync_topology

@@ -24,7 +24,8 @@ from ringwise.core.errors import Busy, Failure, Refused, UnknownOutcome, as_unkn
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, NeedsMore, Outcome, WideStep
 from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
-from ringwise.core.peers.messages import NodeId, encode_rows
+from ringwise.core.peers.chunks import encode_rows
+from ringwise.core.peers.messages import NodeId
 from ringwise.core.replica.reservations import IN_GROUP
 from ringwise.core.replica.shared_state import SharedState
 from ringwise.core.sink import NullSink

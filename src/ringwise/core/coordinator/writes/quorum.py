@@ -26,6 +26,7 @@ from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.peers import messages
 from ringwise.core.peers.batch import AWAITS_LOG, picker
+from ringwise.core.peers.chunks import encode_chunk, encode_offers, encode_rows
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import NodeId, WriteReply, encode
 from ringwise.core.peers.topology_sync import sync_topology
@@ -71,14 +72,12 @@ class WriteQuorum(NodeProtocol):
         if batch.in_pages:  # the owners get an offer, and fetch what they lack (core/replica/catch_up.py)
             changed = [row[:4] for row in batch.rows if row[2] != row[3][:8]]
             if changed and batch.local:
-                self._journal.log_staged(messages.encode_rows(changed))
-            batch.chunk = messages.encode_offers(
-                [(slot, rkey, b"", record) for slot, rkey, _, record, _, _ in batch.rows]
-            )
+                self._journal.log_staged(encode_rows(changed))
+            batch.chunk = encode_offers([(slot, rkey, b"", record) for slot, rkey, _, record, _, _ in batch.rows])
         elif batch.has_collections:
-            batch.chunk = messages.encode_rows([row[:4] for row in batch.rows])
+            batch.chunk = encode_rows([row[:4] for row in batch.rows])
         else:
-            batch.chunk = messages.encode_chunk(batch.slots, batch.rkeys, batch.bases, batch.records)
+            batch.chunk = encode_chunk(batch.slots, batch.rkeys, batch.bases, batch.records)
         self._sent[batch.id] = batch
         if batch.local:
             batch.state = AWAITS_LOG
@@ -161,7 +160,7 @@ class WriteQuorum(NodeProtocol):
         batch, positions = request.batch, request.positions
         if request.is_far_behind:  # no patch of a large string fits its state, and it has not fetched the string
             rows = picker(positions)(batch.rows)
-            return messages.encode_rows(
+            return encode_rows(
                 [(*row[:3], row[3].encoded() if type(row[3]) is LargeString else row[3]) for row in rows]
             )
         offered = self._to_offer(batch, request.peer, positions) if batch.has_collections else ()
@@ -169,8 +168,8 @@ class WriteQuorum(NodeProtocol):
             return batch.chunk
         pick = picker(positions)
         if batch.has_collections:
-            return messages.encode_rows([row[:4] for row in pick(batch.rows)], offered)
-        return messages.encode_chunk(pick(batch.slots), pick(batch.rkeys), pick(batch.bases), pick(batch.records))
+            return encode_rows([row[:4] for row in pick(batch.rows)], offered)
+        return encode_chunk(pick(batch.slots), pick(batch.rkeys), pick(batch.bases), pick(batch.records))
 
     def _to_offer(self, batch: WriteBatch, peer: NodeId, positions: Sequence[int]) -> set[int]:
         """V3: the places in `positions` of large collections of which the peer may have missed a change of this node. HOT"""

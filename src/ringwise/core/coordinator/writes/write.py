@@ -47,6 +47,7 @@ from ringwise.core.errors import (
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.peers import messages
+from ringwise.core.peers.chunks import OFFERED
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.sink import Sink
 
@@ -240,7 +241,7 @@ class WriteCoordinator(NodeProtocol):
         in_pages = need > 1 and names is None and owned and isinstance(record, IndexedCollection)
         batch = self.batches.open_internal(slot, rkey, need, False, in_pages=in_pages, scope=scope)
         if collection_excerpts.is_excerpt(record):  # it is marked, because it is not the whole record
-            batch.rows.append((slot, rkey, messages.OFFERED, record, sink, index))
+            batch.rows.append((slot, rkey, OFFERED, record, sink, index))
             return
         merged = versions.merge(local_record, record) if local_record else record
         self._shared.late_writes.keep_replaced(rkey, merged, local_record)

@@ -1,0 +1,68 @@
+"""Records travel in *chunks*. A chunk has the writes of one batch that a node stores. Its bytes are the same in the frame
+and in the commit log of that node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Sequence
+from typing import TypeAlias
+
+import msgspec
+
+from ringwise.core.data.collection_sync import as_sent, encoded_or_stub, is_stub, stub
+from ringwise.core.data.record import UNKNOWN, encoded
+from ringwise.core.data.register import is_register
+
+Row: TypeAlias = tuple[int, bytes, bytes, bytes]  # of a chunk: slot, row key, base, record
+OFFERED = UNKNOWN + b"\1"  # the base of a stub: no state has this digest
+
+
+class Chunk(msgspec.Struct, array_like=True, frozen=True):
+    """Writes of one batch. Parallel lists are encoded and decoded without a Python loop."""
+
+    slots: list[int]
+    rkeys: list[bytes]
+    bases: list[bytes]  # the digest of the state that a record was made from: a replica in this state need not merge
+    records: list[bytes]  # if the base has one byte more, a delta (core/data/deltas.py)
+
+
+_chunk_encoder = msgspec.msgpack.Encoder(enc_hook=encoded)
+_chunk_decoder = msgspec.msgpack.Decoder(Chunk)
+
+
+def encode_chunk(
+    slots: Sequence[int], rkeys: Sequence[bytes], bases: Sequence[bytes], records: Sequence[bytes]
+) -> bytes:
+    """Encodes a chunk from its columns, which have the same length."""
+    return _chunk_encoder.encode((slots, rkeys, bases, records))
+
+
+def encode_rows(rows: Sequence[Row], offered: Container[int] = ()) -> bytes:
+    """Encodes a chunk from one or more rows (slot, row key, base, record). A record made from its base becomes a delta, and one
+    at an `offered` position a stub."""
+    slots, rkeys, bases, records = zip(*rows, strict=True)
+    sent = [
+        (OFFERED, stub(record)) if position in offered else as_sent(base, record)
+        for position, (base, record) in enumerate(zip(bases, records, strict=True))
+    ]
+    return encode_chunk(slots, rkeys, [base for base, _ in sent], [record for _, record in sent])
+
+
+def encode_offers(rows: Sequence[Row]) -> bytes:
+    """Like encode_rows(), for peers whose states are unknown: a large record is replaced by a stub, and all have to merge."""
+    slots, rkeys, bases, records = zip(*rows, strict=True)
+    sent = [encoded_or_stub(record) for record in records]
+    # An owner merges the record of a linearizable key, since it has promises of its own (V10).
+    offered_bases = [
+        OFFERED if is_stub(record) else UNKNOWN if is_register(record) else base or UNKNOWN
+        for base, record in zip(bases, sent, strict=True)
+    ]
+    return encode_chunk(slots, rkeys, offered_bases, sent)
+
+
+def decode_chunk(chunk: bytes) -> Chunk:
+    """The columns of a chunk. Raises msgspec.DecodeError if the bytes are no chunk."""
+    columns = _chunk_decoder.decode(chunk)
+    if not len(columns.slots) == len(columns.rkeys) == len(columns.bases) == len(columns.records):
+        raise msgspec.ValidationError("columns of a chunk differ in length")
+    return columns
