@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import time
+import timeit
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ringwise.core.glob import PATTERN_BYTES_MAX, matcher
+from ringwise.core.glob import PATTERN_BYTES_MAX, _automaton, _runs, matcher
 
 
 def redis_matches(pattern: bytes, text: bytes) -> bool:
@@ -65,7 +66,7 @@ def redis_matches(pattern: bytes, text: bytes) -> bool:
 )
 def test_keys_match_as_in_redis(pattern: list[bytes], key: list[bytes]) -> None:
     wanted, text = b"".join(pattern), b"".join(key)
-    assert bool(matcher(wanted)(text)) == redis_matches(wanted, text)
+    assert bool(matcher(wanted)(text)) == bool(_automaton(_runs(wanted))(text)) == redis_matches(wanted, text)
 
 
 @pytest.mark.parametrize(
@@ -110,3 +111,14 @@ def test_no_pattern_takes_long() -> None:
         assert len(pattern) <= PATTERN_BYTES_MAX
         matcher(pattern)(key)
     assert time.process_time() - began < 5
+
+
+@pytest.mark.parametrize("element", [b"a", b"?", b"[^b]"])
+@pytest.mark.parametrize("end", [b"b", b"b*"])
+def test_a_long_run_costs_about_as_much_as_a_short_one_on_the_longest_key(element, end):
+    def seconds(count):
+        key, matches = b"a" * 16 * 1024, matcher.__wrapped__(b"*" + element * count + end)
+        assert matches(key + b"b") and not matches(key)
+        return min(timeit.repeat(lambda: matches(key), timer=time.process_time, number=1, repeat=3))
+
+    assert seconds((PATTERN_BYTES_MAX - 3) // len(element)) < 12 * seconds(64)

@@ -1,8 +1,8 @@
 """Redis's patterns (KEYS, SCAN MATCH): ?  *  [a-z]  [^a]  and a backslash that escapes the next character.
 
-Between two stars every element matches exactly one byte. So the matcher looks for these runs one after another, each as far left
-as possible, and never tries one again. For any pattern the work is at most the pattern's length times the key's. (In the regular
-expression each run is an atomic group.)
+Between two stars every element matches exactly one byte. So a regular expression looks for these runs one after another, each as
+far left as possible, and never tries one again. That takes up to the run's length times the key's. A long pattern or run gets an
+automaton instead, which takes one step for each byte of the key (Baeza-Yates and Gonnet 1992, Shift-And).
 
 As in Redis, an unclosed class ends with the pattern, a range may be backwards, and in a class a backslash escapes the next byte,
 but not the end of a range.
@@ -12,66 +12,96 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from functools import lru_cache
+from functools import lru_cache, partial
+from itertools import accumulate
+from operator import xor
+from typing import TypeAlias
 
 PATTERN_BYTES_MAX = 4096  # the work for a key grows with it
+EXPRESSION_BYTES_MAX, RUN_MAX = 256, 32  # of a pattern for a regular expression, and of the runs that it looks for
 
 Matches = Callable[[bytes], object]
+_Element: TypeAlias = list[int]  # the bytes that it matches: where each range of them begins, and the byte behind it
 
 
 @lru_cache(maxsize=256)  # a scan sends the same pattern with each page
 def matcher(pattern: bytes) -> Matches:
     """A function that is true for the keys that match. The pattern has at most PATTERN_BYTES_MAX bytes."""
     runs = _runs(pattern)
-    if len(runs) == 1:
-        return re.compile(runs[0], re.DOTALL).fullmatch
-    first, *middle, last = runs
-    inner = b"".join(b"(?>.*?%b)" % run for run in middle if run)
-    return re.compile(b"%b%b.*%b" % (first, inner, last), re.DOTALL).fullmatch
+    if len(pattern) > EXPRESSION_BYTES_MAX or any(len(run) > RUN_MAX for run in runs[1:]):
+        return _automaton(runs)
+    first, *others = [b"".join(map(_expression, run)) for run in runs]
+    inner = b"".join(b"(?>.*?%b)" % run for run in others[:-1] if run)
+    return re.compile(b"%b%b.*%b" % (first, inner, others[-1]) if others else first, re.DOTALL).fullmatch
 
 
-def _runs(pattern: bytes) -> list[bytes]:
-    """The pattern, cut at its stars; each run as a regular expression."""
-    runs = [b""]
+def _expression(element: _Element) -> bytes:
+    ranges = [b"\\x%02x-\\x%02x" % (low, end - 1) for low, end in zip(element[::2], element[1::2], strict=True)]
+    return b"[%b]" % b"".join(ranges) if ranges else b"(?!)"
+
+
+def _automaton(runs: list[list[_Element]]) -> Matches:
+    """Bit n of a state says that the first n elements match the key so far."""
+    edges, stars, bit = [0] * 257, 0, 1
+    for number, run in enumerate(runs):
+        stars |= bit if number else 0
+        for element in run:
+            bit <<= 1
+            for edge in element:
+                edges[edge] ^= bit
+    return partial(_reaches, list(accumulate(edges, xor)), stars, bit)
+
+
+def _reaches(by_byte: list[int], stars: int, goal: int, key: bytes) -> int:
+    state = int(len(key) >= goal.bit_length() - 1)
+    for byte in key:
+        if not (state := state << 1 & by_byte[byte] | state & stars):
+            break
+    return state & goal
+
+
+def _runs(pattern: bytes) -> list[list[_Element]]:
+    """The pattern, cut at its stars."""
+    runs: list[list[_Element]] = [[]]
     at = 0
     while at < len(pattern):
-        byte = pattern[at : at + 1]
+        byte = pattern[at]
         at += 1
-        if byte == b"*":
-            runs.append(b"")
-        elif byte == b"?":
-            runs[-1] += b"."
-        elif byte == b"[":
+        if byte == ord("*"):
+            runs.append([])
+        elif byte == ord("?"):
+            runs[-1].append([0, 256])
+        elif byte == ord("["):
             element, at = _class(pattern, at)
-            runs[-1] += element
+            runs[-1].append(element)
         else:
-            if byte == b"\\" and at < len(pattern):
-                byte = pattern[at : at + 1]
+            if byte == ord("\\") and at < len(pattern):
+                byte = pattern[at]
                 at += 1
-            runs[-1] += re.escape(byte)
+            runs[-1].append([byte, byte + 1])
     return runs
 
 
-def _class(pattern: bytes, at: int) -> tuple[bytes, int]:
-    """The expression of a class, and the position behind it; `at` is behind its opening bracket."""
+def _class(pattern: bytes, at: int) -> tuple[_Element, int]:
+    """A class, and the position behind it; `at` is behind its opening bracket."""
     negated = pattern.startswith(b"^", at)
     at += negated
-    members: set[int] = set()
+    members = 0  # a bit for each byte
     while at < len(pattern):
         left = len(pattern) - at
         if pattern[at] == ord("\\") and left >= 2:
             at += 1
-            members.add(pattern[at])
+            members |= 1 << pattern[at]
         elif pattern[at] == ord("]"):
             at += 1
             break
         elif left >= 3 and pattern[at + 1] == ord("-"):
             low, high = sorted((pattern[at], pattern[at + 2]))
-            members.update(range(low, high + 1))
+            members |= (2 << high) - (1 << low)
             at += 2
         else:
-            members.add(pattern[at])
+            members |= 1 << pattern[at]
         at += 1
     if negated:
-        members = set(range(256)) - members
-    return b"[%b]" % b"".join(b"\\x%02x" % byte for byte in sorted(members)) if members else b"(?!)", at
+        members ^= (1 << 256) - 1
+    return [each.start() for each in re.finditer("1", f"{members ^ members << 1:b}"[::-1])], at
