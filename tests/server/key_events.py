@@ -9,16 +9,16 @@ from tests.server.racing import Racing, encoded, parsed
 
 
 class Listener(Connection):
-    def __init__(self, cluster, node, pattern="__keyspace@*"):
+    def __init__(self, cluster, node, pattern="__keyspace@*", command="PSUBSCRIBE"):
         super().__init__(node)
         self._later = cluster.due.setdefault(node.id, [])
-        self._later.append(partial(self.session.receive, encoded(f"PSUBSCRIBE {pattern}")))
+        self._later.append(partial(self.session.receive, encoded(f"{command} {pattern}")))
         cluster.until(lambda: self.output)
         self.take()
 
     def messages(self):
         """The channel and the text of each since the last call."""
-        return [(channel, text) for _, _, channel, text in parsed(self.take())]
+        return [(channel, text) for *_, channel, text in parsed(self.take())]
 
     def events(self):
         """The same as "key event"."""

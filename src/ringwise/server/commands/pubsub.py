@@ -20,7 +20,7 @@ SUBSCRIPTIONS_MAX = 100_000  # of a connection; they end in one turn, and every 
 
 def subscribe(call: Call, kind: bytes = CHANNEL) -> None:
     client, command = call.client, call.arguments[0].lower()
-    names = [_checked_name(name) for name in call.arguments[1:]]
+    names = [_checked_name(call.node.config, name, kind) for name in call.arguments[1:]]
     _check_member(call)
     if sum(map(len, client.topics.values())) + len(names) > SUBSCRIPTIONS_MAX:
         raise CommandError(f"ERR a connection has at most {SUBSCRIPTIONS_MAX} subscriptions")
@@ -69,12 +69,16 @@ def checked(config: NodeConfig, arguments: Request) -> tuple[bytes, bytes, bool]
     command, channel, message = arguments
     if len(message) > config.value_bytes_max:
         raise ValueTooLong(len(message), config.value_bytes_max)
-    return _checked_name(channel), message, command.lower() == b"spublish"
+    return _checked_name(config, channel, CHANNEL), message, command.lower() == b"spublish"
 
 
-def _checked_name(name: bytes) -> bytes:
-    if len(name) > PATTERN_BYTES_MAX:
-        raise CommandError(f"ERR a channel or a pattern has at most {PATTERN_BYTES_MAX} bytes")
+def _checked_name(config: NodeConfig, name: bytes, kind: bytes) -> bytes:
+    """A channel has room for any key behind its prefix."""
+    noun, limit = (
+        ("pattern", PATTERN_BYTES_MAX) if kind == PATTERN else ("channel", PATTERN_BYTES_MAX + config.key_bytes_max)
+    )
+    if len(name) > limit:
+        raise CommandError(f"ERR a {noun} has at most {limit} bytes")
     return name
 
 
@@ -87,7 +91,7 @@ def channels(call: Call, kind: bytes = CHANNEL) -> None:
     if len(call.arguments) > 3:
         subcommand = printable(call.arguments[1])
         raise CommandError(f"ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try PUBSUB HELP.")
-    matches = matcher(_checked_name(call.arguments[2]) if call.arguments[2:] else b"*")
+    matches = matcher(_checked_name(call.node.config, call.arguments[2], PATTERN) if call.arguments[2:] else b"*")
     call.answer([name for name in _in_use(call, kind) if matches(name)])
 
 
