@@ -8,6 +8,8 @@ import pytest
 from tests.server.key_events import Listener, rest, with_events
 from tests.server.racing import Racing, says
 
+from ringwise.core.peers.messages import Write
+
 SETTING = "notify-keyspace-events"
 
 
@@ -136,3 +138,32 @@ def test_an_eviction_is_told_once():
         node.store.victims.append(node.buckets.find("1").row_key(b"k"))
     rest(cluster, 30)
     assert listener.messages() == [("__keyspace@1__:k", "evicted")]
+
+
+@pytest.mark.parametrize("rules", ["", "CACHE_MS 1000"])
+def test_a_weak_read_sees_the_write_that_another_owner_has_coordinated_for_its_node(rules):
+    """The frames of the first owner's writes are late, and its replies are not."""
+    cluster = with_events()
+    assert not rules or isinstance(cluster.client()(f"RW.BUCKET SET 1 {rules}"), list)
+    cluster.client()("SELECT 1; RW.AT all SET k 0")
+    rest(cluster, 20)
+    first = cluster.nodes[0].topology.serving[cluster.nodes[0].buckets.find("1").slot_of(b"k")][0]
+    for node in cluster.nodes:
+        node.receive = lambda link, message, node=node: (
+            (type(message) is Write and link.peer == first) or type(node).receive(node, link, message)
+        )
+    for number, node in enumerate(cluster.nodes * 2, 1):
+        client = cluster.client(node)
+        client("SELECT 1; RW.AT one GET k")
+        assert client(f"RW.AT one SET k {number}; RW.AT one GET k") == str(number)
+        assert client(f"RW.AT one SET k {number}0; GET k") == f"{number}0"
+
+
+def test_the_channel_of_the_longest_key_can_be_subscribed_to():
+    cluster = with_events()
+    key = "k" * cluster.nodes[0].config.key_bytes_max
+    listener = Listener(cluster, cluster.nodes[0], f"__keyspace@0__:{key}", "SUBSCRIBE")
+    cluster.client()(f"SET {key} 1")
+    rest(cluster)
+    assert listener.events() == [f"{key} set"]
+    assert "a channel has at most 20480 bytes" in cluster.client()(f"SUBSCRIBE {key * 2}")

@@ -19,6 +19,7 @@ from ringwise.core.coordinator.reads.explain import Explanation
 from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.coordinator.reads.recent import RecentReads
 from ringwise.core.coordinator.routes import Routes
+from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure
 from ringwise.core.events.publisher import KeyEvents
@@ -50,6 +51,7 @@ class NodeParts(Protocol):
     scripts: Scripts
     slices: Slices
     reads: ReadCoordinator
+    writes: WriteCoordinator
     routes: Routes
     events: KeyEvents
     merging: MergeFunctions
@@ -74,7 +76,7 @@ class BucketView:
         self._node, self.id, self.topology, self.now, self.dirty = node, node.id, node.topology, node.now, node.dirty
         self.config, self.rng, self.scripts = node.config, node.rng, node.scripts  # `__getattr__` is slow
         self.slices = node.slices
-        self._routes, self._get, self.events = node.routes, node.reads.get, node.events
+        self._routes, self._get, self._put, self.events = node.routes, node.reads.get, node.writes.put, node.events
         self.bucket = bucket
         self.recent = RecentReads(node.reads, node.store, node.topology, node.id, node.now, bucket)
 
@@ -88,7 +90,10 @@ class BucketView:
             self.recent.forget(key)
         if rules.ttl_s and not expiry_ms:
             expiry_ms = self.now.wall_ms + 1000 * rules.ttl_s
-        self._routes.put(key, value, level, sink, index, expiry_ms, self.bucket)
+        if self.events.letters:
+            self._routes.write(key, Write(value, "", 0, expiry_ms), level, sink, index, self.bucket)
+        else:
+            self._put(key, value, level, sink, index, expiry_ms, self.bucket)
 
     def get(self, key: bytes, level: Level, sink: Sink, index: int, *, about: About | None = None) -> None:
         if self.bucket.merge:

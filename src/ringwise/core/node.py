@@ -536,5 +536,6 @@ class Node:
     def _serve_home(self) -> None:
         """Binds the operations on the default bucket. They need no view unless the bucket has special rules."""
         home = self.bucket
-        self.put = self.view(home).put if home.rules.ttl_s or home.rules.cache_ms else self.routes.put
+        is_plain = not (home.rules.ttl_s or home.rules.cache_ms or self.events.letters)
+        self.put = self.writes.put if is_plain else self.view(home).put
         self.get = self.view(home).get if home.merge or home.rules.cache_ms else self.reads.get

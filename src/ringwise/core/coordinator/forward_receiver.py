@@ -149,8 +149,8 @@ class ForwardReceiver(NodeProtocol):
             elif isinstance(operation, ForwardedWrite):
                 write, stamp, blind = operation.write, operation.stamp, operation.blind
                 is_plain = write.context is None and not (write.tombstone or write.flags or write.content_type)
-                if is_plain and stamp <= self._clock.last:
-                    self._routes.put_here(key, write.value, level, outcomes, position, write.expiry_ms, bucket, stamp)
+                if is_plain and stamp <= self._clock.last and not self._shared.has_key_events:
+                    self._writes.put(key, write.value, level, outcomes, position, write.expiry_ms, bucket, stamp)
                 else:
                     self._routes.write_here(key, write, level, outcomes, position, bucket, stamp=stamp, blind=blind)
             else:

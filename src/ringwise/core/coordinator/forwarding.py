@@ -150,6 +150,8 @@ class Forwarding(NodeProtocol):
         # By key. All keys of a grouped bucket count as the empty one.
         self._unfinished: dict[bytes, int] = {}  # operations under way
         self._waiting: dict[bytes, deque[Callable[[], None]]] = {}  # operations that start after these
+        # While key events are on, by slot and whether W was 1: the owner that has coordinated the last change, and when.
+        self._coordinators: dict[tuple[int, bool], tuple[NodeId, float]] = {}
 
     def send_step(
         self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket, ordered: bool = True
@@ -196,6 +198,14 @@ class Forwarding(NodeProtocol):
     def is_busy(self, key: bytes, bucket: Bucket) -> bool:
         """Whether operations on a key are under way, or wait for these."""
         return (b"" if bucket.grouped else key) in self._unfinished
+
+    def recent_coordinator(self, slot: int, need: int) -> NodeId | None:
+        """The owner that has just changed the slot for this node, if a read of `need` owners could miss that (R13)."""
+        for was_one in (True, False) if need == 1 else (True,):
+            owner, at_ms = self._coordinators.get((slot, was_one), (None, 0.0))
+            if owner and self._now.now_ms < at_ms + self._timeout_ms and self._peers.is_up(owner):
+                return owner
+        return None
 
     def read(self, key: bytes, bucket: Bucket, sink: Sink, again: Callable[[], None]) -> Sink | None:
         """The sink for a read of a key that this node does not own, or for another operation that it does not forward. None if
@@ -320,6 +330,9 @@ class Forwarding(NodeProtocol):
         if message.refused:
             self._refuse(batch)
             return
+        for each in batch.operations if self._shared.has_key_events else ():
+            change = slot_in(each.bucket, each.key), level_named(each.level).w == 1
+            self._coordinators[change] = link.peer, self._now.now_ms
         for outcome in message.outcomes:
             position = outcome.position
             if position not in batch.unanswered:

@@ -1,6 +1,7 @@
 """Where writes and steps go: straight to their coordinators, or the way of key events while these are on (core/events/).
 
-Callers look the function up for each operation. So events cost no call while they are off.
+Callers look the function up for each operation. So events cost no call while they are off. Only then does a plain SET
+have a way of its own.
 """
 
 from __future__ import annotations
@@ -18,22 +19,6 @@ from ringwise.core.sink import Sink
 
 Run: TypeAlias = Callable[[bytes, Step, Level, Sink, int, Bucket], None]  # `Updates.run`
 Propose: TypeAlias = Callable[[bytes, Step, Sink, int, Bucket, NodeId], None]  # `Registers.run`
-
-
-class PutIn(Protocol):
-    """`WriteCoordinator.put`"""
-
-    def __call__(
-        self,
-        key: bytes,
-        value: bytes,
-        level: Level,
-        sink: Sink,
-        index: int,
-        expiry_ms: int = 0,
-        bucket: Bucket | None = None,
-        stamp: int = 0,
-    ) -> None: ...
 
 
 class WriteIn(Protocol):
@@ -57,11 +42,9 @@ class WriteIn(Protocol):
 @dataclass(eq=False, slots=True, init=False)
 class Routes:
     # For the clients of this node.
-    put: PutIn
-    write: WriteIn
+    write: Callable[[bytes, Write, Level, Sink, int, Bucket], None]
     run: Run
     # For what other nodes have forwarded.
-    put_here: PutIn
     write_here: WriteIn
     run_here: Run
     propose_here: Propose

@@ -65,11 +65,9 @@ class EventRoutes(NodeProtocol):
     def apply_topology(self, change: TopologyChange) -> None:
         routes = self.routes
         if self._events.letters:
-            routes.put, routes.write, routes.run = self._put, self._write, self._run
-            routes.put_here, routes.write_here, routes.run_here = self._put_here, self._write_here, self._run_here
-            routes.propose_here = self._propose_here
+            routes.write, routes.write_here = self._write, self._write_here
+            routes.run, routes.run_here, routes.propose_here = self._run, self._run_here, self._propose_here
         else:
-            routes.put = routes.put_here = self._writes.put
             routes.write = routes.write_here = self._writes.write
             routes.run = routes.run_here = self._updates.run
             routes.propose_here = self._registers.run
@@ -82,34 +80,10 @@ class EventRoutes(NodeProtocol):
         owners = topology.local[slot] if topology.spans_datacenters else topology.serving[slot]
         return not level.linearizable and next(filter(self._peers.is_up, owners), None) not in (None, self._peers.me)
 
-    def _put(
-        self,
-        key: bytes,
-        value: bytes,
-        level: Level,
-        sink: Sink,
-        index: int,
-        expiry_ms: int = 0,
-        bucket: Bucket | None = None,
-        stamp: int = 0,
-    ) -> None:
-        self._write(key, Write(value, "", 0, expiry_ms), level, sink, index, bucket or self._buckets.home, stamp=stamp)
-
-    def _write(
-        self,
-        key: bytes,
-        write: Write,
-        level: Level,
-        sink: Sink,
-        index: int,
-        bucket: Bucket,
-        *,
-        stamp: int = 0,
-        blind: bool = False,
-    ) -> None:
-        slot, blind = bucket.slot_of(key), blind or (write.context is None and not write.tombstone)
+    def _write(self, key: bytes, write: Write, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
+        slot, blind = bucket.slot_of(key), write.context is None and not write.tombstone
         if not self._is_for_another(slot, level):
-            self._write_here(key, write, level, sink, index, bucket, stamp=stamp, blind=blind)
+            self._write_here(key, write, level, sink, index, bucket, blind=blind)
             return
         again = partial(self._write, key, write, level, sink, index, bucket)
         if self._writes.batch_for(slot, bucket.row_key(key), level, blind, again, sink, index, bucket) is not None:
@@ -125,20 +99,6 @@ class EventRoutes(NodeProtocol):
             self._run_here(key, step, level, sink, index, bucket)
 
     # -- at the coordinator
-
-    def _put_here(
-        self,
-        key: bytes,
-        value: bytes,
-        level: Level,
-        sink: Sink,
-        index: int,
-        expiry_ms: int = 0,
-        bucket: Bucket | None = None,
-        stamp: int = 0,
-    ) -> None:
-        write = Write(value, "", 0, expiry_ms)
-        self._write_here(key, write, level, sink, index, bucket or self._buckets.home, stamp=stamp, blind=True)
 
     def _write_here(
         self,

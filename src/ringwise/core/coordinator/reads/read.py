@@ -6,6 +6,7 @@ GET ─▶ read.py finds this node's own record ─▶ batch.py: with the other 
 
 from __future__ import annotations
 
+from collections.abc import Hashable
 from functools import partial
 from typing import Protocol
 
@@ -59,8 +60,12 @@ class ReadCoordinator(NodeProtocol):
         self._home = self._buckets.home
         self._owner_set = self._topology.owner_set
         self.groups = BatchGroups(self._topology, self._peers)
-        self.open: dict[int, ReadBatch] = {}  # by bucket, group of owners and level
+        self.open: dict[Hashable, ReadBatch] = {}  # by bucket, group of owners and level
         self.open_keys: set[bytes] = set()  # their row keys
+
+    @property
+    def owners_forward(self) -> bool:
+        return self._shared.has_key_events
 
     def get(
         self,
@@ -95,12 +100,15 @@ class ReadCoordinator(NodeProtocol):
             except Failure as error:
                 sink.failed(index, error)
                 return
-        if (not batch.owned or self._shared.has_key_events) and ordered:  # then an owner forwards writes, too (R13)
-            again = partial(self.get, key, level, sink, index, bucket, about, ordered, raw)
-            in_order = self._forwarding.read(key, bucket, sink, again)
-            if in_order is None:
-                return
-            sink, ordered = in_order, False
+        if not batch.owned or self._shared.has_key_events:  # then an owner forwards writes, too (R13)
+            if ordered:
+                again = partial(self.get, key, level, sink, index, bucket, about, ordered, raw)
+                in_order = self._forwarding.read(key, bucket, sink, again)
+                if in_order is None:
+                    return
+                sink, ordered = in_order, False
+            if self._shared.has_key_events and not (raw or level.repair):
+                batch = self._with_coordinator(batch, slot, level, bucket)
         record: bytes | None
         if batch.owned or batch.is_fallback:
             record = self._store.find(slot, rkey)
@@ -155,6 +163,20 @@ class ReadCoordinator(NodeProtocol):
         if up < batch.need:
             raise ReadNotAnswered(needed=batch.need, acknowledged=up)
         return self.open.setdefault(code, batch)
+
+    def _with_coordinator(self, batch: ReadBatch, slot: int, level: Level, bucket: Bucket) -> ReadBatch:
+        """A read has to ask a certain owner if the others may still lack a write of this node's clients."""
+        owner_set, owner = self._owner_set[slot], self._forwarding.recent_coordinator(slot, batch.need)
+        replicas = self._topology.in_scope(owner_set, level.read_scope)
+        if owner not in replicas.serving or replicas.parts:
+            return batch
+        need = max(batch.need, 1 + batch.owned)
+        best = sorted(
+            replicas.serving, key=lambda each: (each not in (owner, self._peers.me), not self._peers.is_up(each))
+        )
+        asked = tuple(best[:need])
+        new = ReadBatch(structs.replace(replicas, serving=asked), need, batch.owned, level, bucket)
+        return self.open.setdefault((bucket.code | level.code, owner_set, owner), new)
 
     def seal(self) -> None:
         """Closes the open batches, and asks other owners."""

@@ -6,7 +6,7 @@
 So a reader may miss a write of another node for that long. It sees the writes of its own node at once, because these change the
 record. The levels `strong`, `all` and `linearizable` always ask.
 
-A node that is no owner keeps the record that it has read, and forgets it when one of its clients writes the key.
+A node that forwards its writes keeps the record that it has read, and forgets it when one of its clients writes the key.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class RecentReads:
             if record is not None and record[:CHECKSUM_BYTES] == agreed[0]:
                 sink.found(index, record)
                 return
-        if self._me in self._topology.serving[bucket.slot_of(key)]:
+        if self._writes_here(bucket.slot_of(key)):
             sink = _Noted(sink, partial(self._note, key, self._now.now_ms))
         else:
             copy = self._copy(key, level)
@@ -116,10 +116,12 @@ class RecentReads:
             self._agreed.popitem(last=False)
 
     def _record(self, key: bytes) -> bytes | None:
-        """That of this node; None if it is not in memory, or the node does not own the key."""
+        """That of this node; None if it is not in memory, or its clients' writes go to another node."""
         slot = self._bucket.slot_of(key)
-        is_owner = self._me in self._topology.serving[slot]
-        return self._store.find(slot, self._bucket.row_key(key)) if is_owner else None
+        return self._store.find(slot, self._bucket.row_key(key)) if self._writes_here(slot) else None
+
+    def _writes_here(self, slot: int) -> bool:
+        return self._me in self._topology.serving[slot] and not self._reads.owners_forward
 
 
 @dataclass(eq=False, slots=True)
