@@ -62,6 +62,11 @@ class _Try(Call):
 
     batch: Blocked
 
+    @property
+    def is_queued(self) -> bool:
+        """It has an order of its own only because its command holds back the connection."""
+        return False
+
     def holds_on(self, index: int, deliver: Callable[[], None]) -> bool:
         """Only at levels at which both sides of a partition may pop one element, since the other side may do so meanwhile."""
         if is_held := self.batch.takes and self.level.sloppy:
