@@ -225,6 +225,7 @@ class Node:
             self.acceptor,
             step_acceptor,
             self.reserving,
+            held.roll_calls,
         )
 
         self.put: Put
@@ -254,6 +255,8 @@ class Node:
             messages.Read: self.replica.read,
             messages.Reserve: reservations.receive,
             messages.Vouch: reservations.answer_vouch,
+            messages.RollCall: held.roll_calls.receive,
+            messages.Present: held.roll_calls.present,
             messages.Wanted: lambda _link, message: self.updates.wanted(message.name),
             messages.PrepareStep: step_acceptor.receive,
             messages.AcceptStep: step_acceptor.receive,

@@ -18,6 +18,7 @@ from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.coordinator.reads.batch import ReadBatch
 from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.coordinator.updates.reserving import Reserving
+from ringwise.core.coordinator.updates.roll_call import RollCalls
 from ringwise.core.coordinator.writes.batch import WriteBatch
 from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.handoff.hints import HintedHandoff
@@ -57,6 +58,7 @@ class TurnEnd(NodeProtocol):
         acceptor: RegisterAcceptor,
         step_acceptor: StepAcceptor,
         reserving: Reserving,
+        roll_calls: RollCalls,
     ) -> None:
         super().__init__(shared)
         self._writes, self._write_quorum = writes, writes.quorum
@@ -70,6 +72,7 @@ class TurnEnd(NodeProtocol):
         self._acceptor = acceptor
         self._step_acceptor = step_acceptor
         self._reserving = reserving
+        self._roll_calls = roll_calls
         self._unsynced: deque[_Acknowledgements] = deque()
 
     def run(self) -> None:
@@ -83,7 +86,9 @@ class TurnEnd(NodeProtocol):
         writes, reads, replica, store = self._writes, self._reads, self._replica, self._store
         if self._unsynced:
             self._release_synced()
-        registers, acceptor = self._registers, self._acceptor
+        registers, acceptor, roll_calls = self._registers, self._acceptor, self._roll_calls
+        if roll_calls.open:
+            roll_calls.send(roll_calls.open)
         if acceptor.unsynced:
             acceptor.tell_synced()
         if registers.is_open:
@@ -103,6 +108,8 @@ class TurnEnd(NodeProtocol):
                 writes.repair(*record)
         if writes.open or reads.open:
             writes.seal()
+        if roll_calls.questions:
+            roll_calls.answer()
         if self._reserving.open:  # behind the writes, so that the checksums of the owners include them
             self._reserving.seal()
         if self._hints.unneeded and not writes.open:
@@ -133,6 +140,7 @@ class TurnEnd(NodeProtocol):
             or reads.open
             or (acceptor.unsynced and acceptor.can_tell)
             or registers.is_open
+            or roll_calls.open
             or repair.merged
             or self._forwarding.open
             or self._loader.to_fetch

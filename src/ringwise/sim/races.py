@@ -39,7 +39,8 @@ class Game(NamedTuple):
 
 _SWAPS = "GETSET {n}00", "MULTI; GET @; SET @ {n}00; EXEC", "WATCH @; GET @; MULTI; SET @ {n}00; EXEC"
 UPDATES = *_SWAPS, "EVAL getset 1 @ {n}00", "GETDEL", "INCR", "APPEND {n}"
-STRING, PLAIN = Game("GET", (*UPDATES, "DEL")), Game("GET", (*UPDATES, "SET {n}05", "SET {n}05"))
+STRING = Game("GET", (*UPDATES, "DEL"))
+PLAIN = STRING.with_steps("SET {n}05", "SET {n}05")
 SET = Game("SMEMBERS", ("SADD a", "SADD {n}", "DEL"))
 LIST = Game("LRANGE 0 -1", ("RPUSH {n} {n}b", "LPUSH {n}", "LPOP", "RPOP", "BLPOP 0.5"))
 STREAM = Game(

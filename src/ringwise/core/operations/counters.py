@@ -81,7 +81,7 @@ def increment_once(draft: Draft, amount: int, session: bytes, counter: int) -> b
     total = amount + sum(int(amount_in(each.value)) for each in value.contributions if each.actor == actor)
     replaced = [each for each in siblings if each.actor == actor] + _leftovers(siblings, value, draft.wall_ms)
     origin = draft.origin(actor, value.base, value.contributions)
-    stamp = stamp_above(versions.max_stamp(record), draft.clock.issue() - draft.lag)
+    stamp = stamp_above(versions.max_stamp(record), draft.stamp or draft.clock.issue())
     version = Sibling(actor, counter, stamp, 0, origin, CONTRIBUTION, False, value.tag + b"%d" % total)
     draft.record = versions.with_session_version(record, version, covering(replaced))
     return False

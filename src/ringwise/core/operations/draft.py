@@ -47,8 +47,8 @@ class Draft(Struct, eq=False):
     bucket: Bucket
     evicted_stamp: int | None = None  # of an absent key, if an owner that was not asked may have a copy up to it (S7)
     is_held: bool = False  # an ordinary key, which this node holds (updates.py). False: it is in a register
-    # Its stamps are so far behind the clock, or else just above the record. So a SET that it has not seen is later (R11).
-    lag: int = 0
+    # Of its writes, unless the record has a greater one. A SET that it has not seen is later (R11). 0: that of the clock.
+    stamp: int = 0
     is_unbounded: bool = False  # a script or transaction has run on it, so the size of the change has to be checked
     sum: Sum | None = None  # that is not in the record yet
 
@@ -99,7 +99,7 @@ class Draft(Struct, eq=False):
 
     def write(self, write: Write) -> None:
         """One new version. Without a context, it replaces all others."""
-        self._record = self.dots.write(self.record, write, self.clock.issue() - self.lag)
+        self._record = self.dots.write(self.record, write, self.stamp or self.clock.issue())
 
     def write_each(
         self,
@@ -110,7 +110,7 @@ class Draft(Struct, eq=False):
         origin: int = 0,
     ) -> None:
         """New versions (content type, value) in the place of some, or of all. Raises CollectionTooLarge."""
-        record = self.dots.replace(self.record, new, replaced, self.clock.issue() - self.lag, origin)
+        record = self.dots.replace(self.record, new, replaced, self.stamp or self.clock.issue(), origin)
         if bytes_max and (size := records.size_of(record)) > bytes_max:
             raise CollectionTooLarge(size, bytes_max, noun)
         self._record = record
@@ -118,7 +118,7 @@ class Draft(Struct, eq=False):
     def contribute(self, amount: bytes, replaced: Collection[Sibling], origin: int) -> None:
         """A contribution to a counter, in the place of some versions (V9)."""
         self._record = self.dots.replace_one(
-            self._record, CONTRIBUTION, amount, replaced, self.clock.issue() - self.lag, origin
+            self._record, CONTRIBUTION, amount, replaced, self.stamp or self.clock.issue(), origin
         )
 
     def origin(self, actor: bytes, base: Sibling | None, counted: Sequence[Sibling]) -> int:
@@ -130,8 +130,7 @@ class Draft(Struct, eq=False):
                 return each.flags
         if counted:
             return max([each.flags for each in counted])
-        stamp = self.clock.issue() - self.lag
-        return stamp_above(versions.max_stamp(self._record), stamp) if self._record and self.lag else stamp
+        return stamp_above(versions.max_stamp(self._record), self.stamp) if self.stamp else self.clock.issue()
 
     def expire(self, expiry_ms: int) -> None:
         """A new expiry in the place of the others (V7). 0: never."""
@@ -140,4 +139,6 @@ class Draft(Struct, eq=False):
             ahead = [each for each in replaced if not has_expired(each.expiry_ms, self.wall_ms)]
             if len(ahead) < len(replaced) and (shown := self.visible()) is not None and not versions.is_plain(shown):
                 replaced = ahead  # without a register that has passed, its members would be back
-        self._record = self.dots.replace_one(record, EXPIRY, b"", replaced, self.clock.issue() - self.lag, 0, expiry_ms)
+        self._record = self.dots.replace_one(
+            record, EXPIRY, b"", replaced, self.stamp or self.clock.issue(), 0, expiry_ms
+        )

@@ -102,6 +102,6 @@ def edit(
         last = large_string.revised(before, [(record[:CHECKSUM_BYTES], edits)], size)
     pages = text if isinstance(text, Pages) else Pages.of(text)
     write = Write(b"", old.content_type, old.flags, old.expiry_ms)
-    head = draft.dots.write(head_of(record), write, draft.clock.issue())
+    head = draft.dots.write(head_of(record), write, draft.stamp or draft.clock.issue())
     draft.record = large_string.create(head, pages.edited(edits), last)
     return size

@@ -23,10 +23,10 @@ def tombstone_of_absent(record: bytes, wall_ms: int) -> Write:
 def delete(draft: Draft) -> bool:
     """DEL: whether the key existed. If not, an earlier write may wait on a fallback node, or in another data centre (V5)."""
     exists = draft.visible() is not None
-    lag = draft.lag
-    draft.lag *= draft.is_unbounded  # so by itself, it counts by its time, as a plain SET does
-    draft.write(DELETE_KEY if exists else tombstone_of_absent(draft.record, draft.wall_ms))
-    draft.lag = lag
+    if exists and not draft.is_unbounded:  # R11: its reply is the same after a SET that it has not seen
+        draft.record = draft.dots.write(draft.record, DELETE_KEY, draft.clock.issue())
+    else:
+        draft.write(DELETE_KEY if exists else tombstone_of_absent(draft.record, draft.wall_ms))
     return exists
 
 
@@ -58,7 +58,7 @@ def put(draft: Draft, value: bytes, content_type: bytes, flags: int, expiry_ms: 
     if content_type or flags or expiry_ms:
         draft.write(Write(value, content_type.decode("ascii"), flags, expiry_ms))
     else:
-        draft.record = draft.dots.put(draft.record, value, draft.clock.issue() - draft.lag)
+        draft.record = draft.dots.put(draft.record, value, draft.stamp or draft.clock.issue())
 
 
 def put_unless_seen(

@@ -491,6 +491,20 @@ class Vouched(Answer, frozen=True, tag=91):
     vouches: bool
 
 
+class RollCall(msgspec.Struct, array_like=True, frozen=True, tag=111):
+    """Asks for `Present`, and that later writes in these slots get greater stamps (R11)."""
+
+    id: int
+    stamp: int
+    slots: list[int]
+
+
+class Present(msgspec.Struct, array_like=True, frozen=True, tag=112):
+    """The sender of the roll call has acknowledged the earlier writes in its slots."""
+
+    id: int
+
+
 class Wanted(msgspec.Struct, array_like=True, frozen=True, tag=92):
     """Another node waits for a reservation that the receiver keeps (R12)."""
 
@@ -627,6 +641,8 @@ Message: TypeAlias = (
     | Granted
     | Vouch
     | Vouched
+    | RollCall
+    | Present
     | Wanted
     | PrepareStep
     | AcceptStep

@@ -61,6 +61,10 @@ class Peers:
             window.has_request(last_id) for peer in self._queues for window in self._windows[peer]
         )
 
+    def unanswered(self, peer: NodeId) -> Iterable[Request]:
+        """The requests that were sent to a peer that is up."""
+        return self._outstanding[peer].values()
+
     def post(self, link: Link, frame: bytes) -> None:
         """Sends a frame at the end of this turn. HOT"""
         if not link.outbox:

@@ -28,8 +28,6 @@ What this check, and that of races (serial_order.py), let pass:
   update merges (R11). Only for these is that the same as running late.
 * Races avoid `memory` buckets, and use one data centre at the default level. `EXEC` after `WATCH` may always reply nil.
   Reason: updates are ordered only among the owners that their level counts, and while these keep the key (R11).
-* No `DEL` races with a plain `SET`. Reason: it has the stamp of the clock (V5). So it may remove a `SET` that is under way,
-  and still reply 0.
 * Plain `SET`s overlap steps on only one key of a group. Reason: a `SET` reserves nothing, so a step may see a later one of
   another key, and miss this one.
 * A list may lack one element for each pop with an unknown outcome, but none behind a remaining element of the same push.

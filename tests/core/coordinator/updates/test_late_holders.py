@@ -7,6 +7,7 @@ from tests.core.transcript import Scene, plays_as_written
 from ringwise.core.config import NodeConfig
 from ringwise.core.coordinator.updates.agreement import Agreement
 from ringwise.core.coordinator.updates.group_hold import GroupHold
+from ringwise.core.coordinator.updates.roll_call import RollCalls
 from ringwise.core.coordinator.updates.settling import Settling
 from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.data.keys import HINTS
@@ -19,6 +20,16 @@ def ignore_pending(self, promise, promised=GroupHold.promised):
     promised(self, promise._replace(pending=b""))
 
 
+def end_at_once(self, call_id, end_if_over=RollCalls._end_if_over):
+    self._sent[call_id].missing.clear()
+    end_if_over(self, call_id)
+
+
+def no_floor(self, link, message, receive=RollCalls.receive):
+    receive(self, link, message)
+    self._floors.clear()
+
+
 def forget_at_once(_self, _name, group, _notices):
     group.is_known = True
     return True
@@ -28,6 +39,9 @@ PLANTED = {
     "no fence": ("reservations/holder_is_late", Updates, "fence", Updates.end),
     "every owner vouches": ("reservations/holder_is_late", Reservations, "vouch", lambda *_: True),
     "updates have the time of the clock": ("reservations/set_overlaps_an_update", NodeConfig, "update_lag_ms", 0),
+    "no roll call": ("reservations/update_after_a_distant_write", RollCalls, "join", lambda *_: None),
+    "an owner is present at once": ("reservations/roll_call_waits_for_a_set", RollCalls, "_end_if_over", end_at_once),
+    "a forwarded SET keeps its stamp": ("reservations/forwarded_set_after_a_roll_call", RollCalls, "receive", no_floor),
     "no agreement": ("steps/next_holder_finishes", GroupHold, "_needs_promise", lambda *_, **__: False),
     "pending changes are ignored": ("steps/next_holder_finishes", GroupHold, "promised", ignore_pending),
     "a reader has no doubt": (

@@ -142,7 +142,7 @@ class GroupHold(Drafts):
             held.record = versions.merge(local or b"", held.others)
             if held.has_votes or is_register(held.record):
                 raise NeedsMore(key, in_register=True)
-            draft = self._drafts[key] = self._held.draft_of(held, held.record, bool(held.others), self._hold.is_exact)
+            draft = self._drafts[key] = self._held.draft_of(held, held.record, bool(held.others), self._hold)
         held.is_target |= changes
         self._is_guess |= not held.is_sure
         return draft

@@ -11,6 +11,7 @@ from ringwise.core.coordinator.keyspace.scan import ScanCoordinator
 from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.coordinator.updates.hold import SECOND_READ, HeldKey, Hold
 from ringwise.core.coordinator.updates.poll import Polls
+from ringwise.core.coordinator.updates.roll_call import RollCalls
 from ringwise.core.coordinator.writes.batch import WriteBatch
 from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data import versions
@@ -39,6 +40,7 @@ class HeldKeys(NodeProtocol):
         super().__init__(shared)
         self._reads, self.writes, self.scan, self._eviction = reads, writes, scans.scan, eviction
         self.acceptor, self.polls = acceptor, Polls(shared)
+        self.roll_calls = RollCalls(shared, writes.floors)
         self._lag = stamp_at(self._config.update_lag_ms)
         self.holding: set[object] = set()  # holds that keep records of other owners
 
@@ -66,7 +68,7 @@ class HeldKeys(NodeProtocol):
         """Of the time for which its reservation lasts."""
         return (self._now.now_ms - self._long_steps.since_ms(hold.slot, hold.began_ms)) / self._timeout_ms
 
-    def draft_of(self, held: HeldKey, record: bytes, is_merged: bool, is_exact: bool) -> Draft:
+    def draft_of(self, held: HeldKey, record: bytes, is_merged: bool, hold: Hold) -> Draft:
         """HOT"""
         wall_ms = self._now.wall_ms
         if is_merged:
@@ -75,8 +77,10 @@ class HeldKeys(NodeProtocol):
         if held.all_answered is False and not record:
             evicted_stamp = self._eviction.may_lack_upto(held.slot)
             self._clock.follow(evicted_stamp + 2, wall_ms)  # what the steps write is later than the tombstone
-        lag = self._lag if is_exact and held.all_answered is None else 0  # S7: it has to be later than what was evicted
-        return Draft(record, wall_ms, wall_ms, self._dots, self._clock, held.bucket, evicted_stamp, True, lag)
+        stamp = 0
+        if hold.is_exact and held.all_answered is None and not held.bucket.grouped:  # S7: later than what was evicted
+            stamp = hold.stamp or self._clock.issue() - self._lag
+        return Draft(record, wall_ms, wall_ms, self._dots, self._clock, held.bucket, evicted_stamp, True, stamp)
 
     def with_tombstone(self, draft: Draft) -> bytes:
         """The record of the draft. S7: a tombstone replaces the copy that another owner may have of an evicted key, but no newer

@@ -9,6 +9,7 @@ The hold of a grouped bucket is KEPT instead of RELEASED, until another node wan
 from __future__ import annotations
 
 from enum import Enum
+from functools import partial
 from typing import Protocol
 
 from msgspec import Struct
@@ -17,6 +18,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.reads.batch import Names
 from ringwise.core.coordinator.updates.reserving import Claim, Reserving
+from ringwise.core.coordinator.updates.roll_call import Call
 from ringwise.core.errors import Failure
 from ringwise.core.operations.group import Outcome, WideStep
 from ringwise.core.operations.table import Step
@@ -42,6 +44,7 @@ class Waiting(Struct, eq=False):
     sink: Sink
     index: int
     arrived_ms: float
+    call: Call | None  # that began after it arrived
     outcome: Outcome | Failure = b""  # of its last run
 
 
@@ -88,8 +91,8 @@ class Hold(Claim, HeldKey):
     undecided: dict[bytes, bytes] | None  # with `failure`: the records of steps that may still be dropped, by row key
 
     __slots__ = (
-        "_updates", "all_answered", "bucket", "differs", "failure", "is_wide", "keeps", "key", "running", "state",
-        "stored_ms", "undecided", "vouched", "waiting", "writes", "written",
+        "_updates", "all_answered", "bucket", "differs", "failure", "is_wide", "keeps", "key", "running",
+        "stamp", "state", "stored_ms", "undecided", "vouched", "waiting", "writes", "written",
     )  # fmt: skip
 
     def __init__(
@@ -126,11 +129,22 @@ class Hold(Claim, HeldKey):
                 count += 1
             self.running, self.waiting = waiting[:count], waiting[count:]
         self.state, self.differs, self.all_answered = HELD, False, None
+        self.stamp = 0  # that a roll call has given
         self.written, self.writes = b"", 0  # the checksum, and how many writes have still to end
         self.failure: Failure | None = None
         self.keeps = False  # the reservation after these steps
         # Whether the acknowledgement of the write has shown that the other owner's grant stood; None until it comes.
         self.vouched: bool | None = None if len(self.owners) == 2 else False
+        if not self.running or (call := self.running[-1].call) is None:
+            self._updates.read(self)
+        elif call.is_over:
+            self._called(call)
+        else:
+            call.waiting.append(partial(self._called, call))
+
+    def _called(self, call: Call) -> None:
+        """It has not asked the owners of a later topology."""
+        self.stamp = call.stamp if call.epoch == self.epoch else 0
         self._updates.read(self)
 
     def may_widen(self) -> bool:

@@ -80,7 +80,7 @@ class Updates(NodeProtocol):
         self._forming = forming
         self._forwarding = forwarding
         self._registers = registers
-        self._keys, self._writes = keys, keys.writes
+        self._keys, self._writes, self._roll_calls = keys, keys.writes, keys.roll_calls
         self._reservations = reservations
         self.reserving = Reserving(shared, reservations)
         self._holds: dict[bytes, Hold] = {}  # by the row key of their name
@@ -103,12 +103,14 @@ class Updates(NodeProtocol):
         elif not is_owner or bucket.dropped:
             self._forwarding.send_step(key, step, level, sink, index, bucket)
         elif hold is None:
-            waiting = Waiting(key, step, level, sink, index, self._now.now_ms)
+            call = self._roll_calls.join(slot, level, bucket) if self._roll_calls.is_on else None
+            waiting = Waiting(key, step, level, sink, index, self._now.now_ms, call)
             hold = self._holds[reserved] = Hold(self, self._me, name, slot, reserved, bucket, waiting, is_wide)
             self.reserving.reserve(hold, level)
         elif len(hold.waiting) < WAITING_MAX:
             hold.is_wide |= is_wide
-            hold.waiting.append(Waiting(key, step, level, sink, index, self._now.now_ms))
+            call = self._roll_calls.join(slot, level, bucket) if self._roll_calls.is_on else None
+            hold.waiting.append(Waiting(key, step, level, sink, index, self._now.now_ms, call))
             if not hold.running:
                 hold.note_arrival()
                 if hold.state is KEPT:
@@ -198,7 +200,7 @@ class Updates(NodeProtocol):
         batch = self._writes.batch_for(slot, rkey, hold.level, False, hold.read, hold, 0, bucket)
         if batch is None:
             return
-        draft = self._keys.draft_of(hold, record, bool(found), hold.is_exact)
+        draft = self._keys.draft_of(hold, record, bool(found), hold)
         if not self._run_steps(hold, draft) or (
             draft.is_unbounded and size_of_change(record, draft.record) > CHANGES_BYTES_MAX
         ):
@@ -335,6 +337,7 @@ class Updates(NodeProtocol):
     def tick(self) -> None:
         """Refuses the steps that have waited past their deadline."""
         self.reserving.tick()
+        self._roll_calls.tick()
         self._tick_held()
         self._wait_for_progress()
         late_ms = self._now.now_ms - DEADLINE_TIMEOUTS * self._config.request_timeout_ms
