@@ -112,9 +112,12 @@ class Trial:
             node.stop()
 
     def start(self) -> None:
-        for table in self.directory.rglob("*.sst"):  # pages that another process has read would not count for the cap
+        for table in self.directory.rglob("*.sst"):
             with table.open("rb") as file:
-                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+                if self.options.cap_mb:  # pages that another process has read would not count for the cap
+                    os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+                while not self.options.cap_mb and file.read(1 << 20):
+                    pass
         for node, behind in zip(self.nodes, self.behind, strict=False):
             node.start(behind)
         for node in self.nodes:
@@ -343,7 +346,10 @@ def main() -> int:
     parser.add_argument("--keys", type=int, nargs="+", default=[20_000, 1_000_000, 10_000_000])
     parser.add_argument("--value-bytes", type=int, default=300)
     parser.add_argument(
-        "--cap-mb", type=int, default=512, help="for each node with its page cache; needs root. 0: none"
+        "--cap-mb",
+        type=int,
+        default=512,
+        help="for each node with its page cache; needs root. 0: none, and all files begin in it",
     )
     parser.add_argument("--seconds", type=float, default=60, help="of a YCSB load; others take a third")
     parser.add_argument("--memtable-mb", type=int, default=32)
