@@ -179,6 +179,7 @@ class Node:
         self.waiters = Waiters(shared)
         self.scans = ScanCoordinator(shared, reads)
         held = HeldKeys(shared, reads, self.writes, self.scans, self.eviction, step_acceptor)
+        self._roll_calls = held.roll_calls
         self.updates = Updates(shared, forming, forwarding, registers, held, reservations)
         self._settling = settling = Settling(shared, step_acceptor, reservations, self.updates.finish)
         self.reserving = self.updates.reserving
@@ -225,7 +226,7 @@ class Node:
             self.acceptor,
             step_acceptor,
             self.reserving,
-            held.roll_calls,
+            self._roll_calls,
         )
 
         self.put: Put
@@ -255,8 +256,8 @@ class Node:
             messages.Read: self.replica.read,
             messages.Reserve: reservations.receive,
             messages.Vouch: reservations.answer_vouch,
-            messages.RollCall: held.roll_calls.receive,
-            messages.Present: held.roll_calls.present,
+            messages.RollCall: self._roll_calls.receive,
+            messages.Present: self._roll_calls.present,
             messages.Wanted: lambda _link, message: self.updates.wanted(message.name),
             messages.PrepareStep: step_acceptor.receive,
             messages.AcceptStep: step_acceptor.receive,
@@ -456,6 +457,7 @@ class Node:
         if link.peer not in self.peers.links:
             self.reserving.link_down(link.peer)
             self.reservations.link_down(link.peer)
+            self._roll_calls.link_down(link.peer)
             self.linked_since.pop(link.peer, None)
             self.liveness.link_down(link.peer, self.now.now_ms)
         if self.peers.incoming.get(link.peer) is link:

@@ -79,7 +79,9 @@ class HeldKeys(NodeProtocol):
             self._clock.follow(evicted_stamp + 2, wall_ms)  # what the steps write is later than the tombstone
         stamp = 0
         if hold.is_exact and held.all_answered is None and not held.bucket.grouped:  # S7: later than what was evicted
-            stamp = hold.stamp or self._clock.issue() - self._lag
+            stamp = self._clock.issue() - self._lag
+            if hold.stamp > stamp:
+                stamp = hold.stamp
         return Draft(record, wall_ms, wall_ms, self._dots, self._clock, held.bucket, evicted_stamp, True, stamp)
 
     def with_tombstone(self, draft: Draft) -> bytes:

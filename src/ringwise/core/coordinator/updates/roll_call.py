@@ -102,6 +102,10 @@ class RollCalls(NodeProtocol):
         for then in call.waiting:
             then()
 
+    def link_down(self, peer: NodeId) -> None:
+        self._silent_ms.pop(peer, None)
+        self._doubted_ms, self.is_on = self._now.now_ms, self._topology.is_upgraded
+
     def tick(self) -> None:
         """A write counts as out of sight for as long as an old stamp would lie below it."""
         topology, now_ms = self._topology, self._now.now_ms
