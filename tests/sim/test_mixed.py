@@ -82,10 +82,7 @@ def test_random_seeds_find_a_planted_fault(fault, feature, check, monkeypatch):
     assert not run_mixed(seed).violations, "the seed fails without the fault, too"
 
 
-OUTBID = pytest.mark.xfail(strict=True, reason="local steps outbid a script on their group, which ends with UNKNOWN")
-
-
-@pytest.mark.parametrize("seed", [*range(1, 8), pytest.param(9, marks=OUTBID)])  # in 8, a majority is seldom up
+@pytest.mark.parametrize("seed", range(1, 10))
 def test_a_mixed_history_passes_and_counts(seed):
     report = run_mixed(seed)
     assert not report.violations and report.counts, str(report)

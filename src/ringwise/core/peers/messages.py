@@ -542,6 +542,7 @@ class StepVote(Answer, frozen=True, tag=95):
     changes: bytes = b""  # of that ballot, unless they are settled
     differing: list[int] = []  # positions of the compared records
     has_doubt: bool = False  # it has not heard how an earlier ballot has ended
+    crossing: bytes = NO_BALLOT  # of an open step in the other lane, whose holder is in the same data centre
     is_logged: bool = True
 
 

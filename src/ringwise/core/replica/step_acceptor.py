@@ -4,6 +4,7 @@
         ─▶ every owner knows that, so none has older changes pending ─▶ forgotten (updates/settling.py)
 
 The rules are those of a register (R7) whose state is the changes of the last step. A step without changes is settled at once.
+Steps at local levels are agreed in a *lane* of their own, because a majority in one data centre need not meet one of all owners.
 
 Invariants
 * A vote is told when the log has it, and in sync mode `batch` when the disk has it (S3).
@@ -24,7 +25,7 @@ from math import inf
 from msgspec import structs
 
 from ringwise.core.cluster.ring import slot_of
-from ringwise.core.consistency import LOCAL
+from ringwise.core.consistency import EVERYWHERE, LOCAL
 from ringwise.core.data import record as records
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, POSITION_BITS
 from ringwise.core.data.register import NO_BALLOT, ballot_of, node_in, stamp_of
@@ -40,16 +41,19 @@ from ringwise.core.replica.step_rows import STEPS, StoredStep, decode_row, encod
 
 CEILING_LEAD = stamp_at(1_000)  # so the ceiling is logged once a second
 NAMES_LOADED, LOAD_TRIES_MAX = 1000, 20
+LOCAL_LANE = b"l"  # behind the row key of the name
 
 
 @dataclass(eq=False, slots=True)
 class GroupVotes:
-    """What an owner knows of the last steps on a group."""
+    """What an owner knows of the last steps in one lane of a group."""
 
+    name: bytes  # its row key
     slot: int
-    scope: int  # of their levels (R10): LOCAL only if all were local
+    scope: int  # of their levels (R10)
     promised: bytes
     asked: bytes = NO_BALLOT  # the greatest ballot of a holder that has asked this owner
+    near: bytes = NO_BALLOT  # the same, of a holder in this data centre
     accepted: bytes = NO_BALLOT
     settled: bytes = NO_BALLOT
     changes: bytes = b""  # a chunk, while they are pending
@@ -63,9 +67,21 @@ class GroupVotes:
     is_row_open: bool = False
 
     @property
+    def lane(self) -> bytes:
+        return lane_of(self.name, self.scope)
+
+    @property
     def is_open(self) -> bool:
         """Whether a holder has begun a step, of whose end this owner has not heard."""
         return self.asked > self.settled
+
+
+def lane_of(name: bytes, scope: int) -> bytes:
+    return name + LOCAL_LANE if scope == LOCAL else name
+
+
+def other_scope(scope: int) -> int:
+    return EVERYWHERE if scope == LOCAL else LOCAL
 
 
 class _AllNames:
@@ -86,16 +102,16 @@ class StepAcceptor(NodeProtocol):
         super().__init__(shared)
         self._reservations, self._replica = reservations, replica
         self._slot = slot_of(STEPS)  # of the rows
-        self.groups: dict[bytes, GroupVotes] = {}  # by the row key of their name
+        self.groups: dict[bytes, GroupVotes] = {}  # by lane
         self.pending: dict[bytes, GroupVotes] = {}  # those of them with changes
         # Those whose row has changes, pending or settled, and when it was logged. The oldest come first.
         self.logged_ms: dict[bytes, float] = {}
-        self._open: set[bytes] = set()  # the names of those that are open
+        self._open: set[bytes] = set()  # the names of those with an open lane
         reservations.open_groups = _AllNames()  # until the rows are loaded
-        self.to_check: deque[bytes] = deque()  # each of them once, unless it is being checked (updates/settling.py)
+        self.to_check: deque[GroupVotes] = deque()  # each of them once, unless it is being checked (updates/settling.py)
         self._floor = NO_BALLOT
         self._greatest = 0  # the stamp of all ballots that this node has seen
-        self._ceiling = GroupVotes(0, 0, NO_BALLOT)
+        self._ceiling = GroupVotes(b"", 0, 0, NO_BALLOT)
         self.voted_epoch = (
             0  # before the start. The node may have lost that document, and must not judge by an older one
         )
@@ -116,6 +132,17 @@ class StepAcceptor(NodeProtocol):
 
     def is_open(self, name: bytes) -> bool:
         return name in self._reservations.open_groups
+
+    def lanes(self, name: bytes) -> list[GroupVotes]:
+        return [self.groups[lane] for lane in (name, name + LOCAL_LANE) if lane in self.groups]
+
+    def settled(self, name: bytes, scope: int) -> bytes:
+        return group.settled if (group := self.groups.get(lane_of(name, scope))) else NO_BALLOT
+
+    def scope_at(self, slot: int, scope: int) -> int:
+        """A level is not local if all owners are in one data centre."""
+        is_whole = scope == LOCAL and not self._topology.in_scope(self._topology.owner_set[slot], LOCAL).distant
+        return EVERYWHERE if is_whole else scope
 
     def new_ballot(self) -> bytes:
         self._greatest = max(self._greatest, self._clock.last) + 1
@@ -154,53 +181,62 @@ class StepAcceptor(NodeProtocol):
         is_void = name[:BUCKET_BYTES] not in self._live or holder in topology.former
         if is_void or topology.changed[message.slot] > message.epoch:
             return StepVote(message.id, messages.STALE)
-        group = self._group(name, message.slot, message.scope)
+        group, is_near = self._group(name, message.slot, message.scope), holder not in topology.distant
+        promised, crossing = group.promised, NO_BALLOT
         if isinstance(message, PrepareStep):
-            self._settle(name, group, message.settled)
+            self._settle(group, message.settled)
+            if is_near and (other := self.groups.get(lane_of(name, other_scope(message.scope)))):
+                promised, crossing = max(promised, other.near), self._crossing(other)
         # R11: the holder of a grant that has told of no open step may update the key with this name, and will not prepare.
         uses_name = isinstance(message, PrepareStep) and name in message.rkeys
-        if ballot < group.promised or (uses_name and self._reservations.is_held_by_other(holder, name)):
-            return StepVote(message.id, messages.OUTBID, group.promised)
+        if ballot < promised or (uses_name and self._reservations.is_held_by_other(holder, name)):
+            return StepVote(message.id, messages.OUTBID, promised)
         has_doubt = group.is_open and group.asked != ballot
-        group.asked = ballot
+        group.asked, group.near = ballot, ballot if is_near else group.near
         if group.is_open:
             self._open.add(name)
         self._promise(group, ballot)
         if isinstance(message, AcceptStep):
             return self._accept(group, message)
         if not (message.only_reads or group.is_row_open):
-            self._log(name, group)
+            self._log(group)
         found = map(self._store.find, [message.slot] * len(message.rkeys), message.rkeys)
         differing = [
             at
             for at, (record, checksum) in enumerate(zip(found, message.checksums, strict=False))
             if record is None or record[: records.CHECKSUM_BYTES] != checksum
         ]
-        return StepVote(message.id, 0, group.accepted, group.changes, differing, has_doubt)
+        return StepVote(message.id, 0, group.accepted, group.changes, differing, has_doubt, crossing)
+
+    def _crossing(self, other: GroupVotes) -> bytes:
+        """The ballot of an open step that has to end first. One that only reads does no harm, but in a lane that is out of use,
+        nobody else would end it."""
+        matters = other.is_row_open or self.scope_at(other.slot, other.scope) != other.scope
+        return other.near if matters and other.near > other.settled else NO_BALLOT
 
     def _accept(self, group: GroupVotes, message: AcceptStep) -> StepVote:
         if self._store.failed or self._store.is_full:
             return StepVote(message.id, messages.NOT_WRITING)
         if not message.changes:
-            self._settle(message.name, group, message.ballot)
+            self._settle(group, message.ballot)
         elif message.ballot > group.accepted:
             if not group.changes:
                 group.epoch, group.since_ms = message.epoch, self._now.now_ms
             group.accepted, group.changes = message.ballot, message.changes
-            self.pending[message.name] = group
-        self._log(message.name, group)
+            self.pending[group.lane] = group
+        self._log(group)
         return StepVote(message.id)
 
     def _group(self, name: bytes, slot: int, scope: int) -> GroupVotes:
-        """Its scope never narrows, because an owner in another data centre may have older changes pending."""
-        group = self.groups.get(name) or self._add(name, slot, scope)
-        if scope not in (LOCAL, group.scope):
+        group = self.groups.get(lane_of(name, scope)) or self._add(name, slot, scope)
+        if scope != group.scope:
             group.scope, group.is_known, group.is_row_old = scope, False, bool(group.row)
         return group
 
     def _add(self, name: bytes, slot: int, scope: int) -> GroupVotes:
-        group = self.groups[name] = GroupVotes(slot, scope, self._floor, used_ms=self._now.now_ms)
-        self.to_check.append(name)
+        group = GroupVotes(name, slot, scope, self._floor, used_ms=self._now.now_ms)
+        self.groups[group.lane] = group
+        self.to_check.append(group)
         return group
 
     def _promise(self, group: GroupVotes, ballot: bytes) -> None:
@@ -208,7 +244,7 @@ class StepAcceptor(NodeProtocol):
         self.note_ballot(ballot)
         if ballot > self._ceiling.accepted and not self._store.failed:
             self._ceiling.accepted = ballot_of(stamp_of(ballot) + CEILING_LEAD, self._dots.prefix)
-            self._log(b"", self._ceiling)
+            self._log(self._ceiling)
 
     def tell(self, vote: StepVote, then: Callable[[StepVote], None], only_reads: bool = False) -> None:
         """Calls `then` when the vote counts, or with a refusal if the log has failed."""
@@ -246,52 +282,54 @@ class StepAcceptor(NodeProtocol):
             if name[:BUCKET_BYTES] in self._live and self._topology.stores(self._peers.me, slot):
                 group = self.settle(name, slot, scope, ballot)
                 if message.id and (group.is_row_old or (message.hands_over and not group.row)):
-                    self._log(name, group)
+                    self._log(group)
         if message.id:
             self.tell(StepVote(message.id), lambda told: self._peers.post(link, encode(told)))
 
     def settle(self, name: bytes, slot: int, scope: int, ballot: bytes) -> GroupVotes:
         """A majority has the changes of this ballot as ordinary records, so all changes up to it can be dropped."""
         group = self._group(name, slot, scope)
-        self._settle(name, group, ballot)
+        self._settle(group, ballot)
         return group
 
-    def _settle(self, name: bytes, group: GroupVotes, ballot: bytes) -> None:
+    def _settle(self, group: GroupVotes, ballot: bytes) -> None:
         if ballot > group.settled:
             group.settled, group.settled_ms, group.is_known = ballot, self._now.now_ms, False
             self._promise(group, ballot)
-            if not group.is_open:
-                self._open.discard(name)
+            self._note_end(group.name)
             if ballot >= group.accepted:
                 group.accepted, group.changes, group.is_row_old = ballot, b"", bool(group.row)
-                self.pending.pop(name, None)
+                self.pending.pop(group.lane, None)
 
-    def shrink(self, name: bytes, group: GroupVotes) -> None:
+    def _note_end(self, name: bytes) -> None:
+        if not any(each.is_open for each in self.lanes(name)):
+            self._open.discard(name)
+
+    def shrink(self, group: GroupVotes) -> None:
         """Settled changes leave the row."""
         if group.is_row_old:
-            self._log(name, group)
+            self._log(group)
 
-    def forget(self, name: bytes) -> None:
-        group = self.groups.pop(name)
-        self.logged_ms.pop(name, None)
-        self._open.discard(name)
-        self.pending.pop(name, None)
+    def forget(self, group: GroupVotes) -> None:
+        for each in (self.groups, self.logged_ms, self.pending):
+            each.pop(group.lane, None)
+        self._note_end(group.name)
         self._floor = max(self._floor, group.promised)
         if group.row:
-            self._journal.store(self._slot, HINTS.row_key(STEPS + name), group.row, b"")
+            self._journal.store(self._slot, HINTS.row_key(STEPS + group.lane), group.row, b"")
 
     # -- rows
 
-    def _log(self, name: bytes, group: GroupVotes) -> None:
+    def _log(self, group: GroupVotes) -> None:
         if not self._store.failed:
-            epochs = group.epoch, self._topology.epoch
+            lane, epochs = group.lane, (group.epoch, self._topology.epoch)
             stored = StoredStep(group.slot, group.scope, *epochs, group.accepted, group.changes, group.is_open)
             row = encode_row(stored)
-            self._journal.store(self._slot, HINTS.row_key(STEPS + name), group.row, row)
+            self._journal.store(self._slot, HINTS.row_key(STEPS + lane), group.row, row)
             group.row, group.is_row_old, group.is_row_open = row[: records.CHECKSUM_BYTES], False, stored.is_open
-            self.logged_ms.pop(name, None)
+            self.logged_ms.pop(lane, None)
             if group.changes:
-                self.logged_ms[name] = self._now.now_ms
+                self.logged_ms[lane] = self._now.now_ms
 
     def load(self) -> None:
         """Begins to load the rows after a start, or tries again."""
@@ -319,9 +357,9 @@ class StepAcceptor(NodeProtocol):
                 if not self._store.load(self._slot, rkey, partial(self._restore, keys, upto, True)):
                     self._loading -= 1
                 return
-            name, is_fetched = keys.pop()[len(STEPS) :], False
-            if row and name not in self.groups:
-                self._restore_row(name, row)
+            lane, is_fetched = keys.pop()[len(STEPS) :], False
+            if row and lane not in self.groups:
+                self._restore_row(lane, row)
         self._loading -= 1
         if upto < self._slot + 1 << POSITION_BITS:
             self._list(upto)
@@ -331,15 +369,16 @@ class StepAcceptor(NodeProtocol):
         for group in self.groups.values():
             group.promised = self._floor
             if group.is_row_open:  # the ballot may have been any below the ceiling
-                group.asked = max(group.asked, self._floor)
-        self._open.update(name for name, group in self.groups.items() if group.is_open)
+                group.asked = group.near = max(group.asked, self._floor)
+        self._open.update(group.name for group in self.groups.values() if group.is_open)
         self._reservations.open_groups = self._open
         early, self._early = self._early or [], None
         for then in early:
             then()
 
-    def _restore_row(self, name: bytes, row: bytes) -> None:
+    def _restore_row(self, lane: bytes, row: bytes) -> None:
         stored = decode_row(row)
+        name = lane.removesuffix(LOCAL_LANE) if stored.scope == LOCAL else lane
         self.voted_epoch = max(self.voted_epoch, stored.logged_epoch)
         group = self._add(name, stored.slot, stored.scope) if name else self._ceiling
         group.accepted, group.changes, group.epoch = stored.ballot, stored.changes, stored.epoch
@@ -347,6 +386,6 @@ class StepAcceptor(NodeProtocol):
         if not stored.changes:
             group.settled = stored.ballot
             return
-        self.pending[name], self.logged_ms[name] = group, -inf
+        self.pending[lane], self.logged_ms[lane] = group, -inf
         if node_in(stored.ballot) == self._peers.me:
             self._dots.renew(self._rng.randbytes(4))  # V2: after a clean stop, it would issue these dots again

@@ -1,6 +1,6 @@
 """The rows in which an owner keeps its votes on the steps of groups (R12). They lie among the hints, all in one slot.
 
-key of the row    {step}, in the place of an owner | row key of the group's name, or nothing for the ceiling
+key of the row    {step}, in the place of an owner | lane of the group, or nothing for the ceiling
 """
 
 from __future__ import annotations

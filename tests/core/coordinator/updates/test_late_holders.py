@@ -11,6 +11,7 @@ from ringwise.core.coordinator.updates.roll_call import RollCalls
 from ringwise.core.coordinator.updates.settling import Settling
 from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.data.keys import HINTS
+from ringwise.core.data.register import NO_BALLOT
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.step_acceptor import StepAcceptor
 from ringwise.core.replica.step_rows import STEPS
@@ -53,6 +54,7 @@ PLANTED = {
     "votes are not logged": ("steps/holder_dies_after_the_choice", StepAcceptor, "_log", lambda *_: None),
     "nobody finishes an idle step": ("steps/holder_dies_after_the_choice", Updates, "finish", lambda *_: None),
     "a ballot is forgotten early": ("steps/owner_comes_back_late", Settling, "_tell_all", forget_at_once),
+    "the other lane is ignored": ("steps/other_lane_ends_first", StepAcceptor, "_crossing", lambda *_: NO_BALLOT),
     "a new owner gets no ballots": ("steps/new_owner_knows_the_ballot", Settling, "holds_up", lambda *_: False),
 }
 

@@ -41,7 +41,7 @@ from ringwise.core.peers.messages import (
 )
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.shared_state import SharedState
-from ringwise.core.replica.step_acceptor import StepAcceptor
+from ringwise.core.replica.step_acceptor import StepAcceptor, lane_of, other_scope
 
 
 class Promise(NamedTuple):
@@ -49,6 +49,7 @@ class Promise(NamedTuple):
 
     pending: bytes  # changes that have to be finished before any other step
     unread: Sequence[int]  # the positions of the keys for which the checksums were no read
+    is_crossed: bool  # a step of this data centre is open in the other lane
 
 
 class Proposer(Protocol):
@@ -128,11 +129,14 @@ class _Round(Poll):
 
 
 class Agreement:
-    """One ballot, for the steps that share a reservation."""
+    """One ballot, for the steps that share a reservation. `scope` chooses the lane."""
 
-    def __init__(self, shared: SharedState, polls: Polls, acceptor: StepAcceptor, hold: Hold, proposer: Proposer):
+    def __init__(
+        self, shared: SharedState, polls: Polls, acceptor: StepAcceptor, hold: Hold, scope: int, proposer: Proposer
+    ) -> None:
         self.polls, self.acceptor, self.hold, self._shared, self._proposer = polls, acceptor, hold, shared, proposer
-        self._me, self._ballot = shared.peers.me, NO_BALLOT
+        self._me, self._ballot, self.scope = shared.peers.me, NO_BALLOT, scope
+        self._other_settled = acceptor.settled(hold.rkey, other_scope(scope))
         # An earlier holder may have left changes at another owner. Unless a step is accepted, they can take effect later.
         self.has_doubt = False
         self.may_accept = False  # a majority has logged its promise
@@ -151,10 +155,10 @@ class Agreement:
             return
         if self._ballot == NO_BALLOT:
             self._ballot = acceptor.new_ballot()
-        settled = group.settled if (group := acceptor.groups.get(hold.rkey)) else NO_BALLOT
-        head = 0, 0, hold.slot, hold.level.read_scope, hold.rkey, self._ballot, hold.keeps
+        settled = acceptor.settled(hold.rkey, self.scope)
+        head = 0, 0, hold.slot, self.scope, hold.rkey, self._ballot, hold.keeps
         poll = _Round(self, PrepareStep(*head, settled, rkeys, checksums, only_reads))
-        if not hold.owners and not poll.replicas.is_majority([self._me, *self._shared.peers.up(poll.replicas.writers)]):
+        if not hold.owners and not self.is_majority_up(self.scope):
             poll.close()
             self._proposer.not_agreed(QuorumNotReached(poll.replicas.needed(MAJORITY), 1))
             return
@@ -162,10 +166,15 @@ class Agreement:
         poll.send()
         acceptor.tell(own, partial(poll.count, self._me), only_reads)
 
+    def is_majority_up(self, scope: int) -> bool:
+        topology = self._shared.topology
+        replicas = topology.in_scope(topology.owner_set[self.hold.slot], scope)
+        return replicas.is_majority([self._me, *self._shared.peers.up(replicas.writers)])
+
     def accept(self, changes: bytes, may_be_stored: bool = False) -> None:
         """`may_be_stored`: the other owners have the records from which the changes were made."""
         hold = self.hold
-        head = 0, 0, hold.slot, hold.level.read_scope, hold.rkey, self._ballot, hold.keeps
+        head = 0, 0, hold.slot, self.scope, hold.rkey, self._ballot, hold.keeps
         poll = _Round(self, AcceptStep(*head, self._shared.clock.last, changes))
         others = [owner for owner in poll.replicas.writers if owner != self._me and poll.replicas.has_vote(owner)]
         if may_be_stored and all(poll.replicas.is_majority((self._me, owner)) for owner in others):
@@ -241,7 +250,7 @@ class Agreement:
     def _promised(self, poll: _Round, question: PrepareStep) -> None:
         """All owners hear of a settled step before any forgets it. But one may have voted before it heard, and another after it
         forgot. So this node's own state counts as it is now, and changes count as pending only if a second prepare finds them."""
-        own = self.acceptor.groups.get(self.hold.rkey)
+        own = self.acceptor.groups.get(lane_of(self.hold.rkey, self.scope))
         if own is None:
             self._proposer.not_agreed(None)
             return
@@ -262,14 +271,16 @@ class Agreement:
             unread: Sequence[int] = sorted({at for vote in votes for at in vote.differing if at < len(question.rkeys)})
         else:
             unread = range(len(question.rkeys))
-        self._proposer.promised(Promise(newest.changes, unread))
+        crossing = max([vote.crossing for vote in votes])
+        self.acceptor.note_ballot(crossing)
+        self._proposer.promised(Promise(newest.changes, unread, crossing > self._other_settled))
 
     def end(self, is_stored: bool) -> None:
         """Tells the owners if nothing is left open. `is_stored`: a majority has all that was accepted, as ordinary records."""
         if not (is_stored or (self._is_clear and not (self._is_sent or self.has_doubt))) or self._is_flushed:
             return
         hold, peers, topology = self.hold, self._shared.peers, self._shared.topology
-        step = SettledStep(hold.rkey, hold.slot, hold.level.read_scope, self._ballot)
+        step = SettledStep(hold.rkey, hold.slot, self.scope, self._ballot)
         self.acceptor.settle(*step)
         replicas, frame = topology.in_scope(topology.owner_set[hold.slot], step.scope), encode(Settled(0, [step]))
         for owner in peers.up(replicas.writers):

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from ringwise.core.consistency import LOCAL, LOCAL_STRONG, STRONG
 from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.coordinator.updates.agreement import Agreement, Promise, merge_pending
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
@@ -124,6 +125,7 @@ class GroupHold(Drafts):
         self._agreement: Agreement | None = None
         self._compared: list[_Key] = []  # in the last prepare
         self._pending = b""  # changes of an earlier holder, which run in the place of the steps
+        self._ends_other_lane = False  # it runs no steps, and they begin again afterwards
         self._late: dict[bytes, bytes] = {}  # those of them whose keys have become linearizable (V10)
         self._afters: dict[_Key, bytes] = {}  # the records to write
         self._is_pinned = self._is_proposed = self._is_on_fallback = False
@@ -189,6 +191,7 @@ class GroupHold(Drafts):
         if self._pending:
             self._is_guess = False
             self._late = merge_pending(self, self._pending)
+        if self._pending or self._ends_other_lane:
             return
         for waiting in hold.running:
             self._is_guess = False
@@ -304,7 +307,9 @@ class GroupHold(Drafts):
             return
         hold = self._hold
         if self._agreement is None:
-            self._agreement = Agreement(self._shared, self._held.polls, self._held.acceptor, hold, self)
+            acceptor, scope = self._held.acceptor, hold.level.read_scope
+            scope = scope if self._ends_other_lane else acceptor.scope_at(hold.slot, scope)
+            self._agreement = Agreement(self._shared, self._held.polls, acceptor, hold, scope, self)
             for each in self._keys.values():  # a read counts only after the promise
                 each.is_read = False
             if hold.bucket.grouped and hold.owners:
@@ -323,7 +328,25 @@ class GroupHold(Drafts):
             self._pending, self._is_outdated = promise.pending, True
             for held in self._keys.values():
                 held.is_read = False
-        self._go_on(is_just_confirmed=True)
+        if promise.is_crossed and not (self._pending or self._ends_other_lane):
+            self._end_other_lane()
+        else:
+            self._go_on(is_just_confirmed=True)
+
+    def _end_other_lane(self) -> None:
+        """Only a majority of that lane can finish or drop its step. Without one, the steps at a sloppy level go on, and merge."""
+        hold, agreement = self._hold, self._agreement
+        assert agreement is not None
+        level = STRONG if agreement.scope == LOCAL else LOCAL_STRONG
+        if agreement.is_majority_up(level.read_scope):
+            self._let_go()
+            hold.level, other = level, GroupHold(self._holds, self._held, self._shared, hold, False)
+            other._ends_other_lane = True
+            other._run_steps()
+            other._prepare([], writes=False)
+        else:
+            hold.failure = None if hold.level.sloppy else Busy(NOT_FINISHED)
+            self._go_on(is_just_confirmed=True)
 
     def not_agreed(self, failure: Failure | None) -> None:
         if failure is None:
@@ -469,7 +492,7 @@ class GroupHold(Drafts):
     def _end(self) -> None:
         hold = self._hold
         self._let_go()
-        if self._pending:  # the steps have not run
+        if self._pending or self._ends_other_lane:  # the steps have not run
             hold.state, hold.written = HELD, b""
             if hold.failure is None and not self._is_on_fallback:
                 self._holds.begin_again(hold)

@@ -23,7 +23,7 @@ from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, NodeId, Settled, SettledStep, StepVote, encode
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
-from ringwise.core.replica.step_acceptor import GroupVotes, StepAcceptor
+from ringwise.core.replica.step_acceptor import GroupVotes, StepAcceptor, lane_of
 
 CHECKED_MAX = 400  # groups in a tick: about a millisecond
 BLOCKED_MAX = 20  # of these that have to wait for an owner
@@ -59,7 +59,7 @@ class Settling(NodeProtocol):
         super().__init__(shared)
         self._acceptor, self._reservations, self._finish = acceptor, reservations, finish
         self.answered = self._peers.answered
-        # By new owner: the epoch, and the groups of whose ballots it has still to hear.
+        # By new owner: the epoch, and the lanes of whose ballots it has still to hear.
         self._handovers: dict[NodeId, tuple[int, dict[bytes, bytes]]] = {}
 
     @property
@@ -83,21 +83,21 @@ class Settling(NodeProtocol):
         """Also the rows of groups that are never idle."""
         acceptor, old_ms = self._acceptor, self._now.now_ms - self._config.request_timeout_ms / 2
         old = takewhile(lambda item: item[1] <= old_ms, acceptor.logged_ms.items())
-        for name in list(islice((name for name, _ in old if name not in acceptor.pending), CHECKED_MAX)):
-            acceptor.shrink(name, acceptor.groups[name])
+        for lane in list(islice((lane for lane, _ in old if lane not in acceptor.pending), CHECKED_MAX)):
+            acceptor.shrink(acceptor.groups[lane])
 
     def _check_some(self) -> None:
         acceptor, notices, blocked = self._acceptor, dict[NodeId, _Notice](), 0
         idle_ms = self._now.now_ms - self._timeout_ms
         for _ in range(min(CHECKED_MAX, len(acceptor.to_check))):
-            name = acceptor.to_check.popleft()
-            group = acceptor.groups[name]
+            group = acceptor.to_check.popleft()
+            name = group.name
             is_void = name[:BUCKET_BYTES] not in self._live or not self._topology.stores(self._peers.me, group.slot)
             is_idle = group.used_ms <= idle_ms and name not in self._reservations.names
-            if is_void or (not group.is_open and (group.is_known or (is_idle and not group.row))):
-                acceptor.forget(name)
+            if is_void or (not acceptor.is_open(name) and (group.is_known or (is_idle and not group.row))):
+                acceptor.forget(group)
                 continue
-            acceptor.to_check.append(name)
+            acceptor.to_check.append(group)
             if is_idle:
                 group.used_ms = self._now.now_ms
             if is_idle and group.is_open:
@@ -116,7 +116,7 @@ class Settling(NodeProtocol):
 
     def _tell_all(self, name: bytes, group: GroupVotes, notices: dict[NodeId, _Notice]) -> bool:
         """Returns whether all owners are up."""
-        self._acceptor.shrink(name, group)
+        self._acceptor.shrink(group)
         replicas = self._topology.in_scope(self._topology.owner_set[group.slot], group.scope)
         untold = {*replicas.writers} - {self._peers.me, *replicas.distant}
         if not all(map(self._peers.is_up, untold)):
@@ -159,7 +159,9 @@ class Settling(NodeProtocol):
         if self._handovers.get(peer, (0, {}))[0] != topology.changed_max:
             fills = topology.slots_where(lambda replicas: replicas.filling == peer)
             ballots = {
-                name: max(each.asked, each.settled) for name, each in acceptor.groups.items() if fills[each.slot]
+                lane: max(each.asked, each.settled)
+                for lane, each in acceptor.groups.items()
+                if fills[each.slot] and not (each.scope == LOCAL and peer in topology.distant)
             }
             self._handovers[peer] = topology.changed_max, ballots
         self._hand_over(peer, self._handovers[peer][1])
@@ -167,15 +169,15 @@ class Settling(NodeProtocol):
 
     def _hand_over(self, peer: NodeId, ballots: dict[bytes, bytes]) -> None:
         notice = _Notice(self)
-        for name, ballot in list(islice(ballots.items(), CHECKED_MAX)):
-            group = self._acceptor.groups.get(name)
+        for lane, ballot in list(islice(ballots.items(), CHECKED_MAX)):
+            group = self._acceptor.groups.get(lane)
             if group is None:
-                del ballots[name]
+                del ballots[lane]
             elif group.settled >= ballot:
-                notice.steps.append(SettledStep(name, group.slot, group.scope, group.settled))
+                notice.steps.append(SettledStep(group.name, group.slot, group.scope, group.settled))
 
         def handed_over() -> None:
-            if sum(ballots.pop(step.name, None) is not None for step in notice.steps):
+            if sum(ballots.pop(lane_of(step.name, step.scope), None) is not None for step in notice.steps):
                 self._hand_over(peer, ballots)
 
         if notice.steps:

@@ -367,14 +367,14 @@ class Updates(NodeProtocol):
 
     def _wait_for_progress(self) -> None:
         """While the steps of other nodes on a group follow each other, those that wait get more time, as behind a long step."""
-        now_ms, timeout_ms, groups = self._now.now_ms, self._config.request_timeout_ms, self._keys.acceptor.groups
+        now_ms, timeout_ms, acceptor = self._now.now_ms, self._config.request_timeout_ms, self._keys.acceptor
         ends, self._busy = self._busy, []
         for end in ends:
             end()
-        for hold in self._holds.values() if groups else ():
+        for hold in self._holds.values() if acceptor.groups else ():
             waited_ms = now_ms - hold.waiting[0].arrived_ms if hold.waiting else 0.0
-            group = groups.get(hold.rkey) if timeout_ms / 2 < waited_ms < QUEUED_TIMEOUTS * timeout_ms else None
-            if group is not None and now_ms - group.settled_ms < timeout_ms / 2:
+            lanes = acceptor.lanes(hold.rkey) if timeout_ms / 2 < waited_ms < QUEUED_TIMEOUTS * timeout_ms else ()
+            if any(now_ms - each.settled_ms < timeout_ms / 2 for each in lanes):
                 self._busy.append(self._long_steps.keep_busy(hold.slot))
 
     def _is_late(self, slot: int, waiting: Waiting) -> bool:
