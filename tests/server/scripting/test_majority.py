@@ -124,10 +124,11 @@ def test_beside_the_previous_release_its_rule_holds_too(mixed, before, script, a
     assert mixed.is_linearizable(arguments.split()[0]) is is_linearizable
 
 
-def test_beside_the_previous_release_a_minority_runs_only_scripts_that_cannot_write(mixed):
-    ask = mixed.client(mixed.owners[0])
+def test_beside_the_previous_release_a_minority_runs_scripts_that_do_not_write(mixed):
+    ask, read = mixed.client(mixed.owners[0]), b"return redis.call('mget', KEYS[1])"
     ask("SET k 1; RW.CONSISTENCY one")
     lose_two_owners(mixed)
-    for lines in (line(LIMIT, "1 k"), by_digest(LIMIT, "1 k"), line(READ, "1 k")):
+    for lines in (line(LIMIT, "1 k"), by_digest(LIMIT, "1 k")):
         assert ask(lines).startswith(REFUSAL)
-    assert ask(line(READ, "1 k", "EVAL_RO")) == "1"
+    for lines in (line(read, "1 k"), by_digest(read, "1 k"), line(READ, "1 k", "EVAL_RO")):
+        assert ask(lines) in (["1"], "1")

@@ -2,7 +2,7 @@
 
 A script may be a lock, a compare-and-set or a ticket, and its commands do not tell. That it writes is known only when it has
 run. So each one that may write asks for a majority. Without one, it runs again at the level of its client, and is refused if it
-writes.
+writes. An owner of release 0.3.0 runs it by its own rule then (previous_release.py).
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from ringwise.core.consistency import QUORUM, STRONG, Level, with_majority
-from ringwise.core.errors import Failure, QuorumNotReached, ScriptNeedsMajority
+from ringwise.core.errors import Failure, QuorumNotReached
 from ringwise.server.execute.view import Plan
 from ringwise.server.node_interface import Node
 
@@ -36,10 +36,4 @@ def run_scripts(node: Node, key: bytes, level: Level, run: Callable[..., Plan[T]
     except Failure as failure:
         if raised is level or failure.code != QuorumNotReached.code:
             raise
-    return (yield from run_without_majority(node, level, run))
-
-
-def run_without_majority(node: Node, level: Level, run: Callable[..., Plan[T]]) -> Plan[T]:
-    if not node.topology.is_upgraded:  # an owner of release 0.3.0 would let it write (T6)
-        raise ScriptNeedsMajority(node.bucket.label)
-    return run(level=level, scripts_may_write=False)
+    return (yield from run(level=level, scripts_may_write=False))

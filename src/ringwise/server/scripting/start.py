@@ -31,7 +31,7 @@ from ringwise.server.execute.group_step import (
 from ringwise.server.execute.plan import ANSWERED, PlanView
 from ringwise.server.execute.view import Plan
 from ringwise.server.scripting.lua.interpreter import PASSED_BYTES_MAX
-from ringwise.server.scripting.majority import level_to_write, run_scripts, run_without_majority
+from ringwise.server.scripting.majority import level_to_write, run_scripts
 from ringwise.wire.replies import Value
 from ringwise.wire.resp import Request
 
@@ -101,7 +101,7 @@ class _Usual(Struct, Sink):
 
     def _read_only(self, view: PlanView) -> Plan[Value]:
         run = _runner(view, [self.task.key], self.task.lines[0], NO_EXCLUSION)
-        yield from run_without_majority(view.node, self.call.level, run)
+        yield from run(level=self.call.level, scripts_may_write=False)
         return ANSWERED
 
     def _publish(self, view: PlanView, outcome: bytes) -> Plan[Value]:
