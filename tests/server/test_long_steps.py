@@ -222,6 +222,18 @@ def test_a_long_step_whose_key_is_set_again_and_again_does_not_keep_its_group_fo
     assert cluster.client()("GET {k}b") is None
 
 
+@pytest.mark.parametrize("key", ["k", "{k}a"])
+def test_a_long_step_does_not_bring_back_a_key_that_has_expired_meanwhile(key):
+    cluster = Sliced(count=3)
+    other = cluster.client(cluster.nodes[1])
+    other(f"SET {key} 1 PX 5000")
+    long = cluster.begin_long(transaction(f"PERSIST {key}", *[f"TYPE {key}"] * 60), cluster.nodes[0])
+    cluster.until(lambda: cluster.nodes[0].slices._under_way)
+    cluster.wall_ms += 5_000
+    assert other(f"GET {key}") is None and long in cluster.busy
+    assert (cluster.finish([long])[0].reply[0], other(f"GET {key}")) == (0, None)
+
+
 def test_a_script_moves_2000_due_jobs():
     cluster = Sliced("grouped", 3)
     jobs = [f"job{number}" for number in range(2_000)]

@@ -19,7 +19,7 @@ from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import HELD, SECOND_READ, WRITING, HeldKey, Hold, Holds, Waiting
 from ringwise.core.data import collection_sync, versions
 from ringwise.core.data.large_string import LargeString
-from ringwise.core.data.record import CHECKSUM_BYTES, UNKNOWN, size_of
+from ringwise.core.data.record import CHECKSUM_BYTES, UNKNOWN, head_of, size_of
 from ringwise.core.data.register import is_register
 from ringwise.core.errors import Busy, Failure, Refused, UnknownOutcome, as_unknown
 from ringwise.core.operations.draft import Draft
@@ -172,9 +172,17 @@ class GroupHold(Drafts):
                 self._hold.failure = Busy(TOO_OFTEN)
                 self._end()
             else:
-                self._shared.long_steps.run(self._hold.slot, self._run_steps, self._go_on)
+                self._shared.long_steps.run(self._hold.slot, self._run_steps, self._end_long_run)
         else:
             self._go_on()
+
+    def _end_long_run(self) -> None:
+        """A GET does not wait for the steps. So it may have seen a key expire, which they must not bring back."""
+        then_ms, now_ms = self.wall_ms, self._shared.now.wall_ms
+        for key, draft in () if self.bucket.grouped or self._pending else self._drafts.items():
+            if (before := self._keys[key].record) and draft.record is not before and not _exists(before, now_ms):
+                self._is_outdated |= _exists(before, then_ms) and _exists(draft.record, now_ms)
+        self._go_on()
 
     def _run_steps(self) -> None:
         hold, wall_ms = self._hold, self._shared.now.wall_ms
@@ -514,6 +522,10 @@ class GroupHold(Drafts):
 def _is_same(record: bytes | None, other: bytes) -> bool:
     """A record on disk counts as the same, until it is loaded."""
     return record is None or record is other or (type(record) is bytes and record == other)
+
+
+def _exists(record: bytes, wall_ms: int) -> bool:
+    return versions.visible_version(head_of(record), wall_ms) is not None
 
 
 def size_of_change(before: bytes, after: bytes) -> int:
