@@ -111,6 +111,18 @@ def test_a_blocked_pop_that_was_dropped_does_not_deliver_its_element():
     assert scene.command("heal") + scene.command("tick", "500") == ["c< -UNKNOWN"]
 
 
+@pytest.mark.parametrize("count", [1, 1_500], ids=["small", "indexed"])
+@pytest.mark.parametrize(("meanwhile", "reply"), [("LPOP k", "-UNKNOWN"), ("LINDEX k 0", "[k, x]")])
+def test_a_blocked_pop_of_one_key_delivers_later_only_if_no_other_update_has_come(count, meanwhile, reply):
+    scene = Scene(3, FAST)
+    scene.command("a>", "RPUSH k x" + " y" * count)
+    scene.command("drop", "c>*", "Write")
+    scene.command("c>", "BLPOP k 0")
+    assert scene.command("cut", "c") == []
+    assert scene.command("a>", meanwhile) == ["a< x"]
+    assert scene.command("heal") + scene.command("tick", "500") == [f"c< {reply}"]
+
+
 def test_a_grouped_bucket_is_read_while_all_logs_have_failed():
     scene = Scene(3, FAST)
     scene.command("a>", "RW.BUCKET SET 1 GROUPED yes")

@@ -315,12 +315,17 @@ class Updates(NodeProtocol):
     def _fail(self, hold: Hold, waiting: Waiting, failure: Failure) -> None:
         """The read or the write has failed. A step that was refused stays so, and a sink may keep a reply for later (R14)."""
         sink, index, outcome = waiting.sink, waiting.index, waiting.outcome
-        slot, undecided = hold.slot, hold.undecided or {}
+        slot, undecided, fenced = hold.slot, hold.undecided or {}, hold.written if hold.is_exact else b""
 
         def deliver(reply: bytes) -> None:
-            """A later step has finished or dropped what was undecided (R12)."""
+            """A later step has finished or dropped what was undecided (R12). Another update may have run beside a write (R11)."""
+            is_alone = not fenced or (self._store.find(slot, hold.rkey) or b"")[:CHECKSUM_BYTES] == fenced
             records = [(self._store.find(slot, rkey), after) for rkey, after in undecided.items()]
-            if not records or any(record and versions.has_seen_all(record, after) for record, after in records):
+            if (
+                any(record and versions.has_seen_all(record, after) for record, after in records)
+                if records
+                else is_alone
+            ):
                 sink.replied(index, reply)
             else:
                 sink.failed(index, failure)
