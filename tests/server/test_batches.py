@@ -47,6 +47,43 @@ def test_nor_of_the_commands_of_a_group_beside_others(commands):
     assert seen_by_readers(Racing(5), f"MULTI; {commands}; EXEC", "HGET k f") == {"1"}
 
 
+@pytest.mark.parametrize(
+    "commands",
+    [
+        "RW.AT one DEL k; RW.AT all HSET k f 1",
+        "DEL k; RW.CONSISTENCY strong; HSET k f 1; RW.CONSISTENCY quorum",
+    ],
+)
+def test_nor_of_one_with_several_levels(commands):
+    assert seen_by_readers(Racing(3), f"MULTI; {commands}; EXEC", "HGET k f") == {"1"}
+
+
+@pytest.mark.parametrize(
+    ("levels", "chosen"),
+    [
+        ("one quorum", "quorum"),
+        ("local_quorum local_one", "local_quorum"),
+        ("local_strong quorum", "strong"),
+        ("r=1,w=3 r=3,w=1", "all"),
+        ("quorum each_quorum", "each_quorum"),
+        ("linearizable all", "linearizable"),
+    ],
+)
+def test_its_level_asks_for_no_less_than_that_of_any_command(levels, chosen):
+    connection = Connection(node := FakeNode())
+    connection.send(encoded("MULTI;" + "".join(f"RW.AT {level} INCR k;" for level in levels.split()) + "EXEC"))
+    assert [entry[2] for entry in node.log] == [chosen]
+
+
+def test_a_condition_beside_other_keys_is_part_of_their_step_and_needs_a_majority():
+    cluster = Racing(5)
+    ask = cluster.client(cluster.owners[0])
+    assert ask("MULTI; SETNX {k}a 1; INCR {k}b; EXEC") == [1, 1] and not cluster.is_linearizable("{k}a")
+    for owner in cluster.owners[1:]:
+        cluster.die(cluster.nodes.index(owner))
+    assert ask("RW.CONSISTENCY one; MULTI; SETNX {k}a 1; INCR {k}b; EXEC").startswith("-NOQUORUM")
+
+
 @pytest.mark.parametrize("line", ["SADD k " + " ".join(map(str, range(1_100))), "LTRIM list 1 0", "LREM list 0 x"])
 def test_a_single_large_command_is_one_step(line):
     connection = Connection(node := FakeNode())
@@ -79,6 +116,7 @@ def test_if_the_step_of_a_group_fails_each_of_its_commands_says_so():
 def test_the_commands_of_a_group_with_a_linearizable_key_run_one_after_another():
     client = Racing(5).client()
     assert client("SET {k}a 1 NX; MULTI; INCR {k}a; INCR x; INCR {k}b; MGET x {k}b; EXEC") == [2, 1, 1, ["1", "1"]]
+    assert "transactions_in_parts:1\r" in client("INFO ringwise")
 
 
 def test_one_that_changes_too_much_is_refused(monkeypatch):

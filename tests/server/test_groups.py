@@ -192,7 +192,7 @@ def test_a_cache_has_groups_too(kind):
 
 def test_a_lock_keeps_its_register():
     cluster = Grouped("tagged")
-    assert cluster.ask("MULTI; SETNX {k}a 1; INCR {k}b; EXEC") == [1, 1]
+    assert cluster.ask("SETNX {k}a 1; MULTI; SETNX {k}a 2; INCR {k}b; EXEC") == [0, 1]
     assert cluster.ask("INCR {k}a") == 2
     assert cluster.ask(f"MSET {{k}}a 5 {{k}}b 6; MGET {PAIR}") == ["5", "6"]
     assert cluster.ask(f"RENAME {PAIR}; MGET {PAIR}") == [None, "5"]
@@ -263,12 +263,11 @@ def test_no_command_leaves_its_connection_waiting():
     [
         ("WATCH k; MULTI; INCR j; EXEC", "across_keys"),
         ("WATCH k; WATCH j", "across_keys"),
-        ("WATCH k; MULTI; INCR k; RW.AT one GET k; EXEC", "one_step"),
         ("WATCH k; MULTI; SELECT 1; EXEC", "one_step"),
         ("WATCH k; SELECT 1; WATCH k", "one_step"),
         ("RW.CONSISTENCY linearizable; WATCH {k}a {k}b", "one_step"),
     ],
-    ids=["keys", "watched keys", "levels", "buckets", "watched buckets", "linearizable"],
+    ids=["keys", "watched keys", "buckets", "watched buckets", "linearizable"],
 )
 def test_after_watch_a_grouped_bucket_is_advised_only_for_keys_of_different_groups(lines, reason):
     reply = Grouped("tagged", 3).client()(lines)

@@ -85,9 +85,9 @@ def test_what_waits_for_others_has_its_place_in_a_batch() -> None:
 def test_levels_hold_inside_a_batch() -> None:
     node = FakeNode()
     connection = Connection(node)
-    for command in (["MULTI"], ["RW.AT", "one", "SET", "k", "1"], ["RW.CONSISTENCY", "all"], ["GET", "k"], ["EXEC"]):
+    for command in (["MULTI"], ["RW.AT", "one", "SET", "k", "1"], ["RW.CONSISTENCY", "all"], ["GET", "j"], ["EXEC"]):
         reply = connection.run(*command)
-    assert reply == b"*3\r\n+OK\r\n+OK\r\n$1\r\n1\r\n"
+    assert reply == b"*3\r\n+OK\r\n+OK\r\n$-1\r\n"
     assert [entry[2] for entry in node.log] == ["one", "all"]
 
 

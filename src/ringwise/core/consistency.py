@@ -21,6 +21,7 @@ If R + W > N, every read meets every acknowledged write. If W + W > N, a later `
 """
 
 import re
+from collections.abc import Collection
 from functools import lru_cache
 
 import msgspec
@@ -119,6 +120,25 @@ def with_majority(level: Level, n: int) -> Level:
         return b"all" if count == ALL_OWNERS else b"%d" % count if count > needed(MAJORITY, n) else b"strong"
 
     return Level.of(raised(level.r, level.read_scope), raised(level.w, level.write_scope))
+
+
+def covering(levels: Collection[Level], n: int) -> Level:
+    """For one step of commands at these levels: the first of them that asks for no less than any, or else a stronger one."""
+
+    def is_enough(count: int, scope: int, asked: int, asked_scope: int) -> bool:
+        is_as_wide = count == ALL_OWNERS or scope in (asked_scope, EACH) or asked_scope == LOCAL
+        return is_as_wide and needed(count, n) >= needed(asked, n)
+
+    def covers(level: Level, other: Level) -> bool:
+        return level.linearizable or (
+            not other.linearizable
+            and level.repair >= other.repair
+            and level.sloppy <= other.sloppy
+            and is_enough(level.r, level.read_scope, other.r, other.read_scope)
+            and is_enough(level.w, level.write_scope, other.w, other.write_scope)
+        )
+
+    return next(each for each in (*levels, LOCAL_STRONG, STRONG, ALL) if all(covers(each, other) for other in levels))
 
 
 level_named = lru_cache(maxsize=256)(Level.parse)  # for the names in messages, which come with each operation

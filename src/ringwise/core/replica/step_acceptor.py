@@ -108,7 +108,9 @@ class StepAcceptor(NodeProtocol):
         self.logged_ms: dict[bytes, float] = {}
         self._open: set[bytes] = set()  # the names of those with an open lane
         reservations.open_groups = _AllNames()  # until the rows are loaded
-        self.to_check: deque[GroupVotes] = deque()  # each of them once, unless it is being checked (updates/settling.py)
+        self.to_check: deque[GroupVotes] = (
+            deque()
+        )  # each of them once, unless it is being checked (updates/settling.py)
         self._floor = NO_BALLOT
         self._greatest = 0  # the stamp of all ballots that this node has seen
         self._ceiling = GroupVotes(b"", 0, 0, NO_BALLOT)

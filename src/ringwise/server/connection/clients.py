@@ -388,6 +388,7 @@ class Clients:
     calls: defaultdict[str, int] = field(default_factory=lambda: defaultdict(int))  # that the table has run, by name
     hits: int = 0  # keys that other reading commands have found
     misses: int = 0
+    transactions_in_parts: int = 0  # on one group, and yet no step
     errors: Errors = field(default_factory=Errors)
     durations: Durations = field(default_factory=Durations)
     slow_log: SlowLog = field(default_factory=SlowLog)

@@ -237,10 +237,10 @@ class GroupStep(WideStep):
         return replies[0] if later == [[]] and not fingerprints else msgpack.encode((fingerprints, replies, later))
 
     def _ask_for_agreement(self, drafts: Drafts, mark: int) -> None:
-        """Only one key can be agreed on. Conditions on several are ordered, unless their commands can do without a step."""
+        """Only one key can be agreed on. Conditions on several are ordered, unless a single command can do without a step."""
         used = drafts.used(mark)
         if self.is_several or used.keys() != {self.key}:
-            if self.task.is_optional:
+            if self.task.is_optional and (len(self.task.lines) == 1 or not self._node.topology.is_upgraded):
                 raise NeedsMore(b"", in_register=True)
         elif drafts.is_sloppy or not drafts.is_reserved or used[self.key][0] is not used[self.key][1]:
             raise NeedsMore(self.key, in_register=True)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from itertools import compress, count, islice
 from typing import TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.consistency import Level
+from ringwise.core.consistency import Level, covering
 from ringwise.core.errors import Failure
 from ringwise.core.operations.group import no_step
 from ringwise.server.commands import pubsub
@@ -17,7 +18,7 @@ from ringwise.server.connection.order import Order
 from ringwise.server.connection.reply_batch import ReplyBatch
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import can_be
-from ringwise.server.execute.call import Call, Command, parts_of_at
+from ringwise.server.execute.call import Call, Command, level_in, parts_of_at
 from ringwise.server.execute.function import Function, function_of
 from ringwise.server.execute.group_call import (
     NOT_ONE,
@@ -31,13 +32,13 @@ from ringwise.server.execute.group_step import ABSENT, Result
 from ringwise.server.execute.key_step import reply_to
 from ringwise.server.execute.plan import ANSWERED, PlanView
 from ringwise.server.execute.view import Plan, view_of
-from ringwise.server.scripting.majority import run_scripts
+from ringwise.server.scripting.majority import level_to_write, run_scripts
 from ringwise.wire.replies import NULL_ARRAY, Value, error, integer
 from ringwise.wire.resp import Request
 
 NOT_ONE_STEP = (
-    "Transaction discarded because after WATCH it must be one step: all commands at one level, none with a CONTEXT but without "
-    "IFCURRENT, and all keys with one {hashtag}"
+    "Transaction discarded because after WATCH it must be one step: no command with a CONTEXT but without IFCURRENT, "
+    "and all keys with one {hashtag}"
 )
 CHANGE_THE_MEANING = frozenset(("select", "rw.consistency"))  # of later commands
 _TIME = [b"EVAL_RO", b"return redis.call('time')", b"0"]  # as a line that every owner can run in a step
@@ -56,6 +57,7 @@ class OneStep:
         self._keys = dict.fromkeys(watch.fingerprints if watch else ())
         self._on_keys: list[tuple[Function, Request]] = []  # all but scripts
         self._levels: dict[int, Level] = {}
+        self._level = call.client.level  # of the next command
         self._lines: dict[int, Request] = {}  # by position
         self._messages: dict[int, Request] = {}  # likewise, PUBLISH and SPUBLISH
         self._barrier_at = len(commands)  # the first SUBSCRIBE, WAIT or the like. No later message overtakes it
@@ -64,16 +66,14 @@ class OneStep:
         self._writes = self._has_script = self._script_may_write = False
         with call.node.slices:
             self.is_whole = all(map(self._add, count(), commands))  # nothing keeps them from being one step so far
-            self._needs = _Needs(
-                call, self._on_keys if self.is_whole else [], next(iter(self._levels.values()), call.level)
-            )
+            self._needs = _Needs(call, self._on_keys if self.is_whole else [], self._common_level())
             self._possible = [key for key in self._keys if can_be(call, key)]
 
     def _add(self, position: int, line: Request) -> bool:
         """Takes the next command. Returns whether they can still be one step."""
         client, table = self._call.client, self._call.table
         client.node.slices.check()
-        level, line = parts_of_at(client, table, line) if line[0].lower() == b"rw.at" else (client.level, line)
+        level, line = parts_of_at(client, table, line) if line[0].lower() == b"rw.at" else (self._level, line)
         command, function, keys = table.find(line[0]), function_of(table, line), table.keys_of(line)
         assert command is not None, "or it would not have been queued"
         if function is None:
@@ -94,7 +94,14 @@ class OneStep:
         self._writes |= "write" in command.flags
         self._has_script |= command.is_script
         self._script_may_write |= command.is_script and not command.only_reads
-        return is_one_group(self._call.node.bucket, {*keys, *islice(self._keys, 1)}) and len(self._levels) == 1
+        return is_one_group(self._call.node.bucket, {*keys, *islice(self._keys, 1)})
+
+    def _common_level(self) -> Level:
+        if len(self._levels) < 2:
+            return next(iter(self._levels.values()), self._call.level)
+        node = self._call.node
+        owners = node.topology.owners[node.bucket.slot_of(next(iter(self._keys), b""))]
+        return covering(self._levels.values(), len(owners))
 
     def refusal(self, watched: Bucket) -> Failure:
         """For watched commands that are no step. A grouped bucket helps only if their groups differ."""
@@ -105,6 +112,10 @@ class OneStep:
         if command.name == "time":
             self._lines[position], self._has_script = _TIME, True
             self._names.append(command.name)
+        elif command.name == "rw.consistency":
+            with suppress(Failure):  # which will be its reply
+                self._level = level_in(self._call.client, line[1]) if len(line) == 2 else self._level
+            return True
         elif command.name in ("publish", "spublish"):
             self._messages[position] = line
         elif (self._call.table.innermost(line)[0] or command).barrier:
@@ -122,12 +133,14 @@ class OneStep:
             return False
         needs, level, view = self._needs, self._needs.level, PlanView.of(call)
         if needs.is_conditional and not (watch and len(keys) > 1):  # only one key can be agreed on
-            level = node.bucket.conditional(level)
+            is_like_a_script = len(keys) > 1 and len(lines) > 1 and node.topology.is_upgraded
+            level = level_to_write(node, keys[0], level) if is_like_a_script else node.bucket.conditional(level)
         needs_merge = node.bucket.merge and needs.reads and not watch  # a merge function runs outside the event loop
         was_absent = watch and any(each[:1] == ABSENT for each in watch.fingerprints.values())
         if len(self._keys) == 1 and not (self._writes or self._has_script or self._messages or watch or grouped):
             view.run(self._read(view, keys[0], level, needs.names, done))
         elif needs.is_apart or needs_merge or (len(keys) > 1 and level.linearizable):
+            call.client.clients.transactions_in_parts += not watch
             return False
         elif watch and was_absent and node.now.now_ms - watch.since_ms > node.config.kept_dead_ms:
             call.reply(NULL_ARRAY[call.client.protocol])  # it may have come and gone without a trace (V8)
@@ -168,6 +181,7 @@ class OneStep:
         needs_majority = self._script_may_write and keys
         result = yield from run_scripts(view.node, keys[0], level, run) if needs_majority else run(level=level)
         if result is NOT_ONE:
+            self._call.client.clients.transactions_in_parts += 1
             done({})
             return ANSWERED
         return ANSWERED if result.fingerprints == watched else NULL_ARRAY[view.protocol]
