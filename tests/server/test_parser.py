@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import random
+from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Annotated
 
@@ -18,6 +19,9 @@ from ringwise.server.execute.function import Function
 from ringwise.server.execute.parser import (
     EACH_KEY,
     ONCE,
+    PAIRS,
+    REPEATED,
+    TO_THE_END,
     AnyOf,
     Counted,
     Key,
@@ -169,3 +173,15 @@ def test_parsed_arguments_tell_the_members_and_the_condition(line, members, is_c
     values = function.parse(view_of(words))
     assert function.members(values) == (members and members.encode().split())
     assert function.conditional_if(*values) is is_conditional
+
+
+def test_an_option_may_be_repeated_or_take_all_further_words():
+    class Change(Options):
+        pair: Annotated[Sequence[tuple[int, int]], integer(), PAIRS, REPEATED] = ()
+        drop: Annotated[Sequence[bytes], lambda _view, word: word, TO_THE_END] = ()
+
+    options = Change.of(None, b"pair 1 2 PAIR 3 4 drop pair drop".split())
+    assert (options.pair, options.drop) == (((1, 2), (3, 4)), (b"pair", b"drop"))
+    for wrong in (b"pair 1", b"pair 1 2 drop"):
+        with pytest.raises(Failure, match="syntax error"):
+            Change.of(None, wrong.split())

@@ -14,58 +14,60 @@ from ringwise.server.connection.clients import Jobs
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call
-from ringwise.server.execute.gather import when_done
+from ringwise.server.execute.plan import wait
+from ringwise.server.execute.planned import planned
+from ringwise.server.execute.view import DONE, Plan
 from ringwise.server.node_interface import document_of
-from ringwise.wire.replies import OK
+from ringwise.wire.replies import Value
 
 
-def rw_backup(call: Call) -> None:
+@planned
+def rw_backup(call: Call, action: bytes, *words: bytes) -> Plan[Value]:
     document = document_of(call.node)
-    match call.arguments[1].upper(), call.arguments[2:]:
+    match action.upper(), words:
         case b"TOPOLOGY", []:
-            call.answer(document.encode())
+            return document.encode()
         case b"HOLD", [name, epoch]:
             if document.restoring:
                 raise Refused(f"the restore of backup {document.restoring} is not finished")
             if document.epoch != integer_of(epoch):
                 raise Refused("buckets, members or owners have just changed, or this node is cut off: try again")
             _jobs(call).hold(_name(name), document)
-            call.reply(OK)
+            return DONE
         case b"SNAPSHOT" | b"PREPARE" as step, [name, directory]:
-            path = directory.decode("utf-8", "replace")
-            call.answer(_jobs(call).back_up(_name(name), path, finish=step == b"SNAPSHOT").id)
+            return _jobs(call).back_up(_name(name), directory.decode("utf-8", "replace"), finish=step == b"SNAPSHOT").id
         case b"STAGE", [name]:
-            call.answer(_jobs(call).stage(_name(name)).id)
+            return _jobs(call).stage(_name(name)).id
         case b"READ", [name, file, offset]:
             at = integer_of(offset, least=0)
-            _jobs(call).read(_name(name), file.decode("utf-8", "replace"), at, when_done(call, bytes))
+            return bytes((yield from wait(partial(_jobs(call).read, _name(name), file.decode("utf-8", "replace"), at))))
         case b"FINISH" | b"DISCARD" as step, [name]:
-            call.answer(_jobs(call).end_backup(_name(name), keep=step == b"FINISH").id)
-        case _:
-            raise CommandError(SYNTAX)
+            return _jobs(call).end_backup(_name(name), keep=step == b"FINISH").id
+    raise CommandError(SYNTAX)
 
 
-def rw_restore(call: Call) -> None:
-    done = when_done(call, Document.encode)
-    node, document, name = call.node, document_of(call.node), _name(call.arguments[2])
-    match call.arguments[1].upper(), call.arguments[3:]:
+@planned
+def rw_restore(call: Call, action: bytes, backup: bytes, *words: bytes) -> Plan[Value]:
+    node, document, name = call.node, document_of(call.node), _name(backup)
+    match action.upper(), words:
         case b"BEGIN", [buckets]:
             try:
                 saved = msgspec.msgpack.decode(buckets, type=SavedBuckets)
             except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
                 raise Refused("these are not the buckets of a backup; use 'ringwise restore'") from error
-            expected = node.config.members_expected
-            node.change_buckets(partial(begin_restore, backup=name, saved=saved, members_expected=expected), done)
+            change = partial(begin_restore, backup=name, saved=saved, members_expected=node.config.members_expected)
         case b"LOAD" | b"VERIFY", _ if not (document.formed or document.restoring):
             raise Busy("this node has not heard of a restore yet")
         case b"LOAD", [offset, size, piece]:
-            node.restore.load(name, integer_of(offset), integer_of(size), piece, when_done(call))
+            yield from wait(partial(node.restore.load, name, integer_of(offset), integer_of(size), piece))
+            return DONE
         case b"VERIFY", []:
-            call.answer(_jobs(call).verify(document).id)
+            return _jobs(call).verify(document).id
         case b"END", []:
-            node.change_buckets(partial(end_restore, backup=name), done)
+            change = partial(end_restore, backup=name)
         case _:
             raise CommandError(SYNTAX)
+    return Document.encode((yield from wait(partial(node.change_buckets, change))))
 
 
 def rw_compact(call: Call) -> None:

@@ -5,8 +5,9 @@ The connection uses a view of the node on the selected bucket (core/bucket_view.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Annotated, TypeAlias
 
 from ringwise.core.cluster import bucket_rules as buckets
 from ringwise.core.cluster.bucket_rules import Settings
@@ -15,13 +16,15 @@ from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules, Docume
 from ringwise.core.cluster.document_changes import ChangeRefused
 from ringwise.core.cluster.ring import is_grouped
 from ringwise.core.consistency import ALL
-from ringwise.core.errors import Failure, NoSuchBucket, Refused
-from ringwise.server.commands.keyspace import if_empty
+from ringwise.core.errors import NoSuchBucket, Refused
+from ringwise.server.commands.keyspace import any_key
 from ringwise.server.errors import SYNTAX, CommandError, printable
-from ringwise.server.execute.arguments import integer_of, option_pairs
+from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call
-from ringwise.server.execute.gather import when_done
-from ringwise.server.execute.view import DONE, View
+from ringwise.server.execute.parser import REPEATED, AnyOf, Options, choice, followed
+from ringwise.server.execute.plan import wait
+from ringwise.server.execute.planned import planned
+from ringwise.server.execute.view import DONE, Ending, Plan, View
 from ringwise.server.node_interface import Node, document_of
 from ringwise.wire.replies import OK, Value
 
@@ -52,27 +55,23 @@ def _bucket(call: Call | View, label: str) -> Node:
     return node
 
 
-def rw_bucket(call: Call) -> None:
-    action, *words = call.arguments[1:]
+@planned
+def rw_bucket(call: Call, action: bytes, *words: bytes) -> Ending:
     document = document_of(call.node)
     match action.upper(), words:
         case b"LIST", []:
-            call.answer([described(rules) for rules in document.all_buckets()])
+            return [described(rules) for rules in document.all_buckets()]
         case b"SHOW", [name]:
-            call.answer(described(_named(document, name)))
+            return described(_named(document, name))
         case b"CREATE", [name, *options]:
-            label, settings = printable(name), _settings(options, document)
-            _check_function(call, settings)
-            _change(call, lambda document: buckets.create(document, label, settings), label)
+            label, settings = printable(name), _settings(call, options)
+            return _change(call, lambda document: buckets.create(document, label, settings), label)
         case b"SET", [name, *options] if options:
-            label, settings = printable(name), _settings(options, document)
-            _check_function(call, settings)
-            _change(call, partial(buckets.change, label=label, settings=settings), label)
+            label, settings = printable(name), _settings(call, options)
+            return _change(call, partial(buckets.change, label=label, settings=settings), label)
         case b"DROP", [name]:
-            label = printable(name)
-            _change(call, lambda document: buckets.drop(document, label), None)
-        case _:
-            raise CommandError(SYNTAX)
+            return _change(call, partial(buckets.drop, label=printable(name)), None)
+    raise CommandError(SYNTAX)
 
 
 def _named(document: Document, name: bytes) -> BucketRules:
@@ -82,58 +81,52 @@ def _named(document: Document, name: bytes) -> BucketRules:
     return rules
 
 
-def _settings(options: list[bytes], document: Document) -> Settings:
-    values: dict[str, str | Copies] = {}
-    home: str | None = None
-    for option, text in option_pairs(options):
-        match option:
-            case b"N":
-                values["n"] = _copies(text)
-            case b"HOME":
-                home = datacenter_named(printable(text))
-            case b"TTL":
-                values["ttl_s"] = integer_of(text)
-            case b"CACHE_MS":
-                values["cache_ms"] = integer_of(text)
-            case b"MAX_MB":
-                values["max_mb"] = integer_of(text)
-            case b"EVICTION":
-                values["eviction"] = printable(text.lower()).removeprefix("allkeys-")  # as Redis calls them
-            case b"LOG" if text.lower() in (b"on", b"off"):
-                values["log"] = text.lower() == b"on"
-            case b"GROUPED" if text.lower() in (b"yes", b"no"):
-                values["grouped"] = text.lower() == b"yes"
-            case (b"R" | b"W") as which:
-                values[which.decode().lower()] = _level(text)
-            case b"LEVEL":
-                values["r"] = values["w"] = _level(text)
-            case (b"POLICY" | b"ENGINE" | b"CONDITIONS") as which:
-                values[which.decode().lower()] = printable(text)
-            case _:
-                raise CommandError(SYNTAX)
-    if home is not None:
-        n = values.get("n") or copies_in(document.replicas, home) or BucketRules().n
-        if not isinstance(n, int):
-            raise CommandError("ERR a bucket with a home has all its copies there, so its N is a single number")
-        values["n"] = {home: n}
-    return Settings(**values)  # type: ignore[arg-type]
-
-
-def _copies(text: bytes) -> Copies:
+def _copies(_call: Call, text: bytes) -> Copies:
     try:
         return parse_copies(text.decode("utf-8", "replace"))
     except ValueError as error:
         raise CommandError(f"ERR {error}") from error
 
 
-def _level(text: bytes) -> str:
-    return "" if text.lower() == b"default" else printable(text.lower())
+_Text: TypeAlias = Annotated[str | None, lambda _call, text: printable(text)]
 
 
-def _check_function(call: Call, settings: Settings) -> None:
+class _Rules(Options):
+    n: Annotated[Copies | None, _copies] = None
+    home: _Text = None
+    levels: Annotated[
+        Sequence[tuple[str, bytes]], AnyOf(R=followed("r"), W=followed("w"), LEVEL=followed("rw")), REPEATED
+    ] = ()
+    policy: _Text = None
+    engine: _Text = None
+    conditions: _Text = None
+    ttl: int | None = None
+    cache_ms: int | None = None
+    max_mb: int | None = None
+    # Redis calls them allkeys-lru and allkeys-lfu.
+    eviction: Annotated[str | None, lambda _call, text: printable(text.lower()).removeprefix("allkeys-")] = None
+    log: Annotated[object, choice(ON=True, OFF=False)] = None
+    grouped: Annotated[object, choice(YES=True, NO=False)] = None
+
+
+def _settings(call: Call, words: Sequence[bytes]) -> Settings:
+    rules = _Rules.of(call, words)
+    values = {name: value for name, value in vars(rules).items() if name in Settings.__struct_fields__}
+    for names, text in rules.levels:
+        values |= dict.fromkeys(names, "" if text.lower() == b"default" else printable(text.lower()))
+    if rules.home is not None:
+        home = datacenter_named(rules.home)
+        n = rules.n or copies_in(document_of(call.node).replicas, home) or BucketRules().n
+        if not isinstance(n, int):
+            raise CommandError("ERR a bucket with a home has all its copies there, so its N is a single number")
+        values["n"] = {home: n}
+    _check_function(call, rules.policy or "")
+    return Settings(ttl_s=rules.ttl, **values)
+
+
+def _check_function(call: Call, policy: str) -> None:
     """This node must have the merge function; another node that lacks it keeps siblings."""
-    policy, names = settings.policy or "", call.node.merging.names
-    name = policy.removeprefix(buckets.MERGE)
+    name, names = policy.removeprefix(buckets.MERGE), call.node.merging.names
     if name != policy and name not in names:
         raise CommandError(
             f"ERR this node has no merge function {name}: install a package with an entry point of that name in group "
@@ -141,23 +134,21 @@ def _check_function(call: Call, settings: Settings) -> None:
         )
 
 
-def _change(call: Call, change: Callable[..., Document | None], label: str | None) -> None:
-    """Answers with the bucket's new rules, or OK if the bucket is dropped (label None)."""
-
-    def reply_of(decided: Document) -> Value:
-        """Another client may have dropped the bucket in the meantime."""
-        return DONE if label is None else described(_named(decided, label.encode()))
-
+def _change(call: Call, change: Callable[..., Document | None], label: str | None) -> Plan[Value]:
+    """Returns the bucket's new rules, or OK if the bucket is dropped (label None)."""
     try:
         change(document_of(call.node))  # a refusal needs no majority
     except buckets.NeedsEmpty as refusal:
         call.node, call.level = _bucket(call, label or ""), ALL
-        if_empty(call, partial(_change, call, partial(change, is_empty=True), label), Refused(refusal.reason))
+        if (yield from any_key(call)):
+            raise Refused(refusal.reason) from None
+        return (yield from _change(call, partial(change, is_empty=True), label))
     except ChangeRefused as refusal:
-        call.fail(Refused(refusal.reason))
-    else:
-        call.hold_back_others()
-        call.node.change_buckets(change, when_done(call, reply_of))
+        raise Refused(refusal.reason) from None
+    call.hold_back_others()
+    decided = yield from wait(partial(call.node.change_buckets, change))
+    # Another client may have dropped the bucket in the meantime.
+    return DONE if label is None else described(_named(decided, label.encode()))
 
 
 def described(rules: BucketRules) -> dict[bytes | str, Value]:
@@ -180,19 +171,11 @@ def described(rules: BucketRules) -> dict[bytes | str, Value]:
     }
 
 
-def flushdb(call: Call) -> None:
-    """Removes all keys of the selected bucket at once; ASYNC or SYNC, their space is freed in the background."""
-    _flush(call, call.node.flush)
-
-
-def flushall(call: Call) -> None:
-    """The same for every bucket."""
-    _flush(call, call.node.flush_all)
-
-
-def _flush(call: Call, flush: Callable[[Callable[[Failure | None], None]], None]) -> None:
-    options = call.arguments[1:]
-    if len(options) > 1 or (options and options[0].upper() not in (b"ASYNC", b"SYNC")):
-        raise CommandError(SYNTAX)
+def flush(call: Call, _how: Annotated[None, choice(ASYNC=None, SYNC=None)] = None, *, of_all: bool) -> Plan[Value]:
+    """Removes all keys of the selected bucket, or of each, at once. ASYNC or SYNC, their space is freed in the background."""
     call.hold_back_others()
-    flush(when_done(call))
+    yield from wait(call.node.flush_all if of_all else call.node.flush)
+    return DONE
+
+
+flushdb, flushall = planned(partial(flush, of_all=False)), planned(partial(flush, of_all=True))

@@ -8,7 +8,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable, Sequence
+from typing import Annotated
 
 from msgspec.structs import replace
 
@@ -16,9 +17,13 @@ from ringwise.core.errors import UnknownOutcome
 from ringwise.core.peers.messages import ClientsReply, Connections
 from ringwise.server.connection.clients import Client, Clients
 from ringwise.server.errors import SYNTAX, CommandError, printable
-from ringwise.server.execute.arguments import integer_of, option_pairs
+from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call
-from ringwise.wire.replies import OK, Verbatim, error, integer
+from ringwise.server.execute.parser import REPEATED, Options, choice, integer
+from ringwise.server.execute.plan import wait
+from ringwise.server.execute.planned import planned
+from ringwise.server.execute.view import DONE, Plan
+from ringwise.wire.replies import Value, Verbatim, error
 
 LIST, KILL, UNBLOCK, UNBLOCK_WITH_ERROR = "list", "kill", "unblock", "unblock with error"
 NODE, CLUSTER = b"NODE", b"CLUSTER"  # scopes
@@ -66,109 +71,102 @@ def _matches(wanted: Connections, client: Client) -> bool:
 # -- on the node of the command
 
 
-def _ask_others(call: Call, wanted: Connections, done: Callable[[list[ClientsReply], bool], None]) -> None:
+def _ask_others(call: Call, wanted: Connections) -> Plan[tuple[list[ClientsReply], bool]]:
+    """Returns the answers, and whether some are missing."""
     client = call.client
-    for_admin = client.is_admin and client.clients.is_admin_password is not None
+    wanted = replace(wanted, for_admin=client.is_admin and client.clients.is_admin_password is not None)
     call.hold_back_others()
-    call.node.member_clients.ask(replace(wanted, for_admin=for_admin), done)
+    answers, is_partial = yield from wait(lambda done: call.node.member_clients.ask(wanted, lambda *both: done(both)))
+    return answers, is_partial
 
 
-def _scope(text: bytes) -> bytes:
-    if text.upper() not in (NODE, CLUSTER):
-        raise CommandError("ERR SCOPE is NODE or CLUSTER")
-    return text.upper()
+_scope = choice("ERR SCOPE is NODE or CLUSTER", NODE=NODE, CLUSTER=CLUSTER)
 
 
 def _usual_scope(call: Call) -> bytes:
     return NODE if call.client.on_cluster_port else b""
 
 
-def _type(text: bytes) -> str:
+def _type(_call: Call, text: bytes) -> str:
     if text.lower() not in (b"normal", b"master", b"replica", b"slave", b"pubsub"):
         raise CommandError(f"ERR Unknown client type '{printable(text)}'")
     return text.lower().decode()
 
 
-def client_list(call: Call) -> None:
+@planned
+def client_list(call: Call, _name: bytes, *options: bytes) -> Plan[Value]:
     """A member that is down or silent is left out."""
-    options, scope, wanted = call.arguments[2:], _usual_scope(call), Connections(LIST)
+    scope, wanted = _usual_scope(call), Connections(LIST)
     if len(options) > 1 and options[-2].upper() == b"SCOPE":
-        options, scope = options[:-2], _scope(options[-1])
+        options, scope = options[:-2], _scope(call, options[-1])
     match [option.upper() for option in options]:
         case []:
             pass
         case [b"ID", _, *_]:
             wanted = replace(wanted, ids=[integer_of(text, "ERR Invalid client ID") for text in options[1:]])
         case [b"TYPE", _]:
-            wanted = replace(wanted, types=[_type(options[1])])
+            wanted = replace(wanted, types=[_type(call, options[1])])
         case _:
             raise CommandError(SYNTAX)
     count, lines = _act(wanted, call.client.visible_clients().values())
-
-    def answer(answers: list[ClientsReply], _is_partial: bool) -> None:
-        call.answer(Verbatim("".join([lines, *(each.lines for each in answers)])))
-
-    if scope == NODE or (wanted.ids is not None and count == len(set(wanted.ids))):
-        answer([], False)
-    else:
-        _ask_others(call, replace(wanted, only_named=scope != CLUSTER and wanted.ids is None), answer)
+    if scope != NODE and (wanted.ids is None or count != len(set(wanted.ids))):
+        answers, _ = yield from _ask_others(call, replace(wanted, only_named=scope != CLUSTER and wanted.ids is None))
+        lines += "".join([each.lines for each in answers])
+    return Verbatim(lines)
 
 
-def _end(call: Call, wanted: Connections, scope: bytes, skips_own: bool, reply: Callable[[int], bytes]) -> None:
-    """Ends connections, or their waits."""
+def _end(call: Call, wanted: Connections, scope: bytes, skips_own: bool) -> Plan[int]:
+    """Ends connections, or their waits. Returns how many."""
     own, is_one = call.client, wanted.ids is not None or bool(wanted.addresses)
     count, _ = _act(wanted, [each for each in own.visible_clients().values() if each is not own or not skips_own], own)
-
-    def answer(answers: list[ClientsReply], is_partial: bool) -> None:
-        total = count + sum(each.count for each in answers)
-        if is_partial and not (is_one and total):
-            call.fail(UnknownOutcome(len(answers) + 1, len(answers), "a member has not answered in time"))
-        else:
-            call.reply(reply(total))
-
     if scope == CLUSTER or (scope != NODE and is_one and not count):
-        _ask_others(call, wanted, answer)
-    else:
-        answer([], False)
+        answers, is_partial = yield from _ask_others(call, wanted)
+        count += sum(each.count for each in answers)
+        if is_partial and not (is_one and count):
+            raise UnknownOutcome(len(answers) + 1, len(answers), "a member has not answered in time")
+    return count
 
 
-def client_kill(call: Call) -> None:
+def _address(_call: Call, text: bytes) -> str:
+    return text.decode("latin-1")
+
+
+def _user(_call: Call, name: bytes) -> None:
+    if name != b"default":
+        raise CommandError(f"ERR No such user '{printable(name)}'")
+
+
+class _Filters(Options):
+    id: Annotated[Sequence[int], integer("ERR client-id should be greater than 0", 1), REPEATED] = ()
+    addr: Annotated[Sequence[str], _address, REPEATED] = ()
+    laddr: Annotated[Sequence[str], _address, REPEATED] = ()
+    type: Annotated[Sequence[str], _type, REPEATED] = ()
+    maxage: Annotated[Sequence[int], integer(), REPEATED] = ()
+    user: Annotated[None, _user] = None
+    skipme: Annotated[int, choice(YES=True, NO=False)] = True
+    scope: Annotated[bytes, _scope] = b""
+
+
+@planned
+def client_kill(call: Call, _name: bytes, *words: bytes) -> Plan[Value]:
     """By address, the old form, or by filters, all of which must match."""
-    wanted, scope, skips_own = Connections(KILL), _usual_scope(call), True
-    if len(call.arguments) == 3:
-        wanted = replace(wanted, addresses=[call.arguments[2].decode("latin-1")])
-        _end(call, wanted, scope, False, lambda count: OK if count else error("ERR No such client"))
-        return
-    for option, text in option_pairs(call.arguments[2:]):
-        match option:
-            case b"ID":
-                number = integer_of(text, "ERR client-id should be greater than 0", least=1)
-                wanted = replace(wanted, ids=[number] if wanted.ids in (None, [number]) else [])
-            case b"ADDR":
-                wanted.addresses.append(text.decode("latin-1"))
-            case b"LADDR":
-                wanted.local_addresses.append(text.decode("latin-1"))
-            case b"TYPE":
-                wanted.types.append(_type(text))
-            case b"USER":
-                if text != b"default":
-                    raise CommandError(f"ERR No such user '{printable(text)}'")
-            case b"MAXAGE":
-                wanted = replace(wanted, age_ms=max(wanted.age_ms or 0, min(integer_of(text), 2**52) * 1000))
-            case b"SKIPME" if text.lower() in (b"yes", b"no"):
-                skips_own = text.lower() == b"yes"
-            case b"SCOPE":
-                scope = _scope(text)
-            case _:
-                raise CommandError(SYNTAX)
-    _end(call, wanted, scope, skips_own, integer)
+    if len(words) == 1:
+        if not (yield from _end(call, Connections(KILL, None, [_address(call, *words)]), _usual_scope(call), False)):
+            raise CommandError("ERR No such client")
+        return DONE
+    filters = _Filters.of(call, words)
+    ids = [filters.id[0]] * (len({*filters.id}) == 1) if filters.id else None
+    age_ms = 1000 * min(max(0, *filters.maxage), 2**52) if filters.maxage else None
+    wanted = Connections(KILL, ids, [*filters.addr], [*filters.laddr], [*filters.type], age_ms)
+    return (yield from _end(call, wanted, filters.scope or _usual_scope(call), bool(filters.skipme)))
 
 
-def client_unblock(call: Call) -> None:
+@planned
+def client_unblock(call: Call, _name: bytes, client_id: bytes, *words: bytes) -> Plan[int]:
     """CLIENT UNBLOCK id [TIMEOUT | ERROR]."""
-    how = [word.upper() for word in call.arguments[3:]]
+    how = [word.upper() for word in words]
     if how not in ([], [b"TIMEOUT"], [b"ERROR"]):
         raise CommandError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
-    number = integer_of(call.arguments[2])
+    number = integer_of(client_id)
     scope = NODE if number in call.client.clients.sessions else _usual_scope(call)
-    _end(call, Connections(UNBLOCK_WITH_ERROR if how == [b"ERROR"] else UNBLOCK, [number]), scope, False, integer)
+    return _end(call, Connections(UNBLOCK_WITH_ERROR if how == [b"ERROR"] else UNBLOCK, [number]), scope, False)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from functools import partial
 from math import inf
 from typing import Annotated
 
@@ -12,7 +12,10 @@ from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call, level_in, parts_of_at
 from ringwise.server.execute.parser import Options
-from ringwise.wire.replies import OK, Simple, Verbatim
+from ringwise.server.execute.plan import wait
+from ringwise.server.execute.planned import planned
+from ringwise.server.execute.view import DONE, Plan
+from ringwise.wire.replies import OK, Simple, Value, Verbatim
 
 REDIS_VERSION = "7.2.0"  # clients that expect this version work
 NO_USERS = "ERR AUTH was sent, but this node has no users: connect without a password"
@@ -48,36 +51,29 @@ def reset(call: Call) -> None:
     call.answer(Simple("RESET"))
 
 
-def auth(call: Call) -> None:
-    if len(call.arguments) > 3:
-        raise CommandError(SYNTAX)
-    user = call.arguments[1] if len(call.arguments) == 3 else DEFAULT_USER
-    _log_in(call, user, call.arguments[-1], lambda: call.reply(OK))
+@planned
+def auth(call: Call, first: bytes, second: bytes | None = None) -> Plan[Value]:
+    yield from _log_in(call, DEFAULT_USER, first) if second is None else _log_in(call, first, second)
+    return DONE
 
 
-def _log_in(call: Call, user: bytes, password: bytes, welcome: Callable[[], None]) -> None:
-    """Calls `welcome`, which answers, if the password is right. Later commands of the client wait."""
+def _log_in(call: Call, user: bytes, password: bytes) -> Plan[None]:
+    """Raises CommandError unless the password is right. Later commands of the client wait."""
     client, clients = call.client, call.client.clients
     if clients.passwords is None:
         raise CommandError(NO_USERS)
-
-    def checked(refusal: str) -> None:
-        client.logs_in = False
-        if refusal:
-            call.fail(CommandError(refusal))
-            return
-        is_admin = clients.is_admin_password is None or clients.is_admin_password(password)
-        if not (is_admin or client.authenticated) and clients.logged_in >= clients.connections_max:
-            call.fail(CommandError(client.turn_away()))
-            return
-        client.is_admin = is_admin
-        client.was_admin |= is_admin
-        client.authenticate()
-        welcome()
-
     call.hold_back_others()
     client.logs_in = True
-    clients.passwords.check(user, password, client.address, client.guarded(checked))
+    refusal = yield from wait(partial(clients.passwords.check, user, password, client.address))
+    client.logs_in = False
+    if refusal:
+        raise CommandError(refusal)
+    is_admin = clients.is_admin_password is None or clients.is_admin_password(password)
+    if not (is_admin or client.authenticated) and clients.logged_in >= clients.connections_max:
+        raise CommandError(client.turn_away())
+    client.is_admin = is_admin
+    client.was_admin |= is_admin
+    client.authenticate()
 
 
 def readonly(call: Call, reads_replicas: bool) -> None:
@@ -95,37 +91,31 @@ class _HelloOptions(Options):
         return f"ERR Syntax error in HELLO option '{printable(word)}'"
 
 
-def hello(call: Call) -> None:
+@planned
+def hello(call: Call, version: bytes | None = None, *words: bytes) -> Plan[Value]:
     client = call.client
     protocol = client.protocol
-    if len(call.arguments) > 1:
-        protocol = integer_of(call.arguments[1], "ERR Protocol version is not an integer or out of range")
+    if version is not None:
+        protocol = integer_of(version, "ERR Protocol version is not an integer or out of range")
         if protocol not in (2, 3):
             raise CommandError("NOPROTO unsupported protocol version")
-    options = _HelloOptions.of(call, call.arguments[2:])
-
-    def greet() -> None:
-        client.name = client.name if options.setname is None else options.setname
-        client.set_protocol(protocol)
-        call.answer(
-            {
-                "server": "redis",
-                "version": REDIS_VERSION,
-                "proto": protocol,
-                "id": client.id,
-                "mode": client.mode,
-                "role": "master",
-                "modules": [],
-                "ringwise": __version__,
-            }
-        )
-
+    options = _HelloOptions.of(call, words)
     if options.auth is not NO_LOGIN:
-        _log_in(call, *options.auth, greet)
+        yield from _log_in(call, *options.auth)
     elif not client.authenticated:
         raise CommandError(client.turn_away() if client.clients.admits_all else HELLO_NEEDS_AUTH)
-    else:
-        greet()
+    client.name = client.name if options.setname is None else options.setname
+    client.set_protocol(protocol)
+    return {
+        "server": "redis",
+        "version": REDIS_VERSION,
+        "proto": protocol,
+        "id": client.id,
+        "mode": client.mode,
+        "role": "master",
+        "modules": [],
+        "ringwise": __version__,
+    }
 
 
 def checked_name(name: bytes) -> bytes:

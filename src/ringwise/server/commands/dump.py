@@ -5,6 +5,8 @@ RW.XDUMP and RW.XLOAD carry the rows of a stream (core/data/stream_rows.py), sin
 
 from __future__ import annotations
 
+from functools import partial
+
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.data import stream_rows, versions
 from ringwise.core.data.hyperloglog import ESTIMATE
@@ -18,11 +20,10 @@ from ringwise.server.commands.key_info import type_of
 from ringwise.server.commands.lists import READ_AT_ONCE
 from ringwise.server.commands.stream_parts import check_upgraded, stream_of
 from ringwise.server.errors import CommandError
-from ringwise.server.execute.arguments import check_key
 from ringwise.server.execute.call import Call
-from ringwise.server.execute.gather import Gather
 from ringwise.server.execute.parser import Key
 from ringwise.server.execute.plan import split
+from ringwise.server.execute.planned import planned
 from ringwise.server.execute.shapes import read, step
 from ringwise.server.execute.view import DONE, Plan, View
 from ringwise.wire.replies import LongArray, Value
@@ -38,17 +39,15 @@ def rw_dump(view: View, key: Key) -> Value:
     return _dumped(key, view.read(key), view.bucket, view.wall_ms, whole=False)
 
 
-def rw_dumpcopy(call: Call) -> None:
+@planned
+def rw_dumpcopy(call: Call, key: Key) -> Plan[Value]:
     """As RW.DUMP, but takes a linearizable key as the owners that answer have it, without the agreement of a majority (V10).
 
     The reply has all members of a collection, because their pages could not be read.
     """
-    node, key = call.node, check_key(call, call.arguments[1])
-
-    def found(gather: Gather) -> None:
-        call.answer(_dumped(key, decode(gather.records[0]).state, node.bucket, node.now.wall_ms, whole=True))
-
-    node.reads.get(key, call.level, Gather(call, 1, found), 0, node.bucket, raw=True)
+    node = call.node
+    record = yield partial(node.reads.get, key, call.level, bucket=node.bucket, raw=True)
+    return _dumped(key, decode(record).state, node.bucket, node.now.wall_ms, whole=True)
 
 
 @read

@@ -9,7 +9,7 @@ absent       the owner has no copy, though others do
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import reduce
+from functools import partial, reduce
 from itertools import combinations
 
 from ringwise.core.cluster.bucket_catalog import context_key
@@ -25,20 +25,22 @@ from ringwise.core.data.or_map import KINDS, LIST, STREAM, as_text
 from ringwise.core.data.or_set import MARK, MEMBER
 from ringwise.core.data.record import Sibling
 from ringwise.server.commands.clock_text import Names
-from ringwise.server.execute.arguments import check_key
 from ringwise.server.execute.call import Call
-from ringwise.server.execute.gather import when_done
+from ringwise.server.execute.parser import Key
+from ringwise.server.execute.plan import wait
+from ringwise.server.execute.planned import planned
+from ringwise.server.execute.view import Plan
 from ringwise.wire.replies import Value
 
 LEVELS = (ONE, QUORUM, STRONG, ALL)
 LOCAL_LEVELS = (LOCAL_ONE, LOCAL_QUORUM, LOCAL_STRONG)
 
 
-def rw_explain(call: Call) -> None:
-    node, key = call.node, check_key(call, call.arguments[1])
-    node.explain(
-        key, when_done(call, lambda it: explanation_reply(it, node.topology, node.now.wall_ms, node.bucket.number))
-    )
+@planned
+def rw_explain(call: Call, key: Key) -> Plan[Value]:
+    node = call.node
+    explanation = yield from wait(partial(node.explain, key))
+    return explanation_reply(explanation, node.topology, node.now.wall_ms, node.bucket.number)
 
 
 def explanation_reply(explanation: Explanation, topology: Topology, wall_ms: int, bucket: int = 0) -> Value:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from functools import partial
 from typing import cast
 
 import hiredis
@@ -15,9 +16,10 @@ from ringwise.server.commands.pages import Pattern
 from ringwise.server.connection.cluster_map import cluster_port
 from ringwise.server.errors import CommandError, printable
 from ringwise.server.execute.call import Call
-from ringwise.server.execute.gather import when_done
 from ringwise.server.execute.parser import Options
-from ringwise.server.execute.view import DONE
+from ringwise.server.execute.plan import wait
+from ringwise.server.execute.planned import planned
+from ringwise.server.execute.view import DONE, Plan
 from ringwise.server.node_interface import document_of
 from ringwise.server.scripting.lua.interpreter import interpreter
 from ringwise.wire.replies import Value
@@ -25,9 +27,10 @@ from ringwise.wire.replies import Value
 _FIRST_LINE = re.compile(rb"#!(?i:lua) +(?i:name)=(\w+)[ \r]*\n")
 
 
-def load(call: Call) -> None:
+@planned
+def load(call: Call, _name: bytes, *words: bytes) -> Plan[Value]:
     """FUNCTION LOAD [REPLACE] code."""
-    *options, code = call.arguments[2:]
+    *options, code = words
     if [each.upper() for each in options] not in ([], [b"REPLACE"]):
         raise CommandError(f"ERR Unknown option given: {printable(options[0])}")
     new = _library_of(code)
@@ -43,7 +46,7 @@ def load(call: Call) -> None:
             raise ChangeRefused(f"Function {printable(taken[0])} already exists")
         return sorted([*others, new], key=lambda each: each.name)
 
-    _change(call, add, new.name)
+    return _change(call, add, new.name)
 
 
 def _library_of(code: bytes) -> Library:
@@ -58,15 +61,16 @@ def _library_of(code: bytes) -> Library:
     return Library(first_line[1], code, functions)
 
 
-def delete(call: Call) -> None:
+@planned
+def delete(call: Call, _name: bytes, library: bytes) -> Plan[Value]:
     may_repeat = _asks_every_primary(call)
 
     def remove(libraries: list[Library]) -> list[Library]:
-        if not may_repeat and all(each.name != call.arguments[2] for each in libraries):
+        if not may_repeat and all(each.name != library for each in libraries):
             raise ChangeRefused("Library not found")
-        return [each for each in libraries if each.name != call.arguments[2]]
+        return [each for each in libraries if each.name != library]
 
-    _change(call, remove, DONE)
+    return _change(call, remove, DONE)
 
 
 def _asks_every_primary(call: Call) -> bool:
@@ -79,13 +83,14 @@ def _asks_every_primary(call: Call) -> bool:
     return client.clients.map_of(node).port(node.id) != cluster_port(node.topology.members[node.id])
 
 
-def flush(call: Call) -> None:
-    if [each.upper() for each in call.arguments[2:]] not in ([], [b"SYNC"], [b"ASYNC"]):
+@planned
+def flush(call: Call, _name: bytes, *words: bytes) -> Plan[Value]:
+    if [each.upper() for each in words] not in ([], [b"SYNC"], [b"ASYNC"]):
         raise CommandError("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
-    _change(call, lambda _: [], DONE)
+    return _change(call, lambda _: [], DONE)
 
 
-def _change(call: Call, change: Callable[[list[Library]], list[Library]], reply: Value) -> None:
+def _change(call: Call, change: Callable[[list[Library]], list[Library]], reply: Value) -> Plan[Value]:
     """The members may be asked more than once, so a change that has taken effect must then find nothing to do."""
     made: list[list[Library]] = []
 
@@ -104,7 +109,8 @@ def _change(call: Call, change: Callable[[list[Library]], list[Library]], reply:
         raise Refused(refusal.reason) from None
     made.clear()
     call.hold_back_others()
-    call.node.change_buckets(following, when_done(call, lambda _: reply))
+    yield from wait(partial(call.node.change_buckets, following))
+    return reply
 
 
 class _ListOptions(Options):

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-from ringwise.server.execute.arguments import integer_of
+from typing import Annotated
+
+from ringwise.server.execute.arguments import NOT_AN_INTEGER
 from ringwise.server.execute.call import Call
+from ringwise.server.execute.parser import integer
+from ringwise.server.execute.planned import planned
 from ringwise.wire.replies import Double, Value
 
 SHOWN = 10
 
 
-def rw_hot(call: Call) -> None:
-    count = integer_of(call.arguments[1], least=1) if len(call.arguments) > 1 else SHOWN
+@planned
+def rw_hot(call: Call, count: Annotated[int, integer(NOT_AN_INTEGER, 1)] = SHOWN, *_others: bytes) -> Value:
     most_used = call.client.clients.hot_keys.most_used(count, call.node.now.wall_ms)
-    rows: list[Value] = [
+    return [
         {
             "bucket": hot.use.bucket,
             "key": hot.use.key,
@@ -22,4 +26,3 @@ def rw_hot(call: Call) -> None:
         }
         for hot in most_used
     ]
-    call.answer(rows)

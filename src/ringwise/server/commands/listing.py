@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from ringwise.server.commands import keyspace
-from ringwise.server.commands.pages import ScanOptions, cursor_of
+from ringwise.server.commands.pages import Cursor, ScanOptions
 from ringwise.server.execute.call import Call
+from ringwise.server.execute.planned import planned
+from ringwise.server.execute.view import Ending
 
 
-def scan(call: Call) -> None:
+@planned
+def scan(call: Call, cursor: Cursor, options: ScanOptions) -> Ending:
     """In doubt, a node lists all keys: a scan may repeat a key, but not miss one. Any node finishes a scan that has begun."""
     client = call.client
     if client.on_cluster_port:
@@ -17,25 +20,19 @@ def scan(call: Call) -> None:
             call.node.linked_since.get(member, 0) <= client.connected_ms
             for member in cluster.listers_before(call.node.id)
         )
-        if relies_on_other and not cursor_of(call.arguments[1]):
-            ScanOptions.of(call, call.arguments[2:])  # raises if they are wrong
-            call.answer([b"0", []])
-            return
-    keyspace.scan(call)
+        if relies_on_other and not cursor:
+            return [b"0", []]
+    return keyspace.scan(call, cursor, options)
 
 
-def keys(call: Call) -> None:
-    if _lists_keys(call):
-        keyspace.keys(call)
-    else:
-        call.answer([])
+@planned
+def keys(call: Call, pattern: bytes) -> Ending:
+    return keyspace.keys(call, pattern) if _lists_keys(call) else []
 
 
-def dbsize(call: Call) -> None:
-    if _lists_keys(call):
-        keyspace.dbsize(call)
-    else:
-        call.answer(0)
+@planned
+def dbsize(call: Call) -> Ending:
+    return keyspace.dbsize(call) if _lists_keys(call) else 0
 
 
 def _lists_keys(call: Call) -> bool:

@@ -13,8 +13,9 @@ RW.MEMBERS RECOVER name …                             goes on without the memb
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Annotated
 
 from ringwise.core.cluster.change_preview import Preview, count_slots, preview, preview_regrouping, requested_change
 from ringwise.core.cluster.copies import datacenter_named, label_of
@@ -23,48 +24,82 @@ from ringwise.core.cluster.document_changes import MEMBERS_MAX, ChangeRefused
 from ringwise.core.cluster.losses import needs_recovery
 from ringwise.core.cluster.regrouping import count_sets, is_worth_regrouping
 from ringwise.core.cluster.ring import SLOTS
-from ringwise.core.errors import Failure, Refused
+from ringwise.core.errors import Refused
 from ringwise.server.commands.replace import copying
 from ringwise.server.errors import SYNTAX, CommandError, printable
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call
-from ringwise.server.execute.gather import when_done
+from ringwise.server.execute.parser import (
+    ONCE,
+    PAIRS,
+    REPEATED,
+    TO_THE_END,
+    Options,
+    integer,
+)
+from ringwise.server.execute.plan import wait
+from ringwise.server.execute.planned import planned
+from ringwise.server.execute.view import Plan
 from ringwise.server.node_interface import Node, document_of, is_up
 from ringwise.wire.replies import Value
 
 
-def rw_members(call: Call) -> None:
-    node, words = call.node, call.arguments[1:]
+def _printable(_call: Call, text: bytes) -> str:
+    return printable(text)
+
+
+class _PlanOptions(Options):
+    add: Annotated[int, integer(f"ERR ADD takes a number from 1 to {MEMBERS_MAX}", 1, MEMBERS_MAX)] = 0
+    leave: Annotated[Sequence[str], _printable, REPEATED] = ()
+    weight: Annotated[Sequence[tuple[bytes, bytes]], lambda _call, word: word, PAIRS, REPEATED] = ()
+
+
+class _Removal(Options):
+    force: Annotated[bool, ONCE] = False
+    drop: Annotated[Sequence[str], _printable, TO_THE_END] = ()
+
+
+@planned
+def rw_members(call: Call, action: bytes | None = None, *words: bytes) -> Plan[Value]:
+    """A change answers with the epoch of the topology that has it."""
+    node = call.node
+    change: Callable[..., None]
     document_of(node)
-    match [word.upper() for word in words[:1]], words[1:]:
-        case [], []:
-            call.answer([address for addresses in _addresses(node) for address in addresses])
-        case [b"DATACENTERS"], []:
-            call.answer([*_addresses(node)])
-        case [b"STATUS"], []:
-            node.key_counts.update(lambda: call.answer(_status(node)))
-        case [b"PLAN"], [option] if option.upper() == b"REGROUP":
-            _plan(call, preview_regrouping)
-        case [b"PLAN"], options:
-            _plan(call, _previewed_change(options))
-        case [b"REGROUP"], []:
-            _change(call, node.regroup)
-        case [b"LEAVE"], [name]:
-            _change(call, partial(node.set_weight, printable(name), 0.0))
-        case [b"REMOVE"], [name]:
-            _change(call, partial(node.remove, printable(name)))
-        case [b"REMOVE-DATACENTERS"], [labels, *options]:
-            _remove_datacenters(call, labels, options)
-        case [b"RECOVER"], [_, *_] as names:
-            _change(call, partial(node.recover, list(map(printable, names))))
-        case [b"WEIGHT"], [name, weight]:
-            _change(call, partial(node.set_weight, printable(name), _weight_of(weight)))
-        case [b"PACE"], [keys_per_s]:
-            _change(call, partial(node.set_pace, integer_of(keys_per_s, least=0)))
-        case [b"ABORT"], []:
-            _change(call, node.abort)
+    match action and action.upper(), words:
+        case None, []:
+            return [address for addresses in _addresses(node) for address in addresses]
+        case b"DATACENTERS", []:
+            return [*_addresses(node)]
+        case b"STATUS", []:
+            yield from wait(node.key_counts.update)
+            return _status(node)
+        case b"PLAN", [option] if option.upper() == b"REGROUP":
+            return (yield from _plan(call, preview_regrouping))
+        case b"PLAN", _:
+            options = _PlanOptions.of(call, words)
+            weights = [(printable(name), _weight_of(weight)) for name, weight in options.weight]
+            return (yield from _plan(call, partial(preview, added=options.add, leaving=options.leave, weights=weights)))
+        case b"REGROUP", []:
+            change = node.regroup
+        case b"LEAVE", [name]:
+            change = partial(node.set_weight, printable(name), 0.0)
+        case b"REMOVE", [name]:
+            change = partial(node.remove, printable(name))
+        case b"REMOVE-DATACENTERS", [labels, *rest]:
+            names, how = [datacenter_named(printable(each)) for each in labels.split(b",")], _Removal.of(call, rest)
+            change = partial(node.remove_datacenters, names, how.force, drop=how.drop)
+        case b"RECOVER", [_, *_]:
+            change = partial(node.recover, list(map(printable, words)))
+        case b"WEIGHT", [name, weight]:
+            change = partial(node.set_weight, printable(name), _weight_of(weight))
+        case b"PACE", [keys_per_s]:
+            change = partial(node.set_pace, integer_of(keys_per_s, least=0))
+        case b"ABORT", []:
+            change = node.abort
         case _:
             raise CommandError(SYNTAX)
+    call.hold_back_others()
+    return {"epoch": (yield from wait(change)).epoch}
 
 
 def _addresses(node: Node) -> list[list[Value]]:
@@ -74,21 +109,6 @@ def _addresses(node: Node) -> list[list[Value]]:
         host = f"[{member.public_host}]" if ":" in member.public_host else member.public_host  # IPv6
         addresses.setdefault(member.dc, []).append(f"{host}:{member.port}")
     return list(addresses.values())
-
-
-def _remove_datacenters(call: Call, labels: bytes, options: list[bytes]) -> None:
-    force = bool(options) and options[0].upper() == b"FORCE"
-    rest = options[1:] if force else options
-    if rest and (rest[0].upper() != b"DROP" or len(rest) == 1):
-        raise CommandError(SYNTAX)
-    names = [datacenter_named(printable(label)) for label in labels.split(b",")]
-    _change(call, partial(call.node.remove_datacenters, names, force, drop=list(map(printable, rest[1:]))))
-
-
-def _change(call: Call, change: Callable[[Callable[[Document | Failure], None]], None]) -> None:
-    """Answers with the epoch of the topology that has the change."""
-    call.hold_back_others()
-    change(when_done(call, lambda decided: {"epoch": decided.epoch}))
 
 
 def _weight_of(text: bytes) -> float:
@@ -168,39 +188,15 @@ def moves_made(document: Document) -> int:
     return 0 if document.unplanned or not document.settled else document.planned_moves - document.moves_left()
 
 
-def _previewed_change(options: list[bytes]) -> Callable[[Document], Preview]:
-    added, leaving, weights = 0, list[str](), list[tuple[str, float]]()
-    while options:
-        match options[0].upper(), options[1:]:
-            case b"ADD", [count, *options]:
-                added = integer_of(count, f"ERR ADD takes a number from 1 to {MEMBERS_MAX}", 1, MEMBERS_MAX)
-            case b"LEAVE", [name, *options]:
-                leaving.append(printable(name))
-            case b"WEIGHT", [name, weight, *options]:
-                weights.append((printable(name), _weight_of(weight)))
-            case _:
-                raise CommandError(SYNTAX)
-    return partial(preview, added=added, leaving=leaving, weights=weights)
-
-
-def _plan(call: Call, change: Callable[[Document], Preview]) -> None:
+def _plan(call: Call, change: Callable[[Document], Preview]) -> Plan[Value]:
     """Computes what a change would move, and changes nothing."""
-    node = call.node
-    document = document_of(node)
-
-    def answer(result: Preview | BaseException) -> None:
-        if isinstance(result, ChangeRefused):
-            call.fail(Refused(result.reason))
-        elif isinstance(result, BaseException):
-            raise result
-        else:
-            call.answer(_described(node, document, result))
-
-    def compute() -> None:
-        node.compute(partial(change, document), call.client.guarded(answer))
-
+    node, document = call.node, document_of(call.node)
     call.hold_back_others()
-    node.key_counts.update(compute)
+    yield from wait(node.key_counts.update)
+    result = yield from wait(partial(node.compute, partial(change, document)))
+    if isinstance(result, BaseException):
+        raise Refused(result.reason) if isinstance(result, ChangeRefused) else result
+    return _described(node, document, result)
 
 
 def _keys_in_slot(node: Node) -> float:

@@ -2,31 +2,26 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.topology import Topology
-from ringwise.core.topology_requests import LostMember
-from ringwise.server.errors import SYNTAX, CommandError, printable
+from ringwise.server.errors import printable
 from ringwise.server.execute.call import Call
-from ringwise.server.execute.gather import when_done
+from ringwise.server.execute.plan import wait
+from ringwise.server.execute.planned import planned
+from ringwise.server.execute.view import Plan
 from ringwise.server.node_interface import Node, members_up
 from ringwise.wire.replies import Value
 
 
-def rw_replace(call: Call) -> None:
-    words = call.arguments[1:]
-    if len(words) > 1:
-        raise CommandError(SYNTAX)
-    if not words or words[0].upper() == b"STATUS":
-        call.answer(_status(call.node))
-        return
-
-    def reply_of(result: LostMember) -> Value:
-        member = result.member
-        address = f"{member.host}:{member.peer_port}"
-        return {"node": member.name, "id": member.id.hex(), "address": address, "epoch": result.epoch}
-
+@planned
+def rw_replace(call: Call, name: bytes = b"STATUS") -> Plan[Value]:
+    if name.upper() == b"STATUS":
+        return _status(call.node)
     call.hold_back_others()
-    call.node.replace(printable(words[0]), when_done(call, reply_of))
+    member, epoch = yield from wait(partial(call.node.replace, printable(name)))
+    return {"node": member.name, "id": member.id.hex(), "address": f"{member.host}:{member.peer_port}", "epoch": epoch}
 
 
 def _status(node: Node) -> Value:

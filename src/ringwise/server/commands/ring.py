@@ -4,29 +4,31 @@ from __future__ import annotations
 
 from collections import Counter
 from itertools import islice
+from typing import Annotated
 
 from ringwise.core.cluster.loss_chance import loss_chance
 from ringwise.core.cluster.placement import by_datacenter
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.topology import Topology
-from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import slot_in
 from ringwise.server.execute.call import Call
+from ringwise.server.execute.parser import ONCE, Options
+from ringwise.server.execute.planned import planned
 from ringwise.server.node_interface import document_of
 from ringwise.wire.replies import Value
 
 
-def rw_ring(call: Call) -> None:
-    topology = call.node.topology
+class SlotOption(Options):
+    slot: Annotated[int | None, lambda _call, text: slot_in(text), ONCE] = None
+
+
+@planned
+def rw_ring(call: Call, options: SlotOption) -> Value:
+    topology, slot = call.node.topology, options.slot
     document_of(call.node)
-    if len(call.arguments) == 1:
-        call.answer(_ring(topology))
-    elif len(call.arguments) == 3 and call.arguments[1].upper() == b"SLOT":
-        slot = slot_in(call.arguments[2])
-        owners: list[Value] = [topology.name_of(owner) for owner in topology.owners[slot]]
-        call.answer({"slot": slot, "owners": owners, "changed": topology.changed[slot]})
-    else:
-        raise CommandError(SYNTAX)
+    if slot is None:
+        return _ring(topology)
+    return {"slot": slot, "owners": [*map(topology.name_of, topology.owners[slot])], "changed": topology.changed[slot]}
 
 
 def _ring(topology: Topology) -> Value:

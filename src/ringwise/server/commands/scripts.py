@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 
-from ringwise.core.errors import Failure
 from ringwise.core.peers.scripts import digest_of
 from ringwise.server.connection.clients import Client
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.group_step import GroupView
-from ringwise.server.execute.view import DONE
+from ringwise.server.execute.plan import wait
+from ringwise.server.execute.planned import planned
+from ringwise.server.execute.view import DONE, Plan
 from ringwise.server.node_interface import Node, document_of
 from ringwise.server.scripting.calls import ScriptCalls
 from ringwise.server.scripting.lua.interpreter import ScriptLimit, interpreter
@@ -124,48 +125,35 @@ def _with_code(client: Client, line: Request) -> Request:
 fcall = ScriptFunction(_fcall, resolve=_with_code)
 
 
-def script_load(call: Call) -> None:
-    text = call.arguments[2]
+@planned
+def script_load(call: Call, _name: bytes, text: bytes) -> Plan[Value]:
     _check(call.client, text)
     interpreter().check(text)
+    call.hold_back_others()
+    yield from wait(partial(call.node.scripts.load, text))
     # The reply waits for a later turn, so that a pipeline of scripts that are slow to compile holds up no other client.
-    reply = _then(call, partial(call.answer, digest_of(text)))
-    call.node.scripts.load(text, partial(call.client.in_next_turn, reply))
+    yield from wait(call.client.in_next_turn)
+    return digest_of(text)
 
 
-def script_exists(call: Call) -> None:
-    scripts, digests = call.node.scripts, [each.lower() for each in call.arguments[2:]]
-
-    def answer() -> None:
-        call.answer([int(scripts.get(each) is not None) for each in digests])
-
+@planned
+def script_exists(call: Call, _name: bytes, *words: bytes) -> Plan[Value]:
+    scripts, digests = call.node.scripts, [each.lower() for each in words]
     if missing := [each for each in digests if len(each) == DIGEST_BYTES and scripts.get(each) is None]:
-        scripts.fetch(missing, _then(call, answer))
-    else:
-        answer()
+        call.hold_back_others()
+        yield from wait(partial(scripts.fetch, missing))
+    return [int(scripts.get(each) is not None) for each in digests]
 
 
-def script_flush(call: Call) -> None:
-    if [each.upper() for each in call.arguments[2:]] not in ([], [b"SYNC"], [b"ASYNC"]):
+@planned
+def script_flush(call: Call, _name: bytes, *words: bytes) -> Plan[Value]:
+    if [each.upper() for each in words] not in ([], [b"SYNC"], [b"ASYNC"]):
         raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
-    call.node.scripts.flush(_then(call, partial(call.answer, DONE)))
+    call.hold_back_others()
+    yield from wait(call.node.scripts.flush)
+    return DONE
 
 
 def script_kill(_call: Call) -> None:
     """A script ends by itself, at its time limit."""
     raise CommandError("NOTBUSY No scripts in execution right now.")
-
-
-def _then(call: Call, go_on: Callable[[], None]) -> Callable[[], None]:
-    """The callback for a request to other members. Later commands of the connection wait."""
-
-    def done() -> None:
-        try:
-            go_on()
-        except Failure as failure:
-            call.fail(failure)
-        except Exception as mistake:
-            call.client.crash(mistake)
-
-    call.hold_back_others()
-    return done

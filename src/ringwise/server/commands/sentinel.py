@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from typing import Annotated, TypeAlias
 
 from ringwise.core.cluster.document import Member
 from ringwise.core.gossip.readiness import PROBES_MISSED_MAX
@@ -13,6 +13,9 @@ from ringwise.server.connection.clients import Client
 from ringwise.server.connection.cluster_map import cluster_port
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call
+from ringwise.server.execute.plan import wait
+from ringwise.server.execute.planned import planned
+from ringwise.server.execute.view import Plan
 from ringwise.wire.replies import NULL_ARRAY, Simple, Value
 
 NO_SUCH_MASTER = "ERR No such master with that name"  # Redis's words
@@ -21,52 +24,59 @@ RUBY_ASKS = [b"SENTINEL", b"replicas"]  # in this spelling
 SEEKER_MS = 5_000.0  # in this time, it connects to the replica
 
 
-def master_address(call: Call) -> None:
+def _service(_call: Call, name: bytes) -> bytes:
+    if name not in SERVICE_NAMES:
+        raise CommandError(NO_SUCH_MASTER)
+    return name
+
+
+_Service: TypeAlias = Annotated[bytes, _service]
+
+
+@planned
+def master_address(call: Call, _name: bytes, service: bytes) -> Plan[Value]:
     """Without an address, a client asks the next node of its list."""
-    none = NULL_ARRAY[call.client.protocol]
-    if call.arguments[2] in SERVICE_NAMES:
-        _answer(call, lambda named: [named.public_host, str(named.port)] if named else none)
-    else:
-        call.answer(none)
+    named = (yield from wait(call.node.sentinel.ask)) if service in SERVICE_NAMES else None
+    return [named.public_host, str(named.port)] if named else NULL_ARRAY[call.client.protocol]
 
 
-def masters(call: Call) -> None:
-    _answer(call, lambda named: [_master(call, name, named) for name in SERVICE_NAMES])
+@planned
+def masters(call: Call, _name: bytes) -> Plan[Value]:
+    named = yield from wait(call.node.sentinel.ask)
+    return [_master(call, name, named) for name in SERVICE_NAMES]
 
 
-def master(call: Call) -> None:
-    name = _service(call)
-    _answer(call, lambda named: _master(call, name, named))
+@planned
+def master(call: Call, _name: bytes, service: _Service) -> Plan[Value]:
+    return _master(call, service, (yield from wait(call.node.sentinel.ask)))
 
 
-def replicas(call: Call) -> None:
+@planned
+def replicas(call: Call, _name: bytes, _service: _Service) -> Plan[Value]:
     """One ready node. With an empty list, clients would go on to ask every other node, also one that hangs.
 
     Ruby's client refuses a replica whose ROLE is master. It gets the cluster port of this node, where `role` expects it.
     """
     is_ruby = call.arguments[:2] == RUBY_ASKS and _may_be_ruby(call.client)
-
-    def describe(named: Member) -> Value:
-        replica = call.node.member if is_ruby else call.node.sentinel.replica_of(named)
-        port = cluster_port(replica) if is_ruby else replica.port
-        if is_ruby:
-            seekers, host = _seekers(call.client), _host_of(call.client)
-            seekers.pop(host, None)
-            seekers[host] = call.node.now.now_ms + SEEKER_MS
-        return _instance(f"{replica.public_host}:{port}", replica, "slave") | {
-            "port": str(port),
-            "master-link-status": "ok",
-            "master-host": named.public_host,
-            "master-port": str(named.port),
-            "slave-priority": "100",
-            "slave-repl-offset": "0",
-        }
-
-    _service(call)
-    if is_ruby and call.node.readiness.why_not() is not None:
-        call.answer([])  # it asks the next node
-    else:
-        _answer(call, lambda named: [describe(named)] if named else [])
+    if (is_ruby and call.node.readiness.why_not() is not None) or not (
+        named := (yield from wait(call.node.sentinel.ask))
+    ):
+        return []  # it asks the next node
+    replica = call.node.member if is_ruby else call.node.sentinel.replica_of(named)
+    port = cluster_port(replica) if is_ruby else replica.port
+    if is_ruby:
+        seekers, host = _seekers(call.client), _host_of(call.client)
+        seekers.pop(host, None)
+        seekers[host] = call.node.now.now_ms + SEEKER_MS
+    described = _instance(f"{replica.public_host}:{port}", replica, "slave") | {
+        "port": str(port),
+        "master-link-status": "ok",
+        "master-host": named.public_host,
+        "master-port": str(named.port),
+        "slave-priority": "100",
+        "slave-repl-offset": "0",
+    }
+    return [described]
 
 
 def role(call: Call) -> None:
@@ -102,39 +112,20 @@ def _may_be_ruby(client: Client) -> bool:
     return not client.library_name or client.library_name.startswith(("redis-rb", "redis-client"))
 
 
-def sentinels(call: Call) -> None:
-    _service(call)
+@planned
+def sentinels(call: Call, _name: bytes, _service: _Service) -> Value:
     down = ",s_down,disconnected"
-    call.answer(
-        [
-            _instance(member_name(each.id), each, "sentinel" + ("" if call.node.is_up(each.id) else down))
-            for each in call.node.sentinel.others()
-        ]
-    )
+    return [
+        _instance(member_name(each.id), each, "sentinel" + ("" if call.node.is_up(each.id) else down))
+        for each in call.node.sentinel.others()
+    ]
 
 
-def check_quorum(call: Call) -> None:
-    def answer(named: Member | None) -> None:
-        if named is None:
-            call.fail(CommandError(NO_QUORUM))
-        else:
-            call.answer(Simple(f"OK {named.name} is ready"))
-
-    _service(call)
-    call.node.sentinel.ask(call.client.guarded(answer))
-
-
-def _service(call: Call) -> bytes:
-    if call.arguments[2] not in SERVICE_NAMES:
-        raise CommandError(NO_SUCH_MASTER)
-    return call.arguments[2]
-
-
-def _answer(call: Call, describe: Callable[[Member | None], Value]) -> None:
-    def answer(named: Member | None) -> None:
-        call.answer(describe(named))
-
-    call.node.sentinel.ask(call.client.guarded(answer))
+@planned
+def check_quorum(call: Call, _name: bytes, _service: _Service) -> Plan[Value]:
+    if (named := (yield from wait(call.node.sentinel.ask))) is None:
+        raise CommandError(NO_QUORUM)
+    return Simple(f"OK {named.name} is ready")
 
 
 def _master(call: Call, name: bytes, named: Member | None) -> Value:

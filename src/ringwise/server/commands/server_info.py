@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import platform
 from collections import deque
-from collections.abc import Mapping
 from fnmatch import fnmatchcase
 from functools import partial
 from itertools import islice
 from struct import calcsize
+from typing import Annotated
 
 from ringwise import __version__
 from ringwise.core.cluster.copies import label_of
-from ringwise.core.cluster.document import NUMBERED_BUCKETS, Document
+from ringwise.core.cluster.document import NUMBERED_BUCKETS
 from ringwise.core.data.or_stream import is_for_group
 from ringwise.core.data.record import alarms
 from ringwise.core.errors import Failure
@@ -27,21 +27,21 @@ from ringwise.server.commands.replace import under_replicated
 from ringwise.server.errors import SYNTAX, CommandError, printable, wrong_arity
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call, Command
+from ringwise.server.execute.parser import ONCE, Options
+from ringwise.server.execute.plan import wait
+from ringwise.server.execute.planned import planned
+from ringwise.server.execute.view import DONE, Plan
 from ringwise.server.monitoring.hot_keys import NAMED_MAX
 from ringwise.server.node_interface import default_level, members_up
 from ringwise.wire.replies import OK, Simple, Value, Verbatim
 
 
-def save(call: Call) -> None:
+@planned
+def save(call: Call) -> Plan[Value]:
     """Answers when the engines of this node have all writes so far."""
-
-    def done(error: BaseException | None) -> None:
-        if error is None:
-            call.reply(OK)
-        else:
-            call.fail(Failure(f"this node cannot flush: {' '.join(str(error).split())}"))
-
-    call.client.clients.save(call.client.guarded(done))
+    if (error := (yield from wait(call.client.clients.save))) is not None:
+        raise Failure(f"this node cannot flush: {' '.join(str(error).split())}")
+    return DONE
 
 
 def command_count(call: Call) -> None:
@@ -63,25 +63,22 @@ def command_docs(call: Call) -> None:
     call.answer({each.name: _docs(each) for each in _named(call) if each is not None})
 
 
-def command_list(call: Call) -> None:
+class _ListOptions(Options):
+    filterby: Annotated[tuple[bytes, bytes], lambda _call, word: word.lower(), ONCE] = (b"pattern", b"*")
+
+
+@planned
+def command_list(call: Call, _name: bytes, options: _ListOptions) -> Value:
     """COMMAND LIST [FILTERBY MODULE | ACLCAT | PATTERN …]"""
-    commands = call.table.commands
-    options = call.arguments[2:]
-    if not options:
-        call.answer(list(commands))
-        return
-    if len(options) != 3 or options[0].upper() != b"FILTERBY":
-        raise CommandError(SYNTAX)
-    pattern = options[2].decode("utf-8", "replace").lower()
-    match options[1].upper():
-        case b"MODULE":
-            call.answer([])
-        case b"ACLCAT":
-            call.answer([each.name for each in commands.values() if each.group == pattern])
-        case b"PATTERN":
-            call.answer([name for name in commands if fnmatchcase(name, pattern)])
-        case _:
-            raise CommandError(SYNTAX)
+    commands, pattern = call.table.commands, options.filterby[1].decode("utf-8", "replace")
+    match options.filterby[0]:
+        case b"module":
+            return []
+        case b"aclcat":
+            return [each.name for each in commands.values() if each.group == pattern]
+        case b"pattern":
+            return [name for name in commands if fnmatchcase(name, pattern)]
+    raise CommandError(SYNTAX)
 
 
 def command_getkeys(call: Call) -> None:
@@ -166,9 +163,9 @@ def config_get(call: Call) -> None:
     call.answer({name: value for name, value in settings.items() if any(fnmatchcase(name, each) for each in patterns)})
 
 
-def config_set(call: Call) -> None:
+@planned
+def config_set(call: Call, _name: bytes, *pairs: bytes) -> Plan[Value]:
     """All of the settings or none. Most are fixed when the node starts; they may be set to the value that they have."""
-    pairs = call.arguments[2:]
     if len(pairs) % 2:
         raise CommandError(wrong_arity("config|set"))
     settings = _settings(call)
@@ -197,21 +194,9 @@ def config_set(call: Call) -> None:
         elif value != settings[name]:
             raise CommandError(failed + "it is set when the node starts, by options of ringwise serve")
         changes[name] = value
-
-    def decided(result: Document | Failure) -> None:
-        if isinstance(result, Failure):
-            call.fail(result)
-        else:
-            _set_on_node(call, changes)
-
-    if changes.get(KEY_EVENTS, settings[KEY_EVENTS]) == settings[KEY_EVENTS]:
-        _set_on_node(call, changes)
-    else:
+    if changes.get(KEY_EVENTS, settings[KEY_EVENTS]) != settings[KEY_EVENTS]:
         call.hold_back_others()
-        call.node.change_buckets(partial(with_key_events, setting=changes[KEY_EVENTS]), call.client.guarded(decided))
-
-
-def _set_on_node(call: Call, changes: Mapping[str, str]) -> None:
+        yield from wait(partial(call.node.change_buckets, partial(with_key_events, setting=changes[KEY_EVENTS])))
     call.client.clients.encodings |= {name: value for name, value in changes.items() if name in ENCODING_SETTINGS}
     if "rw.multi" in changes:
         call.client.clients.multi = changes["rw.multi"] == "yes"
@@ -219,7 +204,7 @@ def _set_on_node(call: Call, changes: Mapping[str, str]) -> None:
     slow_log.slower_than_us = int(changes.get("slowlog-log-slower-than", slow_log.slower_than_us))
     if length := changes.get("slowlog-max-len"):
         slow_log.entries = deque(islice(slow_log.entries, int(length)), int(length))
-    call.reply(OK)
+    return DONE
 
 
 def config_rewrite(_call: Call) -> None:

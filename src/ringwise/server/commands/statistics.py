@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 from itertools import accumulate, islice
+from typing import Annotated, TypeAlias
 
-from ringwise.server.errors import SYNTAX, CommandError
-from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.call import Call
+from ringwise.server.execute.parser import integer
+from ringwise.server.execute.planned import planned
 from ringwise.wire.refusals import REASONS, field_of
 from ringwise.wire.replies import OK, Value
 
@@ -72,15 +73,13 @@ def reset(call: Call) -> None:
     call.reply(OK)
 
 
-def slowlog_get(call: Call) -> None:
-    if len(call.arguments) > 3:
-        raise CommandError(SYNTAX)
-    trouble = "ERR count should be greater than or equal to -1"
-    count = integer_of(call.arguments[2], trouble, -1) if call.arguments[2:] else _SHOWN
+_Count: TypeAlias = Annotated[int, integer("ERR count should be greater than or equal to -1", -1)]
+
+
+@planned
+def slowlog_get(call: Call, _name: bytes, count: _Count = _SHOWN) -> Value:
     entries = islice(call.client.clients.slow_log.shown(call.client.is_admin), count if count >= 0 else None)
-    call.answer(
-        [[each.id, each.time_s, each.duration_us, [*each.arguments], each.address, each.name] for each in entries]
-    )
+    return [[each.id, each.time_s, each.duration_us, [*each.arguments], each.address, each.name] for each in entries]
 
 
 def slowlog_len(call: Call) -> None:

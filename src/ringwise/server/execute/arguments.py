@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import TypeAlias
 
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.data.counter import decimal_of
 from ringwise.core.errors import CollectionTooLarge, KeyTooLong, ValueTooLong
-from ringwise.server.errors import SYNTAX, CommandError
+from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.view import View
 
@@ -81,13 +81,6 @@ def limit_for(view: View, parts: Iterable[bytes], noun: str) -> int:
 
 def distinct(names: Iterable[bytes]) -> list[bytes]:
     return list(dict.fromkeys(names))
-
-
-def option_pairs(words: Sequence[bytes]) -> Iterable[tuple[bytes, bytes]]:
-    """Options that each have a value, with their names in capitals."""
-    if len(words) % 2:
-        raise CommandError(SYNTAX)
-    return zip(map(bytes.upper, words[::2]), words[1::2], strict=True)
 
 
 def expiry_of(view: View, unit: Unit, text: bytes, *, past: bool = False) -> int:

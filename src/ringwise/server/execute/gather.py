@@ -3,17 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from ringwise.core.data.outline import outline
 from ringwise.core.errors import Failure
 from ringwise.core.sink import Collector
 from ringwise.server.errors import is_refusal
 from ringwise.server.execute.call import Call
-from ringwise.server.execute.view import DONE
-from ringwise.wire.replies import Value
-
-T = TypeVar("T")
 
 
 class Gather(Collector):
@@ -59,17 +54,3 @@ class Outlines(Gather):
 
     def found(self, index: int, record: bytes) -> None:
         super().found(index, record if type(record) is bytes else outline(record, self.call.node.now.wall_ms))
-
-
-def when_done(call: Call, reply_of: Callable[[T], Value] = lambda _: DONE) -> Callable[[T | Failure], None]:
-    """The callback for a request to the node. It answers with the failure, or with what `reply_of` returns or raises."""
-
-    def done(result: T | Failure) -> None:
-        try:
-            if isinstance(result, Failure):
-                raise result
-            call.answer(reply_of(result))
-        except Failure as failure:
-            call.fail(failure)
-
-    return call.client.guarded(done)

@@ -31,7 +31,7 @@ from ringwise.server.execute.group_step import (
     result_of,
 )
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, BYTES_MAX
-from ringwise.server.execute.plan import PlanView
+from ringwise.server.execute.plan import PlanView, wait
 from ringwise.server.execute.view import Plan
 from ringwise.wire.replies import Encoded, Value
 from ringwise.wire.resp import Request
@@ -148,8 +148,8 @@ def exclusion_for(call: Call, level: Level, needed: int = AMONG_LOCAL) -> int:
 def exclude_publishers(view: PlanView, key: bytes, exclusion: int) -> Plan[Leave]:
     """It waits for the earlier commands of the connection, too, whose messages and writes come first."""
     call, level = view.call, LOCAL_QUORUM if exclusion == AMONG_LOCAL else QUORUM
-    yield from view.wait(partial(call.client.after_earlier, call.batch, call.index))
-    leave: Leave = yield from view.wait(partial(view.node.publishing_order.enter, key, level, view.bucket))
+    yield from wait(partial(call.client.after_earlier, call.batch, call.index))
+    leave: Leave = yield from wait(partial(view.node.publishing_order.enter, key, level, view.bucket))
     return leave
 
 

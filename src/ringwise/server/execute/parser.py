@@ -36,6 +36,9 @@ Reader: TypeAlias = Callable[[Any, list[Any], int], None]
 
 # Marks for `Annotated`.
 ONCE = "an option that may not be repeated"
+REPEATED = "an option whose field lists what each repetition says"
+PAIRS = "an option with two words"
+TO_THE_END = "an option with all further words, and at least one"
 EACH_KEY = "an option with a word for each of the keys before the options"
 ENDS_ARITY = "words behind this one are a wrong number of arguments, and no syntax error"
 MEMBER = "a member or field: the command is about no others"
@@ -130,8 +133,14 @@ class Options:
                     cls._words[word.encode()] = name, int(callable(meaning)), meaning, (*marks, type(words))
             else:
                 width = 0 if kind is bool else len(getattr(cls, name)) if get_origin(kind) is tuple else 1
+                width += PAIRS in marks
                 meaning = kind is bool or _converter(hint) or (lambda _view, word: word)
-                cls._words[name.upper().encode()] = name, -1 if EACH_KEY in marks else width, meaning, marks
+                cls._words[name.upper().encode()] = (
+                    name,
+                    -1 if {EACH_KEY, TO_THE_END} & {*marks} else width,
+                    meaning,
+                    marks,
+                )
 
     @staticmethod
     def refusal(_word: bytes) -> str:
@@ -151,9 +160,9 @@ class Options:
         """Unless they are last, the options end before the first unknown word. HOT"""
         options, end, size = cls(), at, len(values)
         said: dict[str, bytes] = {}
-        while end < size and (word := values[end].upper()) in cls._words:
-            name, width, meaning, marks = cls._words[word]
-            following = len(values[at - 1]) if width < 0 else width
+        while end < size and (known := cls._words.get(word := values[end].upper())):
+            name, width, meaning, marks = known
+            following = width if width >= 0 else len(values[at - 1]) if EACH_KEY in marks else max(1, size - end - 1)
             if end + following >= size or (name in said and (ONCE in marks or (said[name] != word and OneOf in marks))):
                 raise CommandError(cls.refusal(values[end]))
             if width == 1:
@@ -162,7 +171,7 @@ class Options:
                 meaning = tuple([meaning(view, each) for each in values[end + 1 : end + 1 + following]])
             elif AnyOf in marks:
                 meaning |= getattr(options, name)
-            setattr(options, name, meaning)
+            setattr(options, name, (*getattr(options, name), meaning) if REPEATED in marks else meaning)
             said[name], end = word, end + 1 + following
         if is_last and end < size:
             raise CommandError(cls.refusal(values[end]))
@@ -176,7 +185,7 @@ class Parser:
         self._prepare, parameters = prepare, _parameters(prepare or body)
         marked = [(at, each, _unwrapped(each.annotation)[1]) for at, each in enumerate(_parameters(body))]
         self._members = [each for each in marked if MEMBER in each[2] or MEMBER_PAIRS in each[2]]
-        rest = parameters.pop() if parameters[-1].kind is Parameter.VAR_POSITIONAL else None
+        rest = parameters.pop() if parameters and parameters[-1].kind is Parameter.VAR_POSITIONAL else None
         self._count, self._rest = len(parameters), _converter(rest.annotation) if rest else None
         # The table has checked that the words are there up to the first parameter that needs a reader.
         self._plain = next((at for at, each in enumerate(parameters) if not _is_plain(each)), self._count)

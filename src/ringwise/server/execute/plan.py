@@ -64,6 +64,20 @@ def finished(result: Ending) -> Plan[Value]:
     return (yield from result) if isinstance(result, GeneratorType) else cast("Value", result)
 
 
+def wait(request: Callable[[Callable[..., None]], object]) -> Plan[Any]:
+    """Makes a request that takes a callback, and returns what this gets. A Failure is raised."""
+
+    def begin(view: PlanView, _index: int) -> None:
+        try:
+            request(view.resume)
+        except Failure as failure:
+            view.resume(failure)
+
+    if isinstance(outcome := (yield begin), Failure):
+        raise outcome
+    return outcome
+
+
 class PlanView(View, Sink):
     """The view of the whole cluster for one command, and the sink of what its plan waits for."""
 
@@ -137,10 +151,6 @@ class PlanView(View, Sink):
         self._sloppy |= gather.sloppy
         return gather
 
-    def wait(self, call_back: Callable[[Callable[..., None]], object]) -> Plan[Any]:
-        """Returns what the callback gets."""
-        return (yield lambda _view, _index: call_back(self.resume))  # type: ignore[misc]
-
     def at_length(self, work: Callable[[], T]) -> Plan[T]:
         """Returns what the work returns, or raises what it raises. If it is long, it runs in slices (B6)."""
         with suppress(Later):
@@ -154,7 +164,7 @@ class PlanView(View, Sink):
                 outcomes.append(error)
 
         self.call.hold_back_others()
-        yield from self.wait(partial(self.node.slices.run, in_slices))
+        yield from wait(partial(self.node.slices.run, in_slices))
         if isinstance(outcome := outcomes.pop(), BaseException):
             raise outcome
         return outcome
@@ -195,14 +205,14 @@ class PlanView(View, Sink):
             records.update(zip(keys, gather.records, strict=True))
 
     def pause(self) -> Plan[None]:
-        yield from self.wait(self.call.client.in_next_turn)
+        yield from wait(self.call.client.in_next_turn)
 
     # -- changes
 
     def exclude(self, key: bytes) -> Plan[None]:
         if self._leave is None:
             self.hold_keys()
-            self._leave = leave = yield from self.wait(
+            self._leave = leave = yield from wait(
                 partial(self.node.exclusions.enter, key, self.call.level, self.bucket)
             )
             self.node.after(self.node.config.request_timeout_ms, leave)  # as its reservation ends

@@ -28,7 +28,7 @@ from ringwise.server.execute.group_step import (
     Task,
     result_of,
 )
-from ringwise.server.execute.plan import ANSWERED, PlanView
+from ringwise.server.execute.plan import ANSWERED, PlanView, wait
 from ringwise.server.execute.view import Plan
 from ringwise.server.scripting.lua.interpreter import PASSED_BYTES_MAX
 from ringwise.server.scripting.majority import level_to_write, run_scripts
@@ -61,7 +61,7 @@ class ScriptFunction(Function):
         scripts, bucket, name = view.node.scripts, view.bucket, call.arguments[1]
         if self.by_digest and scripts.get(name.lower()) is None and len(name) == DIGEST_BYTES:
             call.hold_back_others()
-            yield from view.wait(partial(scripts.fetch, [name.lower()]))
+            yield from wait(partial(scripts.fetch, [name.lower()]))
         assert self.resolve is not None, "the node that runs a script gets its text"
         line = yield from view.at_length(partial(self.resolve, call.client, call.arguments))
         if sum(map(len, line)) > PASSED_BYTES_MAX:
