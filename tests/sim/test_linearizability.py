@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from tests.sim.planted import expect_caught, run_short
 
 from ringwise.core.data import versions
-from ringwise.sim.checks.linearizability import OK, Call, Model, Register, Reply, Set, State, check
+from ringwise.sim.checks.linearizability import OK, Call, Model, Register, Reply, State, check
 from ringwise.sim.history import Outcome
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.workload import REGISTERS
@@ -130,40 +130,6 @@ BAD = {
     ],
 }
 
-A_AND_B = [call(0, 1, "SADD a", 1), call(0, 1, "SADD b", 1)]
-
-GOOD_SETS = {
-    "each member is given out once": [*A_AND_B, call(2, 4, "SPOP", b"a"), call(2, 4, "SPOP", b"b"), call(5, 6, "SPOP")],
-    "a member is added again": [*A_AND_B, call(2, 3, "SPOP", b"a"), call(2, 5, "SADD a", 1), call(4, 5, "SPOP", b"a")],
-    "an SPOP of unknown outcome took one": [*A_AND_B, unknown(2, "SPOP"), call(4, 5, "SMEMBERS", frozenset({b"b"}))],
-    "unknown additions and removals": [
-        *A_AND_B,
-        *(unknown(2, f"SADD {member}") for member in "cdefghijklmnopqrstuvwxyz"),
-        unknown(2, "SREM b"),
-        call(4, 5, "SMEMBERS", frozenset({b"a", b"b", b"d", b"y"})),
-        call(6, 7, "SMEMBERS", frozenset({b"a", b"d", b"e", b"y"})),
-        call(6, 7, "SPOP", b"f"),
-    ],
-}
-
-BAD_SETS = {
-    "a member is given out twice": [*A_AND_B, call(2, 4, "SPOP", b"a"), call(3, 5, "SPOP", b"a")],
-    "an addition is lost": [*A_AND_B, call(2, 3, "SMEMBERS", frozenset({b"a"}))],
-    "one SPOP of unknown outcome took two": [*A_AND_B, unknown(2, "SPOP"), call(4, 5, "SPOP")],
-    "a removal shows up, disappears and shows up again": [
-        *A_AND_B,
-        unknown(2, "SREM a"),
-        call(4, 5, "SADD a", 1),
-        call(6, 7, "SREM a", 0),
-    ],
-    "two reads see two additions in different orders": [
-        call(0, 9, "SADD a", 1),
-        call(0, 9, "SADD b", 1),
-        call(1, 8, "SMEMBERS", frozenset({b"a"})),
-        call(1, 8, "SMEMBERS", frozenset({b"b"})),
-    ],
-}
-
 
 @pytest.mark.parametrize("name", GOOD)
 def test_accepts(name: str) -> None:
@@ -173,17 +139,6 @@ def test_accepts(name: str) -> None:
 @pytest.mark.parametrize("name", BAD)
 def test_refuses(name: str) -> None:
     explanation = check(BAD[name], Register())
-    assert explanation and explanation.decided
-
-
-@pytest.mark.parametrize("name", GOOD_SETS)
-def test_accepts_a_set(name: str) -> None:
-    assert check(GOOD_SETS[name], Set()) is None
-
-
-@pytest.mark.parametrize("name", BAD_SETS)
-def test_refuses_a_set(name: str) -> None:
-    explanation = check(BAD_SETS[name], Set())
     assert explanation and explanation.decided
 
 
@@ -215,7 +170,6 @@ COMMANDS: dict[str, tuple[Model[Any], list[str]]] = {
     ),
     "counter": (Register(), ["GET", "INCR", "INCR", "SET 1", "DEL"]),
     "lock": (Register(), ["GET", "SET * NX", "SET * NX", "DELEX IFEQ =", "DELEX IFEQ ="]),
-    "set": (Set(), ["SADD *", "SADD *", "SREM =", "SPOP", "SMEMBERS"]),
 }
 
 
@@ -308,7 +262,7 @@ def test_a_long_run_is_accepted_soon(seed: int, kind: str) -> None:
     assert check(calls, model, limit=100 * len(calls)) is None
 
 
-@pytest.mark.parametrize("kind", ["plain register", "register", "set"])
+@pytest.mark.parametrize("kind", ["plain register", "register"])
 @pytest.mark.parametrize("seed", range(3))
 def test_a_wrong_reply_in_a_long_run_is_found(seed: int, kind: str) -> None:
     model, commands = COMMANDS[kind]

@@ -63,7 +63,7 @@ def check_trees(cluster: Cluster) -> Iterator[Violation]:
             slots = store.tree.ready.count(0)
             yield Violation("tree", b"", f"{machine.name} has not built the trees of {slots} slots")
         store.settle(1_000_000)  # simulated time stands still meanwhile
-        records = _live_records(machine)
+        records = live_records(machine)
         expected = _build_tree(records)
         for slot in sorted(
             {slot for tree in (store.tree, expected) for each in tree.buckets.values() for slot in each.leaves}
@@ -77,7 +77,7 @@ def check_trees(cluster: Cluster) -> Iterator[Violation]:
             yield Violation("tree", b"", f"{machine.name} has corrected {store.mended} wrong summaries")
 
 
-def _live_records(machine: Machine) -> dict[bytes, bytes]:
+def live_records(machine: Machine) -> dict[bytes, bytes]:
     """The records that a node has in memory and on disk, by row key."""
     node = machine.node
     assert node is not None

@@ -34,7 +34,7 @@ SHOWN_MAX = 6  # calls
 Command: TypeAlias = tuple[bytes, ...]  # without the key: (b"SET", b"a", b"NX")
 Reply: TypeAlias = "bytes | int | frozenset[bytes] | tuple[Reply, ...] | None"
 OK = b"OK"  # the only reply that a command can get both when it changes the state, and when it does not
-Fact: TypeAlias = tuple[bytes | None, bool]  # a value or a member, and whether it is there
+Fact: TypeAlias = bytes | None  # a value
 State = TypeVar("State", bound=Reply)
 
 
@@ -57,11 +57,10 @@ class Call:
 class Model(ABC, Generic[State]):
     """A type of Redis, for one key.
 
-    Calls depend on facts: that a register has a certain value, or that a certain member is in a set, or is not in it.
+    Calls depend on facts: that a register has a certain value.
     """
 
     absent: State  # the state of a key that does not exist
-    independent: bool  # whether each call depends only on facts that its reply shows, and changes no others
 
     @abstractmethod
     def replies(self, state: State, command: Command) -> Mapping[Reply, State]:
@@ -79,16 +78,11 @@ class Model(ABC, Generic[State]):
         """Whether the call may make the fact true."""
         return True
 
-    def missing_fact(self, state: State, call: Call) -> Fact | None:
-        """If facts are independent: a false one that the call needs, or None if its reply fits."""
-        return None
-
 
 class Register(Model[bytes | None]):
     """A string. Its facts are its values."""
 
     absent = None
-    independent = False
 
     def replies(self, state: bytes | None, command: Command) -> Mapping[Reply, bytes | None]:
         match command:
@@ -116,68 +110,15 @@ class Register(Model[bytes | None]):
         raise ValueError(f"the model of a register has no {command}")
 
     def lost_facts(self, before: bytes | None, after: bytes | None) -> list[Fact]:
-        return [(before, True)] if before != after else []
+        return [before] if before != after else []
 
     def needs(self, call: Call, fact: Fact) -> bool:
         if call.command[0] in (b"GET", b"GETSET"):
-            return call.reply == fact[0]
-        return call.command[-2:] == (b"IFEQ", fact[0]) and call.reply in (OK, 1)
+            return call.reply == fact
+        return call.command[-2:] == (b"IFEQ", fact) and call.reply in (OK, 1)
 
     def may_restore(self, call: Call, fact: Fact) -> bool:
-        value = fact[0]
-        return value is None or value in call.command or (call.command == (b"INCR",) and _is_number(value))
-
-
-class Set(Model[frozenset[bytes]]):
-    """A set. Its facts say of each member whether it is there."""
-
-    absent = frozenset()
-    independent = True
-
-    def replies(self, state: frozenset[bytes], command: Command) -> Mapping[Reply, frozenset[bytes]]:
-        match command:
-            case (b"SADD", member):
-                return {int(member not in state): state | {member}}
-            case (b"SREM", member):
-                return {int(member in state): state - {member}}
-            case (b"SPOP",):
-                return {member: state - {member} for member in state} or {None: state}
-            case (b"SMEMBERS",):
-                return {state: state}
-        raise ValueError(f"the model of a set has no {command}")
-
-    def lost_facts(self, before: frozenset[bytes], after: frozenset[bytes]) -> list[Fact]:
-        return [(member, member in before) for member in before ^ after]
-
-    def needs(self, call: Call, fact: Fact) -> bool:
-        member, present = fact
-        match call.command, call.reply:
-            case (b"SMEMBERS",), frozenset(members):
-                return (member in members) == present
-            case (b"SPOP",), popped:
-                return popped == (member if present else None)
-            case (name, other), changed:
-                return member == other and changed == ((name == b"SREM") == present)
-        return False
-
-    def may_restore(self, call: Call, fact: Fact) -> bool:
-        member, present = fact
-        if call.command == (b"SPOP",):
-            return not present and (call.outcome != "ok" or call.reply == member)
-        return call.command == (b"SADD" if present else b"SREM", member)
-
-    def missing_fact(self, state: frozenset[bytes], call: Call) -> Fact | None:
-        wrong: frozenset[bytes] = frozenset()
-        match call.command, call.reply:
-            case (b"SMEMBERS",), frozenset(members):
-                wrong = state ^ members
-            case (b"SPOP",), None:
-                wrong = state
-            case (b"SPOP",), bytes(member):
-                wrong = frozenset({member}) - state
-            case (name, member), changed if changed != ((name == b"SREM") == (member in state)):
-                wrong = frozenset({member})
-        return (min(wrong), min(wrong) not in state) if wrong else None
+        return fact is None or fact in call.command or (call.command == (b"INCR",) and _is_number(fact))
 
 
 @dataclass(frozen=True)
@@ -338,8 +279,7 @@ class _Search(Generic[State]):
         first_end_ms = self.calls[candidates[0]].ended_ms
         begun = bisect_right(self.unknown_calls, first_end_ms, key=lambda call: call.began_ms)
         for number in candidates:
-            goal = self.calls[number] if self.model.independent else None
-            for way in self.ways(last.state, last.unknown_calls, begun, goal):
+            for way in self.ways(last.state, last.unknown_calls, begun):
                 successor = self._successor(last, way, number)
                 if successor:
                     yield successor
@@ -368,28 +308,19 @@ class _Search(Generic[State]):
             sum(1 << number for number, call in enumerate(self.unknown_calls) if self.model.may_restore(call, fact)),
         )
 
-    def _ways(self, state: State, unknown_calls: int, begun: int, goal: Call | None) -> list[_Way[State]]:
-        """Where the first `begun` unknown calls can lead from a state, the shortest ways first.
-
-        If facts are independent, the goal is the next call with a reply, and each unknown call provides a fact that it
-        needs. Otherwise there would be a way for each set of unknown calls.
-        """
+    def _ways(self, state: State, unknown_calls: int, begun: int) -> list[_Way[State]]:
+        """Where the first `begun` unknown calls can lead from a state, the shortest ways first."""
         visited: defaultdict[State, list[int]] = defaultdict(list, {state: [unknown_calls]})
         ways: list[_Way[State]] = [(state, unknown_calls, ())]
         for before, calls_before, way_calls in ways:
-            missing_fact = self.model.missing_fact(before, goal) if goal else None
-            if goal and not missing_fact:
-                continue
             for number, call in enumerate(self.unknown_calls[:begun]):
                 if calls_before >> number & 1 or self.equal_before[number] & ~calls_before:
                     continue
-                if missing_fact and not self.model.may_restore(call, missing_fact):
-                    continue
-                for after in self.replies(before, call.command).values():
-                    if missing_fact and self.model.lost_facts(after, before) != [missing_fact]:
-                        continue
-                    if self.budget > 0 and self._is_new(visited[after], calls_before | 1 << number):
-                        ways.append((after, calls_before | 1 << number, (*way_calls, call)))
+                ways += [
+                    (after, calls_before | 1 << number, (*way_calls, call))
+                    for after in self.replies(before, call.command).values()
+                    if self.budget > 0 and self._is_new(visited[after], calls_before | 1 << number)
+                ]
         return ways[1:]
 
 

@@ -15,8 +15,9 @@ from itertools import permutations
 
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of, slot_of_row
-from ringwise.core.data.keys import BUCKET_BYTES, key_of, split_storage_key
+from ringwise.core.data.keys import key_of
 from ringwise.core.data.record import decode
+from ringwise.sim.checks.anti_entropy import live_records
 from ringwise.sim.checks.operations import KeyHistory, histories_by_key
 from ringwise.sim.cluster import Cluster
 from ringwise.sim.history import N, Operation, Violation
@@ -81,11 +82,7 @@ def _state(machine: Machine) -> str:
 def _surplus(machine: Machine) -> Iterator[bytes]:
     node = machine.node
     assert node is not None
-    present = {split_storage_key(key)[1]: record for key, record in machine.medium.records.items()}
-    for layer in reversed(node.store.layers()):
-        for table in filter(None, layer):
-            present.update(table)
-    for rkey in sorted(rkey for rkey, record in present.items() if record and rkey[:BUCKET_BYTES] in node.buckets.live):
+    for rkey in sorted(live_records(machine)):
         if not node.topology.stores(node.id, slot_of_row(rkey)):
             yield key_of(rkey)
 

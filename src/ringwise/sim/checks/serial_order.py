@@ -62,7 +62,6 @@ class Keys(Model[State]):
     """Some keys of one Redis. A command is a step: lines with their keys, and ; between them. No value is written twice."""
 
     absent = ()
-    independent = False
 
     def replies(self, state: State, command: Command) -> Mapping[Reply, State]:
         keys = dict(state)
