@@ -11,9 +11,9 @@ import ipaddress
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Protocol
 
-from ringwise.core.gossip.packets import DATAGRAM_BYTES_MAX, Outgoing
+from ringwise.core.gossip.liveness import Liveness
+from ringwise.core.gossip.packets import DATAGRAM_BYTES_MAX
 from ringwise.runtime import log
 from ringwise.runtime.datagram_encryption import OVERHEAD_BYTES, DatagramCipher
 from ringwise.runtime.turn import Turn
@@ -23,22 +23,13 @@ LOOKUP_VALID_S = 5.0  # a member may come back under its name at another address
 HOSTS_MAX = 2_048  # twice the greatest number of members
 
 
-class DatagramHandler(Protocol):
-    """What the socket needs of `core/gossip/liveness.py`."""
-
-    datagrams: list[Outgoing]
-    refused: int  # datagrams that could not be decrypted
-
-    def receive(self, payload: bytes, now_ms: float) -> None: ...
-
-
 class GossipSocket:
     """The socket, open from `listen` to `close`."""
 
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        handler: DatagramHandler,
+        handler: Liveness,
         turn: Turn,
         partition: Callable[[], str],
         cipher: DatagramCipher | None = None,

@@ -10,12 +10,15 @@ import asyncio
 import errno
 import random
 from contextlib import suppress
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from ringwise.core.peers.messages import Hello, NodeId
 from ringwise.runtime import log
-from ringwise.runtime.peer_link import Address, LocalNode, PeerLink
+from ringwise.runtime.peer_link import Address, PeerLink
 from ringwise.runtime.sockets import address_text, connect_unix_socket, unix_socket_name
+
+if TYPE_CHECKING:
+    from ringwise.core.node import Node
 
 DIAL_TIMEOUT_S = 1.0
 PAUSE_MIN_S = 0.05
@@ -27,7 +30,7 @@ class DialerOwner(Protocol):
     """What a dialer needs of `Peers`."""
 
     loop: asyncio.AbstractEventLoop
-    node: LocalNode
+    node: Node
     partition: str
 
     @property

@@ -12,19 +12,19 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Protocol, cast
+from typing import TYPE_CHECKING, Protocol, cast
 
-from ringwise.core.cluster.topology import Topology
-from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import Hello, Message, NodeId, decode
-from ringwise.core.status_conditions import Conditions
+from ringwise.core.peers.messages import Hello, NodeId, decode
 from ringwise.runtime import log
 from ringwise.runtime.peer_authentication import PREFIX, Authenticator, NotAMember
 from ringwise.runtime.sockets import address_text, keep_alive, send_at_once
 from ringwise.runtime.turn import Turn
 from ringwise.wire.frame import MEMBER_FRAME_BYTES_MAX, FrameDamaged, FrameReader
+
+if TYPE_CHECKING:
+    from ringwise.core.node import Node
 
 # Each of a peer's two windows may have sent one largest value (core/peers/window.py). If that filled the buffer, small requests
 # would have to wait behind all large ones.
@@ -36,27 +36,11 @@ FULL_S = 2.0  # a buffer that is full for so long has more than a burst
 Address = tuple[str, int]
 
 
-class LocalNode(Protocol):
-    """What links need of the node in this process."""
-
-    id: NodeId
-    topology: Topology
-    conditions: Conditions
-
-    def addresses(self) -> Mapping[NodeId, Address]: ...
-    def hello(self) -> Hello: ...
-    def check_hello(self, hello: Hello) -> str | None: ...
-    def set_dialing(self, is_dialing: bool) -> None: ...
-    def link_up(self, link: Link) -> None: ...
-    def link_down(self, link: Link) -> None: ...
-    def receive(self, link: Link, message: Message) -> None: ...
-
-
 class LinkOwner(Protocol):
     """What a link needs of `Peers`."""
 
     loop: asyncio.AbstractEventLoop
-    node: LocalNode
+    node: Node
     turn: Turn
     authenticator: Callable[[bool], Authenticator] | None
     links: set[PeerLink]

@@ -18,6 +18,7 @@ import asyncio
 import random
 from collections.abc import Callable, Iterable
 from functools import partial
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -32,11 +33,13 @@ from ringwise.runtime.peer_link import (
     SEND_BUFFER_BYTES_MAX,
     SILENCE_MS_MAX,
     Address,
-    LocalNode,
     PeerLink,
 )
 from ringwise.runtime.sockets import address_text, unix_socket_name
 from ringwise.runtime.turn import Turn
+
+if TYPE_CHECKING:
+    from ringwise.core.node import Node
 
 __all__ = [
     "CALLERS_MAX",
@@ -53,7 +56,6 @@ __all__ = [
     "STRANGER_SHOWN_S",
     "Address",
     "Dialer",
-    "LocalNode",
     "PeerLink",
     "Peers",
 ]
@@ -72,7 +74,7 @@ class Peers:
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        node: LocalNode,
+        node: Node,
         turn: Turn,
         rng: random.Random,
         authenticator: Callable[[bool], Authenticator] | None = None,

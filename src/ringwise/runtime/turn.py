@@ -14,36 +14,13 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from ringwise.runtime.histogram import Histogram
 
-
-class TurnHandler(Protocol):
-    """What a turn needs of a node."""
-
-    def begin(self, wall_ms: int, now_ms: float, past_ms: float) -> None: ...
-    def advance(self, past_ms: float) -> None: ...
-    def end_turn(self) -> None: ...
-    def tick(self, delay_ms: float) -> None: ...
-
-
-class BackgroundWork(Protocol):
-    """Work in slices, between requests (S5): the flushes of the store."""
-
-    @property
-    def pressure(self) -> float:
-        """How urgent it is: 0 not at all, 1 it is due, 2 the node refuses writes."""
-        ...
-
-    @property
-    def is_in_haste(self) -> bool:
-        """There are no requests, so one slice follows upon the other."""
-        ...
-
-    def background(self, budget_ms: float) -> bool:
-        """Runs one slice; True if there is more to do."""
-        ...
+if TYPE_CHECKING:
+    from ringwise.core.node import Node
+    from ringwise.storage.store import Store
 
 
 class Durations(Protocol):
@@ -90,8 +67,8 @@ class Turn:
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        node: TurnHandler,
-        background: BackgroundWork,
+        node: Node,
+        background: Store,
         after_turn: Callable[[], None],
         fail: Callable[[BaseException], None],
     ) -> None:

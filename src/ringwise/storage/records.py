@@ -14,12 +14,11 @@ Invariants
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from itertools import compress
 from math import inf
 
-from ringwise.core.cluster.document import BucketRules
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.collection_changes import after_own_delta
 from ringwise.core.data.indexed_collection import IndexedCollection
@@ -27,12 +26,9 @@ from ringwise.core.data.keys import BUCKET_BYTES, key_of, storage_key
 from ringwise.core.data.record import CHECKSUM_BYTES, Indexed, size_of
 from ringwise.core.data.register import is_register
 from ringwise.core.handoff.hints import BUCKET as HINTS
-from ringwise.core.replica.counts import Counts
 from ringwise.core.replica.merkle_tree import MerkleTree
 from ringwise.core.replica.store_interface import (
     DigestsCallback,
-    DueCallback,
-    DueQuestion,
     ExpiredCallback,
     NamesCallback,
 )
@@ -81,7 +77,10 @@ class Records:
         self._memory_buckets = self.memory.buckets
         self._summaries = summaries = Summaries(DeathIndex(engine, worker), self.layers, clock_ms)
         self._listings = Listings(summaries, engine, worker, self.layers, self._walks.rows, lambda: self._reads.flushes)
-        self._due = DueRecords(summaries, engine, worker, self.peek_many, lambda: self._reads.flushes)
+        self.due = DueRecords(summaries, engine, worker, self.peek_many, lambda: self._reads.flushes).find
+        self.load, self.digests = self._reads.load, self._listings.digests
+        self.fold, self.settle, self.counts = summaries.fold, summaries.settle, summaries.counts
+        self.set_memory_buckets = self.memory.set_buckets
         self._expiries: Expiries | None = None
         self._written_slots, self._written_rkeys = summaries.written_slots, summaries.written_rkeys
         self._written_before, self._written_records = summaries.written_before, summaries.written_records
@@ -190,10 +189,6 @@ class Records:
             self.memory.put_many(slots, rkeys, records)
         return others
 
-    def load(self, slot: int, rkey: bytes, then: Callable[[], None]) -> bool:
-        """Read the record from disk; False if too many reads wait. Then `find` has it, or returns None if it is damaged (S4)."""
-        return self._reads.load(slot, rkey, then)
-
     def pin(self, rkey: bytes) -> None:
         self._cache.pinned.setdefault(rkey)
 
@@ -218,18 +213,6 @@ class Records:
         """Leaves of the tree, and summaries of slots, that were found wrong."""
         return self._summaries.mended
 
-    def fold(self, limit: int) -> bool:
-        """Fold up to `limit` changes into the tree. Returns whether it now has all of them."""
-        return self._summaries.fold(limit)
-
-    def settle(self, limit: int) -> bool:
-        """The same for the counts and the index of deaths."""
-        return self._summaries.settle(limit)
-
-    def counts(self, bucket: bytes, wanted: bytes) -> Counts | None:
-        """Of a bucket in the `wanted` slots; None while some of them are not ready. Empty: all slots as they are."""
-        return self._summaries.counts(bucket, wanted)
-
     def expired(self, bucket: bytes, wanted: bytes) -> int:
         """The counted keys in the `wanted` slots that are marked as expired."""
         return self._summaries.expired.count_in(bucket, wanted)
@@ -237,10 +220,6 @@ class Records:
     @property
     def expired_keys(self) -> int:
         return self._summaries.expired.count
-
-    def due(self, question: DueQuestion, then: DueCallback) -> None:
-        """Find the records that may have something to collect (V8)."""
-        self._due.find(question, then)
 
     def watch_expiries(self, is_wanted: bool) -> None:
         summaries = self._summaries
@@ -253,10 +232,6 @@ class Records:
     def find_expired(self, until_ms: int, then: ExpiredCallback) -> None:
         assert self._expiries is not None
         self._expiries.find(until_ms, then)
-
-    def digests(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
-        """List (row key, checksum) of all live buckets; False if too many listings wait."""
-        return self._listings.digests(start, end, limit, wanted, then)
 
     def cached(self, start: int, end: int, limit: int, wanted: bytes, then: DigestsCallback) -> bool:
         """The same for the `memory` buckets alone."""
@@ -302,10 +277,6 @@ class Records:
     ) -> bool:
         search_page = partial(search, self.peek_many, self._engine, self._worker, select, inf, then)
         return self._walks.rows(buckets, start, end, limit, wanted, search_page, removed=False)
-
-    def set_memory_buckets(self, rules: Mapping[bytes, BucketRules], fresh: Collection[bytes]) -> None:
-        """The live incarnations that have the engine `memory`, with their rules."""
-        self.memory.set_buckets(rules, fresh)
 
     @property
     def memory_keys(self) -> int:
