@@ -8,7 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypedDict
 
 from ringwise.admin.cluster_status import ASKED_AT_ONCE
-from ringwise.admin.node_client import CallError, Credentials, NodeClient, json_value
+from ringwise.admin.node_client import CallError, Credentials, NodeClient
+from ringwise.wire.replies import json_value
 
 FROM_EACH = 100  # a key that clients use on all nodes may be the first on none
 

@@ -13,6 +13,7 @@ import hiredis
 from ringwise.client.backends.blocking import Connection
 from ringwise.client.commands import pack
 from ringwise.runtime.settings import StartError
+from ringwise.wire.replies import json_value
 
 Reply: TypeAlias = "bytes | str | int | float | bool | list[Reply] | dict[bytes, Reply] | None"
 
@@ -121,20 +122,6 @@ class _Connection(Connection):
         if data.startswith(_TLS_ALERT):
             raise ConnectionError(0, f"it wants TLS: {_NAME_AUTHORITY}")
         return data
-
-
-def json_value(reply: object) -> object:
-    """A node's reply as JSON has it. Bytes that are no text become {"base64": …} once `msgspec` encodes them."""
-    if isinstance(reply, bytes):
-        try:
-            return reply.decode()
-        except UnicodeDecodeError:
-            return {"base64": reply}
-    if isinstance(reply, list):
-        return [json_value(item) for item in reply]
-    if isinstance(reply, dict):
-        return {key.decode(): json_value(item) for key, item in reply.items()}
-    return reply
 
 
 def _packed(words: tuple[str | bytes, ...]) -> bytes:

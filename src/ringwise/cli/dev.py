@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections.abc import Callable
 from copy import copy
 from pathlib import Path
+from typing import Any
 
 import click
 import msgspec
@@ -15,7 +17,7 @@ from ringwise.admin.supervision.dev_wan import Wan
 from ringwise.admin.supervision.supervisor import DevSupervisor, ask, data_dir_option, program, start_command
 from ringwise.cli.node_options import credentials
 from ringwise.cli.options import as_json, command_line
-from ringwise.cli.output import aligned, print_json
+from ringwise.cli.output import aligned, print_result
 from ringwise.cli.serve import serve
 from ringwise.runtime.peers import DIRECTIONS
 from ringwise.runtime.settings import CLIENT_PORT
@@ -114,108 +116,50 @@ def dev(
 dev.params[5:5] = _OF_NODES
 
 
-@dev.command()
-@click.argument("node", type=_node_number)
-@_DIRECTORY
-@as_json
-@click.pass_context
-def start(ctx: click.Context, node: int, data_dir: Path | None, as_json: bool) -> None:
-    """Start a node that was killed or stopped, and wait until it is ready."""
-    _command(ctx, data_dir, "start", node, as_json)
+def _subcommand(name: str, text: str, *parameters: Callable[[Any], Any]) -> None:
+    """Adds one that sends its values to the supervisor, and prints the answer; as JSON, with the state of all nodes."""
+
+    def send(ctx: click.Context, /, data_dir: Path | None, as_json: bool, node: int | None = None, **more: Any) -> None:
+        outer = ctx.parent.params if ctx.parent is not None else {}  # options may also stand before the name
+        reply = ask(data_dir or outer.get("data_dir") or DIRECTORY, name, node, **more)
+        print_result(as_json or outer.get("as_json", False), reply, str(reply["text"]))
+
+    command = click.pass_context(send)
+    for parameter in reversed((*parameters, _DIRECTORY, as_json)):
+        command = parameter(command)
+    dev.command(name, help=text)(command)
 
 
-@dev.command()
-@click.argument("node", type=_node_number)
-@_DIRECTORY
-@as_json
-@click.pass_context
-def stop(ctx: click.Context, node: int, data_dir: Path | None, as_json: bool) -> None:
-    """Stop a node cleanly; the others go on."""
-    _command(ctx, data_dir, "stop", node, as_json)
-
-
-@dev.command()
-@_DIRECTORY
-@as_json
-@click.pass_context
-def add(ctx: click.Context, data_dir: Path | None, as_json: bool) -> None:
-    """Start one more node, which joins the cluster and gets its share of the data."""
-    _command(ctx, data_dir, "add", None, as_json)
-
-
-@dev.command()
-@click.argument("node", type=_node_number)
-@_DIRECTORY
-@as_json
-@click.pass_context
-def remove(ctx: click.Context, node: int, data_dir: Path | None, as_json: bool) -> None:
-    """Let a node hand its data over to the others and leave; wait until it has left."""
-    _command(ctx, data_dir, "remove", node, as_json)
-
-
-@dev.command()
-@click.argument("node", type=_node_number)
-@click.option(
-    "--direction",
-    type=click.Choice(DIRECTIONS),
-    default="both",
-    show_default=True,
-    help="What is lost: what the others send it (in), what it sends (out), or both.",
+_NODE = click.argument("node", type=_node_number)
+_subcommand("start", "Start a node that was killed or stopped, and wait until it is ready.", _NODE)
+_subcommand("stop", "Stop a node cleanly; the others go on.", _NODE)
+_subcommand("add", "Start one more node, which joins the cluster and gets its share of the data.")
+_subcommand("remove", "Let a node hand its data over to the others and leave; wait until it has left.", _NODE)
+_subcommand(
+    "partition",
+    "Cut a node off from the others; clients still reach it. A restart heals it.\n\n"
+    "In both directions its connections to them end at once. In one, what is sent in that direction vanishes while they stand, "
+    "and they end after ten seconds, as TCP gives them up; new ones cannot be made.",
+    _NODE,
+    click.option(
+        "--direction",
+        type=click.Choice(DIRECTIONS),
+        default="both",
+        show_default=True,
+        help="What is lost: what the others send it (in), what it sends (out), or both.",
+    ),
 )
-@_DIRECTORY
-@as_json
-@click.pass_context
-def partition(ctx: click.Context, node: int, direction: str, data_dir: Path | None, as_json: bool) -> None:
-    """Cut a node off from the others; clients still reach it. A restart heals it.
-
-    In both directions its connections to them end at once. In one, what is sent in that direction vanishes while they stand,
-    and they end after ten seconds, as TCP gives them up; new ones cannot be made.
-    """
-    _command(ctx, data_dir, "partition", node, as_json, direction)
-
-
-@dev.command()
-@click.argument("node", type=_node_number, required=False)
-@_DIRECTORY
-@as_json
-@click.pass_context
-def heal(ctx: click.Context, node: int | None, data_dir: Path | None, as_json: bool) -> None:
-    """Join a node that was cut off to the others again; without NODE, all."""
-    _command(ctx, data_dir, "heal", node, as_json)
-
-
-@dev.command()
-@click.option("--cut", is_flag=True, help="Let nothing cross it, until 'ringwise dev heal'.")
-@click.option("--latency-ms", type=LATENCY_MS, help="Each way, from now on.")
-@_DIRECTORY
-@as_json
-@click.pass_context
-def wan(ctx: click.Context, cut: bool, latency_ms: float | None, data_dir: Path | None, as_json: bool) -> None:
-    """Show or change the network between the data centres."""
-    _command(ctx, data_dir, "wan", None, as_json, cut=cut, latency_ms=latency_ms)
-
-
-def _directory(ctx: click.Context, own: Path | None) -> Path:
-    """The value of --data-dir, which may stand before or after `start`."""
-    outer: Path | None = ctx.parent.params["data_dir"] if ctx.parent is not None else None
-    return own or outer or DIRECTORY
-
-
-def _command(
-    ctx: click.Context,
-    data_dir: Path | None,
-    command: str,
-    node: int | None,
-    as_json: bool,
-    direction: str = "both",
-    **more: object,
-) -> None:
-    """Sends a command to the supervisor, and prints its answer; as JSON, with the state of all nodes."""
-    reply = ask(_directory(ctx, data_dir), command, node, direction, **more)
-    if as_json or (ctx.parent is not None and ctx.parent.params["as_json"]):
-        print_json(reply)
-    else:
-        click.echo(reply["text"])
+_subcommand(
+    "heal",
+    "Join a node that was cut off to the others again; without NODE, all.",
+    click.argument("node", type=_node_number, required=False),
+)
+_subcommand(
+    "wan",
+    "Show or change the network between the data centres.",
+    click.option("--cut", is_flag=True, help="Let nothing cross it, until 'ringwise dev heal'."),
+    click.option("--latency-ms", type=LATENCY_MS, help="Each way, from now on."),
+)
 
 
 class _Shell:

@@ -9,7 +9,7 @@ import click
 from ringwise.admin.node_client import NodeClient
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
-from ringwise.cli.output import print_json
+from ringwise.cli.output import print_result
 
 SETTING = "notify-keyspace-events"
 TIMEOUT_S = 10.0  # the voters have to agree
@@ -24,7 +24,4 @@ def events(letters: str | None, node: NodeClient, as_json: bool) -> None:
     if letters is not None:
         node.call("CONFIG", "SET", SETTING, "" if letters == "off" else letters, timeout_s=TIMEOUT_S)
     setting = cast("dict[bytes, bytes]", node.call("CONFIG", "GET", SETTING))[SETTING.encode()].decode()
-    if as_json:
-        print_json({"events": setting})
-    else:
-        click.echo(f"key events: {setting or 'off'}")
+    print_result(as_json, {"events": setting}, f"key events: {setting or 'off'}")

@@ -16,7 +16,7 @@ from typing import IO
 
 import click
 
-from ringwise.admin.node_client import NodeClient, json_value
+from ringwise.admin.node_client import NodeClient
 from ringwise.admin.transfer import json_lines
 from ringwise.admin.transfer.cluster import Cluster, has_default_rules
 from ringwise.admin.transfer.entry import EXPIRY_TOLERANCE_MS, Rules, Source, TransferError, wall_ms
@@ -32,6 +32,7 @@ from ringwise.core.cluster.ring import slot_of
 from ringwise.runtime.sockets import address_text
 from ringwise.runtime.text_files import lines_of
 from ringwise.storage.disk import sync_descriptor
+from ringwise.wire.replies import json_value
 
 NEEDS_ATTENTION, KEYS_DIFFER = 3, 4  # exit codes
 LISTED_MAX = 10

@@ -11,11 +11,12 @@ import sys
 
 import click
 
-from ringwise.admin.node_client import NodeClient, Reply, UnreachableError, json_value
+from ringwise.admin.node_client import NodeClient, Reply, UnreachableError
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json, in_bucket
 from ringwise.cli.output import print_json, printable, readable
 from ringwise.runtime.settings import StartError
+from ringwise.wire.replies import json_value
 
 NOT_FOUND = 3
 SIBLINGS = 4

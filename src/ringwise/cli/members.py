@@ -10,7 +10,7 @@ import click
 from ringwise.admin.node_client import DECISION_TIMEOUT_S, NodeClient
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
-from ringwise.cli.output import print_json, print_table, size_text, terminal
+from ringwise.cli.output import print_json, print_result, print_table, size_text, terminal
 
 PLAN_TIMEOUT_S = 60.0  # for 1,000 members on a busy machine
 MOVES_SHOWN_MAX = 100  # pairs of members
@@ -135,10 +135,7 @@ def abort(node: NodeClient, as_json: bool) -> None:
 
 def _change(node: NodeClient, as_json: bool, text: str, *arguments: str, timeout_s: float = DECISION_TIMEOUT_S) -> None:
     reply = node.json("RW.MEMBERS", *arguments, timeout_s=timeout_s)
-    if as_json:
-        print_json(reply)
-    else:
-        click.echo(text)
+    print_result(as_json, reply, text)
 
 
 def _print(reply: dict[str, Any]) -> None:

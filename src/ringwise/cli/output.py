@@ -22,6 +22,14 @@ def print_json(value: object) -> None:
     click.echo(escaped_json(msgspec.json.format(msgspec.json.encode(value), indent=2)))
 
 
+def print_result(as_json: bool, value: object, text: str) -> None:
+    """The value for programs, or the text for people."""
+    if as_json:
+        print_json(value)
+    else:
+        click.echo(text)
+
+
 def escaped_json(text: bytes) -> bytes:
     """The same JSON without control characters, which a terminal would obey."""
     return _RAW_IN_JSON.sub(lambda found: b"\\u%04x" % found[0][-1], text)

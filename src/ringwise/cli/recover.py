@@ -18,7 +18,7 @@ from ringwise.admin.node_client import DECISION_TIMEOUT_S, CallError, NodeClient
 from ringwise.cli.jobs import POLL_S, TIMEOUT_S, clients_of, document_in, patiently
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
-from ringwise.cli.output import confirm, print_json
+from ringwise.cli.output import confirm, print_result
 from ringwise.core.cluster.document import Document, Member, TopologyDamaged, TopologyTooNew
 from ringwise.core.cluster.losses import Loss, losses, needs_recovery
 from ringwise.core.cluster.paxos import PaxosStateDamaged, saved_document
@@ -53,10 +53,7 @@ def recover(data_dir: Path | None, force: bool, yes: bool, node: NodeClient, as_
     if force and data_dir is None:
         raise click.UsageError("--force is for --data-dir")
     text, result = _recover_cluster(node, yes) if data_dir is None else _recover_node(data_dir, node, force, yes)
-    if as_json:
-        print_json(result)
-    else:
-        click.echo(text)
+    print_result(as_json, result, text)
 
 
 def _recover_cluster(node: NodeClient, yes: bool) -> tuple[str, dict[str, object]]:

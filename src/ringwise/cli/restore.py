@@ -19,7 +19,7 @@ from ringwise.cli.backup import risk_text
 from ringwise.cli.jobs import THREADS, TIMEOUT_S, clients_of, document_in, failure_text, patiently, progress, run_jobs
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
-from ringwise.cli.output import print_json
+from ringwise.cli.output import print_result
 from ringwise.core.cluster.copies import copies_text
 from ringwise.core.cluster.document import Document, Member, TopologyTooNew
 from ringwise.core.cluster.restoring import SavedBuckets
@@ -70,10 +70,11 @@ def _restore(backup: Backup, node: NodeClient, as_json: bool) -> None:
     except (CallError, StorageError) as error:
         raise click.ClickException(f"{error}. {AGAIN}") from error
     node.call("RW.RESTORE", "END", name, timeout_s=TIMEOUT_S)
-    if as_json:
-        print_json({"backup": backup.name, "records": records, "missing": backup.missing})
-    else:
-        click.echo(f"restored {records:,} records of backup {backup.name}; each node's hash tree equals the backup's")
+    print_result(
+        as_json,
+        {"backup": backup.name, "records": records, "missing": backup.missing},
+        f"restored {records:,} records of backup {backup.name}; each node's hash tree equals the backup's",
+    )
 
 
 def _verified(directory: Path, partial: bool) -> Backup:

@@ -174,3 +174,17 @@ def _append(parts: list[bytes], value: Value, protocol: int) -> None:
 
 def _bytes_of(element: str | bytes) -> bytes:
     return element.encode() if isinstance(element, str) else element
+
+
+def json_value(reply: object) -> object:
+    """A reply as JSON has it. Bytes that are no text become {"base64": …} once `msgspec` encodes them."""
+    if isinstance(reply, bytes):
+        try:
+            return reply.decode()
+        except UnicodeDecodeError:
+            return {"base64": reply}
+    if isinstance(reply, list):
+        return [json_value(item) for item in reply]
+    if isinstance(reply, dict):
+        return {key.decode() if isinstance(key, bytes) else key: json_value(item) for key, item in reply.items()}
+    return reply

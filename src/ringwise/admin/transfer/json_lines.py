@@ -11,7 +11,6 @@ from typing import Annotated, Any, Literal, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from ringwise.admin.node_client import json_value
 from ringwise.admin.transfer import streams
 from ringwise.admin.transfer.entry import (
     PAGE_KEYS,
@@ -30,6 +29,7 @@ from ringwise.core.cluster.bucket_rules import is_name
 from ringwise.core.cluster.document import NUMBERED_BUCKETS
 from ringwise.core.data.hyperloglog import as_redis_dense
 from ringwise.runtime.text_files import NoText
+from ringwise.wire.replies import json_value
 
 FORMAT = 1
 BEGIN = b'{"export":"begin","format":%d}\n' % FORMAT

@@ -13,6 +13,7 @@ from ringwise.server.http.operations import Operations
 from ringwise.server.http.page import headers_of
 from ringwise.server.http.parse import checked_key, text_of
 from ringwise.server.http.routes import Route
+from ringwise.wire.replies import json_value
 
 # Returns the state of the whole cluster as JSON, given the viewer's password; raises Refusal.
 Overview: TypeAlias = Callable[[str | None], Awaitable[bytes]]
@@ -55,16 +56,4 @@ async def key(operations: Operations, request: Request) -> Answer:
     operations = operations.for_request(text_of(request, "bucket", ""))
     node = operations.node
     explanation = await operations.explain(checked_key(request.query.get("key", b""), node.config))
-    return json_answer(_as_json(explanation_reply(explanation, node.topology, node.now.wall_ms, node.bucket.number)))
-
-
-def _as_json(reply: object) -> object:
-    """Bytes that are no text become {"base64": …}, as in the output of `ringwise explain --json`."""
-    if isinstance(reply, dict):
-        return {name: _as_json(item) for name, item in reply.items()}
-    if isinstance(reply, list):
-        return list(map(_as_json, reply))
-    try:
-        return reply.decode() if isinstance(reply, bytes) else reply
-    except UnicodeDecodeError:
-        return {"base64": reply}
+    return json_answer(json_value(explanation_reply(explanation, node.topology, node.now.wall_ms, node.bucket.number)))
