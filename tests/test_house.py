@@ -152,6 +152,14 @@ def test_one_class_is_called_step() -> None:
     assert sum(len(re.findall(r"(?m)^class Step\b", file.read_text())) for file in SOURCE.rglob("*.py")) == 1
 
 
+def test_two_exceptions_steer_and_all_others_are_errors() -> None:
+    """A private exception could only steer. The simulator's `Crash` is the end of a process."""
+    texts = [file.read_text() for file in SOURCE.rglob("*.py")]
+    uncaught = {name for text in texts for name in re.findall(r"(?m)^class (\w+)\(BaseException\)", text)}
+    assert uncaught == {"Later", "NeedsMore", "Crash"}
+    assert not [name for text in texts for name in re.findall(r"(?m)^class (_\w+)\(Exception\)", text)]
+
+
 def test_only_the_command_line_knows_options_and_tables() -> None:
     for file in sorted((SOURCE / "admin").rglob("*.py")):
         assert not {name.split(".")[0] for name in imports(file)} & {"argparse", "click", "rich"}, file

@@ -32,7 +32,7 @@ class NeedsMore(BaseException):
 
 
 class NoStep(Refused):
-    """These commands cannot be one step."""
+    """These commands cannot be one step. It is also how an owner tells `NeedsMore` to the node of the client."""
 
     code = "CROSSSLOT"
 

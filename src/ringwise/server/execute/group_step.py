@@ -17,7 +17,7 @@ from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, Refused, ScriptNeedsMajority
 from ringwise.core.events.publisher import Announcement
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.group import Drafts, NeedsMore, NoStep, WideStep
+from ringwise.core.operations.group import Drafts, NeedsMore, WideStep
 from ringwise.core.operations.table import COMMANDS, Arguments, Step
 from ringwise.core.slices import pause
 from ringwise.server.commands.key_events import announce, announce_misses
@@ -229,7 +229,7 @@ class GroupStep(WideStep):
                 later.append(view.later)
                 room -= len(replies[-1]) + (sum(map(len, chain.from_iterable(view.later))) if view.later else 0)
                 if room < 0:
-                    raise NoStep(TooLong.text) if task.is_optional and len(task.lines) == 1 else TooLong()
+                    raise NeedsMore(b"") if task.is_optional and len(task.lines) == 1 else TooLong()
         if view.script_has_written and not task.scripts_may_write:
             raise ScriptNeedsMajority(drafts.bucket.label)
         if view.is_conditional and drafts.bucket.rules.conditions == "agreed" and not drafts.in_register:

@@ -42,10 +42,7 @@ _MINUS_ZERO = re.compile(rb"-0(?![^\s,\]}])")  # msgspec makes 0 of it
 _FLOAT32 = struct.Struct(">f")
 _FLOAT32_MAX = 3.4028234663852886e38
 _WHOLE_MSGPACK = msgpack.Decoder(Raw)  # makes no list for a length that the text only claims
-
-
-class _Differs(Exception):
-    """Redis would make something else of the text."""
+_DIFFERS = "Redis would make something else of the text"
 
 
 class Values:
@@ -99,15 +96,15 @@ class Values:
 
 def _decode_json(text: bytes) -> object:
     if len(text) > JSON_BYTES_MAX or _MINUS_ZERO.search(text):
-        raise _Differs
+        raise ValueError(_DIFFERS)
     if 3 * len(text) > JSON_COMMAS_MAX and text.count(b",") + 3 * sum(map(text.count, b"[{")) > JSON_COMMAS_MAX:
-        raise _Differs
+        raise ValueError(_DIFFERS)
     return json.decode(text)
 
 
 def _decode_msgpack(text: bytes) -> object:
     if len(text) > MSGPACK_BYTES_MAX:
-        raise _Differs
+        raise ValueError(_DIFFERS)
     return msgpack.decode(_WHOLE_MSGPACK.decode(text))
 
 
@@ -116,14 +113,14 @@ def _first_by_msgspec(
 ) -> Iterator[Tokens]:
     try:
         yield from _flattened(decode(text), depth_max, len(text))
-    # ValueError: no UTF-8. TypeError: a map as a key. OverflowError: a date
-    except (_Differs, DecodeError, RecursionError, ValueError, TypeError, OverflowError):
+    # ValueError: also no UTF-8. TypeError: a map as a key. OverflowError: a date
+    except (DecodeError, RecursionError, ValueError, TypeError, OverflowError):
         yield AGAIN
         yield from exact
 
 
 def _flattened(value: object, depth_max: int, size: int) -> Iterator[Tokens]:
-    """Raises _Differs. HOT"""
+    """Raises ValueError. HOT"""
     batch: list[bytes | float | None] = []
     add = batch.append
     stack: list[Iterator[object]] = [iter((value,))]
@@ -141,7 +138,7 @@ def _flattened(value: object, depth_max: int, size: int) -> Iterator[Tokens]:
             elif each is None:
                 batch += NULL
             elif len(stack) > depth_max:
-                raise _Differs
+                raise ValueError(_DIFFERS)
             elif type(each) is list:
                 batch += ARRAY
                 stack.append(iter(each))
@@ -151,7 +148,7 @@ def _flattened(value: object, depth_max: int, size: int) -> Iterator[Tokens]:
                 stack.append(chain.from_iterable(each.items()))
                 break
             else:
-                raise _Differs
+                raise ValueError(_DIFFERS)
         else:
             stack.pop()
             batch += END if stack else (*OFFSET, size)
