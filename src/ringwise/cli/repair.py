@@ -64,13 +64,13 @@ def _is_complete(status: dict[str, Any], before: dict[str, Any]) -> bool:
     """Says on stderr what the round has left out."""
     if "left_out" in status:
         lines = [f"{counted(each['slots'], 'slot')} with {each['peer']}: {each['text']}" for each in status["left_out"]]
-    else:  # T6
+    else:
+        from ringwise.core.previous_release import left_out_by_repair  # it loads most of a node
+
         click.echo(
             "warning: this node runs an earlier version, which may leave out slots and peers unnoticed", err=True
         )
-        lines = [f"{counted(status['unanswered'], 'peer')} that did not answer; try again"] * bool(status["unanswered"])
-        if (ready := min(before["ready"], status["ready"])) < SLOTS:
-            lines.append(f"{counted(SLOTS - ready, 'slot')} without a Merkle tree; try again later")
+        lines = left_out_by_repair(status, before, counted)
     for line in lines:
         click.echo(f"left out: {line}", err=True)
     return not lines

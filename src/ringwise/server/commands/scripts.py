@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from ringwise.core.peers.scripts import digest_of
+from ringwise.core.previous_release import WatchedCalls, script_limit_ms
 from ringwise.server.connection.clients import Client
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call
@@ -17,14 +18,11 @@ from ringwise.server.node_interface import Node, document_of
 from ringwise.server.scripting.calls import ScriptCalls
 from ringwise.server.scripting.lua.interpreter import ScriptLimit, interpreter
 from ringwise.server.scripting.lua.shebang import flags_of
-from ringwise.server.scripting.previous_release import WatchedCalls
 from ringwise.server.scripting.start import DIGEST_BYTES, ScriptFunction
 from ringwise.wire.replies import Encoded, Value
 from ringwise.wire.resp import Request
 
 NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL."
-# T6: release 0.3.0 renews no reservation, so beside it a script has to end within one.
-UNRENEWED_MS, UNRENEWED_MS_MAX = 500, 750
 
 
 def _eval(view: GroupView, text: bytes, key_count: int, *arguments: bytes, read_only: bool = False) -> Value:
@@ -50,11 +48,12 @@ def run_script(
         if is_read_only and b"no-writes" not in flags:
             raise CommandError("ERR Can not execute a script with write flag using *_ro command.")
         is_read_only = b"no-writes" in flags
-    if (limit_ms := node.config.script_ms_max) > UNRENEWED_MS_MAX and not node.topology.is_upgraded:
-        limit_ms = UNRENEWED_MS
     lua, mark = interpreter(), view.begin_script()
     calls, seed = ScriptCalls(view, not is_read_only, lua.hold), node.rng.getrandbits(31)
-    watched = None if node.topology.is_upgraded or is_read_only else WatchedCalls(view, calls.run)
+    limit_ms, watched = node.config.script_ms_max, None
+    if not node.topology.is_upgraded:
+        limit_ms = script_limit_ms(limit_ms)
+        watched = None if is_read_only else WatchedCalls(view.drafts, view.table.find, calls.run)
     run = (watched or calls).run
     try:
         reply = lua.run(text, arguments, key_count, run, protocol, seed, node.slices.check, function, limit_ms)
@@ -64,7 +63,7 @@ def run_script(
     finally:
         view.arguments, view.protocol = line, protocol
     view.script_has_written |= calls.has_written
-    if watched is not None and view.bucket.rules.conditions == "agreed":
+    if watched is not None:
         view.is_conditional |= watched.is_conditional
     return Encoded(reply)
 
