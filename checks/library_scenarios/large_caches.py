@@ -1,5 +1,7 @@
 """Caches whose keys are long, and whose values are large."""
 
+from threading import Event
+
 from racing import together
 
 PATH = "/search/" + "word-" * 200
@@ -60,3 +62,32 @@ def beaker(urls):
     made = together(lambda cache: cache.get(PATH + "?new", createfunc=lambda: PAGE), caches)
     caches[1].clear()
     return {"right": pages.count(PAGE), "made": made.count(PAGE), "left": sum(PATH in cache for cache in caches)}
+
+
+def launchdarkly(urls):
+    """Its feature store replaces all flags in one MULTI. The clients of the other nodes read them meanwhile."""
+    from ldclient.feature_store import CacheConfig
+    from ldclient.integrations import Redis
+    from ldclient.versioned_data_kind import FEATURES, SEGMENTS
+
+    stores = [Redis.new_feature_store(url, caching=CacheConfig.disabled()) for url in urls[:3]]
+    names, is_done = [f"flag{number}" for number in range(260)], Event()
+
+    def update(version):
+        flags = {name: {"key": name, "version": version, "on": False, "variations": [True, False]} for name in names}
+        stores[0].init({FEATURES: flags, SEGMENTS: {}})
+
+    def work(store):
+        seen = set()  # how many flags, of how many versions, and whether one was found alone
+        try:
+            for version in range(2, 21) if store is stores[0] else ():
+                update(version)
+            while store is not stores[0] and not is_done.is_set():
+                versions = [flag["version"] for flag in store.all(FEATURES).values()]
+                seen.add((len(versions), len(set(versions)), store.get(FEATURES, names[-1]) is not None))
+        finally:
+            is_done.set()
+        return sorted(seen)
+
+    update(1)
+    return {"seen": together(work, stores), "last version": stores[2].get(FEATURES, names[0])["version"]}

@@ -55,8 +55,9 @@ const scenarios = {
     for (const queue of queues) queue.process(() => (worked++, held));
     while (!errors.length && (worked < queues.length || (await queues[1].getDelayedCount()))) await sleep(200);
     const { waiting, active, delayed } = await queues[2].getJobCounts();
+    const workers = await Promise.all(queues.map(async (queue) => (await queue.getWorkers()).length));
     await Promise.all(queues.map((queue) => queue.close(true)));
-    return { waiting, active, delayed, errors };
+    return { waiting, active, delayed, workers, errors };
   },
 
   async "connect-redis"(clients) {
