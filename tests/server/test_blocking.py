@@ -7,6 +7,7 @@ from tests.server.fake import Connection
 from tests.server.racing import Racing, encoded, says
 
 from ringwise.core.coordinator.updates.awaited_keys import TELL_MS
+from ringwise.server.execute.shapes import PlanFunction
 
 
 def blocked(cluster, node, line):
@@ -203,3 +204,12 @@ def test_very_many_elements_are_pushed_in_parts_through_a_node_without_a_copy():
     client = cluster.client(stranger)
     assert client("RPUSH k " + " ".join(map(str, range(2100)))) == 2100
     assert client("LRANGE k 1999 2000") == ["1999", "2000"]
+
+
+def test_the_tries_of_a_blocked_command_are_no_part_of_a_transaction(monkeypatch):
+    seen, begin = set(), PlanFunction._begin
+    monkeypatch.setattr(
+        PlanFunction, "_begin", lambda self, view, values: seen.add(view.call.is_queued) or begin(self, view, values)
+    )
+    assert Racing().client()("BLMPOP 0.01 2 a b LEFT") is None
+    assert seen == {False}
