@@ -6,6 +6,7 @@ import cProfile
 import json
 import random
 import time
+from unittest.mock import patch
 
 import pytest
 from tests.core.forms import ALWAYS, NEVER, opening
@@ -18,17 +19,24 @@ from tests.server.racing import Racing, says
 from tests.server.redis_client import Client
 from tests.server.stream_commands import StreamCommands, are_alike
 
+from ringwise.core import slices
 from ringwise.core.coordinator.updates.awaited_keys import TELL_MS
 from ringwise.core.data import list_rows, versions
 from ringwise.core.data.collection_sync import changes_since
 from ringwise.core.data.deltas import combine_encoded
-from ringwise.server.commands import stream_parts, stream_reads, streams
+from ringwise.core.operations import long_change, stream_groups
+from ringwise.core.operations import streams as stream_operations
+from ringwise.core.slices import Slices
+from ringwise.server.commands import stream_reads, streams
 
 
 @pytest.fixture
 def small_parts(monkeypatch):
     monkeypatch.setattr(list_rows, "CHUNK_MAX", 4)
-    monkeypatch.setattr(stream_parts, "ENCODED_AT_ONCE", 3)
+    monkeypatch.setattr(slices, "PACED_AT_ONCE", 3)
+    monkeypatch.setattr(stream_groups, "CLAIMED_AT_ONCE", 2)
+    for module in (long_change, stream_operations):
+        monkeypatch.setattr(module, "AT_ONCE", 2)
     monkeypatch.setattr(stream_reads, "DELIVERED_AT_ONCE", 2)
     monkeypatch.setattr(streams, "TRIMMED_AT_ONCE", 3)
 
@@ -46,7 +54,11 @@ def test_the_same_replies_as_redis(redis, protocol, form):
             lines = commands.pipeline(may_block=False)
             data = b"".join(request(*line) for line in lines)
             node.now.wall_ms = time.time_ns() // 1_000_000
-            replies = split_replies(ours.send(data)), split_replies(theirs.send(data, len(lines)))
+            got = ours.send(data)
+            while ours.session.busy():
+                node.slices.tick()
+                got += ours.send(b"")
+            replies = split_replies(got), split_replies(theirs.send(data, len(lines)))
             for line, mine, other in zip(lines, *replies, strict=True):
                 assert mine == other or (line[0] in (b"XINFO", b"XPENDING") and are_alike(mine, other)), (line, lines)
     theirs.close()
@@ -241,6 +253,39 @@ def test_many_entries_go_in_parts_through_a_node_without_a_copy():
     client("; ".join(f"XADD k {id_} f v" for id_ in ids) + "; XGROUP CREATE k g 0")
     assert ids_in(client(READ)) == ids_in(client("XREADGROUP GROUP g c STREAMS k 0")) == ids
     assert (client("XTRIM k MAXLEN 1"), client("XLEN k")) == (10, 1)
+
+
+@pytest.mark.parametrize("level", ["quorum", "linearizable"])
+def test_work_on_a_whole_stream_pauses_and_has_the_same_result(level, request):
+    """On a linearizable key, too, and in a script, where a plan has only one part."""
+    commands = """XRANGE k - +; XREAD STREAMS k 0; XPENDING k g; XPENDING k g - + 1 other; XINFO CONSUMERS k g;
+        XINFO STREAM k FULL;
+        XREADGROUP GROUP g other COUNT 1 STREAMS k 0; XAUTOCLAIM k g other 99999 0; XGROUP DELCONSUMER k g c; XGROUP DESTROY k g;
+        XADD k MAXLEN 1 99 f v; COPY k {k}copy; STEP XTRIM k MAXLEN 1; STEP XREADGROUP GROUP h c STREAMS k >; STEP XRANGE k - +"""
+    fill = [
+        "DEL k {k}copy",
+        *(f"XADD k {at} f v" for at in range(1, 13)),
+        "XGROUP CREATE k g 0",
+        "XGROUP CREATE k h 0",
+        READ,
+    ]
+
+    def run(command):
+        client(";".join(f"RW.AT {level} {each}" for each in fill))
+        with patch.object(Slices, "run", autospec=True, side_effect=Slices.run) as in_slices:
+            reply = client(f"RW.AT {level} " + command.replace("STEP", "EVAL return(redis.call(unpack(ARGV))) 1 k"))
+        return (
+            in_slices.called,
+            reply if "XINFO" not in command else len(reply),
+            client("XINFO GROUPS k"),
+            client("XLEN k"),
+        )
+
+    client = Racing().client()
+    at_once = {each: run(each) for each in commands.split(";")}
+    request.getfixturevalue("small_parts")
+    for command, (was_long, *result) in at_once.items():
+        assert not was_long and run(command) == (True, *result), command
 
 
 @pytest.mark.parametrize("form", [NEVER, ALWAYS])

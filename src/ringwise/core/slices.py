@@ -10,12 +10,16 @@ It can do so at any depth, also under a Lua script, because it has a stack of it
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
-from typing import NamedTuple, TypeAlias
+from itertools import chain, islice
+from typing import NamedTuple, TypeAlias, TypeVar
+
+T = TypeVar("T")
 
 SLICE_MS = 20.0  # of each tick, for each of these: work that runs at once, work that begins, and work that goes on
 UNDER_WAY_MAX = 16  # each may have the memory of a script. Further work waits
+PACED_AT_ONCE = 1_000  # items that take a few microseconds each
 
 Work: TypeAlias = Callable[[], None]
 
@@ -31,6 +35,19 @@ def pause() -> None:
     if (wait := _pause.get()) is None:
         raise Later
     wait()
+
+
+def paced(items: Iterable[T], at_once: int = 0) -> Iterator[T]:
+    """The same items, with a `pause` after each PACED_AT_ONCE or so many."""
+    left, count = iter(items), at_once or PACED_AT_ONCE
+
+    def parts() -> Iterator[Iterable[T]]:
+        yield islice(left, count)
+        for first in left:
+            pause()
+            yield chain((first,), islice(left, count - 1))
+
+    return chain.from_iterable(parts())
 
 
 class _Job(NamedTuple):

@@ -14,6 +14,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate, chain, compress, repeat
 from operator import itemgetter
+from typing import ClassVar, Self
 
 from xxhash import xxh3_64_intdigest
 
@@ -22,7 +23,7 @@ from ringwise.core.data import versions
 from ringwise.core.data.counter import EXPIRY, has_expired
 from ringwise.core.data.indexed_collection import as_indexed
 from ringwise.core.data.list_rows import ListRows, Position, Row, locate, position_of, value_of
-from ringwise.core.data.or_map import LIST, Fields, entry_of
+from ringwise.core.data.or_map import LIST, Fields, Kind, entry_of
 from ringwise.core.data.or_set import MARK
 from ringwise.core.data.record import Sibling
 
@@ -47,6 +48,8 @@ class Elements:
     """The elements of one state of a list, from the left. It never changes."""
 
     __slots__ = ("_chunks", "_fields", "_others", "_several", "size")
+    kind: ClassVar[Kind] = LIST
+    name_in: ClassVar[itemgetter[slice] | None] = None  # of a value, if entries without flags may share their position
 
     def __init__(
         self,
@@ -58,6 +61,38 @@ class Elements:
     ) -> None:
         """Without `fields`, the `others` versions of the key are empty marks, and expiries that have not passed."""
         self._chunks, self.size, self._several, self._others, self._fields = chunks, size, several, others, fields
+
+    @classmethod
+    def of(cls, record: bytes, wall_ms: int) -> Self | None:
+        """Empty if the key is absent; None if it is of another kind. HOT"""
+        others: Sequence[Sibling]
+        if (indexed := as_indexed(record)) is None:
+            siblings, role = sorted(records.unpack(record).siblings, key=value_of), cls.kind.entry
+            entries = [each for each in siblings if each.content_type == role and not each.flags]
+            if cls.name_in and len(set(map(cls.name_in, map(value_of, entries)))) < len(entries):
+                return cls._by_fields(record, wall_ms)
+            others = siblings[: len(siblings) - len(entries)]  # if one has a value, an entry may be here in its place
+            found = cls((entries,), len(entries), _NONE, others)
+        elif type(rows := indexed.rows) is ListRows and indexed.kind is cls.kind:
+            found = cls(rows.chunks, rows.size, rows.several, others := indexed.others)
+        else:
+            return cls._by_fields(record, wall_ms)
+        for each in others:
+            role = each.content_type
+            if each.value if role == MARK else role != EXPIRY or not found.size or has_expired(each.expiry_ms, wall_ms):
+                return cls._by_fields(record, wall_ms)
+        return found
+
+    @classmethod
+    def _by_fields(cls, record: bytes, wall_ms: int) -> Self | None:
+        """The same for any record."""
+        if not versions.allows_type(cls.kind.entry, record, wall_ms):
+            return None
+        fields = versions.fields_in(cls.kind, record, wall_ms)
+        rows = fields.by_name
+        if not isinstance(rows, ListRows):
+            rows = ListRows.of(sorted(rows.items(), key=itemgetter(0)))
+        return cls(rows.chunks, rows.size, rows.several, (), fields)
 
     def __len__(self) -> int:
         return self.size
@@ -130,34 +165,7 @@ class Elements:
         return [(MARK, b"")], replaced
 
 
-def elements(record: bytes, wall_ms: int) -> Elements | None:
-    """Empty if the key is absent; None if it is no list. HOT"""
-    others: Sequence[Sibling]
-    if (indexed := as_indexed(record)) is None:
-        siblings = sorted(records.unpack(record).siblings, key=value_of)
-        entries = [each for each in siblings if each.content_type == ENTRY and not each.flags]
-        others = siblings[: len(siblings) - len(entries)]  # if one has a value, an entry may be here in its place
-        found = Elements((entries,), len(entries), _NONE, others)
-    elif type(rows := indexed.rows) is ListRows and indexed.kind is LIST:
-        found = Elements(rows.chunks, rows.size, rows.several, others := indexed.others)
-    else:
-        return _by_fields(record, wall_ms)
-    for each in others:
-        role = each.content_type
-        if each.value if role == MARK else role != EXPIRY or not found.size or has_expired(each.expiry_ms, wall_ms):
-            return _by_fields(record, wall_ms)
-    return found
-
-
-def _by_fields(record: bytes, wall_ms: int) -> Elements | None:
-    """The same for any record."""
-    if not versions.allows_type(ENTRY, record, wall_ms):
-        return None
-    fields = versions.fields_in(LIST, record, wall_ms)
-    rows = fields.by_name
-    if not isinstance(rows, ListRows):
-        rows = ListRows.of(sorted(rows.items(), key=itemgetter(0)))
-    return Elements(rows.chunks, rows.size, rows.several, (), fields)
+elements = Elements.of
 
 
 def element_of(entry: Sibling) -> bytes:

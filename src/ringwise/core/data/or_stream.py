@@ -11,7 +11,7 @@ has another epoch than its cursor.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 from operator import itemgetter
 
@@ -19,14 +19,10 @@ from xxhash import xxh3_64_digest
 
 from ringwise.core.data import record as records
 from ringwise.core.data import stream_rows as rows
-from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Progress
-from ringwise.core.data.counter import EXPIRY, has_expired
-from ringwise.core.data.indexed_collection import as_indexed
-from ringwise.core.data.list_rows import ListRows, Position, Row, value_of
+from ringwise.core.data.list_rows import Row, value_of
 from ringwise.core.data.or_list import Elements
 from ringwise.core.data.or_map import STREAM
-from ringwise.core.data.or_set import MARK
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.stream_rows import (
     BEYOND,
@@ -42,11 +38,10 @@ from ringwise.core.data.stream_rows import (
     Head,
     Id,
 )
+from ringwise.core.slices import paced
 
 ROW = STREAM.entry
 _AFTER, _FOR_GROUP = ROW + "$", ROW + ">"  # begin what a blocked command waits for
-_NONE: Mapping[Position, Row] = {}
-_name_in = itemgetter(NAME)
 
 
 def _last_value(chunk: Sequence[Sibling]) -> bytes:
@@ -54,9 +49,13 @@ def _last_value(chunk: Sequence[Sibling]) -> bytes:
 
 
 class Stream(Elements):
-    """One state of a stream. Its elements are all its rows, so it has none only if the key is absent."""
+    """One state of a stream. Its elements are all its rows, so it has none only if the key is absent.
+
+    `consumers`, `pending` and `page` pause if they are long (B6).
+    """
 
     __slots__ = ()
+    kind, name_in = STREAM, itemgetter(NAME)
 
     def _locate(self, start: bytes) -> tuple[int, int]:
         """The chunk, and the place in it, of the first row whose value is not before these bytes."""
@@ -148,13 +147,14 @@ class Stream(Elements):
 
     def consumers(self, group: bytes) -> list[Consumer]:
         section = rows.section_of(rows.CONSUMERS, group)
-        return sorted(map(rows.consumer_in, map(value_of, self.rows(section, section))), key=lambda each: each.name)
+        found = paced(self.rows(section, section))
+        return sorted(map(rows.consumer_in, map(value_of, found)), key=lambda each: each.name)
 
     def pending(
         self, group: bytes, low: Id = LEAST_ID, high: Id = GREATEST_ID, consumer: bytes | None = None
     ) -> Iterator[Sibling]:
         section = rows.section_of(rows.PENDING, group)
-        found, at = self.rows(section + low, section + high), rows.CONSUMER_AT
+        found, at = paced(self.rows(section + low, section + high)), rows.CONSUMER_AT
         return found if consumer is None else (each for each in found if each.value[at:] == consumer)
 
     def is_caught_up(self, group: Group) -> bool:
@@ -182,42 +182,13 @@ def _left_out(entries: Iterable[Sibling], last: Id, seen: Progress) -> Iterator[
 
 def page(entries: Iterator[Sibling], count: int) -> list[Sibling]:
     """The first entries; all if `count` is 0. It never ends between twins, because the next page begins behind their id."""
-    found = list(islice(entries, count or None))
+    found = list(paced(islice(entries, count or None)))
     while count and found and (twin := next(entries, None)) and twin.value[ENTRY_ID] == found[-1].value[ENTRY_ID]:
         found.append(twin)
     return found
 
 
-def stream_in(record: bytes, wall_ms: int) -> Stream | None:
-    """Without rows if the key is absent; None if it is no stream. HOT"""
-    others: Sequence[Sibling]
-    if (indexed := as_indexed(record)) is None:
-        siblings = records.unpack(record).siblings
-        own = sorted([each for each in siblings if each.content_type == ROW], key=value_of)
-        others = [each for each in siblings if each.content_type != ROW] if len(own) < len(siblings) else ()
-        if len(set(map(_name_in, map(value_of, own)))) < len(own):
-            return _by_fields(record, wall_ms)
-        found = Stream((own,), len(own), _NONE, others)
-    elif indexed.kind is STREAM and type(index := indexed.rows) is ListRows:
-        found = Stream(index.chunks, index.size, index.several, others := indexed.others)
-    else:
-        return _by_fields(record, wall_ms)
-    for each in others:
-        role = each.content_type
-        if each.value if role == MARK else role != EXPIRY or not found.size or has_expired(each.expiry_ms, wall_ms):
-            return _by_fields(record, wall_ms)
-    return found
-
-
-def _by_fields(record: bytes, wall_ms: int) -> Stream | None:
-    """The same for any record."""
-    if not versions.allows_type(ROW, record, wall_ms):
-        return None
-    fields = versions.fields_in(STREAM, record, wall_ms)
-    index = fields.by_name
-    if not isinstance(index, ListRows):
-        index = ListRows.of(sorted(index.items(), key=itemgetter(0)))
-    return Stream(index.chunks, index.size, index.several, (), fields)
+stream_in = Stream.of
 
 
 # -- what blocked commands wait for (R14), as text

@@ -26,10 +26,12 @@ from ringwise.core.data.stream_rows import (
     section_of,
 )
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.streams import cursor_at, stream_of, write
+from ringwise.core.operations.streams import cursor_at, remove, stream_of, write
+from ringwise.core.slices import paced
 
 NEW = GREATEST_ID  # XREADGROUP with `>`
 TRIES_PER_CLAIM = 10  # XAUTOCLAIM looks at so many pending entries for each that it may claim
+CLAIMED_AT_ONCE = 250  # tries: a few milliseconds
 SEEN_STEP_MS = 50  # a read that finds nothing is noted only so often, because its write may wake it again (R14)
 
 Delivered: TypeAlias = list[bytes]  # the values of entries; one that was deleted ends behind its id
@@ -119,7 +121,7 @@ class _Visit:
 
 def _rows_of(stream: Stream, group: bytes) -> list[Sibling]:
     sections = [section_of(section, group) for section in (rows.CONSUMERS, rows.GROUPS, PENDING)]
-    return [row for section in sections for row in stream.rows(section, section)]
+    return [row for section in sections for row in paced(stream.rows(section, section))]
 
 
 def group_set(draft: Draft, bytes_max: int, stream: Stream, name: bytes, last: Id, read: int) -> None:
@@ -132,7 +134,7 @@ def group_set(draft: Draft, bytes_max: int, stream: Stream, name: bytes, last: I
 
 
 def group_destroy(draft: Draft, stream: Stream, name: bytes) -> None:
-    write(draft, stream, (), _rows_of(stream, name))
+    remove(draft, stream, _rows_of(stream, name))
 
 
 def consumer_create(draft: Draft, bytes_max: int, stream: Stream, group: Group, name: bytes) -> bool:
@@ -146,7 +148,7 @@ def consumer_delete(draft: Draft, stream: Stream, group: Group, name: bytes) -> 
     if (row := stream.row(rows.consumer_name(group.name, name))) is None:
         return None
     pending = list(stream.pending(group.name, consumer=name))
-    write(draft, stream, (), [row, *pending])
+    remove(draft, stream, [row, *pending])
     return len(pending)
 
 
@@ -189,8 +191,8 @@ def _deliver_again(visit: _Visit, after: Id, count: int) -> Delivered:
 
 def group_acknowledge(draft: Draft, stream: Stream, group: bytes, ids: Iterable[Id]) -> int:
     section = section_of(PENDING, group)
-    if found := [row for id_ in dict.fromkeys(ids) if (row := stream.row(section + id_))]:
-        write(draft, stream, (), found)
+    found = [row for id_ in dict.fromkeys(ids) if (row := stream.row(section + id_))]
+    remove(draft, stream, found)
     return len(found)
 
 
@@ -225,7 +227,7 @@ def group_claim(
     visit = _Visit(draft, stream, group, claim.consumer)
     if claim.last > group.last:
         visit.advance(claim.last, group.read)
-    claimed = [value for id_ in ids for value in _claim(visit, claim, id_) or ()]
+    claimed = [value for id_ in paced(ids, CLAIMED_AT_ONCE) for value in _claim(visit, claim, id_) or ()]
     visit.end(bytes_max)
     return claimed
 
@@ -237,7 +239,7 @@ def group_claim_idle(
     visit, deleted = _Visit(draft, stream, group, claim.consumer), []
     claimed: Delivered = []
     ids = (row.value[rows.PENDING_ID] for row in stream.pending(group.name, start))
-    for id_ in islice(ids, count * TRIES_PER_CLAIM):
+    for id_ in paced(islice(ids, count * TRIES_PER_CLAIM), CLAIMED_AT_ONCE):
         if (found := _claim(visit, claim, id_)) is None:
             deleted.append(id_)
         claimed += found or ()

@@ -15,7 +15,9 @@ from ringwise.core.data.record import Sibling, size_of
 from ringwise.core.data.stream_rows import BEYOND, ENTRIES, ENTRY_ID, GREATEST_ID, PART_MAX, Head, Id, make_id
 from ringwise.core.errors import CollectionTooLarge, Refused, WrongType
 from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.long_change import AT_ONCE, in_parts
 from ringwise.core.operations.maps import replace_all
+from ringwise.core.slices import pause
 
 ROW_BYTES = 40  # of the record for each row, beside its value
 BLOCK = 100  # entries that an approximate trim removes together, as Redis does by default
@@ -44,6 +46,14 @@ def write(
     new = [(ROW, value) for value in added]
     marks, replaced = stream.change(bool(new), list(filter(None, removed)))
     draft.write_each(marks + new, replaced, bytes_max, STREAM.noun)
+
+
+def remove(draft: Draft, stream: Stream, removed: Sequence[Sibling]) -> None:
+    """Any number of rows."""
+    if len(removed) > AT_ONCE:
+        in_parts(draft, removed, lambda part: write(draft, stream_of(draft), (), part))
+    elif removed:
+        write(draft, stream, (), removed)
 
 
 class _Ends:
@@ -116,6 +126,8 @@ def stream_add(
     value = b"".join((ENTRIES, id_, ends.tag, payload))
     size = ends.size + len(value) + ROW_BYTES
     if count := ends.excess(trim, (value,)) if trim else 0:
+        if count > AT_ONCE:
+            pause()
         oldest = ends.oldest(count)
         gone = [each.value for each in oldest] + [*ends.new, value][: count - len(oldest)]
         size -= sum(map(len, gone)) + ROW_BYTES * count
@@ -123,10 +135,21 @@ def stream_add(
         raise CollectionTooLarge(size, bytes_max, STREAM.noun)
     ends.new.append(value)
     ends.last, ends.added, ends.number, ends.size = id_, min(ends.added + 1, rows.COUNT_MAX), ends.number + 1, size
-    if count:
-        ends.remove(count, oldest)
     draft.sum = ends
+    if count > AT_ONCE:
+        _remove_oldest(draft, count)
+    elif count:
+        ends.remove(count, oldest)
     return id_, count
+
+
+def _remove_oldest(draft: Draft, count: int) -> None:
+    if count > AT_ONCE:
+        in_parts(draft, range(count), lambda part: _remove_oldest(draft, len(part)))
+    else:
+        ends = _Ends(draft)
+        ends.remove(count, ends.oldest(count))
+        ends.write(draft)
 
 
 def stream_trim(draft: Draft, most: int, length: int, below: bytes, block: int, limit: int) -> tuple[int, bytes]:
@@ -135,14 +158,14 @@ def stream_trim(draft: Draft, most: int, length: int, below: bytes, block: int, 
     if not (count := ends.excess(Trim(length, below, block, limit))):
         return 0, b""
     rest = ends.stored.entry(ends.start + count - 1).value[ENTRY_ID.start : rows.NAME.stop] + BEYOND
-    oldest = ends.oldest(min(count, most))
-    ends.remove(len(oldest), oldest)
-    ends.write(draft)
-    return len(oldest), rest if count > most else b""
+    _remove_oldest(draft, min(count, most))
+    return min(count, most), rest if count > most else b""
 
 
-def stream_delete(draft: Draft, stream: Stream, ids: Iterable[Id]) -> int:
+def stream_delete(draft: Draft, stream: Stream, ids: Sequence[Id]) -> int:
     """Returns how many of the ids there were."""
+    if len(ids) > AT_ONCE:
+        return in_parts(draft, ids, lambda part: stream_delete(draft, stream_of(draft), part))
     found = {id_: twins for id_ in ids if (twins := list(stream.between_ids(id_, id_)))}
     if found:
         head = stream.head()
@@ -175,7 +198,14 @@ def copied_rows(stream: Stream) -> list[bytes]:
 
 def stream_store(draft: Draft, bytes_max: int, values: Sequence[bytes]) -> None:
     """Replaces everything that is known by this stream."""
-    replace_all(draft, STREAM, bytes_max, [(ROW, value) for value in values if not value.startswith(rows.GROUPS)])
+
+    def begin(part: Sequence[bytes]) -> None:
+        replace_all(draft, STREAM, bytes_max, [(ROW, value) for value in part])
+
+    if len(others := [value for value in values if not value.startswith(rows.GROUPS)]) > AT_ONCE:
+        in_parts(draft, others, lambda part: write(draft, stream_of(draft), part, (), bytes_max), begin)
+    else:
+        begin(others)
     _put_groups(draft, bytes_max, values)
 
 

@@ -87,7 +87,7 @@ class _HelloOptions(Options):
     auth: Annotated[tuple[bytes, bytes], lambda _call, word: word] = NO_LOGIN
 
     @staticmethod
-    def refusal(word: bytes) -> str:
+    def refusal(_view: object, word: bytes) -> str:
         return f"ERR Syntax error in HELLO option '{printable(word)}'"
 
 

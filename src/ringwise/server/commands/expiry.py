@@ -28,7 +28,7 @@ class _ExpireOptions(Options):
     conditions: Annotated[int, AnyOf(NX=NX, XX=XX, GT=GT, LT=LT)] = 0
 
     @staticmethod
-    def refusal(word: bytes) -> str:
+    def refusal(_view: object, word: bytes) -> str:
         return f"ERR Unsupported option {word.decode('utf-8', 'replace')}"
 
 

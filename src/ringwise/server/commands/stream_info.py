@@ -2,38 +2,40 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from operator import itemgetter
+from typing import Annotated, NamedTuple
 
 from ringwise.core.data import stream_rows as rows
 from ringwise.core.data.list_rows import value_of
 from ringwise.core.data.or_stream import Stream, page
 from ringwise.core.data.record import Sibling
-from ringwise.core.data.stream_rows import UNKNOWN, Group, Pending, section_of, text_of
+from ringwise.core.data.stream_rows import UNKNOWN, Group, Id, Pending, section_of, text_of
 from ringwise.core.operations.stream_groups import Counts
 from ringwise.core.operations.streams import BLOCK
+from ringwise.core.slices import paced
 from ringwise.server.commands.stream_parts import (
-    ENCODED_AT_ONCE,
+    array_of,
     end_in,
     entries_reply,
     entry_reply,
     existing,
     group_of,
+    long_read,
     start_in,
     with_group,
     wrong_options,
 )
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import integer_of
-from ringwise.server.execute.parser import Key
-from ringwise.server.execute.plan import split
-from ringwise.server.execute.shapes import read
-from ringwise.server.execute.view import Ending, Plan, View
-from ringwise.wire.replies import NULL_ARRAY, Encoded, Value, encode
+from ringwise.server.execute.parser import Key, Late, Rest
+from ringwise.server.execute.view import View
+from ringwise.wire.replies import NULL_ARRAY, Value
 
 FULL_COUNT_DEFAULT = 10
+GROUPS_AT_ONCE = 50  # a few milliseconds
 _consumer_in = itemgetter(slice(rows.CONSUMER_AT, None))
 
 Described = dict[bytes | str, Value]
@@ -44,46 +46,53 @@ def _by_consumer(stream: Stream, group: bytes) -> Counter[bytes]:
     return Counter(map(_consumer_in, map(value_of, stream.pending(group))))
 
 
-@read
-def xpending(view: View, key: Key, name: bytes, *words: bytes) -> Ending:
-    if words:
-        return _pending_entries(view, key, name, words)
+class _Wanted(NamedTuple):
+    """Of the pending entries."""
+
+    idle_ms: int
+    most: int
+    low: Id
+    high: Id
+    consumer: bytes | None
+
+
+def _wanted(_view: View, words: list[bytes]) -> _Wanted | None:
+    """[[IDLE ms] start end count [consumer]]. Redis ignores up to two more words."""
+    if not words:
+        return None
+    if not 3 <= len(words) <= 6:
+        raise CommandError(SYNTAX)
+    idle_ms, words = (integer_of(words[1]), words[2:]) if words[0].upper() == b"IDLE" else (0, words)
+    if len(words) < 3:
+        raise CommandError(SYNTAX)
+    most, consumer = max(0, integer_of(words[2])), words[3] if words[3:] else None
+    return _Wanted(idle_ms, most, start_in(words[0]), end_in(words[1]), consumer)
+
+
+@long_read
+def xpending(view: View, key: Key, name: bytes, wanted: Annotated[_Wanted | None, Rest(_wanted)]) -> Value:
     stream, section = with_group(view, key, name)[0], section_of(rows.PENDING, name)
+    if wanted:
+        pending = map(Pending.of, map(value_of, stream.pending(name, wanted.low, wanted.high, wanted.consumer)))
+        found: Iterator[list[Value]] = (
+            [text_of(each.id), each.consumer, idle_ms, each.deliveries]
+            for each in pending
+            if (idle_ms := max(0, view.now_ms - each.delivered_ms)) >= wanted.idle_ms
+        )
+        return array_of(view, islice(found, wanted.most))
     if not (counts := _by_consumer(stream, name)):
         return [0, None, None, NULL_ARRAY[view.protocol]]
     ends = [
         text_of(next(stream.rows(section, section, backwards)).value[rows.PENDING_ID]) for backwards in (False, True)
     ]
-    return [counts.total(), *ends, [[consumer, b"%d" % count] for consumer, count in sorted(counts.items())]]
+    return [counts.total(), *ends, array_of(view, ([each, b"%d" % counts[each]] for each in sorted(counts)))]
 
 
-def _pending_entries(view: View, key: bytes, name: bytes, words: Sequence[bytes]) -> Plan[Value]:
-    idle_ms, now_ms = 0, view.now_ms
-    if not 3 <= len(words) <= 6:
-        raise CommandError(SYNTAX)
-    if words[0].upper() == b"IDLE":
-        idle_ms, words = integer_of(words[1]), words[2:]
-        if len(words) < 3:
-            raise CommandError(SYNTAX)
-    count, low, high = max(0, integer_of(words[2])), start_in(words[0]), end_in(words[1])
-    pending = with_group(view, key, name)[0].pending(name, low, high, words[3] if words[3:] else None)
-    if idle_ms > 0:
-        pending = (row for row in pending if now_ms - Pending.of(row.value).delivered_ms >= idle_ms)
-    found = list(map(value_of, islice(pending, count)))
-    pieces = [b"*%d\r\n" % len(found)]
-    for part in split(view, len(found), ENCODED_AT_ONCE):
-        if part.start:
-            yield from view.pause()
-        for id_, consumer, delivered_ms, deliveries in map(Pending.of, found[part.start : part.stop]):
-            pieces.append(encode([text_of(id_), consumer, max(0, now_ms - delivered_ms), deliveries], view.protocol))
-    return Encoded(b"".join(pieces))
-
-
-@read
+@long_read
 def consumers(view: View, _name: bytes, key: Key, group: bytes) -> Value:
     stream, now_ms = existing(view, key), view.now_ms
     counts = _by_consumer(stream, group_of(stream, key, group).name)
-    return [
+    described: Iterator[Described] = (
         {
             "name": each.name,
             "pending": counts[each.name],
@@ -91,7 +100,8 @@ def consumers(view: View, _name: bytes, key: Key, group: bytes) -> Value:
             "inactive": UNKNOWN if each.active_ms == UNKNOWN else max(0, now_ms - each.active_ms),
         }
         for each in stream.consumers(group)
-    ]
+    )
+    return array_of(view, described)
 
 
 def _progress(stream: Stream, group: Group) -> Described:
@@ -103,25 +113,32 @@ def _progress(stream: Stream, group: Group) -> Described:
     }
 
 
-@read
+@long_read
 def groups(view: View, _name: bytes, key: Key) -> Value:
     stream = existing(view, key)
-    return [
+    described: Iterator[Described] = (
         {
             "name": each.name,
             "consumers": stream.count(section_of(rows.CONSUMERS, each.name)),
             "pending": stream.count(section_of(rows.PENDING, each.name)),
             **_progress(stream, each),
         }
-        for each in stream.groups()
-    ]
+        for each in paced(stream.groups(), GROUPS_AT_ONCE)
+    )
+    return array_of(view, described)
 
 
-@read
-def stream_info(view: View, _name: bytes, key: Key, *words: bytes) -> Plan[Value]:
-    stream = existing(view, key)
+def _full_count(view: View, words: list[bytes]) -> int | None:
+    """[FULL [COUNT n]]"""
     if [word.upper() for word in words[:2]] != [b"FULL", b"COUNT"][: len(words)] or len(words) not in (0, 1, 3):
-        raise wrong_options(view)
+        raise CommandError(wrong_options(view))
+    count = integer_of(words[2]) if words[2:] else -1
+    return None if not words else FULL_COUNT_DEFAULT if count < 0 else count
+
+
+@long_read
+def stream_info(view: View, _name: bytes, key: Key, full: Late[Annotated[int | None, Rest(_full_count)]]) -> Value:
+    stream, count = existing(view, key), full.get()
     head, length, first = Counts.of(stream)
     blocks = -(-length // BLOCK)  # there is no radix tree, but clients expect its figures
     described: Described = {
@@ -133,37 +150,37 @@ def stream_info(view: View, _name: bytes, key: Key, *words: bytes) -> Plan[Value
         "entries-added": head.added,
         "recorded-first-entry-id": text_of(first),
     }
-    if not words:
+    if count is None:
         ends = [next(stream.between_ids(backwards=backwards), None) for backwards in (False, True)]
         oldest, newest = [entry_reply(view, row.value) if row else None for row in ends]
         return {**described, "groups": stream.count(rows.GROUPS), "first-entry": oldest, "last-entry": newest}
-    count = FULL_COUNT_DEFAULT if len(words) == 1 or (count := integer_of(words[2])) < 0 else count
-    in_full: list[Value] = [_group_in_full(stream, each, count) for each in stream.groups()]
-    entries = yield from entries_reply(view, [each.value for each in page(stream.between_ids(), count)])
-    return {**described, "entries": entries, "groups": in_full}
+    in_full = (_group_in_full(view, stream, each, count) for each in paced(stream.groups(), GROUPS_AT_ONCE))
+    entries = entries_reply(view, map(value_of, page(stream.between_ids(), count)))
+    return {**described, "entries": entries, "groups": array_of(view, in_full)}
 
 
-def _group_in_full(stream: Stream, group: Group, count: int) -> Described:
-    def first(pending: Iterator[Sibling]) -> Iterator[Pending]:
-        return map(Pending.of, map(value_of, islice(pending, count or None)))
+def _group_in_full(view: View, stream: Stream, group: Group, count: int) -> Described:
+    def first(pending: Iterable[Sibling], start: int) -> Value:
+        found = map(Pending.of, map(value_of, islice(pending, count or None)))
+        return array_of(view, ([text_of(each.id), *each[start:]] for each in found))
 
-    counts = _by_consumer(stream, group.name)
+    pending: defaultdict[bytes, list[Sibling]] = defaultdict(list)
+    for row in stream.pending(group.name):
+        pending[_consumer_in(row.value)].append(row)
+    consumers: Iterator[Described] = (
+        {
+            "name": each.name,
+            "seen-time": each.seen_ms,
+            "active-time": each.active_ms,
+            "pel-count": len(pending[each.name]),
+            "pending": first(pending[each.name], 2),
+        }
+        for each in stream.consumers(group.name)
+    )
     return {
         "name": group.name,
         **_progress(stream, group),
-        "pel-count": counts.total(),
-        "pending": [[text_of(each.id), *each[1:]] for each in first(stream.pending(group.name))],
-        "consumers": [
-            {
-                "name": consumer.name,
-                "seen-time": consumer.seen_ms,
-                "active-time": consumer.active_ms,
-                "pel-count": counts[consumer.name],
-                "pending": [
-                    [text_of(each.id), *each[2:]]
-                    for each in first(islice(stream.pending(group.name, consumer=consumer.name), counts[consumer.name]))
-                ],
-            }
-            for consumer in stream.consumers(group.name)
-        ],
+        "pel-count": sum(map(len, pending.values())),
+        "pending": first(stream.pending(group.name), 1),
+        "consumers": array_of(view, consumers),
     }

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from ringwise.wire.resp import Request
 
-OPTION_WIDTHS = {b"BLOCK": 2, b"COUNT": 2, b"GROUP": 3}  # in words; the others have one
+_OPTION_WIDTHS = {b"BLOCK": 2, b"COUNT": 2, b"GROUP": 3}  # in words; the others have one
 
 
 def keys_in(line: Request) -> list[bytes]:
     at = 1
     while at < len(line) and (word := line[at].upper()) != b"STREAMS":
-        at += OPTION_WIDTHS.get(word, 1)
+        at += _OPTION_WIDTHS.get(word, 1)
     rest = line[at + 1 :]
     return [] if len(rest) % 2 else rest[: len(rest) // 2]

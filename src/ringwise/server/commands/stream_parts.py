@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable
+from functools import partial, wraps
 from typing import Annotated, TypeAlias
 
 import hiredis
@@ -22,15 +23,19 @@ from ringwise.core.data.stream_rows import (
     text_of,
     unpack_fields,
 )
+from ringwise.core.slices import paced
 from ringwise.server.errors import CommandError
-from ringwise.server.execute.plan import split
+from ringwise.server.execute.arguments import integer_of
+from ringwise.server.execute.function import Function
+from ringwise.server.execute.parser import Convert
+from ringwise.server.execute.plan import PlanView
+from ringwise.server.execute.shapes import read
 from ringwise.server.execute.view import Plan, View
-from ringwise.wire.replies import NULL_ARRAY, Encoded
+from ringwise.wire.replies import NULL_ARRAY, Encoded, Value, encode
 
 BAD_ID = "ERR Invalid stream ID specified as stream command argument"
 NO_KEY = "ERR no such key"
 NOT_UPGRADED = "ERR streams can be used once all members run release 0.4.0 or later; finish the upgrade"
-ENCODED_AT_ONCE = 1_000  # entries: a few milliseconds of the event loop
 
 _ID = re.compile(rb"\s*\+?(\d{1,100})(?:-\s*\+?(\d{1,100}))?")  # as C reads numbers
 _ENDS = {b"-": LEAST_ID, b"+": GREATEST_ID}
@@ -72,6 +77,18 @@ def end_in(text: bytes) -> Id:
 
 
 EntryId: TypeAlias = Annotated[bytes, lambda _view, text: id_in(text)]
+Count: TypeAlias = Annotated[int, lambda _view, text: max(0, integer_of(text))]
+
+
+def at_least(least: int, trouble: str) -> Convert:
+    """Unlike `integer`, it has this error only for numbers."""
+
+    def convert(_view: object, text: bytes) -> int:
+        if (number := integer_of(text)) < least:
+            raise CommandError(trouble)
+        return number
+
+    return convert
 
 
 def stream_of(view: View, key: bytes) -> Stream:
@@ -112,9 +129,9 @@ def group_of(stream: Stream, key: bytes, name: bytes) -> Group:
     return group
 
 
-def wrong_options(view: View) -> CommandError:
+def wrong_options(view: View) -> str:
     subcommand, name = shown(view.arguments[1][:128]), view.name.upper()
-    return CommandError(f"ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {name} HELP.")
+    return f"ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {name} HELP."
 
 
 def entry_reply(view: View, value: bytes) -> Encoded:
@@ -124,10 +141,21 @@ def entry_reply(view: View, value: bytes) -> Encoded:
     return Encoded(b"*2\r\n$%d\r\n%b\r\n%b" % (len(text), text, fields))
 
 
-def entries_reply(view: View, values: Sequence[bytes]) -> Plan[Encoded]:
-    pieces = [b"*%d\r\n" % len(values)]
-    for part in split(view, len(values), ENCODED_AT_ONCE):
-        if part.start:
-            yield from view.pause()
-        pieces += [entry_reply(view, value) for value in values[part.start : part.stop]]
-    return Encoded(b"".join(pieces))
+def array_of(view: View, values: Iterable[Value]) -> Encoded:
+    """It pauses if it is long."""
+    pieces = [encode(each, view.protocol) for each in paced(values)]
+    return Encoded(b"*%d\r\n%b" % (len(pieces), b"".join(pieces)))
+
+
+def entries_reply(view: View, values: Iterable[bytes]) -> Encoded:
+    return array_of(view, map(partial(entry_reply, view), values))
+
+
+def at_length(view: View, work: Callable[[], Value]) -> Plan[Value]:
+    """For work on what was read, which may pause (B6). In a step, all of that goes into slices."""
+    return (yield from view.at_length(work, holds_back=False)) if isinstance(view, PlanView) else work()
+
+
+def long_read(body: Callable[..., Value]) -> Function:
+    """The shape of a read that may pause."""
+    return read(wraps(body)(lambda view, *values, **named: at_length(view, partial(body, view, *values, **named))))

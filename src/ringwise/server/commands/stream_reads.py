@@ -2,28 +2,38 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from math import inf
-from typing import Any
+from typing import Annotated, Any, TypeAlias
 
+from ringwise.core.data.list_rows import value_of
 from ringwise.core.data.or_map import STREAM
 from ringwise.core.data.or_stream import page, wanted_after, wanted_by
 from ringwise.core.data.stream_rows import COUNT_MAX, ENTRY_ID, Id
 from ringwise.core.errors import Failure, UnknownOutcome
 from ringwise.core.operations.stream_groups import NEW, group_read
-from ringwise.server.commands.stream_keys import OPTION_WIDTHS
-from ringwise.server.commands.stream_parts import check_upgraded, entries_reply, id_in, no_group, stream_of
+from ringwise.core.slices import pause
+from ringwise.server.commands.stream_parts import (
+    Count,
+    at_length,
+    check_upgraded,
+    entries_reply,
+    id_in,
+    no_group,
+    stream_of,
+)
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import check_key, check_value, integer_of
 from ringwise.server.execute.blocking import Wait
-from ringwise.server.execute.plan import split
+from ringwise.server.execute.parser import Options, Rest
 from ringwise.server.execute.shapes import PlanFunction
 from ringwise.server.execute.view import Plan, View
 from ringwise.wire.replies import NULL_ARRAY, Encoded, Value, bulk
 
 DELIVERED_AT_ONCE = 200  # entries: a few milliseconds of the event loop
-_ONLY_IN_GROUP = "ERR The {} option is only supported by XREADGROUP. You called XREAD instead."
+_NO_GROUP = b"", b""  # it is told from empty names by its identity
 _NEW_WITHOUT_GROUP = (
     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
 )
@@ -34,18 +44,6 @@ _LAST_IN_GROUP = (
 _WHERE = " in XREADGROUP with GROUP option"
 
 
-@dataclass
-class Reading:
-    keys: Sequence[bytes] = ()
-    words: Sequence[bytes] = ()  # an id for each key, as the client has written it
-    ids: Sequence[Id] = ()  # the first try of XREAD sets them, so `$` means the same in the later ones
-    most: int = 0
-    timeout_ms: float | None = None
-    group: bytes | None = None
-    consumer: bytes = b""
-    awaits_ack: bool = True
-
-
 def _timeout(view: View, text: bytes) -> float:
     if (timeout_ms := integer_of(text, "ERR timeout is not an integer or out of range")) < 0:
         raise CommandError("ERR timeout is negative")
@@ -54,44 +52,48 @@ def _timeout(view: View, text: bytes) -> float:
     return timeout_ms or inf
 
 
-def _reading(view: View, *words: bytes, in_group: bool) -> tuple[Reading]:
-    reading, at = Reading(), 0
-    while not reading.keys:
-        word, following = b"".join(words[at : at + 1]).upper(), len(words) - at - 1
-        if word == b"BLOCK" and following:
-            reading.timeout_ms = _timeout(view, words[at + 1])
-        elif word == b"COUNT" and following:
-            reading.most = max(0, integer_of(words[at + 1]))
-        elif word == b"STREAMS" and following % 2:
-            raise CommandError(
-                f"ERR Unbalanced '{view.name}' list of streams: for each stream key an ID or "
-                f"'{'>' if in_group else '$'}' must be specified."
-            )
-        elif word == b"STREAMS" and following:
-            reading.keys = [check_key(view, key) for key in words[at + 1 : at + 1 + following // 2]]
-            reading.words = words[-len(reading.keys) :]
-        elif word != b"NOACK" and (word != b"GROUP" or following < 2):
-            raise CommandError(SYNTAX)
-        elif not in_group:
-            raise CommandError(_ONLY_IN_GROUP.format(word.decode()))
-        elif word == b"GROUP":
-            reading.group, reading.consumer = words[at + 1], check_value(view, words[at + 2])
-        else:
-            reading.awaits_ack = False
-        at += OPTION_WIDTHS.get(word, 1)
-    if in_group and reading.group is None:
-        raise CommandError("ERR Missing GROUP option for XREADGROUP")
-    return (reading,)
+class _ReadOptions(Options):
+    block: Annotated[float | None, _timeout] = None  # in milliseconds
+    count: Count = 0
 
 
-def _reply(view: View, found: Sequence[tuple[bytes, Sequence[bytes]]]) -> Plan[Value]:
+class _GroupOptions(_ReadOptions):
+    group: Annotated[tuple[bytes, bytes], check_value] = _NO_GROUP  # and the consumer
+    noack: bool = False
+
+
+@dataclass
+class Reading:
+    keys: Sequence[bytes]
+    words: Sequence[bytes]  # an id for each key, as the client has written it
+    ids: Sequence[Id] = ()  # the first try of XREAD sets them, so `$` means the same in the later ones
+
+
+def _streams(view: View, words: list[bytes]) -> Reading:
+    word, (count, is_odd) = b"".join(words[:1]).upper(), divmod(len(words) - 1, 2)
+    if word == b"NOACK" or (word == b"GROUP" and count):
+        raise CommandError(f"ERR The {word.decode()} option is only supported by XREADGROUP. You called XREAD instead.")
+    if word != b"STREAMS" or len(words) == 1:
+        raise CommandError(SYNTAX)
+    if is_odd:
+        raise CommandError(
+            f"ERR Unbalanced '{view.name}' list of streams: for each stream key an ID or "
+            f"'{'$' if view.name == 'xread' else '>'}' must be specified."
+        )
+    return Reading([check_key(view, key) for key in words[1:-count]], words[-count:])
+
+
+_Streams: TypeAlias = Annotated[Reading, Rest(_streams)]
+
+
+def _reply(view: View, found: Sequence[tuple[bytes, Iterable[bytes]]]) -> Value:
     """It is encoded here, because a key may be in its map twice."""
     if not found:
         return NULL_ARRAY[view.protocol]
     kind, pair = (b"%", b"") if view.protocol == 3 else (b"*", b"*2\r\n")
     pieces = [b"%b%d\r\n" % (kind, len(found))]
     for key, values in found:
-        pieces += pair, bulk(key), (yield from entries_reply(view, values))
+        pieces += pair, bulk(key), entries_reply(view, values)
     return Encoded(b"".join(pieces))
 
 
@@ -102,15 +104,18 @@ def _after(view: View, key: bytes, word: bytes) -> Id:
     return stream.head().last if word == b"$" else id_in(word)
 
 
-def _read(view: View, reading: Reading) -> Plan[Value]:
+def _read(view: View, options: _ReadOptions, reading: _Streams) -> Plan[Value]:
+    def reply() -> Value:
+        found = [
+            (key, map(value_of, entries))
+            for key, id_ in zip(reading.keys, reading.ids, strict=True)
+            if (entries := page(stream_of(view, key).after(id_), options.count))
+        ]
+        return _reply(view, found)
+
     yield from view.fetch(reading.keys)
     reading.ids = reading.ids or [_after(view, *each) for each in zip(reading.keys, reading.words, strict=True)]
-    found = [
-        (key, [each.value for each in entries])
-        for key, id_ in zip(reading.keys, reading.ids, strict=True)
-        if (entries := page(stream_of(view, key).after(id_), reading.most))
-    ]
-    return (yield from _reply(view, found))
+    return (yield from at_length(view, reply))
 
 
 def _after_in_group(view: View, key: bytes, group: bytes, word: bytes) -> Id:
@@ -121,50 +126,54 @@ def _after_in_group(view: View, key: bytes, group: bytes, word: bytes) -> Id:
     return NEW if word == b">" else id_in(word)
 
 
-def _read_in_group(view: View, reading: Reading) -> Plan[Value]:
+def _read_in_group(view: View, options: _GroupOptions, reading: _Streams) -> Plan[Value]:
     """If a later key or part is refused, the client gets the entries of the earlier ones. If its outcome is unknown, the client
     gets that error, and the entries are pending."""
-    assert reading.group is not None
-    keys, group, ids = reading.keys, reading.group, [NEW]
+    if options.group is _NO_GROUP:
+        raise CommandError("ERR Missing GROUP option for XREADGROUP")
+    keys, group, ids = reading.keys, options.group[0], [NEW]
     check_upgraded(view)
-    if reading.words != (b">",):  # nothing is delivered unless all keys and ids are right
+    if reading.words != [b">"]:  # nothing is delivered unless all keys and ids are right
         yield from view.fetch(keys)
         ids = [_after_in_group(view, key, group, word) for key, word in zip(keys, reading.words, strict=True)]
     found: list[tuple[bytes, list[bytes]]] = [(key, []) for key in keys]
     try:
         for (key, values), id_ in zip(found, ids, strict=True):
-            yield from _deliver(view, reading, key, group, id_, values)
+            yield from _deliver(view, options, key, id_, values)
     except Failure as failure:
         if failure.code == UnknownOutcome.code or not any(values for _, values in found):
             raise
         ids = [NEW] * len(keys)  # an empty history would be a wrong answer
-    return (yield from _reply(view, [each for each, id_ in zip(found, ids, strict=True) if each[1] or id_ != NEW]))
+    found = [each for each, id_ in zip(found, ids, strict=True) if each[1] or id_ != NEW]
+    return (yield from at_length(view, partial(_reply, view, found)))
 
 
-def _deliver(view: View, reading: Reading, key: bytes, group: bytes, after: Id, values: list[bytes]) -> Plan[None]:
-    bytes_max = view.node.config.collection_bytes_max
-    for part in split(view, reading.most or COUNT_MAX, DELIVERED_AT_ONCE):
-        more = yield from view.ask(
-            key, group_read, bytes_max, group, reading.consumer, after, len(part), reading.awaits_ack
-        )
+def _deliver(view: View, options: _GroupOptions, key: bytes, after: Id, values: list[bytes]) -> Plan[None]:
+    (group, consumer), bytes_max = options.group, view.node.config.collection_bytes_max
+    for at in range(0, most := options.count or COUNT_MAX, DELIVERED_AT_ONCE):
+        if at and view.is_atomic:
+            pause()
+        count = min(DELIVERED_AT_ONCE, most - at)
+        more = yield from view.ask(key, group_read, bytes_max, group, consumer, after, count, not options.noack)
         if more is None:
             raise no_group(key, group, _WHERE)
         values += more
-        if len(more) < len(part) or (after != NEW and values[-1][ENTRY_ID] == NEW):
+        if len(more) < count or (after != NEW and values[-1][ENTRY_ID] == NEW):
             break
         after = NEW if after == NEW else values[-1][ENTRY_ID]
 
 
-def _wait(reading: Reading) -> Wait | None:
+def _wait(options: _ReadOptions, reading: Reading) -> Wait | None:
     def wanted() -> list[str]:
-        group = reading.group
-        return list(map(wanted_after, reading.ids)) if group is None else [wanted_by(group)] * len(reading.keys)
+        if isinstance(options, _GroupOptions):
+            return [wanted_by(options.group[0])] * len(reading.keys)
+        return list(map(wanted_after, reading.ids))
 
-    return None if reading.timeout_ms is None else Wait(reading.keys, STREAM, reading.timeout_ms, wanted=wanted)
+    return None if options.block is None else Wait(reading.keys, STREAM, options.block, wanted=wanted)
 
 
-def _is_long(reading: Reading) -> bool:
-    return not 0 < reading.most <= DELIVERED_AT_ONCE
+def _is_long(options: _ReadOptions) -> bool:
+    return not 0 < options.count <= DELIVERED_AT_ONCE
 
 
 class _OfStreams(PlanFunction):
@@ -177,16 +186,14 @@ class _OfStreams(PlanFunction):
 
 xread = _OfStreams(
     _read,
-    prepare=_reading,
     reads=True,
     waits_for=_wait,
-    apart_if=lambda _view, reading: reading.timeout_ms is not None or len(reading.keys) == 1,
-).variant(in_group=False)
+    apart_if=lambda _view, options, reading: options.block is not None or len(reading.keys) == 1,
+)
 xreadgroup = _OfStreams(
     _read_in_group,
-    prepare=_reading,
     reads=True,
     waits_for=_wait,
-    apart_if=lambda _view, reading: _is_long(reading),
-    step_if=lambda reading: len(reading.keys) == 1 and not _is_long(reading),
-).variant(in_group=True)
+    apart_if=lambda _view, options, _reading: _is_long(options),
+    step_if=lambda options, reading: len(reading.keys) == 1 and not _is_long(options),
+)

@@ -2,27 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Annotated
 
+from ringwise.core.data.list_rows import value_of
 from ringwise.core.data.or_stream import page
 from ringwise.core.data.stream_rows import COUNT_MAX, LEAST_ID, Id, pack_fields, parts_of, text_of
 from ringwise.core.operations import streams
 from ringwise.core.operations.streams import ANY, BLOCK, Trim
 from ringwise.server.commands.stream_parts import (
+    BAD_ID,
+    Count,
     EntryId,
+    at_least,
     check_upgraded,
     end_in,
     entries_reply,
     existing,
     id_in,
+    long_read,
     start_in,
     stream_of,
 )
 from ringwise.server.errors import SYNTAX, CommandError, wrong_arity
-from ringwise.server.execute.arguments import check_value, integer_of, limit_for
+from ringwise.server.execute.arguments import check_value, limit_for
 from ringwise.server.execute.function import always
-from ringwise.server.execute.parser import Key, Late, Options
+from ringwise.server.execute.parser import ONCE, SIGNED, Key, Late, OneOf, Options
 from ringwise.server.execute.plan import after_writes, split
 from ringwise.server.execute.shapes import plan, read, step
 from ringwise.server.execute.view import DONE, Plan, View
@@ -32,66 +36,49 @@ TRIMMED_AT_ONCE = 1_000  # entries: a few milliseconds of the event loop
 LIMIT_DEFAULT = 100 * BLOCK  # of an approximate trim
 
 
-def _not_negative(text: bytes, name: str) -> int:
-    if (number := integer_of(text)) < 0:
-        raise CommandError(f"ERR The {name} argument must be >= 0.")
-    return number
+_length, _limit = (at_least(0, f"ERR The {name} argument must be >= 0.") for name in ("MAXLEN", "LIMIT"))
+_STRATEGIES = OneOf(
+    MAXLEN=lambda view, text, is_rough: Trim(_length(view, text), b"", BLOCK if is_rough else 1),
+    MINID=lambda _view, text, is_rough: Trim(ANY, id_in(text), BLOCK if is_rough else 1),
+)
 
 
-def _options(words: Sequence[bytes], adds: bool) -> tuple[Trim | None, int | None, bool, int]:
-    """Of XADD and XTRIM: the trim, its LIMIT, whether the key may be created, and how many words these were."""
-    trim, limit, creates, at = None, None, True, 0
-    while at < len(words):
-        word, following = words[at].upper(), len(words) - at - 1
-        if word in (b"MAXLEN", b"MINID") and following:
-            if trim is not None:
-                raise CommandError(f"{SYNTAX}, MAXLEN and MINID options at the same time are not compatible")
-            sign = words[at + 1] if following > 1 and words[at + 1] in (b"~", b"=") else b""
-            at, block = at + 1 + len(sign), BLOCK if sign == b"~" else 1
-            if word == b"MAXLEN":
-                trim = Trim(_not_negative(words[at], "MAXLEN"), b"", block, 0)
-            else:
-                trim = Trim(ANY, id_in(words[at]), block, 0)
-        elif word == b"LIMIT" and following:
-            at += 1
-            limit = _not_negative(words[at], "LIMIT")
-        elif word == b"NOMKSTREAM" and adds:
-            creates = False
-        elif adds:
-            break
-        else:
-            raise CommandError(SYNTAX)
-        at += 1
-    return trim, limit, creates, at
+class _TrimOptions(Options):
+    strategy: Annotated[Trim | None, _STRATEGIES, SIGNED, ONCE] = None
+    limit: Annotated[int | None, _limit] = None
+    _conflict = f"{SYNTAX}, MAXLEN and MINID options at the same time are not compatible"
+
+    def trim(self, is_needed: bool) -> Trim | None:
+        trim, limit = self.strategy, self.limit
+        if trim is None and limit:
+            raise CommandError(f"{SYNTAX}, LIMIT cannot be used without specifying a trimming strategy")
+        if trim is None and is_needed:
+            raise CommandError(f"{SYNTAX}, XTRIM must be called with a trimming strategy")
+        if trim is not None and trim.block == BLOCK:
+            return Trim(trim.length, trim.below, BLOCK, LIMIT_DEFAULT if limit is None else limit)
+        if limit is not None:
+            raise CommandError(f"{SYNTAX}, LIMIT cannot be used without the special ~ option")
+        return trim
 
 
-def _limited(trim: Trim | None, limit: int | None, is_needed: bool) -> Trim | None:
-    if trim is None and limit:
-        raise CommandError(f"{SYNTAX}, LIMIT cannot be used without specifying a trimming strategy")
-    if trim is None and is_needed:
-        raise CommandError(f"{SYNTAX}, XTRIM must be called with a trimming strategy")
-    if trim is not None and trim.block == BLOCK:
-        return Trim(trim.length, trim.below, BLOCK, LIMIT_DEFAULT if limit is None else limit)
-    if limit is not None:
-        raise CommandError(f"{SYNTAX}, LIMIT cannot be used without the special ~ option")
-    return trim
+class _AddOptions(_TrimOptions):
+    nomkstream: bool = False
+
+    @staticmethod
+    def refusal(_view: View, _word: bytes) -> str:
+        return BAD_ID
 
 
 def _wanted_id(text: bytes) -> tuple[int, ...]:
-    if text == b"*":
-        return ANY, ANY
     return (parts_of(id_in(text[:-1] + b"0"))[0], ANY) if text.endswith(b"-*") else parts_of(id_in(text))
 
 
-def _added(view: View, key: Key, *words: bytes) -> tuple[bytes, int, bool, int, int, bytes, Trim | None]:
+def _added(
+    view: View, key: Key, options: _AddOptions, *entry: bytes
+) -> tuple[bytes, int, bool, int, int, bytes, Trim | None]:
     """HOT"""
-    trim, creates, at, ms, sequence = None, True, 0, ANY, ANY
-    if words[0] != b"*":
-        trim, limit, creates, at = _options(words, True)
-        if at < len(words):
-            ms, sequence = _wanted_id(words[at])
-        trim = _limited(trim, limit, False)
-    fields = words[at + 1 :]
+    ms, sequence = _wanted_id(entry[0]) if entry and entry[0] != b"*" else (ANY, ANY)
+    trim, fields = options.trim(False), entry[1:]
     if not fields or len(fields) % 2:
         raise CommandError(wrong_arity("xadd"))
     if ms == sequence == 0:
@@ -99,7 +86,7 @@ def _added(view: View, key: Key, *words: bytes) -> tuple[bytes, int, bool, int, 
     check_upgraded(view)
     check_value(view, max(fields, key=len))
     payload = pack_fields(fields)
-    return key, limit_for(view, (payload,), "stream"), creates, ms, sequence, payload, trim
+    return key, limit_for(view, (payload,), "stream"), not options.nomkstream, ms, sequence, payload, trim
 
 
 @step(prepare=_added)
@@ -113,8 +100,8 @@ def xadd(
     return Encoded(b"$%d\r\n%b\r\n" % (len(text), text))
 
 
-def _trimmed(view: View, key: Key, *words: bytes) -> tuple[bytes, Trim | None]:
-    trim = _limited(*_options(words, False)[:2], True)
+def _trimmed(view: View, key: Key, options: _TrimOptions) -> tuple[bytes, Trim | None]:
+    trim = options.trim(True)
     check_upgraded(view)
     return key, trim
 
@@ -137,23 +124,20 @@ def xdel(view: View, key: Key, *ids: bytes) -> Value:
     return view.apply(key, streams.stream_delete, stream, list(map(id_in, ids))) if stream else 0
 
 
-def _head_options(last: Id, words: Sequence[bytes]) -> tuple[int | None, Id]:
-    added, deleted = None, LEAST_ID
-    for at in range(0, len(words), 2):
-        word = words[at].upper() if at + 1 < len(words) else b""
-        if word == b"ENTRIESADDED":
-            if (added := integer_of(words[at + 1])) < 0:
-                raise CommandError("ERR entries_added must be positive")
-        elif word != b"MAXDELETEDID":
-            raise CommandError(SYNTAX)
-        elif last < (deleted := id_in(words[at + 1])):
-            raise CommandError("ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
-    return added, deleted
+def _deleted_id(view: View, text: bytes) -> Id:
+    if (deleted := id_in(text)) > id_in(view.arguments[2]):
+        raise CommandError("ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
+    return deleted
+
+
+class _HeadOptions(Options):
+    entriesadded: Annotated[int | None, at_least(0, "ERR entries_added must be positive")] = None
+    maxdeletedid: Annotated[bytes, _deleted_id] = LEAST_ID
 
 
 @step
-def xsetid(view: View, key: Key, last: EntryId, *words: bytes) -> Value:
-    added, deleted = _head_options(last, words)
+def xsetid(view: View, key: Key, last: EntryId, options: _HeadOptions) -> Value:
+    added, deleted = options.entriesadded, options.maxdeletedid
     stream = existing(view, key)
     head = stream.head()
     if last < head.deleted:
@@ -173,17 +157,15 @@ def xlen(view: View, key: Key) -> Value:
 
 
 class _RangeOptions(Options):
-    count: Annotated[int, lambda _view, text: max(0, integer_of(text))] = COUNT_MAX
+    count: Count = COUNT_MAX
 
 
-@read
+@long_read
 def xrange(
     view: View, key: Key, first: bytes, second: bytes, options: Late[_RangeOptions], *, backwards: bool = False
-) -> Plan[Value]:
+) -> Value:
     low, high = start_in(second if backwards else first), end_in(first if backwards else second)
     count = options.get().count
     if (stream := stream_of(view, key)) and not count:
         return NULL_ARRAY[view.protocol]
-    return (
-        yield from entries_reply(view, [each.value for each in page(stream.between_ids(low, high, backwards), count)])
-    )
+    return entries_reply(view, map(value_of, page(stream.between_ids(low, high, backwards), count)))

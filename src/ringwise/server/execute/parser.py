@@ -40,6 +40,7 @@ REPEATED = "an option whose field lists what each repetition says"
 PAIRS = "an option with two words"
 TO_THE_END = "an option with all further words, and at least one"
 EACH_KEY = "an option with a word for each of the keys before the options"
+SIGNED = "an option whose word may follow a `~` or `=`; its converter gets it, and whether it follows `~`"
 ENDS_ARITY = "words behind this one are a wrong number of arguments, and no syntax error"
 MEMBER = "a member or field: the command is about no others"
 MEMBER_PAIRS = "such members, each followed by its value"
@@ -123,6 +124,7 @@ class Options:
 
     # By word: the field, how many words follow, the meaning or their converter, and the marks.
     _words: ClassVar[dict[bytes, tuple[str, int, Any, Sequence[Any]]]] = {}
+    _conflict: ClassVar[str] = ""  # the error for options that exclude each other, if it is not their `refusal`
 
     def __init_subclass__(cls) -> None:
         cls._words = {word: each for base in cls.__bases__ for word, each in vars(base)["_words"].items()}
@@ -130,7 +132,8 @@ class Options:
             kind, marks = _unwrapped(hint)
             if words := next((each for each in marks if isinstance(each, OneOf)), None):
                 for word, meaning in words.meanings.items():
-                    cls._words[word.encode()] = name, int(callable(meaning)), meaning, (*marks, type(words))
+                    width = -1 if SIGNED in marks else int(callable(meaning))
+                    cls._words[word.encode()] = name, width, meaning, (*marks, type(words))
             else:
                 width = 0 if kind is bool else len(getattr(cls, name)) if get_origin(kind) is tuple else 1
                 width += PAIRS in marks
@@ -143,7 +146,7 @@ class Options:
                 )
 
     @staticmethod
-    def refusal(_word: bytes) -> str:
+    def refusal(_view: Any, _word: bytes) -> str:
         """The error for a word that is unknown, is not allowed here, or lacks its arguments."""
         return SYNTAX
 
@@ -162,11 +165,19 @@ class Options:
         said: dict[str, bytes] = {}
         while end < size and (known := cls._words.get(word := values[end].upper())):
             name, width, meaning, marks = known
-            following = width if width >= 0 else len(values[at - 1]) if EACH_KEY in marks else max(1, size - end - 1)
-            if end + following >= size or (name in said and (ONCE in marks or (said[name] != word and OneOf in marks))):
-                raise CommandError(cls.refusal(values[end]))
+            following = width
+            if width < 0 and SIGNED in marks:
+                following = 1 + (end + 2 < size and values[end + 1] in (b"~", b"="))
+            elif width < 0:
+                following = len(values[at - 1]) if EACH_KEY in marks else max(1, size - end - 1)
+            if end + following >= size:
+                raise CommandError(cls.refusal(view, values[end]))
+            if name in said and (ONCE in marks or (said[name] != word and OneOf in marks)):
+                raise CommandError(cls._conflict or cls.refusal(view, values[end]))
             if width == 1:
                 meaning = meaning(view, values[end + 1])
+            elif width and SIGNED in marks:
+                meaning = meaning(view, values[end + following], values[end + 1] == b"~")
             elif width:
                 meaning = tuple([meaning(view, each) for each in values[end + 1 : end + 1 + following]])
             elif AnyOf in marks:
@@ -174,7 +185,7 @@ class Options:
             setattr(options, name, (*getattr(options, name), meaning) if REPEATED in marks else meaning)
             said[name], end = word, end + 1 + following
         if is_last and end < size:
-            raise CommandError(cls.refusal(values[end]))
+            raise CommandError(cls.refusal(view, values[end]))
         values[at:end] = (options,)
 
 

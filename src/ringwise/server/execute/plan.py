@@ -151,7 +151,7 @@ class PlanView(View, Sink):
         self._sloppy |= gather.sloppy
         return gather
 
-    def at_length(self, work: Callable[[], T]) -> Plan[T]:
+    def at_length(self, work: Callable[[], T], holds_back: bool = True) -> Plan[T]:
         """Returns what the work returns, or raises what it raises. If it is long, it runs in slices (B6)."""
         with suppress(Later):
             return work()
@@ -163,7 +163,8 @@ class PlanView(View, Sink):
             except (Exception, NeedsMore) as error:
                 outcomes.append(error)
 
-        self.call.hold_back_others()
+        if holds_back:
+            self.call.hold_back_others()
         yield from wait(partial(self.node.slices.run, in_slices))
         if isinstance(outcome := outcomes.pop(), BaseException):
             raise outcome
