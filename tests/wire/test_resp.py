@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from itertools import pairwise
+from unittest.mock import patch
 
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from ringwise.wire import resp
 from ringwise.wire.resp import Limits, Oversized, PureParser, Request, RequestParser, split_words
 
 SMALL = Limits(bulk_bytes_max=64, elements_max=8, inline_bytes_max=40, request_bytes_max=300)
@@ -169,3 +171,26 @@ def test_a_large_value_in_pieces_is_joined_once() -> None:
 )
 def test_inline_words_are_quoted_as_in_redis(line: bytes, words: Request | None) -> None:
     assert split_words(line) == words
+
+
+@settings(deadline=None)
+@given(
+    st.lists(arguments, min_size=1, max_size=60).map(lambda each: encode(*each)),
+    st.lists(st.integers(0, 9999), max_size=3),
+    st.lists(st.tuples(st.integers(0, 9999), st.sampled_from(b"$\r\n019x")), max_size=1),
+    st.sampled_from([Limits(), Limits(bulk_bytes_max=64, request_bytes_max=1500)]),
+)
+def test_many_arguments_at_once_are_the_same_as_one_by_one(data, cuts, damage, limits):
+    for at, byte in damage:
+        data = data[: at % len(data)] + bytes([byte]) + data[at % len(data) + 1 :]
+    with patch.object(resp, "_MANY", 999):
+        expected = outcome(PureParser(limits), [data * 2])
+    with patch.object(resp, "_MANY", 1):
+        assert outcome(PureParser(limits), cut(data * 2, cuts)) == expected
+
+
+def test_most_of_many_short_arguments_take_no_call_of_their_own():
+    request = [b"%d" % number for number in range(20_000)]
+    with patch.object(PureParser, "_parse_argument", autospec=True, side_effect=PureParser._parse_argument) as one:
+        assert outcome(RequestParser(), cut(encode(*request), [100_000])) == ([request], "")
+    assert one.call_count < 1_000

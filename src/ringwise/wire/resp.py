@@ -19,6 +19,7 @@ Invariants
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
+from operator import eq
 
 import hiredis
 
@@ -31,6 +32,7 @@ _length_of = _LENGTHS.__getitem__
 _LINES = {b"*%d" % count: 1 + 2 * count for count in range(1, 10)}  # of a request, by its header
 _LINES_MAX = 8 * 1024  # a value with more line ends is left to the other parsers
 _LONG_BYTES = 64 * 1024  # of an argument
+_MANY = 32  # arguments: so many are worth an attempt to parse them together
 _HEADER_BYTES_MAX = 32  # enough for a type byte and a 64-bit number
 ARGUMENT_OVERHEAD_BYTES = 48  # memory of an argument, beside its bytes
 _NUMBER = re.compile(rb"-?[1-9][0-9]{0,18}|0")
@@ -260,9 +262,19 @@ class PureParser:
             self._take_long_argument()
         buffer = b"".join(self._chunks)
         requests: list[Request] = []
-        at = 0
+        at, are_short = 0, True
         while len(requests) != limit:
             self._needed = 1
+            if (
+                are_short
+                and self._missing > _MANY
+                and self._length < 0
+                and not self._to_skip
+                and not isinstance(self._arguments, Oversized)
+            ):
+                at += (size := self._parse_short_arguments(buffer, at))
+                are_short = 2 * size > len(_LENGTHS)
+                continue
             step = self._parse_argument(buffer, at) if self._missing else self._parse_start(buffer, at, requests)
             if not step:
                 break
@@ -296,6 +308,20 @@ class PureParser:
             self._missing = max(0, count)
             self._request_bytes = 0
         return size
+
+    def _parse_short_arguments(self, buffer: bytes, at: int) -> int:
+        """Many at once, as `_parse_short` does it. It leaves the last one, and all from the first that is not plain."""
+        limits = self._limits
+        parts = buffer[at : at + min(len(_LENGTHS), limits.bulk_bytes_max)].split(b"\r\n", 2 * self._missing - 2)[:-1]
+        are_whole = [*map(eq, map(_length_of, map(len, parts[1::2])), parts[::2]), False]
+        del parts[2 * are_whole.index(False) :]
+        arguments = parts[1::2]
+        request_bytes = self._request_bytes + sum(map(len, arguments)) + ARGUMENT_OVERHEAD_BYTES * len(arguments)
+        if request_bytes > limits.request_bytes_max:
+            return 0
+        self._arguments += arguments
+        self._missing, self._request_bytes = self._missing - len(arguments), request_bytes
+        return sum(map(len, parts)) + 2 * len(parts)
 
     def _parse_argument(self, buffer: bytes, at: int) -> int:
         if self._to_skip:
