@@ -10,6 +10,7 @@ import hiredis
 import pytest
 from tests.core.forms import both_forms as both_forms
 from tests.server.fake import Connection, FakeNode
+from tests.server.redis_client import Client
 
 from ringwise.core.errors import QuorumNotReached
 from ringwise.server.commands.strings import REPLY_BYTES_MAX
@@ -145,3 +146,10 @@ def test_a_rank_comes_with_its_score_as_in_redis_7_2() -> None:
     connection.run("HELLO", "3")
     assert connection.run("ZRANK", "z", "b", "WITHSCORE") == b"*2\r\n:1\r\n,2.5\r\n"
     assert connection.run("ZRANK", "z", "c", "WITHSCORE") == b"_\r\n"
+
+
+@pytest.mark.parametrize("score", [b"1 2", b"1 ", b"", b"1_0", b"nan", b"1\n", b"9" * 400])
+def test_one_wrong_score_among_plain_ones_refuses_them_all(score) -> None:
+    client = Client()
+    assert client("ZADD k 1 a -2.5 b", score, b"c") == "ERR value is not a valid float"
+    assert client("ZADD k 1 a -2.5 b") == 2 and client("ZRANGE k 0 -1") == [b"b", b"a"]

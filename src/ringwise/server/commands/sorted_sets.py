@@ -5,6 +5,7 @@ Ranges are in sorted_ranges.py, commands on several sorted sets in sorted_combin
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Annotated
 
@@ -24,6 +25,8 @@ from ringwise.server.execute.view import View
 from ringwise.wire.replies import Double, Encoded, Value
 
 NOT_A_FLOAT = "ERR value is not a valid float"
+# With spaces between them. `float` reads such scores as Redis does, so very many need no Python for each.
+_PLAIN_SCORES = re.compile(rb"(?:-?[0-9]{1,30}+(?:\.[0-9]{1,30}+)?+(?: (?!\Z)|\Z))++").fullmatch
 _WHOLE_BELOW = 1e15  # such a score is written with all its digits
 _PAIR, _TWO = b"*2\r\n$%d\r\n%b\r\n,%b\r\n", b"$%d\r\n%b\r\n$%d\r\n%b\r\n"  # a member and its score, in RESP3 and RESP2
 
@@ -50,9 +53,9 @@ def _scored(view: View, key: Key, options: _AddOptions, *rest: Data) -> tuple[by
         return key, None if increments else limit_for(view, rest[1:], "sorted set"), conditions, flat
     if increments:
         raise CommandError("ERR INCR option supports a single increment-element pair")
-    flat = []
-    for at in range(0, len(rest), 2):
-        flat += rest[at + 1], score_bytes(score_in(rest[at]))
+    flat, texts = [*rest], rest[::2]
+    are_plain = _PLAIN_SCORES(joined := b" ".join(texts)) and joined.count(b" ") < len(texts)
+    flat[::2], flat[1::2] = rest[1::2], list(map(score_bytes, map(float, texts) if are_plain else map(score_in, texts)))
     return key, limit_for(view, set(rest[1::2]), "sorted set"), conditions, flat
 
 
