@@ -12,14 +12,17 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain, islice
+from itertools import chain, islice, starmap
 from operator import itemgetter
+from typing import Self
 
 from xxhash import xxh3_64_digest
 
 from ringwise.core.data import record as records
 from ringwise.core.data import stream_rows as rows
+from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Progress
+from ringwise.core.data.indexed_collection import as_indexed
 from ringwise.core.data.list_rows import Row, value_of
 from ringwise.core.data.or_list import Elements
 from ringwise.core.data.or_map import STREAM
@@ -54,8 +57,15 @@ class Stream(Elements):
     `consumers`, `pending` and `page` pause if they are long (B6).
     """
 
-    __slots__ = ()
+    __slots__ = ("_record",)
+    _record: bytes
     kind, name_in = STREAM, itemgetter(NAME)
+
+    @classmethod
+    def of(cls, record: bytes, wall_ms: int) -> Self | None:
+        if (found := super().of(record, wall_ms)) is not None:
+            found._record = record
+        return found
 
     def _locate(self, start: bytes) -> tuple[int, int]:
         """The chunk, and the place in it, of the first row whose value is not before these bytes."""
@@ -157,13 +167,23 @@ class Stream(Elements):
         found, at = paced(self.rows(section + low, section + high)), rows.CONSUMER_AT
         return found if consumer is None else (each for each in found if each.value[at:] == consumer)
 
+    def epoch(self) -> bytes:
+        """Of a cursor. A head may have come before the one that it replaces, and the entries of that one can still follow (V3)."""
+        epoch, indexed = self.head().epoch, as_indexed(self._record)
+        missing = indexed.progress.missing if indexed is not None else ()
+        return xxh3_64_digest(epoch + records.pack(sorted(missing))) if missing else epoch
+
+    def _holds(self, cursor: rows.Cursor) -> bool:
+        """Whether it has passed all entries up to its id. It may have come before the head that it has seen, too."""
+        seen = versions.seen_dots(self._record)
+        return cursor.epoch == self.epoch() and all(starmap(seen.has, chain(cursor.vector, cursor.cloud)))
+
     def is_caught_up(self, group: Group) -> bool:
         """Whether it is known to have delivered all entries up to its last id."""
-        return len(group.cursors) == 1 and group.cursors[0].epoch == self.head().epoch
+        return len(group.cursors) == 1 and self._holds(group.cursors[0])
 
     def undelivered(self, group: Group) -> Iterator[Sibling]:
-        epoch = self.head().epoch
-        start = max([each.id for each in group.cursors if each.epoch == epoch], default=LEAST_ID)
+        start = max([each.id for each in group.cursors if self._holds(each)], default=LEAST_ID)
         found = self.after(start)
         for cursor in group.cursors:
             if cursor.id > start:

@@ -60,7 +60,7 @@ class Head(NamedTuple):
     last: Id = LEAST_ID
     added: int = 0
     deleted: Id = LEAST_ID  # the greatest one that XDEL has removed
-    epoch: bytes = NO_EPOCH  # changes when concurrent heads meet: only then can entries appear below the last id
+    epoch: bytes = NO_EPOCH  # changes when concurrent heads meet: then entries can appear below the last id
 
     @classmethod
     def of(cls, value: bytes) -> Head:

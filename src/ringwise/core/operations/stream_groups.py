@@ -101,7 +101,7 @@ class _Visit:
     def advance(self, id_: Id, read: int) -> None:
         """The group has delivered all entries up to an id."""
         ahead = [each for each in self.group.cursors if each.id > id_]
-        value = Group(self.group.name, read, [cursor_at(self.draft, self.stream.head().epoch, id_), *ahead]).value()
+        value = Group(self.group.name, read, [cursor_at(self.draft, self.stream.epoch(), id_), *ahead]).value()
         self._changed[value[NAME]] = value
 
     def end(self, bytes_max: int) -> None:
@@ -127,7 +127,7 @@ def _rows_of(stream: Stream, group: bytes) -> list[Sibling]:
 def group_set(draft: Draft, bytes_max: int, stream: Stream, name: bytes, last: Id, read: int) -> None:
     """Creates a group, or moves it. A new one replaces what a partition may have left of an earlier one."""
     old, head = stream.row(rows.group_name(name)), stream.head()
-    added = [Group(name, read, [cursor_at(draft, head.epoch, last)]).value()]
+    added = [Group(name, read, [cursor_at(draft, stream.epoch(), last)]).value()]
     if stream.head_row() is None:
         added.append(head.value())
     write(draft, stream, added, [old] if old else _rows_of(stream, name), 0 if old else bytes_max)

@@ -230,6 +230,6 @@ def _put_groups(draft: Draft, bytes_max: int, values: Iterable[bytes]) -> None:
     """They come in a write of their own, because their cursors need the dots of the entries."""
     if groups := {value[rows.NAME]: rows.group_in(value) for value in values if value.startswith(rows.GROUPS)}:
         stream = stream_of(draft)
-        epoch = stream.head().epoch
+        epoch = stream.epoch()
         moved = [rows.Group(each.name, each.read, [cursor_at(draft, epoch, each.last)]) for each in groups.values()]
         write(draft, stream, [each.value() for each in moved], list(map(stream.row, groups)), bytes_max)
