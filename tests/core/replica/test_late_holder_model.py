@@ -11,6 +11,7 @@ import pytest
 
 NOTHING = frozenset()
 BOTH_SUCCEED, BOTH_STAY = "two steps succeed on the same state", "two steps on the same state are stored"
+APPEARS = "an earlier step is stored after a reader has missed it"
 
 
 class Violation(Exception):
@@ -99,9 +100,10 @@ def explore_key(count, quorums, fault=""):
     return explore((tuple(map(KeyHolder, quorums)), (KeyOwner(),) * count), key_moves(fault), check)
 
 
-# -- a group. The ballot of a holder is its number plus one, and no rule depends on a grant.
+# -- one lane of a group. The ballot of a holder is its number plus one. Only an update of the key with its name needs its grants.
 
 PREPARING, READING, ACCEPTING, STORING, ENDED = range(5)
+WRITER, READER, NAME_UPDATE = range(3)
 
 
 class GroupOwner(NamedTuple):
@@ -109,98 +111,182 @@ class GroupOwner(NamedTuple):
     promised: int = 0
     accepted: int = 0
     pending: tuple | None = None  # None: the accepted ballot is settled
+    is_open: bool = False
+    must_tell: bool = False  # all others, before it forgets
+    grant: int | None = None
 
     def settled(self, ballot):
         if ballot < self.accepted:
             return self
-        return self._replace(promised=max(ballot, self.promised), accepted=ballot, pending=None)
+        is_open = self.is_open and ballot < self.promised
+        return self._replace(promised=max(ballot, self.promised), accepted=ballot, pending=None, is_open=is_open)
 
 
 class GroupHolder(NamedTuple):
     quorum: tuple
+    kind: int = WRITER
     phase: int = PREPARING
+    has_doubt: bool = False
+    step: tuple | None = None
     done: frozenset = NOTHING  # the owners that have answered in this phase
     known: int = 0  # the ballot that it knew to be settled when it began
+    found: int = 0  # the ballot that was pending in its last prepare
     newest: tuple = (0, False, None)  # of the votes: ballot, whether it is settled, and its step
     told: frozenset = NOTHING  # the records in the votes
-    step: tuple | None = None
+
+    def going_on(self, phase, step=None):
+        return GroupHolder(self.quorum, self.kind, phase, self.has_doubt and phase <= ACCEPTING, step)
 
 
-def group_moves(fault):
-    def moves(number, me, owners):
-        ballot, majority, home = number + 1, len(me.quorum), me.quorum[0]
+def step_on(number, record):
+    return number, frozenset(each for each, _ in record)
 
-        def going_on(phase, step):
-            return GroupHolder(me.quorum, phase, step=step)
 
-        def own_step(record):
-            step = number, frozenset(each for each, _ in record)
-            return going_on(STORING if fault == "no agreement" else ACCEPTING, step)
+def vote_of(owner):
+    return owner.accepted, owner.pending is None, owner.pending
 
-        def vote_of(owner):
-            return owner.accepted, owner.pending is None, owner.pending
 
-        if me.phase == PREPARING and len(me.done) < majority:
-            owner = owners[at := me.quorum[len(me.done)]]
-            if owner.promised < ballot:
-                known = owner.accepted if at == home and owner.pending is None else me.known
-                newest = max(me.newest, vote_of(owner))
-                after = me._replace(done=me.done | {at}, known=known, newest=newest, told=me.told | {owner.record})
-                yield after, put(owners, at, owner._replace(promised=ballot))
-        elif me.phase == PREPARING:
-            accepted, _, pending = max(me.newest, vote_of(owners[home]))
-            if pending is not None and fault != "nothing is finished":
-                yield going_on(ACCEPTING, pending), owners
-            elif me.told == {owners[home].record} and (accepted <= me.known or fault == "early checksums"):
-                yield own_step(owners[home].record), owners
-            else:
-                yield going_on(READING, None), owners
-        elif me.phase == READING:
-            for record in reads(me, owners):
-                yield own_step(record), owners
-        elif me.phase < ENDED and len(me.done) >= majority:
-            yield going_on(me.phase + 1, me.step), owners
-        elif me.phase == ENDED and len(me.done) == len(owners):
-            for at, owner in enumerate(owners):  # all know that it is settled, so they forget it
-                if owner.accepted == ballot:
-                    promised = owner.promised + (owner.promised > ballot) / 2
-                    yield me, put(owners, at, GroupOwner(owner.record, promised))
+def prepare_moves(number, me, owners, fault):
+    ballot, home = number + 1, me.quorum[0]
+
+    def run_on(record):
+        if me.kind == READER and (not me.has_doubt or fault == "a reader has no doubt"):
+            return me.going_on(ENDED, step_on(number, record))
+        return me.going_on(STORING if fault == "no agreement" else ACCEPTING, step_on(number, record))
+
+    if me.phase == READING:
+        yield from ((run_on(record), owners) for record in reads(me, owners))
+    elif len(me.done) < len(me.quorum):
+        owner = owners[at := me.quorum[len(me.done)]]
+        if owner.promised <= ballot:
+            is_open = owner.is_open and (owner.pending is not None or fault != "a start ends the doubt")
+            after = me._replace(
+                has_doubt=me.has_doubt or (is_open and owner.promised != ballot),
+                done=me.done | {at},
+                known=owner.accepted if at == home and owner.pending is None else me.known,
+                newest=max(me.newest, vote_of(owner)),
+                told=me.told | {owner.record},
+            )
+            grant = owner.grant if fault == "a promise beside a grant" else None  # it is refused until that has ended
+            yield after, put(owners, at, owner._replace(promised=ballot, is_open=True, grant=grant))
+    else:
+        accepted, _, pending = max(me.newest, vote_of(owners[home]))
+        if pending is None or fault == "nothing is finished":
+            is_read = me.told == {owners[home].record} and (accepted <= me.known or fault == "early checksums")
+            yield run_on(owners[home].record) if is_read else me.going_on(READING), owners
+        elif accepted == me.found or fault == "one prepare":
+            yield me._replace(kind=WRITER).going_on(ACCEPTING, pending), owners
         else:
-            for at in set(range(len(owners))) - me.done if me.done or me.phase == ENDED else [home]:
-                owner = owners[at]
-                if me.phase == STORING:
-                    owner = owner._replace(record=owner.record | {me.step})
-                elif me.phase == ENDED:
-                    owner = GroupOwner(owner.record, ballot) if fault == "forgets at once" else owner.settled(ballot)
-                elif owner.promised <= ballot or fault == "no promise":
-                    owner = owner._replace(promised=ballot, accepted=ballot, pending=me.step)
-                else:
-                    continue
-                yield me._replace(done=me.done | {at}), put(owners, at, owner)
-
-    return moves
+            yield me.going_on(PREPARING)._replace(found=accepted), owners
 
 
-def explore_group(count, quorums, fault=""):
-    def check(_holders, owners):
-        if are_concurrent(NOTHING.union(*(each.record for each in owners))):
+def write_moves(number, me, owners, fault):
+    ballot = number + 1
+    if len(me.done) >= len(me.quorum):
+        yield me.going_on(ENDED if me.kind == READER else me.phase + 1, me.step), owners
+        return
+    for at in set(range(len(owners))) - me.done if me.done else me.quorum[:1]:
+        owner = owners[at]
+        if me.phase == STORING:
+            owner = owner._replace(record=owner.record | {me.step})
+        elif owner.promised <= ballot or fault == "no promise":
+            must_tell = owner.must_tell or me.has_doubt or (len(owners) > 3 and fault != "five forget as three do")
+            owner = owner._replace(promised=ballot, accepted=ballot, pending=me.step, is_open=True, must_tell=must_tell)
+            owner = owner.settled(ballot) if me.kind == READER else owner
+        else:
+            continue
+        yield me._replace(done=me.done | {at}), put(owners, at, owner)
+
+
+def settling_moves(number, me, owners, fault):
+    """Any owner hears that its step is settled, and may forget that."""
+    ballot = number + 1
+    is_known = all(each.promised >= ballot and (each.pending is None or each.accepted > ballot) for each in owners)
+    for at, owner in enumerate(owners):
+        yield me, put(owners, at, owner.settled(ballot))
+        if (
+            owner.accepted == ballot
+            and not owner.is_open
+            and (is_known or not owner.must_tell or fault == "forgets at once")
+        ):
+            yield me, put(owners, at, GroupOwner(owner.record, owner.promised, grant=owner.grant))
+
+
+def name_moves(number, me, owners, fault):
+    """It is only fenced, by two of three owners. If a grant tells of an open step, it is a writer like any other."""
+    if me.phase == ENDED:
+        return
+    if len(me.done) == len(me.quorum):
+        if me.phase == PREPARING:
+            yield from ((me.going_on(STORING, step_on(number, record)), owners) for record in reads(me, owners))
+        elif all(owners[at].grant == number for at in me.quorum):
+            yield me.going_on(ENDED, me.step), owners
+        return
+    owner = owners[at := me.quorum[len(me.done)]]
+    if me.phase == STORING:
+        yield me._replace(done=me.done | {at}), put(owners, at, owner._replace(record=owner.record | {me.step}))
+    elif not owner.is_open or fault == "a grant hides an open step":
+        yield me._replace(done=me.done | {at}), put(owners, at, owner._replace(grant=number))
+
+
+def explore_group(count, holders, fault=""):
+    """A holder is its quorum, or a GroupHolder. One that is accepting has its promises, and stops after its own vote."""
+    holders, owners = (
+        [each if type(each) is GroupHolder else GroupHolder(each) for each in holders],
+        [GroupOwner()] * count,
+    )
+    if has_stopped := holders[0].phase == ACCEPTING:
+        for at in holders[0].quorum:
+            owners[at] = GroupOwner(promised=1, is_open=True)
+        owners[holders[0].quorum[0]] = GroupOwner(NOTHING, 1, 1, (0, NOTHING), True, count > 3)
+
+    def moves(number, me, owners):
+        if has_stopped and not number:
+            return ()
+        by_phase = prepare_moves, prepare_moves, write_moves, write_moves, settling_moves
+        kind = name_moves if me.kind == NAME_UPDATE else by_phase[me.phase]
+        return kind(number, me, owners, fault)
+
+    def check(holders, owners):
+        stored = NOTHING.union(*(each.record for each in owners))
+        if are_concurrent(
+            {each for each in stored if holders[each[0]].kind != NAME_UPDATE or holders[each[0]].phase == ENDED}
+        ):
             raise Violation(BOTH_STAY)
+        for number, read in (each.step for each in holders if each.kind == READER and each.phase == ENDED):
+            if any(each < number and each not in read for each, _ in stored):
+                raise Violation(APPEARS)
 
-    return explore((tuple(map(GroupHolder, quorums)), (GroupOwner(),) * count), group_moves(fault), check)
+    return explore((tuple(holders), tuple(owners)), moves, check)
 
 
 TWO_OF_THREE, THREE_OF_THREE, TWO_OF_FIVE = [(0, 1), (2, 1)], [(0, 1), (1, 2), (2, 0)], [(0, 1, 2), (4, 3, 2)]
+CUT_SHORT = [GroupHolder((0, 1), phase=ACCEPTING), (1, 2), (2, 0)]
+CUT_SHORT_AND_READ = [GroupHolder((0, 1), phase=ACCEPTING), GroupHolder((1, 2), READER), (2, 0)]
+CUT_SHORT_OF_FIVE = [GroupHolder((4, 3, 2), phase=ACCEPTING), GroupHolder((0, 1, 2), READER), (3, 4, 0)]
+WITH_THE_NAME = [(0, 1), GroupHolder((2, 1), NAME_UPDATE)]
 
 
-@pytest.mark.parametrize("model", [explore_key, explore_group])
-def test_no_two_steps_rest_on_the_same_state(model):
-    assert model(3, TWO_OF_THREE) > 300
+@pytest.mark.parametrize(
+    ("model", "holders"),
+    [
+        (explore_key, TWO_OF_THREE),
+        *[(explore_group, each) for each in (TWO_OF_THREE, CUT_SHORT_AND_READ, WITH_THE_NAME)],
+    ],
+)
+def test_no_two_steps_rest_on_the_same_state(model, holders):
+    assert model(3, holders) > 300
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("model", "count", "quorums"),
-    [(explore_group, 3, THREE_OF_THREE), (explore_group, 5, TWO_OF_FIVE), (explore_key, 5, TWO_OF_FIVE)],
+    [
+        (explore_group, 3, THREE_OF_THREE),
+        (explore_group, 5, TWO_OF_FIVE),
+        (explore_group, 5, CUT_SHORT_OF_FIVE),
+        (explore_key, 5, TWO_OF_FIVE),
+    ],
 )
 def test_the_same_with_more_holders_or_owners(model, count, quorums):
     assert model(count, quorums) > 3_000
@@ -216,7 +302,13 @@ def test_the_same_with_more_holders_or_owners(model, count, quorums):
         (explore_group, "no promise", 3, TWO_OF_THREE, BOTH_STAY),
         (explore_group, "nothing is finished", 3, TWO_OF_THREE, BOTH_STAY),
         (explore_group, "early checksums", 3, TWO_OF_THREE, BOTH_STAY),
-        pytest.param(explore_group, "forgets at once", 3, THREE_OF_THREE, BOTH_STAY, marks=pytest.mark.long),
+        (explore_group, "forgets at once", 3, CUT_SHORT, BOTH_STAY),
+        (explore_group, "a reader has no doubt", 3, CUT_SHORT_AND_READ, APPEARS),
+        (explore_group, "a start ends the doubt", 3, CUT_SHORT_AND_READ, APPEARS),
+        (explore_group, "a grant hides an open step", 3, WITH_THE_NAME, BOTH_STAY),
+        (explore_group, "a promise beside a grant", 3, WITH_THE_NAME, BOTH_STAY),
+        pytest.param(explore_group, "one prepare", 5, CUT_SHORT_OF_FIVE, APPEARS, marks=pytest.mark.long),
+        pytest.param(explore_group, "five forget as three do", 5, TWO_OF_FIVE, BOTH_STAY, marks=pytest.mark.long),
     ],
 )
 def test_each_rule_is_needed(model, fault, count, quorums, found):

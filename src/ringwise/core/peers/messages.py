@@ -534,6 +534,7 @@ class AcceptStep(_AboutStep, frozen=True, tag=94):
     stamp: int
     changes: bytes
     is_chosen: bool = False  # if the receiver accepts them. Then it also takes them as a Write with this id
+    must_tell: bool = False  # the receiver may forget this ballot only when all owners have heard of it
 
 
 class StepVote(Answer, frozen=True, tag=95):

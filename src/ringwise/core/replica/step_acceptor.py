@@ -1,7 +1,7 @@
 """An owner's part in the agreement on the steps of a group (R12). The holder's part is in updates/agreement.py.
 
     promised ─▶ accepted: its changes are *pending*, in a row of the log ─▶ *settled*: a majority has them as ordinary records
-        ─▶ every owner knows that, so none has older changes pending ─▶ forgotten (updates/settling.py)
+        ─▶ no owner can have changes pending that were dropped ─▶ forgotten (updates/settling.py)
 
 The rules are those of a register (R7) whose state is the changes of the last step. A step without changes is settled at once.
 Steps at local levels are agreed in a *lane* of their own, because a majority in one data centre need not meet one of all owners.
@@ -61,6 +61,7 @@ class GroupVotes:
     since_ms: float = -inf  # the same by the clock
     settled_ms: float = -inf
     used_ms: float = 0.0
+    must_tell: bool = False  # all other owners, before it is forgotten
     is_known: bool = False  # all other owners have acknowledged that `settled` is
     row: bytes = b""  # the checksum of its row, if it has one
     is_row_old: bool = False  # the row has an earlier ballot, or changes that are settled
@@ -219,6 +220,7 @@ class StepAcceptor(NodeProtocol):
     def _accept(self, group: GroupVotes, message: AcceptStep) -> StepVote:
         if self._store.failed or self._store.is_full:
             return StepVote(message.id, messages.NOT_WRITING)
+        group.must_tell |= message.must_tell
         if not message.changes:
             self._settle(group, message.ballot)
         elif message.ballot > group.accepted:
@@ -283,6 +285,7 @@ class StepAcceptor(NodeProtocol):
         for name, slot, scope, ballot in message.steps:
             if name[:BUCKET_BYTES] in self._live and self._topology.stores(self._peers.me, slot):
                 group = self.settle(name, slot, scope, ballot)
+                group.must_tell |= message.hands_over
                 if message.id and (group.is_row_old or (message.hands_over and not group.row)):
                     self._log(group)
         if message.id:
@@ -385,6 +388,7 @@ class StepAcceptor(NodeProtocol):
         group = self._add(name, stored.slot, stored.scope) if name else self._ceiling
         group.accepted, group.changes, group.epoch = stored.ballot, stored.changes, stored.epoch
         group.asked, group.row, group.is_row_open = stored.ballot, row[: records.CHECKSUM_BYTES], stored.is_open
+        group.must_tell = True
         if not stored.changes:
             group.settled = stored.ballot
             return

@@ -66,17 +66,21 @@ def test_a_planted_fault_is_found(fault, monkeypatch):
     assert not plays_as_written(transcript)
 
 
-def test_owners_forget_a_group_only_when_all_know_its_last_step():
+@pytest.mark.parametrize("is_cut_short", [False, True])
+def test_while_an_owner_is_away_the_others_remember_only_groups_with_a_step_that_was_cut_short(is_cut_short):
     scene, row = Scene(3, FAST), HINTS.row_key(STEPS + LIVE.row_key(b"k"))
 
     def remembered():
         rows = sum(bool(node.store.records.get(row)) for node in scene.nodes)
         return sum(len(node.step_acceptor.groups) for node in scene.nodes), rows
 
+    if is_cut_short:
+        scene.command("drop", "c>*", "AcceptStep")
+        scene.command("c>", "MSET {k}a 0 {k}b 0")
     scene.command("cut", "c")
     assert scene.command("a>", "MSET {k}a 1 {k}b 1") == ["a< OK"]
     scene.command("tick", "2500")
-    assert remembered() == (2, 2)
+    assert remembered() == ((3, 3) if is_cut_short else (0, 0))
     scene.command("heal")
     scene.until(lambda: remembered() == (0, 0))
 

@@ -16,6 +16,7 @@ from typing import NamedTuple, Protocol
 
 from msgspec import structs
 
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.consistency import MAJORITY
 from ringwise.core.coordinator.updates.hold import Hold
 from ringwise.core.coordinator.updates.poll import Poll, Polls
@@ -166,16 +167,21 @@ class Agreement:
         poll.send()
         acceptor.tell(own, partial(poll.count, self._me), only_reads)
 
-    def is_majority_up(self, scope: int) -> bool:
+    def _replicas(self, scope: int) -> Replicas:
         topology = self._shared.topology
-        replicas = topology.in_scope(topology.owner_set[self.hold.slot], scope)
+        return topology.in_scope(topology.owner_set[self.hold.slot], scope)
+
+    def is_majority_up(self, scope: int) -> bool:
+        replicas = self._replicas(scope)
         return replicas.is_majority([self._me, *self._shared.peers.up(replicas.writers)])
 
     def accept(self, changes: bytes, may_be_stored: bool = False) -> None:
         """`may_be_stored`: the other owners have the records from which the changes were made."""
         hold = self.hold
         head = 0, 0, hold.slot, self.scope, hold.rkey, self._ballot, hold.keeps
-        poll = _Round(self, AcceptStep(*head, self._shared.clock.last, changes))
+        # Of more than three owners, one could compare its records before this step, and another one when it has forgotten it.
+        must_tell = self.has_doubt or len(self._replicas(self.scope).owners) > 3
+        poll = _Round(self, AcceptStep(*head, self._shared.clock.last, changes, False, must_tell))
         others = [owner for owner in poll.replicas.writers if owner != self._me and poll.replicas.has_vote(owner)]
         if may_be_stored and all(poll.replicas.is_majority((self._me, owner)) for owner in others):
             poll.question = structs.replace(poll.question, is_chosen=True)
@@ -248,7 +254,7 @@ class Agreement:
             self._proposer.not_agreed(QuorumNotReached(poll.replicas.needed(MAJORITY), len(poll.agreed)))
 
     def _promised(self, poll: _Round, question: PrepareStep) -> None:
-        """All owners hear of a settled step before any forgets it. But one may have voted before it heard, and another after it
+        """All owners hear of a step that has dropped another before a majority forgets it. But one may have voted before it heard, and another after it
         forgot. So this node's own state counts as it is now, and changes count as pending only if a second prepare finds them."""
         own = self.acceptor.groups.get(lane_of(self.hold.rkey, self.scope))
         if own is None:
@@ -277,12 +283,15 @@ class Agreement:
 
     def end(self, is_stored: bool) -> None:
         """Tells the owners if nothing is left open. `is_stored`: a majority has all that was accepted, as ordinary records."""
-        if not (is_stored or (self._is_clear and not (self._is_sent or self.has_doubt))) or self._is_flushed:
+        has_ended = (
+            is_stored and self.may_accept if self.has_doubt else is_stored or (self._is_clear and not self._is_sent)
+        )
+        if not has_ended or self._is_flushed:
             return
-        hold, peers, topology = self.hold, self._shared.peers, self._shared.topology
+        hold, peers = self.hold, self._shared.peers
         step = SettledStep(hold.rkey, hold.slot, self.scope, self._ballot)
         self.acceptor.settle(*step)
-        replicas, frame = topology.in_scope(topology.owner_set[hold.slot], step.scope), encode(Settled(0, [step]))
+        replicas, frame = self._replicas(self.scope), encode(Settled(0, [step]))
         for owner in peers.up(replicas.writers):
             if owner not in replicas.distant and (link := peers.links[owner]).ready():
                 peers.post(link, frame)

@@ -1,11 +1,10 @@
 """Ends what the steps on groups have left at this owner (R12), once a group has been idle for a request timeout.
 
     a step is open ─▶ this node runs an empty step, which finishes what is pending, or makes sure that it never takes effect
-    it is settled  ─▶ every other owner is told, and acknowledges ─▶ this node forgets the group
+    it is settled  ─▶ if it may have dropped another one, every other owner is told, and acknowledges ─▶ this node forgets the group
 
-So a healthy cluster remembers only the groups of the last seconds. While an owner is away, the others remember the last ballot of
-each group that they change, because that owner may come back with older changes. A new owner gets these ballots before it copies
-a slot (T4).
+An owner that is away may come back with older changes. If these were stored, it does no harm to finish them again. So the others
+remember only the groups in which a step was cut short. A new owner gets these ballots before it copies a slot (T4).
 """
 
 from __future__ import annotations
@@ -94,7 +93,7 @@ class Settling(NodeProtocol):
             name = group.name
             is_void = name[:BUCKET_BYTES] not in self._live or not self._topology.stores(self._peers.me, group.slot)
             is_idle = group.used_ms <= idle_ms and name not in self._reservations.names
-            if is_void or (not acceptor.is_open(name) and (group.is_known or (is_idle and not group.row))):
+            if is_void or (not acceptor.is_open(name) and (group.is_known or (is_idle and not group.must_tell))):
                 acceptor.forget(group)
                 continue
             acceptor.to_check.append(group)
