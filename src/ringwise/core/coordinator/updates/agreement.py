@@ -288,10 +288,19 @@ class Agreement:
         )
         if not has_ended or self._is_flushed:
             return
-        hold, peers = self.hold, self._shared.peers
+        hold = self.hold
         step = SettledStep(hold.rkey, hold.slot, self.scope, self._ballot)
         self.acceptor.settle(*step)
-        replicas, frame = self._replicas(self.scope), encode(Settled(0, [step]))
-        for owner in peers.up(replicas.writers):
-            if owner not in replicas.distant and (link := peers.links[owner]).ready():
-                peers.post(link, frame)
+        tell = partial(_tell_settled, self._shared, step)
+        if hold.keeps:  # its next prepare tells it, too
+            hold.reserving.before_release[hold.rkey] = tell
+        else:
+            tell()
+
+
+def _tell_settled(shared: SharedState, step: SettledStep) -> None:
+    peers, topology, frame = shared.peers, shared.topology, encode(Settled(0, [step]))
+    replicas = topology.in_scope(topology.owner_set[step.slot], step.scope)
+    for owner in peers.up(replicas.writers):
+        if owner not in replicas.distant and (link := peers.links[owner]).ready():
+            peers.post(link, frame)

@@ -247,14 +247,15 @@ class GroupHold(Drafts):
         """Nothing is under way."""
         hold, find = self._hold, self._shared.store.find
         used = [self._keys[key] for key in self._drafts]
-        unsure = [each for each in used if not each.is_sure or find(each.slot, each.rkey) is None]
+        present = [find(each.slot, each.rkey) for each in used]
+        unsure = [each for each, record in zip(used, present, strict=True) if record is None or not each.is_sure]
         writes = bool(self._pending) or any(map(self._may_change, used))
         is_final = is_just_confirmed and not (writes or unsure or self._wants_list)  # whatever SETs have come since
         if hold.failure is not None:
             self._end()
         elif self._held.is_stale(hold) or (self.is_sloppy and self._agreement is not None):
             self._begin_again()
-        elif self._is_outdated or not (is_final or all(_is_same(find(e.slot, e.rkey), e.local or b"") for e in used)):
+        elif self._is_outdated or not (is_final or all(map(_is_same, present, [each.local or b"" for each in used]))):
             self.run()
         elif self._needs_promise(used, writes, is_read=not (unsure or self._wants_list)):
             self._prepare([] if self._pending else [each for each in used if not each.is_compared], writes)
@@ -306,7 +307,7 @@ class GroupHold(Drafts):
         if agreement is None:
             is_group = self._wants_list or any(hold.bucket.grouped or each.key != hold.key for each in used)
             return hold.is_exact and (is_group or IN_GROUP in hold.told or self._held.acceptor.is_open(hold.rkey))
-        if not self._pending and not all(each.is_compared for each in used):
+        if not self._pending and not all([each.is_compared for each in used]):
             return True
         return is_read and not (agreement.may_change if writes else self._is_confirmed)
 
@@ -444,7 +445,7 @@ class GroupHold(Drafts):
         hold, keys, afters, find = self._hold, self._held, self._afters, self._shared.store.find
         batch, self._open = None, 1
         present = {held: find(held.slot, held.rkey) for held, after in afters.items() if after is not held.record}
-        if any(record is None or is_register(record) for record in present.values()):
+        if None in present.values() or any(map(is_register, filter(None, present.values()))):
             self.failed(Busy(NOT_STORED))
             return
         for held in present:  # each may send the open batches, so all get the last one

@@ -10,7 +10,7 @@ tests/core/replica/test_reservation_model.py checks these rules.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from ringwise.core.consistency import EACH, MAJORITY, Level
 from ringwise.core.peers import messages
@@ -105,6 +105,7 @@ class Reserving(NodeProtocol):
         self._chosen_by: object = None  # what was known of the owners
         self._checked_ms, self._checked_epoch = -1.0, 0
         self._ticked_ms = 0.0
+        self.before_release: dict[bytes, Callable[[], None]] = {}  # by row key
         self.unreserved = 0  # reservations without a majority of the owners
 
     def reserve(self, claim: Claim, level: Level) -> None:
@@ -177,6 +178,8 @@ class Reserving(NodeProtocol):
     def release(self, claim: Claim, written: bytes = b"") -> None:
         """`written`: the checksum of the record that W owners have, if the holder has written one. HOT"""
         asked, claim.asked, rkey = claim.asked, 0, claim.rkey
+        if rkey in self.before_release:
+            self.before_release.pop(rkey)()
         for owner in claim.owners[:asked]:
             if owner == self._me:
                 self._local.release(owner, 0, rkey, written)
