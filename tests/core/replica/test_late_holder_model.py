@@ -29,7 +29,7 @@ def explore(first, moves, check):
         check(*(state := left.pop()))
         holders, owners = state
         for number, me in enumerate(holders):
-            for holder, others in moves(number, me, owners):
+            for holder, others in moves(number, me, owners, holders):
                 if (following := (put(holders, number, holder), others)) not in seen:
                     seen.add(following)
                     left.append(following)
@@ -65,7 +65,7 @@ class KeyHolder(NamedTuple):
 
 
 def key_moves(fault):
-    def moves(number, me, owners):
+    def moves(number, me, owners, _holders):
         def changed(at, **fields):
             return put(owners, at, owners[at]._replace(**fields))
 
@@ -114,6 +114,7 @@ class GroupOwner(NamedTuple):
     is_open: bool = False
     must_tell: bool = False  # all others, before it forgets
     grant: int | None = None
+    heard: int = 0  # the ballot of whose end it has been told, as the others know
 
     def settled(self, ballot):
         if ballot < self.accepted:
@@ -201,15 +202,15 @@ def write_moves(number, me, owners, fault):
 def settling_moves(number, me, owners, fault):
     """Any owner hears that its step is settled, and may forget that."""
     ballot = number + 1
-    is_known = all(each.promised >= ballot and (each.pending is None or each.accepted > ballot) for each in owners)
+    is_known = all(each.heard >= ballot for each in owners)
     for at, owner in enumerate(owners):
-        yield me, put(owners, at, owner.settled(ballot))
+        yield me, put(owners, at, owner.settled(ballot)._replace(heard=max(ballot, owner.heard)))
         if (
             owner.accepted == ballot
             and not owner.is_open
             and (is_known or not owner.must_tell or fault == "forgets at once")
         ):
-            yield me, put(owners, at, GroupOwner(owner.record, owner.promised, grant=owner.grant))
+            yield me, put(owners, at, GroupOwner(owner.record, owner.promised, grant=owner.grant, heard=owner.heard))
 
 
 def name_moves(number, me, owners, fault):
@@ -240,8 +241,9 @@ def explore_group(count, holders, fault=""):
             owners[at] = GroupOwner(promised=1, is_open=True)
         owners[holders[0].quorum[0]] = GroupOwner(NOTHING, 1, 1, (0, NOTHING), True, count > 3)
 
-    def moves(number, me, owners):
-        if has_stopped and not number:
+    def moves(number, me, owners, holders):
+        is_decided = all(each.phase >= STORING for each in holders[has_stopped:])  # votes do not matter any more
+        if (has_stopped and not number) or (is_decided and me.phase == ENDED):
             return ()
         by_phase = prepare_moves, prepare_moves, write_moves, write_moves, settling_moves
         kind = name_moves if me.kind == NAME_UPDATE else by_phase[me.phase]
