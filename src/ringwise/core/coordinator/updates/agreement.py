@@ -254,8 +254,9 @@ class Agreement:
             self._proposer.not_agreed(QuorumNotReached(poll.replicas.needed(MAJORITY), len(poll.agreed)))
 
     def _promised(self, poll: _Round, question: PrepareStep) -> None:
-        """All owners hear of a step that has dropped another before a majority forgets it. But one may have voted before it heard, and another after it
-        forgot. So this node's own state counts as it is now, and changes count as pending only if a second prepare finds them."""
+        """All owners hear of a step that has dropped another before a majority forgets it. But one may have voted before it
+        heard, and another after it forgot. So this node's own state counts as it is now, and changes count as pending only if a
+        second prepare finds them."""
         own = self.acceptor.groups.get(lane_of(self.hold.rkey, self.scope))
         if own is None:
             self._proposer.not_agreed(None)

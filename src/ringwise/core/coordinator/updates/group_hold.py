@@ -307,7 +307,7 @@ class GroupHold(Drafts):
         if agreement is None:
             is_group = self._wants_list or any(hold.bucket.grouped or each.key != hold.key for each in used)
             return hold.is_exact and (is_group or IN_GROUP in hold.told or self._held.acceptor.is_open(hold.rkey))
-        if not self._pending and not all([each.is_compared for each in used]):
+        if not self._pending and not all(each.is_compared for each in used):
             return True
         return is_read and not (agreement.may_change if writes else self._is_confirmed)
 

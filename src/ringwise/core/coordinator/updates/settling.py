@@ -1,7 +1,7 @@
 """Ends what the steps on groups have left at this owner (R12), once a group has been idle for a request timeout.
 
     a step is open ─▶ this node runs an empty step, which finishes what is pending, or makes sure that it never takes effect
-    it is settled  ─▶ if it may have dropped another one, every other owner is told, and acknowledges ─▶ this node forgets the group
+    it is settled  ─▶ if it may have dropped another one, all other owners are told, and acknowledge ─▶ it is forgotten
 
 An owner that is away may come back with older changes. If these were stored, it does no harm to finish them again. So the others
 remember only the groups in which a step was cut short. A new owner gets these ballots before it copies a slot (T4).
