@@ -75,7 +75,8 @@ class TurnClock:
         else:
             self.jumped = False
             self._offset_ms = offset_ms
-            self._greatest_offset_ms = max(self._greatest_offset_ms, offset_ms)
+            if offset_ms > self._greatest_offset_ms:
+                self._greatest_offset_ms = offset_ms
             self.wall_ms = machine_ms
 
     def tick(self, delay_ms: float) -> None:

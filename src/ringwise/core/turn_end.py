@@ -91,7 +91,7 @@ class TurnEnd(NodeProtocol):
             roll_calls.send(roll_calls.open)
         if acceptor.unsynced:
             acceptor.tell_synced()
-        if registers.is_open:
+        if registers.is_open():
             registers.seal()
         if acceptor.answers:
             acceptor.seal()
@@ -139,7 +139,7 @@ class TurnEnd(NodeProtocol):
             or writes.open
             or reads.open
             or (acceptor.unsynced and acceptor.can_tell)
-            or registers.is_open
+            or registers.is_open()
             or roll_calls.open
             or repair.merged
             or self._forwarding.open

@@ -23,7 +23,7 @@ from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.collection_changes import after_own_delta
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES, key_of, storage_key
-from ringwise.core.data.record import CHECKSUM_BYTES, Indexed, size_of
+from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, Indexed, size_of
 from ringwise.core.data.register import is_register
 from ringwise.core.handoff.hints import BUCKET as HINTS
 from ringwise.core.replica.merkle_tree import MerkleTree
@@ -48,10 +48,17 @@ from ringwise.storage.walk import Walks
 NEW_BUCKETS_MAX = 64  # whose complete slots are known: 20 KB each
 JUDGED_BYTES = 4 * 1024 * 1024  # that a page of a scan reads from the disk
 _ONLY_BYTES = frozenset([bytes])
+_UNLISTED = b"?"  # in the place of a record that the memtable lacks; it fits no base
 
 
 class Records:
     """The part of `Store` that finds, sets and lists records."""
+
+    # What `find` and `put` use. A store has more attributes than Python finds quickly without slots.
+    __slots__ = (
+        "__dict__", "_has_older", "_memory_buckets", "_written_before", "_written_records", "_written_rkeys",
+        "_written_slots", "tables",
+    )  # fmt: skip
 
     def __init__(
         self, engine: Engine, worker: Worker, clock_ms: Callable[[], float], cache_bytes: int, cold_queue_max: int
@@ -108,8 +115,8 @@ class Records:
         self._written_rkeys.append(rkey)
         self._written_before.append(before)
         self._written_records.append(record)
-        if type(record) is not bytes and isinstance(record, Indexed):
-            if type(table.get(rkey)) is not type(record):
+        if type(record) is not bytes:
+            if type(table.get(rkey)) is not type(record) and isinstance(record, Indexed):
                 self._collection_bytes += record.memory_size
         elif not record and not rkey.startswith(HINTS.prefix):
             self._removed += 1
@@ -148,34 +155,22 @@ class Records:
     ) -> list[int]:
         """Put each record that was made from the present one, by its base, or that has no present one. A delta that was made
         from the present state is applied. Returns the positions of the others. HOT: `find` and `put` for a frame, in one loop."""
-        tables, has_older, note_before = self.tables, self._has_older, self._written_before.append
+        tables, before = self.tables, self._written_before
         others: list[int] = []
         records = list(records)
         if not _ONLY_BYTES.issuperset(map(type, records)):
             self._collection_bytes += sum(each.memory_size for each in records if isinstance(each, Indexed))
-        unlisted = b"?" if has_older else b""  # the first is no base
-        for position, rkey in enumerate(rkeys):
-            table = tables[slots[position]]
+        unlisted = _UNLISTED if self._has_older else b""
+        for at, rkey in enumerate(rkeys):
+            table = tables[slots[at]]
             present = table.get(rkey, unlisted)
-            if present[:CHECKSUM_BYTES] != bases[position]:
-                base, slot = bases[position], slots[position]
-                found = self._find_older(slot, rkey) if present == b"?" else present
-                if found is None:
-                    found = self._reads.read_now(slot, rkey, len(base) > CHECKSUM_BYTES)  # a delta needs it again
-                if type(found) is IndexedCollection and (state := after_own_delta(found, base, records[position])):
-                    records[position] = state
-                    if found is not present:
-                        self._collection_bytes += state.memory_size
-                elif found is None or (
-                    found[:CHECKSUM_BYTES] != base
-                    # Without a record here, it is taken unless it is a delta, or a state that the owners vote on.
-                    and (found or len(base) > CHECKSUM_BYTES or is_register(records[position]))
-                ):
-                    others.append(position)
+            if present[CHECKSUM] != bases[at]:
+                if (change := self._change(slots[at], rkey, present, bases[at], records[at])) is None:
+                    others.append(at)
                     continue
-                present = found
-            note_before(present)
-            table[rkey] = records[position]
+                present, records[at] = change
+            before.append(present)
+            table[rkey] = records[at]
         if others:
             replaced = bytearray(b"\x01") * len(rkeys)
             for position in others:
@@ -188,6 +183,20 @@ class Records:
         if self._memory_buckets:
             self.memory.put_many(slots, rkeys, records)
         return others
+
+    def _change(self, slot: int, rkey: bytes, listed: bytes, base: bytes, record: bytes) -> tuple[bytes, bytes] | None:
+        """The records before and after a row whose base is not in the memtable; None if it has to be merged. HOT"""
+        found = self._find_older(slot, rkey) if listed is _UNLISTED else listed
+        if found is None and (found := self._reads.read_now(slot, rkey, len(base) > CHECKSUM_BYTES)) is None:
+            return None
+        if type(found) is IndexedCollection and (state := after_own_delta(found, base, record)):
+            if found is not listed:
+                self._collection_bytes += state.memory_size
+            return found, state
+        # Without a record here, it is taken unless it is a delta, or a state that the owners vote on.
+        if found[CHECKSUM] == base or not (found or len(base) > CHECKSUM_BYTES or is_register(record)):
+            return found, record
+        return None
 
     def pin(self, rkey: bytes) -> None:
         self._cache.pinned.setdefault(rkey)

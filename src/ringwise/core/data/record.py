@@ -41,6 +41,7 @@ from ringwise.core.errors import RecordDamaged
 from ringwise.wire.frame import MALFORMED
 
 CHECKSUM_BYTES = 8
+CHECKSUM = slice(CHECKSUM_BYTES)  # for hot code: `[:8]` makes a new slice each time
 UNKNOWN = bytes(CHECKSUM_BYTES)  # in the place of a checksum: the receiver has to merge
 ACTOR_BYTES = 16
 ENTRY_BYTES = 20

@@ -63,6 +63,12 @@ class SharedState:
 class NodeProtocol:
     """A protocol of a node. It has the shared state under these names."""
 
+    # Python finds the attributes of an object more slowly if more than 30 of them are not in slots.
+    __slots__ = (
+        "_buckets", "_clock", "_conditions", "_config", "_dots", "_journal", "_live", "_loader", "_long_steps", "_now",
+        "_peers", "_rng", "_shared", "_store", "_topology",
+    )  # fmt: skip
+
     def __init__(self, shared: SharedState) -> None:
         self._shared = shared
         self._peers = shared.peers

@@ -15,7 +15,7 @@ Each wait ends with a reply, so `flush` resumes the backlog; it does so through 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Container
 
 from ringwise.server.connection.clients import Client, Clients
 from ringwise.server.connection.command_queue import CommandQueue
@@ -54,13 +54,14 @@ _new = object.__new__
 _GET, _SET = frozenset((b"GET", b"get")), frozenset((b"SET", b"set"))
 _OPTION_UNITS_MS = {b"EX": 1000, b"ex": 1000, b"PX": 1, b"px": 1}
 _COMMAND_UNITS_MS = {b"SETEX": 1000, b"setex": 1000, b"PSETEX": 1, b"psetex": 1}
+_SETS: list[Container[bytes]] = [(), (), (), _SET, _COMMAND_UNITS_MS, _SET]  # their names, by the number of words
 
 
 def _expiring_set(arguments: Request, wall_ms: int) -> tuple[bytes, bytes, bytes, int]:
     """Name, key, value and expiry of `SET key value EX time` and its kin. The expiry is -1 for anything else. HOT"""
     if len(arguments) == 5:
         name, key, value, option, time = arguments
-        unit_ms = name in _SET and _OPTION_UNITS_MS.get(option)
+        unit_ms = _OPTION_UNITS_MS.get(option)
     else:
         name, key, time, value = arguments
         unit_ms = _COMMAND_UNITS_MS.get(name)
@@ -85,6 +86,14 @@ class Session(Client):
     (through the node's `dirty`), `pause_writing` and `resume_writing` as the client reads too slowly and catches up, and
     `closed`. `unsent_bytes` tells how much of what was written still waits for the client.
     """
+
+    # What each request uses. Python finds attributes more slowly if more than 30 of them are not in slots.
+    __slots__ = (
+        "_backlog", "_batches", "_client_is_slow", "_close", "_deferred", "_key_max", "_large", "_open", "_parser",
+        "_reading", "_table", "_updating", "_value_max", "_window", "_write", "blocked", "clients", "closing", "gone",
+        "is_dirty", "is_listening", "last_active_ms", "last_argument", "last_command", "level", "node", "now", "null",
+        "order", "protocol", "queue", "topics", "unanswered", "written",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -343,14 +352,19 @@ class Session(Client):
                     self.node.get(key, self.level, batch, index)
                     index += 1
                     continue
-            elif 2 < count < 6:
+            elif count < 6 and arguments[0] in _SETS[count]:
                 if count == 3:
                     name, key, value = arguments
-                    expiry_ms = 0 if name in _SET else -1
+                    expiry_ms = 0
                 else:
                     name, key, value, expiry_ms = _expiring_set(arguments, self.now.wall_ms)
-                fits = expiry_ms >= 0 and key and len(key) <= self._key_max and len(value) <= self._value_max
-                if fits and key not in self._reading:
+                if (
+                    expiry_ms >= 0
+                    and key
+                    and len(key) <= self._key_max
+                    and len(value) <= self._value_max
+                    and key not in self._reading
+                ):
                     self.written.append(key)
                     self.clients.plain_sets += 1
                     self.node.put(key, value, self.level, batch, index, expiry_ms)

@@ -119,7 +119,6 @@ class Registers(NodeProtocol):
             key, Step("put_unless_seen", arguments), _StoredAgain(sink, self._now), index, bucket or self._buckets.home
         )
 
-    @property
     def is_open(self) -> bool:
         """Whether this turn has something to send."""
         proposer = self.proposer

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from operator import itemgetter
 from typing import NamedTuple, Protocol, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import code_of
@@ -21,7 +20,7 @@ from ringwise.core.data.counter import is_value
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.large_string import LargeString
-from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, UNKNOWN, Dot, head_of
+from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER, UNKNOWN, Dot, head_of
 from ringwise.core.peers.batch import OPEN, BatchRequest, QuorumBatch
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Answer, NodeId, WriteReply
@@ -31,7 +30,6 @@ from ringwise.core.sink import Sink
 # Slot, row key, checksum of the record before, record, and the sink with the writer's index.
 Row: TypeAlias = tuple[int, bytes, bytes, bytes, Sink, int]
 WriteId: TypeAlias = tuple[bytes, Dot]  # the row key, and the dot that the write got
-_record_in = itemgetter(3)
 
 
 class IssuedWrite(NamedTuple):
@@ -85,7 +83,7 @@ class WriteBatch(QuorumBatch[WriteRequest]):
     has_collections: bool = False  # or large strings, of which only the changes are logged and sent (V3)
     is_again: bool = field(init=False, default=False)  # other nodes may have these writes from an earlier batch
     rows: list[Row] = field(init=False, default_factory=list)  # the columns are made of them when the batch is closed
-    bases: Sequence[bytes] = field(init=False)  # a column, too
+    sent: tuple[Sequence[bytes], Sequence[bytes]] = field(init=False)  # two more: bases and records as in a chunk
     fallbacks: frozenset[tuple[Replicas, NodeId]] = field(
         init=False, default=frozenset()
     )  # that were asked, for each set
@@ -115,7 +113,11 @@ class WriteBatch(QuorumBatch[WriteRequest]):
 
     def close(self) -> None:
         """Turns the rows into columns. No row comes after that."""
-        self.slots, self.rkeys, self.bases, self.records, self.sinks, self.indexes = zip(*self.rows, strict=True)
+        self.slots, self.rkeys, bases, self.records, self.sinks, self.indexes = zip(*self.rows, strict=True)
+        sent = self.records
+        if self.has_collections and not self.in_pages:
+            bases, sent = zip(*map(collection_sync.as_sent, bases, sent), strict=True)
+        self.sent = bases, sent
 
     def by_owner(self) -> dict[NodeId, Sequence[int]]:
         """The positions of the writes that each node stores. HOT"""
@@ -183,12 +185,11 @@ class WriteBatches(NodeProtocol):
     ) -> bytes:
         """Puts a record into an open batch, and into the memtable in the place of `local_record`. Returns the record that this
         node has now."""
-        base = local_record[:CHECKSUM_BYTES]
-        state = record
+        base, state = local_record[CHECKSUM], record
         if type(record) is not bytes:
             batch.has_collections |= isinstance(record, (IndexedCollection, LargeString))
             if isinstance(record, IndexedCollection):
-                state = local_record if record[:CHECKSUM_BYTES] == base else record.unconfirmed or record
+                state = local_record if record[CHECKSUM] == base else record.unconfirmed or record
         if batch.local:
             self._journal.stage(slot, rkey, base, state)
         # An owner merges the record of a linearizable key, since it has promises of its own (V10).
@@ -245,22 +246,17 @@ class WriteBatches(NodeProtocol):
 
     def close(self) -> list[WriteBatch]:
         """Ends the open batches, and returns them in parts that fit into a frame (B3)."""
-        parts = [part for batch in self.open.values() if batch.rows for part in self._parts(batch)]
+        parts: list[WriteBatch] = []
+        for batch in self.open.values():
+            if batch.rows:
+                batch.close()
+                fits = batch.in_pages or sum(map(len, batch.sent[1])) <= self._config.frame_bytes_max
+                parts += (batch,) if fits else self._parts(batch)
         self.open.clear()
-        for part in parts:
-            part.close()
         return parts
 
     def _parts(self, batch: WriteBatch) -> list[WriteBatch]:
-        size_max = self._config.frame_bytes_max
-        if batch.in_pages:
-            return [batch]
-        if batch.has_collections:
-            sizes = [len(collection_sync.as_sent(row[2], row[3])[1]) for row in batch.rows]
-        else:
-            sizes = list(map(len, map(_record_in, batch.rows)))
-        if sum(sizes) <= size_max:
-            return [batch]
+        size_max, sizes = self._config.frame_bytes_max, map(len, batch.sent[1])
         parts: list[WriteBatch] = []
         total = size_max
         for position, (row, size) in enumerate(zip(batch.rows, sizes, strict=True)):
@@ -272,6 +268,8 @@ class WriteBatches(NodeProtocol):
                 parts[-1].is_healthy, parts[-1].is_again = batch.is_healthy, batch.is_again
                 parts[-1].stored_at = batch.stored_at
             parts[-1].rows.append(row)
+        for part in parts:
+            part.close()
         return parts
 
     def find_write(self, rkey: bytes, dot: Dot) -> IssuedWrite | None:

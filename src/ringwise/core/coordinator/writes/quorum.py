@@ -74,10 +74,8 @@ class WriteQuorum(NodeProtocol):
             if changed and batch.local:
                 self._journal.log_staged(encode_rows(changed))
             batch.chunk = encode_offers([(slot, rkey, b"", record) for slot, rkey, _, record, _, _ in batch.rows])
-        elif batch.has_collections:
-            batch.chunk = encode_rows([row[:4] for row in batch.rows])
         else:
-            batch.chunk = encode_chunk(batch.slots, batch.rkeys, batch.bases, batch.records)
+            batch.chunk = encode_chunk(batch.slots, batch.rkeys, *batch.sent)
         self._sent[batch.id] = batch
         if batch.local:
             batch.state = AWAITS_LOG
@@ -167,9 +165,9 @@ class WriteQuorum(NodeProtocol):
         if len(positions) == len(batch.rows) and not offered:
             return batch.chunk
         pick = picker(positions)
-        if batch.has_collections:
+        if offered or batch.in_pages:
             return encode_rows([row[:4] for row in pick(batch.rows)], offered)
-        return encode_chunk(pick(batch.slots), pick(batch.rkeys), pick(batch.bases), pick(batch.records))
+        return encode_chunk(pick(batch.slots), pick(batch.rkeys), pick(batch.sent[0]), pick(batch.sent[1]))
 
     def _to_offer(self, batch: WriteBatch, peer: NodeId, positions: Sequence[int]) -> set[int]:
         """V3: the places in `positions` of large collections of which the peer may have missed a change of this node. HOT"""

@@ -29,7 +29,7 @@ from ringwise.core.coordinator.writes.quorum import WriteQuorum
 from ringwise.core.data import collection_excerpts, versions
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.record import FORM_AT, REGISTER
+from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER
 from ringwise.core.data.register import is_register
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import (
@@ -129,7 +129,7 @@ class WriteCoordinator(NodeProtocol):
         elif old and old[FORM_AT] == REGISTER:
             self._registers.write(key, Write(value, "", 0, expiry_ms), sink, index, bucket)
         else:
-            base = old[:8]
+            base = old[CHECKSUM]
             if self._proposed and rkey in self._proposed:  # it comes after that step, if the step takes effect
                 old = versions.merge(old, self._proposed[rkey])
             if not stamp or stamp <= versions.max_stamp(old) or stamp <= self.floors.get(slot, 0):
