@@ -21,6 +21,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import chain
+from operator import itemgetter, methodcaller
 from struct import Struct
 from typing import TypeAlias
 
@@ -40,6 +41,7 @@ from ringwise.core.data.or_set import MARK, MEMBER
 from ringwise.core.data.record import (
     CHECKSUM_BYTES,
     FORM_AT,
+    PAGED,
     REGISTER,
     REGISTER_BASE_AT,
     ROWS,
@@ -57,7 +59,7 @@ from ringwise.core.data.sorted_index import ScoredMember, SortedIndex, sorted_in
 
 INDEX_FROM_BYTES_DEFAULT = 4096  # with fewer bytes, a look at all members is faster than an index
 INDEX_FROM_BYTES = INDEX_FROM_BYTES_DEFAULT  # the simulator and the tests change it
-SORTED_SHARE = 8  # the store indexes sorted sets from this part of that size on, since each range needs their order
+SORTED_SHARE = 4  # the store indexes sorted sets from this part of that size on, since each range needs their order
 OTHERS_MAX = 64  # versions that belong to no member: marks, registers, values that were written at the same time
 ROLE_CHARS = (
     2  # of the content type of a member or an entry; contributions and removals have a third (core/data/or_map.py)
@@ -72,9 +74,13 @@ _VERSION_BYTES_MIN, _HEAD_BYTES = 40, 56
 _as_bytes = Struct(">QB").pack
 CONTRIBUTIONS = {kind.contribution for kind in maps.KINDS.values()}
 IN_ORDER = maps.LIST.entry, maps.STREAM.entry  # their rows are a `ListRows`
-_SCORE, _SCORE_ADDED = pack(maps.SORTED.entry), pack(maps.SORTED.contribution)
-# The end of a record tells a sorted set. One with longer members has too few of them to need an index early.
-_LAST_VERSIONS_BYTES = 192
+_SORTED_ROLE = maps.SORTED.entry.encode()  # the content types of a sorted set begin with it
+# The end of a record tells a sorted set. One with longer members has too few of them to need an index early, and
+# another collection with these bytes only gets its index early.
+_find_sorted_role = methodcaller("rfind", _SORTED_ROLE, -192)
+_form_of = itemgetter(slice(FORM_AT, FORM_AT + 1))
+_PAGED_FORM = bytes([PAGED])
+_INDEXED_FORMS = frozenset([bytes([ROWS]), bytes([REGISTER]), _PAGED_FORM])
 
 Rows: TypeAlias = InPlaceMap[tuple[Sibling, ...]] | ListRows
 
@@ -253,9 +259,15 @@ def is_worth_an_index(record: bytes) -> bool:
         return False
     if size >= INDEX_FROM_BYTES or record[ROWS_BODY_AT] == _WITH_MISSING:
         return True
-    return size * SORTED_SHARE >= INDEX_FROM_BYTES and (  # `in` is slower for bytes
-        record.find(_SCORE, -_LAST_VERSIONS_BYTES) >= 0 or record.find(_SCORE_ADDED, -_LAST_VERSIONS_BYTES) >= 0
-    )
+    return size * SORTED_SHARE >= INDEX_FROM_BYTES and _find_sorted_role(record) >= 0
+
+
+def may_be_large(chunk: Sequence[bytes]) -> bool:
+    """Whether `indexed_if_large` may change one of these records. No Python runs for each of them. HOT"""
+    longest = max(map(len, chunk))
+    if longest * SORTED_SHARE < INDEX_FROM_BYTES or _INDEXED_FORMS.isdisjoint(forms := set(map(_form_of, chunk))):
+        return False
+    return longest >= INDEX_FROM_BYTES or _PAGED_FORM in forms or max(map(_find_sorted_role, chunk)) >= 0
 
 
 def indexed_if_large(record: bytes) -> bytes:

@@ -22,7 +22,7 @@ from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data import collection_excerpts, collection_sync, deltas, patches, versions
 from ringwise.core.data import indexed_collection as rows
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, is_whole_slot
-from ringwise.core.data.record import FORM_AT, PAGED, REGISTER, ROWS, UNKNOWN, size_of
+from ringwise.core.data.record import UNKNOWN, size_of
 from ringwise.core.data.register import NO_BALLOT, decode, is_register
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.peers import messages
@@ -38,8 +38,6 @@ from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 PATCH_FETCHES = 2  # the first may have been under way before the patch was made
 GAP_DOTS = 64  # changes beyond a gap; fewer are probably on their way, and each of them makes every write slower
-_INDEXED_FORMS = frozenset([bytes([ROWS]), bytes([REGISTER]), bytes([PAGED])])
-_form_of: Callable[[Any], bytes] = itemgetter(slice(FORM_AT, FORM_AT + 1))
 _checksum_of: Callable[[Any], bytes] = itemgetter(slice(8))
 
 
@@ -80,7 +78,7 @@ class Replica(NodeProtocol):
         may_wait = size and (size >= LARGE_BYTES or self._large.waiting)
         if may_wait and self._large.take(chunk, partial(self.write, link, message)):
             return
-        if size * rows.SORTED_SHARE >= rows.INDEX_FROM_BYTES and _may_be_large(chunk.records):
+        if size * rows.SORTED_SHARE >= rows.INDEX_FROM_BYTES and chunk.records and rows.may_be_large(chunk.records):
             chunk = structs.replace(chunk, records=list(map(rows.indexed_if_large, chunk.records)))
         refusal = messages.STALE if link.peer in self._topology.former else self._refusal(message)
         slots, rkeys = chunk.slots, chunk.rkeys
@@ -393,12 +391,6 @@ class Replica(NodeProtocol):
             for late_read in self.late_reads.values():
                 self._reply_in_frames(*late_read)
             self.late_reads = {}
-
-
-def _may_be_large(records: Sequence[bytes]) -> bool:
-    """Whether the store may want an index of one of them."""
-    is_long = max(map(len, records), default=0) * rows.SORTED_SHARE >= rows.INDEX_FROM_BYTES
-    return is_long and not _INDEXED_FORMS.isdisjoint(map(_form_of, records))
 
 
 def _overwrites(record: bytes, local: bytes) -> bool:
