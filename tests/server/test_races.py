@@ -152,9 +152,9 @@ def test_a_condition_over_http_has_one_winner(nodes, method, header):
         assert cluster.client()("GET k") == (f"{winner:02}" if method == "PUT" else None)
 
 
-def _release_before_the_write(self, turn, found, apply=Updates.apply):
+def _release_before_the_write(self, turn, *records, apply=Updates.apply):
     self.reserving.release(turn)
-    apply(self, turn, found)
+    apply(self, turn, *records)
 
 
 def _own_first(self, number, _level):

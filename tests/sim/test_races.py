@@ -13,9 +13,9 @@ from ringwise.sim.mixed import RaceSimulation, run_races
 def a_late_update_is_not_fenced(patch):
     apply = Updates.apply
 
-    def in_time(self, hold, found):
+    def in_time(self, hold, *records):
         hold.has_lapsed, hold.renewed_ms = False, self._now.now_ms
-        apply(self, hold, found)
+        apply(self, hold, *records)
 
     patch.setattr(Updates, "apply", in_time)
     patch.setattr(Updates, "fence", Updates.end)

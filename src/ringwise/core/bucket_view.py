@@ -56,7 +56,6 @@ class NodeParts(Protocol):
     events: KeyEvents
     merging: MergeFunctions
 
-    def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket, /) -> None: ...
     @property
     def scan(self) -> Callable[[int, int, Level, Done, Bucket, bool], None]: ...
     @property
@@ -117,7 +116,9 @@ class BucketView:
         self._routes.write(key, write, level, sink, index, self.bucket)
 
     def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int) -> None:
-        self._node.run(key, step, level, sink, index, self.bucket)
+        if self.bucket.rules.cache_ms:
+            self.recent.forget(key)
+        self._routes.run(key, step, level, sink, index, self.bucket)
 
     def update(self, key: bytes, operation: str, arguments: Arguments, level: Level, sink: Sink, index: int) -> None:
         self.run(key, Step(operation, arguments), level, sink, index)

@@ -231,6 +231,7 @@ class Node:
 
         self.put: Put
         self.get: Get
+        self.run: Callable[[bytes, Step, Level, Sink, int], None]  # a step, when its key is reserved (R11)
         self._serve_home()
         step_acceptor.load()
         self.scan = self.scans.scan
@@ -313,15 +314,8 @@ class Node:
             view = self._views[bucket.number] = BucketView(self, bucket)
         return view
 
-    def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket | None = None) -> None:
-        """Runs a step when its key is reserved (R11)."""
-        bucket = bucket or self.bucket
-        if bucket.rules.cache_ms:
-            self.view(bucket).recent.forget(key)
-        self.routes.run(key, step, level, sink, index, bucket)
-
     def update(self, key: bytes, operation: str, arguments: Arguments, level: Level, sink: Sink, index: int) -> None:
-        """The same for an operation by its name (core/operations/table.py)."""
+        """`run` for an operation by its name (core/operations/table.py)."""
         self.run(key, Step(operation, arguments), level, sink, index)
 
     def keep_records(self, keep: bool) -> None:
@@ -543,4 +537,5 @@ class Node:
         home = self.bucket
         is_plain = not (home.rules.ttl_s or home.rules.cache_ms or self.events.letters)
         self.put = self.writes.put if is_plain else self.view(home).put
+        self.run = self.updates.run if is_plain else self.view(home).run
         self.get = self.view(home).get if home.merge or home.rules.cache_ms else self.reads.get

@@ -2,10 +2,12 @@
 
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from typing import Any
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
+from ringwise.core.coordinator.routes import Run
 from ringwise.core.data import record
 from ringwise.core.data.causal_context import Context
 from ringwise.core.data.collection_changes import covering
@@ -116,7 +118,11 @@ class WitnessedNode(Node):
     witness: Witness
     deletes: deque[Operation] | None = None  # of the connection whose commands the node gets at present
 
-    def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket | None = None) -> None:
+    def _serve_home(self) -> None:
+        super()._serve_home()
+        self.routes.run, self.run = partial(self._run, self.routes.run), self.view(self.bucket).run
+
+    def _run(self, run: Run, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
         if step.name == "delete" and self.deletes is not None:
             open_ = [each for each in self.deletes if each.key == key and each.outcome == "open"]
             # Another one in the same pipeline may have been refused, because its level needs more owners than there are.
@@ -124,7 +130,7 @@ class WitnessedNode(Node):
             if delete is not None:
                 self.deletes.remove(delete)
                 sink = DeleteSink(sink, delete, self.witness.keys[key])
-        super().run(key, step, level, sink, index, bucket)
+        run(key, step, level, sink, index, bucket)
 
 
 class DeleteSink(Sink):

@@ -18,7 +18,7 @@ from typing import Protocol
 
 from ringwise.core.cluster.ring import group_row, slot_of_row
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, UNKNOWN
+from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER, UNKNOWN
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Granted, NodeId, Reserve, Vouch, Vouched, encode
@@ -103,14 +103,13 @@ class Reservations(NodeProtocol):
         changed = self._topology.changed
         return any(asker.epoch < changed[slot] for asker, slot, _ in self._holders.values())
 
-    def checksum(self, slot: int, rkey: bytes) -> bytes | None:
-        """That of the record; UNKNOWN if it may lack the last update; None if it is not in memory."""
-        record = self._store.find(slot, rkey)
+    def checksum(self, rkey: bytes, record: bytes | None) -> bytes | None:
+        """That of this node's record; UNKNOWN if it may lack the last update; None if it is not in memory."""
         if record and record[FORM_AT] == REGISTER:
             return IN_REGISTER
         if rkey in self.open_groups and self._topology.is_upgraded:
             return IN_GROUP
-        return None if record is None else UNKNOWN if rkey in self._doubted else record[:CHECKSUM_BYTES]
+        return None if record is None else UNKNOWN if rkey in self._doubted else record[CHECKSUM]
 
     def reserve(self, asker: Asker, slot: int, rkey: bytes) -> bool:
         """Returns whether the asker holds the key at once. HOT"""
@@ -134,7 +133,7 @@ class Reservations(NodeProtocol):
             if written:
                 if rkey in self._doubted:
                     del self._doubted[rkey]
-                if peer != self._peers.me and (self._store.find(holder[1], rkey) or b"")[:CHECKSUM_BYTES] != written:
+                if peer != self._peers.me and (self._store.find(holder[1], rkey) or b"")[CHECKSUM] != written:
                     self._doubted[rkey] = self._now.now_ms
             if rkey in self._queues or rkey in self._between:
                 self._end(rkey)
@@ -157,11 +156,12 @@ class Reservations(NodeProtocol):
         """The answer comes at once, so that contention never looks like a late peer. HOT"""
         if message.stamp > self._clock.last:
             self._clock.follow(message.stamp, self._now.wall_ms)
+        peer, upto = link.peer, message.id - 1
         for rkey, written in message.released.items():
-            self.release(link.peer, message.id - 1, rkey, written)
+            self.release(peer, upto, rkey, written)
         if not message.slots:
             return
-        asker, topology = _Remote(self, link, link.peer, message.id, message.epoch), self._topology
+        asker, topology = _Remote(self, link, peer, message.id, message.epoch), self._topology
         checksums: dict[bytes, bytes] = {}
         refused = messages.BEHIND if message.epoch > topology.epoch else 0
         is_older = message.epoch < topology.epoch
@@ -169,7 +169,7 @@ class Reservations(NodeProtocol):
             if is_older and (topology.changed[slot] > message.epoch or rkey[:BUCKET_BYTES] not in self._live):
                 refused = messages.STALE
             elif self.reserve(asker, slot, rkey):
-                if (checksum := self.checksum(slot, rkey)) is None:
+                if (checksum := self.checksum(rkey, self._store.find(slot, rkey))) is None:
                     self.tell(asker, slot, rkey)
                 else:
                     checksums[rkey] = checksum
@@ -183,7 +183,7 @@ class Reservations(NodeProtocol):
         def post(checksum: bytes) -> None:
             self._peers.post(asker.link, encode(Granted(asker.id, {rkey: checksum}, 0, self._clock.last, term)))
 
-        if (checksum := self.checksum(slot, rkey)) is None:
+        if (checksum := self.checksum(rkey, self._store.find(slot, rkey))) is None:
             self._loader.load(slot, rkey, lambda: self.tell(asker, slot, rkey), lambda _error: post(UNKNOWN))
         else:
             post(checksum)
@@ -202,7 +202,7 @@ class Reservations(NodeProtocol):
         if self.renew(peer, question.rkey):
             return True
         record = self._store.find(question.slot, question.rkey)
-        if not record or record[:CHECKSUM_BYTES] != question.written or question.rkey in self.open_groups:
+        if not record or record[CHECKSUM] != question.written or question.rkey in self.open_groups:
             return False
         if (holder := self._holders.get(question.rkey)) is not None:
             self._end_early([(question.rkey, holder)])

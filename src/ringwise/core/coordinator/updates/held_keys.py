@@ -96,9 +96,12 @@ class HeldKeys(NodeProtocol):
     def batch_for(self, held: HeldKey, again: Callable[[], None]) -> WriteBatch | None:
         return self.writes.batch_for(held.slot, held.rkey, held.level, False, again, held, 0, held.bucket)
 
-    def is_on_too_few(self, held: HeldKey, need: int = 0) -> bool:
+    def is_on_too_few(self, held: HeldKey) -> bool:
         """Whether fewer owners than a write needs may have the record that was read."""
         level = held.level
+        if held.differs or level.read_scope != level.write_scope:
+            return True
+        if level.w == level.r:
+            return False
         replicas = self._topology.in_scope(self._topology.owner_set[held.slot], level.write_scope)
-        is_less = (need or replicas.needed(level.w)) > replicas.needed(level.r)
-        return held.differs or level.read_scope != level.write_scope or is_less
+        return replicas.needed(level.w) > replicas.needed(level.r)

@@ -87,11 +87,12 @@ class HeldKey(Sink):
 class Hold(Claim, HeldKey):
     """The steps of this node on one key or group, and the sink of their read and their write."""
 
+    agree: bool  # the grants have told the checksum of this node's record
     stored_ms: float  # since when it is FENCING or KEPT
     undecided: dict[bytes, bytes] | None  # with `failure`: the records of steps that may still be dropped, by row key
 
     __slots__ = (
-        "_updates", "all_answered", "bucket", "differs", "failure", "is_wide", "keeps", "key", "running",
+        "_updates", "agree", "all_answered", "bucket", "differs", "failure", "is_wide", "keeps", "key", "running",
         "stamp", "state", "stored_ms", "undecided", "vouched", "waiting", "writes", "written",
     )  # fmt: skip
 
@@ -120,14 +121,7 @@ class Hold(Claim, HeldKey):
         if len(waiting) == 1 and waiting[0].level is self.level:
             self.running, self.waiting = waiting, self.running
         else:
-            count = parts = size = 0
-            for each in waiting:
-                its = each.step.parts()
-                parts, size = parts + 1 + len(its), size + sum(map(len, its))
-                if each.level.code != self.level.code or (count and (parts > HOLD_PARTS_MAX or size > HOLD_BYTES_MAX)):
-                    break
-                count += 1
-            self.running, self.waiting = waiting[:count], waiting[count:]
+            self._take_steps()
         self.state, self.differs, self.all_answered = HELD, False, None
         self.stamp = 0  # that a roll call has given
         self.written, self.writes = b"", 0  # the checksum, and how many writes have still to end
@@ -141,6 +135,16 @@ class Hold(Claim, HeldKey):
             self._called(call)
         else:
             call.waiting.append(partial(self._called, call))
+
+    def _take_steps(self) -> None:
+        waiting, count, parts, size = self.waiting, 0, 0, 0
+        for each in waiting:
+            its = each.step.parts()
+            parts, size = parts + 1 + len(its), size + sum(map(len, its))
+            if each.level.code != self.level.code or (count and (parts > HOLD_PARTS_MAX or size > HOLD_BYTES_MAX)):
+                break
+            count += 1
+        self.running, self.waiting = waiting[:count], waiting[count:]
 
     def _called(self, call: Call) -> None:
         """It has not asked the owners of a later topology."""

@@ -153,9 +153,9 @@ class Reserving(NodeProtocol):
 
     def go_on(self, claim: Claim) -> None:
         """Asks the next owner. HOT"""
-        rkey = claim.rkey
-        for owner in claim.owners[claim.asked :]:
-            claim.asked += 1
+        rkey, owners = claim.rkey, claim.owners
+        while (asked := claim.asked) < len(owners):
+            owner, claim.asked = owners[asked], asked + 1
             if owner != self._me:
                 request = self.open.get(owner)
                 if request is None or len(request.slots) >= KEYS_MAX:
@@ -242,6 +242,7 @@ class Reserving(NodeProtocol):
 
     def _note_pause(self) -> None:
         """The grants that this node finds after a pause have ended. Their writes would only get an unknown outcome."""
+        self._ticked_ms = self._now.now_ms
         for claim in self._claims.values():
             claim.has_lapsed |= self._now.now_ms - claim.renewed_ms > self._timeout_ms
 

@@ -30,7 +30,7 @@ from ringwise.core.coordinator.updates.hold import FENCING, HELD, KEPT, RELEASED
 from ringwise.core.coordinator.updates.reserving import Reserving
 from ringwise.core.data import versions
 from ringwise.core.data.keys import BUCKET_BYTES
-from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, UNKNOWN
+from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER, UNKNOWN
 from ringwise.core.data.register import is_register
 from ringwise.core.errors import Busy, Failure, Overloaded, QuorumNotReached, UnknownOutcome, as_unknown
 from ringwise.core.operations.draft import Draft
@@ -86,8 +86,9 @@ class Updates(NodeProtocol):
         self._holds: dict[bytes, Hold] = {}  # by the row key of their name
         self._busy: list[Callable[[], None]] = []  # each ends, in the next tick, that a slot counts as busy (B6)
 
-    def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket) -> None:
-        """The sink gets `updated`, or `replied` for a step of commands. HOT"""
+    def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket | None = None) -> None:
+        """In the default bucket if none is given. The sink gets `updated`, or `replied` for a step of commands. HOT"""
+        bucket = bucket or self._buckets.home
         if self._forming.holds_writes:
             self._forming.wait(partial(self.run, key, step, level, sink, index, bucket), sink, index)
             return
@@ -102,21 +103,24 @@ class Updates(NodeProtocol):
             self._registers.update(key, step, sink, index, bucket)
         elif not is_owner or bucket.dropped:
             self._forwarding.send_step(key, step, level, sink, index, bucket)
-        elif hold is None:
+        elif hold is not None and len(hold.waiting) >= WAITING_MAX:
+            sink.failed(index, Overloaded("key", WAITING_MAX))
+        else:
             call = self._roll_calls.join(slot, level, bucket) if self._roll_calls.is_on else None
             waiting = Waiting(key, step, level, sink, index, self._now.now_ms, call)
-            hold = self._holds[reserved] = Hold(self, self._me, name, slot, reserved, bucket, waiting, is_wide)
-            self.reserving.reserve(hold, level)
-        elif len(hold.waiting) < WAITING_MAX:
-            hold.is_wide |= is_wide
-            call = self._roll_calls.join(slot, level, bucket) if self._roll_calls.is_on else None
-            hold.waiting.append(Waiting(key, step, level, sink, index, self._now.now_ms, call))
-            if not hold.running:
-                hold.note_arrival()
-                if hold.state is KEPT:
-                    self._resume(hold)
-        else:
-            sink.failed(index, Overloaded("key", WAITING_MAX))
+            if hold is None:
+                hold = self._holds[reserved] = Hold(self, self._me, name, slot, reserved, bucket, waiting, is_wide)
+                self.reserving.reserve(hold, level)
+            else:
+                self._join(hold, waiting, is_wide)
+
+    def _join(self, hold: Hold, waiting: Waiting, is_wide: bool) -> None:
+        hold.is_wide |= is_wide
+        hold.waiting.append(waiting)
+        if not hold.running:
+            hold.note_arrival()
+            if hold.state is KEPT:
+                self._resume(hold)
 
     def begin(self, hold: Hold, in_register: bool = False) -> None:
         """Begins the next reservation of a key, or this one again. `in_register`: the key with its name is linearizable."""
@@ -155,12 +159,13 @@ class Updates(NodeProtocol):
 
     def read(self, hold: Hold) -> None:
         """The key is reserved: finds its newest record. HOT"""
-        checksum = self._reservations.checksum(hold.slot, hold.rkey)
-        agree = hold.told.count(checksum) == len(hold.told) and checksum != UNKNOWN
+        local, told = self._store.find(hold.slot, hold.rkey), hold.told
+        checksum = self._reservations.checksum(hold.rkey, local)
+        hold.agree = agree = told.count(checksum) == len(told) and checksum != UNKNOWN
         if not hold.running:  # they are past their deadline
             self.end(hold)
         elif agree and checksum not in _NO_RECORD and not hold.is_wide:
-            self.apply(hold, b"")
+            self.apply(hold, b"", local)
         elif checksum == IN_GROUP or IN_GROUP in hold.told:
             self._widen(hold, is_read=False)
         elif hold.is_wide or (hold.may_widen() and not hold.are_grants_alike(checksum)):
@@ -178,53 +183,66 @@ class Updates(NodeProtocol):
             each.outcome = b""
         GroupHold(self, self._keys, self._shared, hold, is_read).run()
 
-    def apply(self, hold: Hold, found: bytes) -> None:
-        """Runs the steps on this node's record, merged with what the other owners have. HOT"""
+    def apply(self, hold: Hold, found: bytes, local: bytes | None = None) -> None:
+        """Runs the steps on this node's record, merged with what the other owners have. `local`: that record, if the caller has
+        just seen that it is an ordinary one. HOT"""
         assert hold.state is HELD
         slot, rkey, bucket = hold.slot, hold.rkey, hold.bucket
-        is_stale = hold.has_lapsed or (self._topology.epoch != hold.epoch and self._keys.is_stale(hold))
-        local = b"" if is_stale else self._store.find(slot, rkey)
-        if local is None:
-            self._loader.load(slot, rkey, partial(self.apply, hold, found), partial(hold.failed, 0))
+        if hold.has_lapsed or (self._topology.epoch != hold.epoch and self._keys.is_stale(hold)):
+            self.begin_again(hold)
             return
-        if is_stale or (local and local[FORM_AT] == REGISTER) or (found and is_register(found)):
-            self.begin_again(hold, in_register=not is_stale)
+        if local is None and (local := self._ordinary_record(hold, found)) is None:
             return
         record = versions.merge(local, found) if found else local
         if not record and bucket.rules.evicts and hold.all_answered is None:
-            if hold.may_widen():
-                self._widen(hold, is_read=True)
-            else:
-                self._keys.ask_owners(hold, again=True)
+            self._ask_all(hold)
             return
         batch = self._writes.batch_for(slot, rkey, hold.level, False, hold.read, hold, 0, bucket)
         if batch is None:
             return
-        draft = self._keys.draft_of(hold, record, bool(found), hold)
-        if not self._run_steps(hold, draft) or (
-            draft.is_unbounded and size_of_change(record, draft.record) > CHANGES_BYTES_MAX
+        draft = self._keys.draft_of(hold, record, found != b"", hold)
+        if (after := self._run_steps(hold, draft)) is None or (
+            draft.is_unbounded and size_of_change(record, after) > CHANGES_BYTES_MAX
         ):
             hold.is_wide = True
             self._widen(hold, is_read=not found)
             return
-        after = draft.record if record else self._keys.with_tombstone(draft)
-        # R2: W owners must have what the replies rest on. A write has all of a small record, but only the changes of a large one.
-        confirms = (
-            record and (after is record or type(record) is not bytes) and self._keys.is_on_too_few(hold, batch.need)
-        )
-        names = hold.names() if confirms else None
+        if draft.evicted_stamp is not None:
+            after = self._keys.with_tombstone(draft)
         hold.state = WRITING
         if after is not record:
-            hold.written, hold.writes = after[:CHECKSUM_BYTES], 1
+            hold.written, hold.writes = after[CHECKSUM], 1
             self._writes.batches.add(batch, slot, rkey, local, after, hold, 0)
-        if confirms and (after is record or names is not None):
+        if after is record or type(record) is not bytes:
+            self._confirm(hold, record, after)
+
+    def _ordinary_record(self, hold: Hold, found: bytes) -> bytes | None:
+        """That of this node; None if the hold goes on in another way."""
+        if (local := self._store.find(hold.slot, hold.rkey)) is None:
+            self._loader.load(hold.slot, hold.rkey, partial(self.apply, hold, found), partial(hold.failed, 0))
+        elif is_register(local) or is_register(found):
+            self.begin_again(hold, in_register=True)
+            return None
+        return local
+
+    def _ask_all(self, hold: Hold) -> None:
+        """S7: the owners that were read may only have evicted the key."""
+        if hold.may_widen():
+            self._widen(hold, is_read=True)
+        else:
+            self._keys.ask_owners(hold, again=True)
+
+    def _confirm(self, hold: Hold, record: bytes, after: bytes) -> None:
+        """R2: W owners must have what the replies rest on. A write has all of a small record, but only the changes of a large
+        one."""
+        if record and self._keys.is_on_too_few(hold) and ((names := hold.names()) is not None or after is record):
             hold.writes += 1
-            self._writes.confirm(hold.key, after, hold.level, hold, 0, bucket, names)
+            self._writes.confirm(hold.key, after, hold.level, hold, 0, hold.bucket, names)
         elif not hold.writes:
             self.end(hold)
 
-    def _run_steps(self, hold: Hold, draft: Draft) -> bool:
-        """Returns whether the key was enough for them. A mistake in one must not cost the others. HOT"""
+    def _run_steps(self, hold: Hold, draft: Draft) -> bytes | None:
+        """Returns the record after them; None if the key was not enough. A mistake in one must not cost the others. HOT"""
         for each in hold.running:
             before = b"" if each.step.name == COMMANDS else draft.record
             try:
@@ -234,8 +252,8 @@ class Updates(NodeProtocol):
             except MISTAKES as mistake:
                 each.outcome = failure_of(mistake, self._conditions)
             except (NeedsMore, Later):
-                return False
-        return True
+                return None
+        return draft.record
 
     def fence(self, hold: Hold) -> None:
         """Its writes have ended. It ends, too, when it is known whether another update of the key has run beside it."""
@@ -255,8 +273,8 @@ class Updates(NodeProtocol):
         """Releases the key, and answers the steps. HOT"""
         running, hold.running, failure = hold.running, [], hold.failure
         hold.state, hold.tries, keeps = RELEASED, 0, hold.keeps and failure is None
-        if not keeps:
-            self.reserving.release(hold, hold.written)
+        if not keeps:  # an owner that has acknowledged the write needs its checksum only to end a doubt
+            self.reserving.release(hold, b"" if hold.vouched and hold.agree and failure is None else hold.written)
         for each in running:
             outcome = each.outcome
             if failure is not None:
@@ -319,7 +337,7 @@ class Updates(NodeProtocol):
 
         def deliver(reply: bytes) -> None:
             """A later step has finished or dropped what was undecided (R12). Another update may have run beside a write (R11)."""
-            is_alone = not fenced or (self._store.find(slot, hold.rkey) or b"")[:CHECKSUM_BYTES] == fenced
+            is_alone = not fenced or (self._store.find(slot, hold.rkey) or b"")[CHECKSUM] == fenced
             records = [(self._store.find(slot, rkey), after) for rkey, after in undecided.items()]
             if (
                 any(record and versions.has_seen_all(record, after) for record, after in records)
