@@ -29,6 +29,7 @@ def replace_operation(patch: Patch, name: str, faulty: Callable[..., object]) ->
     def applied(draft, operation, *arguments, **named):
         return apply(draft, faulty if operation is right else operation, *arguments, **named)
 
+    patch.setitem(OPERATIONS, name, faulty)
     patch.setattr(Draft, "apply", applied)
     patch.setattr(KeyView, "apply", lambda view, _key, *given, **named: view.draft.apply(*given, **named))
 

@@ -427,7 +427,8 @@ def increment_written_as_a_sum(patch: Patch) -> None:
 
     def put(draft, amount, *_):
         shown = versions.value_of(draft.record, draft.wall_ms)
-        draft.write(Write(b"%d" % (int(shown or b"0") + int(amount))))
+        draft.write(Write(b"%d" % (number := int(shown or b"0") + int(amount))))
+        return number
 
     replace_operation(patch, "increment", put)
 

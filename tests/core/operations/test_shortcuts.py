@@ -10,7 +10,6 @@ from tests.core.forms import ALWAYS, NEVER, opening
 from ringwise.core.data import record as records
 from ringwise.core.data import versions
 from ringwise.core.data.collection_changes import covering
-from ringwise.core.data.counter import VisibleValue
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.or_map import score_bytes
 from ringwise.core.errors import Failure
@@ -32,7 +31,11 @@ def draw(rng, kind, wall_ms):
     one, other = rng.choices([b"", b"a", b"ab", b"b", b"c"], k=2)
     score = score_bytes(rng.randrange(3))
     by_kind = [
-        [(counters.increment, b"2"), (counters.increment_once, 1, one, 1), (strings.set_, b"5")],
+        [
+            (counters.increment, rng.choice([b"2", b"2", b"-2"])),
+            (counters.increment_once, 1, one, 1),
+            (strings.set_, b"5"),
+        ],
         [(sets.set_add, 0, one), (sets.set_add, 0, one, other), (sets.set_remove, one)],
         [(maps.hash_set, 0, one, b"1", other, b"2"), (maps.hash_increment, 0, one, b"3"), (maps.hash_remove, one)],
         [
@@ -61,8 +64,6 @@ def history(seed, source):
             result = draft.apply(*draw(rng, seed % 4, wall_ms))
         except Failure as failure:
             result = type(failure)
-        if isinstance(result, VisibleValue):
-            result = result.base, result.expiry_ms
         states[at] = draft.record
         told.append((result, records.encoded(draft.record)))
     return told
@@ -73,6 +74,7 @@ def test_shortcuts_give_the_same_records_and_results(form, monkeypatch):
     with opening(form):
         fast = [history(seed, DotSource) for seed in range(60)]
         monkeypatch.setattr(versions, "versions_for", lambda *_: None)
+        monkeypatch.setattr(counters, "_begun_at_zero", lambda *_: None)
         for seed, told in enumerate(fast):
             assert told == history(seed, GeneralDots), seed
 

@@ -62,7 +62,7 @@ _DECIMAL = re.compile(rb"[+-]?([0-9]++\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]{1,4})?"
 _TEXT_BYTES_MAX = 512
 _BASE_TAG_BYTES = 1 + entries.size
 _CUT_TAG_BYTES = 1 + 8
-_NO_CUT = bytes(_CUT_TAG_BYTES)
+NO_CUT = bytes(_CUT_TAG_BYTES)
 # Sums of numbers of 308 digits before the point and 17 behind it are exact.
 _exact = DecimalContext(prec=340)
 
@@ -215,7 +215,7 @@ class VisibleValue:
             if base.tombstone and found_nothing(base):
                 contributions = [each for each in contributions if each.stamp > base.stamp]
         else:
-            tag = cut_tag(cut) if cut else _NO_CUT
+            tag = cut_tag(cut) if cut else NO_CUT
             for each in contributions:
                 if not each.value.startswith(tag) and (other := cut_in(each.value) or 0) > cut:
                     cut, tag = other, cut_tag(other)

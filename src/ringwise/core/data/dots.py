@@ -46,8 +46,9 @@ from ringwise.core.data.versions import Write
 from ringwise.core.hybrid_clock import stamp_above
 
 _COUNTER_END = COUNTER_MAX.to_bytes(4, "big")
+_LONE = bytes((PLAIN, 1))  # begins the body of a plain record whose vector has only its own dot
 _FIRST = b"\0\0\0\1"
-_pack_lone = struct.Struct(">BBQ16sI").pack  # the head of a plain record whose vector has only its own dot
+_pack_lone = struct.Struct(">BBQ16sI").pack  # the head of such a record
 _pack_first = struct.Struct(">BBQ10s6sI").pack  # the same, for the first dot of a key epoch
 _unpack_lone = struct.Struct(">Q16sI").unpack_from
 _actor_of = attrgetter("actor")
@@ -198,6 +199,13 @@ class DotSource:
             first = actor, 1, stamp, expiry_ms, flags, role, tombstone, value
             body = b"\x02" + records.pack((((actor, 1),), (), (first,), 0, 0))
             return xxh3_64_digest(body) + body
+        if not replaced and old.startswith(_LONE, FORM_AT) and old.startswith(self.prefix, DOT_AT):  # as in `put`
+            was, actor, last = _unpack_lone(old, STAMP_AT)
+            if last < COUNTER_MAX and not (self.retired and self._is_retired(actor)):
+                new = actor, last + 1, stamp_above(was, stamp), expiry_ms, flags, role, tombstone, value
+                both = (new,) if replaced is None else ((actor, last, was, 0, 0, "", False, old[OTHERS_AT:]), new)
+                body = b"\x02" + records.pack((((actor, last + 1),), (), both, 0, 0))
+                return xxh3_64_digest(body) + body
         state = records.unpack(old) if old and old[FORM_AT] < ROWS else records.NOTHING
         vector, siblings = state.vector, state.siblings
         actor, last = dot = self._last_dot(vector)

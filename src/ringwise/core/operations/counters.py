@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from msgspec import Struct
 
 from ringwise.core.data import hyperloglog, versions
@@ -10,6 +12,7 @@ from ringwise.core.data.collection_changes import covering
 from ringwise.core.data.counter import (
     CONTRIBUTION,
     EXPIRY,
+    NO_CUT,
     Number,
     VisibleValue,
     add,
@@ -29,37 +32,57 @@ from ringwise.core.hybrid_clock import stamp_above
 from ringwise.core.operations.draft import Draft
 
 SESSIONS_MAX = 1000  # of one key, because the context of the key keeps twenty bytes for each
+_FROM_ZERO = re.compile(NO_CUT + rb"([1-9][0-9]{0,17})").fullmatch
 
 
 class _Sum(Struct, gc=False):
     """A new contribution of this actor, with its last one added."""
 
-    siblings: list[Sibling]
-    value: VisibleValue
+    tag: bytes
+    base: Sibling | None
+    counted: list[Sibling]  # the contributions to it
+    replaced: list[Sibling]
     number: Number
     amount: Number
 
     def write(self, draft: Draft) -> None:
-        value, total = self.value, self.amount
-        actor = draft.dots.last_actor(draft.record) if value.contributions else b""
-        replaced = _leftovers(self.siblings, value, draft.wall_ms)
-        for each in value.contributions:
+        total, counted = self.amount, self.counted
+        actor = draft.dots.last_actor(draft.written) if counted else b""
+        for each in counted:
             if each.actor == actor:
-                is_whole_sum = value.base is None and len(value.contributions) == 1 and type(self.number) is int
+                is_whole_sum = self.base is None and len(counted) == 1 and type(self.number) is int
                 total = self.number if is_whole_sum else add(total, number_of(amount_in(each.value)))
-                replaced.append(each)
-        draft.contribute(value.tag + amount_text(total), replaced, draft.origin(actor, value.base, value.contributions))
+                self.replaced.append(each)
+        draft.contribute(self.tag + amount_text(total), self.replaced, draft.origin(actor, self.base, counted))
 
 
-def increment(draft: Draft, amount: bytes, is_decimal: bool = False) -> VisibleValue:
-    """INCRBY and INCRBYFLOAT. Returns what the increments of this draft add to. Raises a Failure if there is no sum."""
+def increment(draft: Draft, amount: bytes, is_decimal: bool = False) -> Number:
+    """INCRBY and INCRBYFLOAT. Returns the sum, or raises a Failure if there is none. HOT"""
     added, pending = decimal_of(amount) if is_decimal else int(amount), draft.sum
-    if type(pending) is _Sum and isinstance(pending.number, int):
+    if type(pending) is _Sum and type(pending.number) is int:
         pending.number, pending.amount = checked_sum(pending, added), add(pending.amount, added)
-        return pending.value
-    siblings, value = _number(draft)
-    draft.sum = _Sum(siblings, value, checked_sum(value, added), added)
-    return value
+    elif (pending := _begun_at_zero(draft.record, draft.wall_ms, added)) is not None:
+        pending.number = checked_sum(pending, added)
+    else:
+        siblings, value = _number(draft)
+        leftovers = _leftovers(siblings, value, draft.wall_ms)
+        pending = _Sum(value.tag, value.base, value.contributions, leftovers, checked_sum(value, added), added)
+    draft.sum = pending
+    return pending.number
+
+
+def _begun_at_zero(record: bytes, wall_ms: int, amount: Number) -> _Sum | None:
+    """Most counters have only been counted up, and have not expired. Their `number` is that before `amount`. HOT"""
+    number, counted, actor = 0, [], b""
+    if record and record[FORM_AT] != GENERAL:
+        return None
+    for each in records.unpack(record).siblings if record else ():
+        if each.content_type == CONTRIBUTION and each.actor != actor and (whole := _FROM_ZERO(each.value)):
+            number, actor = number + int(whole[1]), each.actor
+            counted.append(each)
+        elif each.content_type != EXPIRY or 0 < each.expiry_ms <= wall_ms:
+            return None
+    return _Sum(NO_CUT, None, counted, [], number, amount)
 
 
 def increment_once(draft: Draft, amount: int, session: bytes, counter: int) -> bool:

@@ -14,9 +14,9 @@ from msgspec import Struct
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.data import record as records
 from ringwise.core.data import versions
-from ringwise.core.data.counter import CONTRIBUTION, EXPIRY, Number, has_expired
+from ringwise.core.data.counter import CONTRIBUTION, DELETES_EARLIER, EXPIRY, has_expired
 from ringwise.core.data.dots import DotSource
-from ringwise.core.data.record import Sibling
+from ringwise.core.data.record import FORM_AT, PLAIN, Sibling
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import CollectionTooLarge, WrongType
 from ringwise.core.hybrid_clock import HybridClock, stamp_above
@@ -29,9 +29,6 @@ NX, XX, GT, LT = 1, 2, 4, 8  # conditions of SET, EXPIRE and ZADD
 
 class Sum(Protocol):
     """Successive increments, or pushes and pops, which become one change (counters.py, lists.py, B5)."""
-
-    @property
-    def number(self) -> Number: ...
 
     def write(self, draft: Draft) -> None: ...
 
@@ -88,7 +85,9 @@ class Draft(Struct, eq=False):
         return versions.visible_version(self.record, self.wall_ms)
 
     def exists(self) -> bool:
-        return versions.visible_version(records.head_of(self.record), self.wall_ms) is not None
+        if (record := self.record) and record[FORM_AT] == PLAIN:
+            return True
+        return versions.visible_version(records.head_of(record), self.wall_ms) is not None
 
     def string(self) -> Sibling | None:
         """The same, but raises WrongType for a collection."""
@@ -100,6 +99,11 @@ class Draft(Struct, eq=False):
     def write(self, write: Write) -> None:
         """One new version. Without a context, it replaces all others."""
         self._record = self.dots.write(self.record, write, self.stamp or self.clock.issue())
+
+    def delete(self, stamp: int) -> None:
+        """The tombstone of a DEL that has found the key. `stamp` 0: that of the clock. HOT"""
+        stamp = stamp or self.clock.issue()
+        self._record = self.dots.replace_one(self.record, "", DELETES_EARLIER, None, stamp, 0, 0, True)
 
     def write_each(
         self,
@@ -130,7 +134,9 @@ class Draft(Struct, eq=False):
                 return each.flags
         if counted:
             return max([each.flags for each in counted])
-        return stamp_above(versions.max_stamp(self._record), self.stamp) if self.stamp else self.clock.issue()
+        if self.stamp and self._record:
+            return stamp_above(versions.max_stamp(self._record), self.stamp)
+        return self.stamp or self.clock.issue()
 
     def expire(self, expiry_ms: int) -> None:
         """A new expiry in the place of the others (V7). 0: never."""

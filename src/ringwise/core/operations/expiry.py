@@ -6,6 +6,7 @@ from math import inf
 
 from ringwise.core.data.counter import has_expired
 from ringwise.core.data.large_string import as_large, with_head
+from ringwise.core.data.versions import has_no_expiry
 from ringwise.core.operations.draft import GT, LT, NX, XX, Draft
 from ringwise.core.operations.strings import DELETE_KEY
 
@@ -14,7 +15,11 @@ PLAIN = 16  # a condition of GETEX: the value must be plain
 
 def expire(draft: Draft, expiry_ms: int, conditions: int = 0) -> tuple[bool, bytes | None]:
     """0: never. An expiry in the past deletes the key. Returns whether it was set, and for PLAIN the value."""
-    if (large := as_large(draft.record)) is None:
+    record = draft.record
+    if record and has_no_expiry(record) and not conditions and expiry_ms > draft.now_ms:  # the usual case
+        draft.expire(expiry_ms)
+        return True, None
+    if (large := as_large(record)) is None:
         return _expire(draft, expiry_ms, conditions)
     draft.record = large.head  # so that the value is neither copied nor sent
     try:

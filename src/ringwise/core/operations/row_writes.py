@@ -26,10 +26,6 @@ class RowWrites(Struct, gc=False):
     replaced: list[Sibling]
     size: int  # of the record with them, at most
 
-    @property
-    def number(self) -> int:
-        return len(self.new)
-
     def goes_on(self, role: str, names: Sequence[bytes]) -> bool:
         """Whether `members` serves one more write, of these members of such a collection."""
         return self.role == role and len(self.new) < ROWS_MAX and self.new.keys().isdisjoint(names)

@@ -22,11 +22,11 @@ def tombstone_of_absent(record: bytes, wall_ms: int) -> Write:
 
 def delete(draft: Draft) -> bool:
     """DEL: whether the key existed. If not, an earlier write may wait on a fallback node, or in another data centre (V5)."""
-    exists = draft.visible() is not None
-    if exists and not draft.is_unbounded:  # R11: its reply is the same after a SET that it has not seen
-        draft.record = draft.dots.write(draft.record, DELETE_KEY, draft.clock.issue())
+    if exists := draft.exists():
+        # R11: by itself it counts by its time, because its reply is the same after a SET that it has not seen.
+        draft.delete(draft.stamp if draft.is_unbounded else 0)
     else:
-        draft.write(DELETE_KEY if exists else tombstone_of_absent(draft.record, draft.wall_ms))
+        draft.write(tombstone_of_absent(draft.record, draft.wall_ms))
     return exists
 
 

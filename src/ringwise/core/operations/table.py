@@ -113,8 +113,10 @@ class Step(Struct, eq=False):
     def run(self, draft: Draft) -> bytes | None:
         """A step of commands returns its reply. Raises a Failure only if it has changed nothing."""
         operation = OPERATIONS[self.name]
-        is_late = self.name == MERGE_LATE
-        result = operation(draft, *self._arguments) if is_late else draft.apply(operation, *self._arguments)
+        if draft.bucket.rules.ttl_s and self.name != MERGE_LATE:
+            result = draft.apply(operation, *self._arguments)
+        else:
+            result = operation(draft, *self._arguments)
         return msgpack.encode(result) if self.name in REPLYING else None
 
 

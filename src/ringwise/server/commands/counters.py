@@ -20,8 +20,7 @@ SESSION_BYTES_MAX = 255
 
 @step
 def incr(view: View, key: Key) -> Value:
-    view.apply(key, counters.increment, b"1")
-    return view.integer(key)
+    return view.apply(key, counters.increment, b"1")  # type: ignore[return-value]  # an integer, as the amount is
 
 
 @step
@@ -29,9 +28,8 @@ def decr(view: View, key: Key) -> Value:
     return _add(view, key, -1)
 
 
-def _add(view: View, key: Key, amount: int) -> int:
-    view.apply(key, counters.increment, b"%d" % amount)
-    return view.integer(key)
+def _add(view: View, key: Key, amount: int) -> Value:
+    return view.apply(key, counters.increment, b"%d" % amount)  # type: ignore[return-value]
 
 
 def _negated(_view: View, key: Key, amount: int) -> tuple[bytes, int]:
@@ -91,4 +89,4 @@ def rw_incr(
 ) -> Value:
     """However often it is sent, it counts once."""
     again = view.apply(key, counters.increment_once, amount, session, counter)
-    return {"value": view.integer(key), "again": int(again)}
+    return {"value": int(view.string(key) or b"0"), "again": int(again)}

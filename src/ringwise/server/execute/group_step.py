@@ -154,10 +154,6 @@ class GroupView(View):
                 given if isinstance(record, IndexedCollection) else max(given, size_of(record) - size_of(before))
             )
 
-    def integer(self, key: bytes) -> int:
-        pending = self.drafts.open(key, False).sum
-        return pending.number if pending is not None and type(pending.number) is int else super().integer(key)
-
     def write(self, key: bytes, write: Write) -> Plan[bytes]:
         if write.context is not None and not write.if_current:
             raise Refused("in a script, a write with a CONTEXT needs IFCURRENT")

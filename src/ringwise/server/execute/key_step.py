@@ -50,10 +50,6 @@ class KeyView(View):
             return self.draft.apply(operation, *given, **named)
         return operation(self.draft, *given, **named)
 
-    def integer(self, key: bytes) -> int:
-        pending = self.draft.sum
-        return pending.number if pending is not None and type(pending.number) is int else super().integer(key)
-
 
 def reply_to(view: View, function: Function | None, values: Sequence[Any] | None = None) -> bytes:
     """Runs the command of the view at once, whatever its shape. `values`: its arguments, if they are parsed already. HOT"""

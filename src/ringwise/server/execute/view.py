@@ -108,10 +108,6 @@ class View(Struct, eq=False):
         """Changes a key by a function of core/operations."""
         raise AssertionError("only a step changes a key at once")
 
-    def integer(self, key: bytes) -> int:
-        """What an increment has left."""
-        return int(self.string(key) or b"0")
-
     # -- for plans. Here is what they do in a step, where nothing waits. plan.py has them for the node of the client
 
     def fetch(self, keys: Sequence[bytes]) -> Plan[None]:
