@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 
@@ -39,6 +40,7 @@ def small_pages():
         patch.setattr(catch_up, "JOB_ROWS", 7)
         patch.setattr(deaths, "ROW_KEYS", 3)
         patch.setattr(summaries, "SETTLE_RUN", 2)
+        patch.setattr(summaries, "ASIDE_MAX", 5)
         yield
 
 
@@ -174,6 +176,26 @@ def test_a_node_that_stood_still_during_a_page_of_the_scrub_goes_on_soon() -> No
     machine.store._summaries.doubt(slot_of(b"key:0"))
     machine.work()
     assert 0 not in machine.store.tree.ready
+
+
+def test_rows_that_are_written_in_each_tick_are_hashed_and_settled_seldom(monkeypatch) -> None:
+    machine, calls = Machine(LARGE), Counter()
+    machine.work()
+
+    def counted(function):
+        return lambda given: calls.update([function]) or function(given)
+
+    for name in ("lifetime", "xxh3_64_intdigest"):
+        monkeypatch.setattr(summaries, name, counted(getattr(summaries, name)))
+    for tick in range(50):
+        for key in KEYS[:5]:
+            machine.write(key, write=Write(b"v", expiry_ms=NOW_MS + DAY_MS))
+        if tick == 25:  # what it takes up and leaves in the journal is put aside again
+            machine.store.fold(1)
+        machine.time_ms += 10.0
+        machine.store.background(1.0)
+    assert len(calls) == 2 and max(calls.values()) < 5 * 50 * 1.5  # each write would take three hashes
+    machine.check()
 
 
 def test_a_bucket_is_flushed_twice_while_changes_wait() -> None:

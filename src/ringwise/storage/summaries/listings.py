@@ -143,7 +143,7 @@ class Listings:
             return
         listing.older.update((entry.rkey, entry) for entry in read)
         rows, wanted = listing.rows, listing.wanted
-        summaries.fold(len(summaries.written_rkeys))
+        summaries.fold()
         for rkey in sorted((summaries.folded or set()).difference(rkey for _, rkey in rows)):
             slot = slot_of_row(rkey)
             is_wanted = rkey[:BUCKET_BYTES] in listing.live and (not wanted or wanted[slot])

@@ -5,10 +5,10 @@
          └▶ other rows are *unsettled* ─▶ settle ─▶ their counts and deaths
 
 To tell when a counter or a hash ends takes as long as to write it. So such a row waits, and is settled once, however often it
-is written meanwhile.
+is written meanwhile. These further writes are *put aside* as one change, until the row is settled or somebody reads the tree.
 
 Invariants
-* The journal has every change of a record, so the changes of one row follow upon one another.
+* The journal, with what is put aside, has every change of a record, so the changes of one row follow upon one another.
 * The summary of a slot that is `ready` is that of its records, without the journal, and with each unsettled row as it was before.
   Changes are applied to all slots, because they commute: what a slot lacks can be added later (catch_up.py, scrub.py).
 * An unsettled row is in the memtable. So a flush begins only when all rows are settled, and it stores the summaries of
@@ -20,16 +20,19 @@ Invariants
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Collection
-from itertools import chain, compress
-from typing import TypeAlias
+from collections.abc import Callable, Collection, Iterable
+from itertools import chain, compress, islice
+from math import ceil
+from operator import not_
+from sys import maxsize
+from typing import Any, TypeAlias
 
 from xxhash import xxh3_64_intdigest
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, KEY_AT, POSITION_BITS, is_memory_row, key_of, position_of
 from ringwise.core.data.lifetime import Lifetime, lifetime
-from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, PLAIN
+from ringwise.core.data.record import CHECKSUM, FORM_AT, PLAIN
 from ringwise.core.replica import counts
 from ringwise.core.replica.counts import PLAIN_KEY, SIZE_AT, Counts
 from ringwise.core.replica.merkle_tree import HASH_SHIFT, MerkleTree
@@ -40,10 +43,14 @@ from ringwise.storage.summaries.expired import MARK_BYTES, ExpiredKeys
 
 UNSETTLED_MAX = 16_384  # two MiB, and a tenth of a second of work, in slices, before a flush
 SETTLED_PER_S = 3_000  # a few percent of a core, for usual records
+WAIT_S = 1.0  # while writes come, a row stays unsettled for about so long
+ASIDE_MAX = 1_024  # rows: a few milliseconds to fold
 SETTLE_RUN = 128  # rows: about a millisecond
 SETTLE_MS = 2.0  # for a call, because rows with many versions take much longer
 SLOT_BYTES = 750  # of memory, for the summary of a bucket in a slot
 SPARSE_SLOTS = 4_096  # to list more takes longer than a walk needs to find that the others are empty
+
+_PREFIX = slice(BUCKET_BYTES)
 
 Tables: TypeAlias = list[dict[bytes, bytes]]
 
@@ -67,6 +74,10 @@ class Summaries:
         self.written_rkeys: list[bytes] = []
         self.written_before: list[bytes] = []
         self.written_records: list[bytes] = []
+        self._journal: tuple[list[Any], ...] = (
+            self.written_slots, self.written_rkeys, self.written_before, self.written_records
+        )  # fmt: skip
+        self._aside: dict[bytes, tuple[int, bytes, bytes, bytes]] = {}  # as in the journal, but checksums for records
         self.folded: set[bytes] | None = None  # row keys, while a listing is under way (listings.py)
         # The scrub makes one slot anew at a time. By bucket, these are the summaries of its rows before a position.
         self.scrubbed: dict[bytes, SlotSummary] = {}
@@ -84,7 +95,7 @@ class Summaries:
     def set_live_buckets(self, live: frozenset[bytes], is_void: Callable[[bytes], bool] | None) -> None:
         """Only the `live` incarnations are in the tree. The summaries of void ones end; others may be live after a newer
         topology document."""
-        self.fold(len(self.written_rkeys))
+        self.fold()
         self.live, self._is_void = live, is_void or self._is_void
         self._begin_scrubbed_slot()
         for prefix, bucket in self.buckets.items():
@@ -159,22 +170,47 @@ class Summaries:
     def keep_up(self) -> bool:
         """Folds the changes since the last tick, and settles rows at the limited rate. False if next to no time has passed."""
         now_ms = self._clock_ms()
-        allowed = int((now_ms - self._settled_ms) * SETTLED_PER_S / 1000)
+        passed_s = (now_ms - self._settled_ms) / 1000
+        allowed = int(passed_s * SETTLED_PER_S)
         if allowed:
-            self._settled_ms, is_idle = now_ms, not self.written_rkeys
-            self.settle(SETTLE_RUN if is_idle else min(allowed, SETTLE_RUN))
+            self._settled_ms, due = now_ms, ceil(len(self._unsettled) * passed_s / WAIT_S)
+            self.settle(min(allowed, due, SETTLE_RUN) if self.written_rkeys else SETTLE_RUN)
         return allowed > 0
 
-    def fold(self, limit: int) -> bool:
-        """Folds up to `limit` changes into the tree, and returns whether it has all of them.
+    def fold(self, limit: int = maxsize) -> bool:
+        """Folds up to `limit` changes into the tree, and returns whether it has all of them."""
+        self._take_up(list(self._aside))
+        return self._fold(limit)
 
-        HOT: `key_of`, `SlotSummary.of` and `add` are written out.
-        """
-        columns = self.written_slots, self.written_rkeys, self.written_before, self.written_records
+    def _fold_before_settling(self, rkeys: Iterable[bytes]) -> None:
+        self._put_aside()
+        self._take_up(rkeys)
+        self._fold(maxsize)
+
+    def _put_aside(self) -> None:
+        """Takes the changes of unsettled rows out of the journal. HOT"""
+        aside = self._aside
+        rows = self._unsettled if len(aside) < ASIDE_MAX else aside
+        if not rows or not any(is_again := list(map(rows.__contains__, self.written_rkeys))):
+            return
+        for slot, rkey, before, record in compress(zip(*self._journal, strict=True), is_again):
+            aside[rkey] = slot, rkey, aside[rkey][2] if rkey in aside else before[CHECKSUM], record[CHECKSUM]
+        for column in self._journal:
+            column[:] = compress(column, map(not_, is_again))
+
+    def _take_up(self, rkeys: Iterable[bytes]) -> None:
+        """Puts what is aside of these rows back, before their later changes."""
+        if self._aside and (changes := [self._aside.pop(rkey) for rkey in rkeys if rkey in self._aside]):
+            for column, values in zip(self._journal, zip(*changes, strict=True), strict=True):
+                column[:0] = values
+
+    def _fold(self, limit: int) -> bool:
+        """HOT: `key_of`, `SlotSummary.of` and `add` are written out."""
+        columns = self._journal
         unsettled, hashed, all_roots = self._unsettled, xxh3_64_intdigest, self.tree.roots
         scrubbed_slot, prefix, bucket = self.scrubbed_upto >> POSITION_BITS, HINTS.prefix, None
         for _, slot, rkey, before, record in zip(range(limit), *columns, strict=False):
-            if rkey[:BUCKET_BYTES] != prefix:
+            if rkey[_PREFIX] != prefix:
                 prefix = rkey[:BUCKET_BYTES]
                 bucket, is_hashed, is_live = self.bucket_of(prefix), not is_memory_row(prefix), prefix in self.live
             if bucket is None:
@@ -182,9 +218,9 @@ class Summaries:
             bucket.changed.add(slot)
             leaves = terms = change = 0
             if is_hashed:
-                terms = hashed(rkey + record[:CHECKSUM_BYTES]) if record else 0
+                terms = hashed(rkey + record[CHECKSUM]) if record else 0
                 if before:
-                    terms ^= hashed(rkey + before[:CHECKSUM_BYTES])
+                    terms ^= hashed(rkey + before[CHECKSUM])
                 key = rkey[KEY_AT : KEY_AT + (rkey[BUCKET_BYTES] << 8 | rkey[BUCKET_BYTES + 1])]
                 leaves = terms << 64 * (hashed(key) >> HASH_SHIFT)
                 bucket.leaves[slot] = bucket.leaves.get(slot, 0) ^ leaves
@@ -209,7 +245,7 @@ class Summaries:
 
     def settle(self, limit: int) -> bool:
         """Folds the journal, and settles up to `limit` rows. Returns whether the counts and the index now have all changes."""
-        self.fold(len(self.written_rkeys))
+        self._fold_before_settling(islice(self._unsettled, limit))
         deadline_ms = self._clock_ms() + SETTLE_MS if self._unsettled else 0.0
         for count in range(1, 1 + min(limit, len(self._unsettled))):
             self._settle(*self._unsettled.popitem(last=False))
@@ -219,7 +255,7 @@ class Summaries:
 
     def settle_rows(self, rkeys: Collection[bytes]) -> None:
         """The same for these rows."""
-        self.fold(len(self.written_rkeys))
+        self._fold_before_settling(rkeys)
         for rkey in rkeys if self._unsettled else ():
             if (before := self._unsettled.pop(rkey, None)) is not None:
                 self._settle(rkey, before)
