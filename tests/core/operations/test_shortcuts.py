@@ -7,8 +7,8 @@ import pytest
 from tests.core.changes import BUCKET, Stopped
 from tests.core.forms import ALWAYS, NEVER, opening
 
+from ringwise.core.data import or_map, versions
 from ringwise.core.data import record as records
-from ringwise.core.data import versions
 from ringwise.core.data.collection_changes import covering
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.or_map import score_bytes
@@ -65,7 +65,8 @@ def history(seed, source):
         except Failure as failure:
             result = type(failure)
         states[at] = draft.record
-        told.append((result, records.encoded(draft.record)))
+        scores = versions.scores(draft.record, wall_ms + 5)
+        told.append((result, records.encoded(draft.record), scores and dict(scores)))
     return told
 
 
@@ -74,6 +75,7 @@ def test_shortcuts_give_the_same_records_and_results(form, monkeypatch):
     with opening(form):
         fast = [history(seed, DotSource) for seed in range(60)]
         monkeypatch.setattr(versions, "versions_for", lambda *_: None)
+        monkeypatch.setattr(or_map, "plain_scores", lambda *_: None)
         monkeypatch.setattr(counters, "_begun_at_zero", lambda *_: None)
         for seed, told in enumerate(fast):
             assert told == history(seed, GeneralDots), seed

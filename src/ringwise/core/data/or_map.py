@@ -56,6 +56,7 @@ ROLES = {kind.entry: frozenset([kind.entry, kind.contribution, kind.removal, MAR
 ROLES[MEMBER] = frozenset([MEMBER, MARK, EXPIRY])
 
 _LENGTH_BYTES, _SCORE_BYTES = 4, 8
+_SCORED_NAME = slice(_LENGTH_BYTES, -1 - _SCORE_BYTES)  # in an entry of a sorted set
 _FAR_FROM_OVERFLOW = 1e300
 _ADDED_TO, _PLAIN = b"\1", b"\0"
 _double, _length = Struct(">d"), Struct(">I")
@@ -131,6 +132,23 @@ def score_in_row(versions: Sequence[Sibling]) -> float | None:
             return sum_of_scores(scores)
     field = Field(SORTED, versions, 0)
     return field.score if field.base is not None or field.counted else None
+
+
+def plain_scores(siblings: Sequence[Sibling], wall_ms: int) -> dict[bytes, float] | None:
+    """Of a sorted set with one entry for each member, in which nothing has ended; None for any other key. HOT"""
+    role = SORTED.entry
+    found = {
+        each.value[_SCORED_NAME]: _double.unpack_from(each.value, -_SCORE_BYTES)[0]
+        for each in siblings
+        if each.content_type == role
+    }
+    unexplained = len(siblings) - len(found)
+    for each in siblings if unexplained else ():
+        if each.content_type == EXPIRY:
+            unexplained -= not counters.has_expired(each.expiry_ms, wall_ms)
+        elif each.content_type == MARK:
+            unexplained -= not each.value
+    return None if unexplained else found
 
 
 class Field:

@@ -68,7 +68,7 @@ def ranked(scores: Mapping[bytes, float]) -> Ranked:
     if type(scores) is SortedIndex:
         return scores.members()
     index = scores.fields.in_order if isinstance(scores, LazyMapping) else None
-    return index if index is not None else sorted((score, member) for member, score in scores.items())
+    return index if index is not None else sorted(zip(scores.values(), scores, strict=True))
 
 
 def rank_of(all_: Ranked, member: ScoredMember) -> int:

@@ -325,6 +325,8 @@ def scores(record: bytes, wall_ms: int) -> Mapping[bytes, float] | None:
     kind = maps.SORTED
     if type(record) is IndexedCollection and record.sorted_index is not None and _shows_all(record, wall_ms):
         return record.sorted_index
+    if as_indexed(record) is None and (plain := maps.plain_scores(records.unpack(record).siblings, wall_ms)):
+        return plain
     return fields_in(kind, record, wall_ms).scores() if allows_type(kind.entry, record, wall_ms) else None
 
 
