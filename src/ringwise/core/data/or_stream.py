@@ -168,7 +168,7 @@ class Stream(Elements):
         return found if consumer is None else (each for each in found if each.value[at:] == consumer)
 
     def epoch(self) -> bytes:
-        """Of a cursor. A head may have come before the one that it replaces, and the entries of that one can still follow (V3)."""
+        """Of a cursor. A head may have come before the one that it replaces, whose entries can still follow (V3)."""
         epoch, indexed = self.head().epoch, as_indexed(self._record)
         missing = indexed.progress.missing if indexed is not None else ()
         return xxh3_64_digest(epoch + records.pack(sorted(missing))) if missing else epoch
