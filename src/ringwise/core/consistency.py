@@ -111,11 +111,18 @@ class Level(msgspec.Struct, frozen=True):
 
 
 @lru_cache(maxsize=256)
-def with_majority(level: Level, n: int) -> Level:
-    """The weakest level that has the R and W of this one, and needs a majority of all `n` owners."""
+def without_fallbacks(level: Level) -> Level:
+    """For the writes of this node only, because it keeps its name."""
+    return Level(level.r, level.w, level.repair, level.name, False, False, level.read_scope, level.write_scope)
+
+
+@lru_cache(maxsize=256)
+def with_majority(level: Level, n: int, spans_datacenters: bool = False) -> Level:
+    """The weakest level that has the R and W of this one, and needs a majority of all `n` owners. That need not meet the
+    majority of a data centre, which `local_strong` promises."""
 
     def raised(count: int, scope: int) -> bytes:
-        if scope == EACH:
+        if scope == EACH or (spans_datacenters and scope == LOCAL and not level.sloppy):
             return b"each_quorum"
         return b"all" if count == ALL_OWNERS else b"%d" % count if count > needed(MAJORITY, n) else b"strong"
 

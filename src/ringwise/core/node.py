@@ -148,17 +148,17 @@ class Node:
         self.bucket = self.buckets.home  # the default bucket
         self._views: dict[int, BucketView] = {}
         store.set_live_buckets(frozenset(self.buckets.live), frozenset(), self.buckets.void_ranges())
-        self.eviction = Eviction(shared)
+        self.hints = HintedHandoff(shared)
+        self.eviction = Eviction(shared, self.hints.hints_of)
 
         # Separate, so that the number of pings does not change other choices.
         chance = random.Random(rng.getrandbits(32))
         self.liveness = Liveness(member, started_ms, PRESETS[config.membership], peers, topology, chance)
         self._skew = ClockSkew(peers, topology, clock, self.now, self.conditions)
 
-        self.hints = HintedHandoff(shared)
         self.fallbacks = Fallbacks(shared, self.hints)
         self.catch_up = CatchUp(shared)
-        self.reservations = reservations = Reservations(shared, started_ms)
+        self.reservations = reservations = Reservations(shared, started_ms, self.eviction)
         self.acceptor = RegisterAcceptor(shared, reservations)
         self.replica = Replica(shared, self.catch_up, self.hints, self.acceptor, self.eviction)
         self.step_acceptor = step_acceptor = StepAcceptor(shared, reservations, self.replica)

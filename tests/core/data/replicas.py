@@ -7,12 +7,17 @@ from itertools import permutations
 
 from tests.core.changes import Change, Expire, Increment
 
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.document import BucketRules
 from ringwise.core.data import counter as counters
 from ringwise.core.data import record, versions
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.versions import Write
+from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.operations.counters import increment_once
+from ringwise.core.operations.draft import Draft
 
+LIMIT = 1 << 30  # bytes of a collection
 NOW_MS = 1_000_000
 
 
@@ -57,6 +62,14 @@ class Replica:
 
     def merge(self, state: bytes) -> None:
         self.state = versions.merge(self.state, state)
+
+
+def run(replica, operation, *arguments):
+    clock = HybridClock(0, replica.next_stamp())
+    draft = Draft(replica.state, NOW_MS, NOW_MS, replica.dots, clock, Bucket(BucketRules()))
+    result = operation(draft, *arguments)
+    replica.state, replica.stamp = draft.record, clock.last
+    return result
 
 
 def replicas(count: int = 3) -> list[Replica]:

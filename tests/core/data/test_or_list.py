@@ -6,37 +6,22 @@ import random
 from itertools import count, pairwise
 
 import pytest
-from tests.core.data.replicas import NOW_MS, meet, merge_keeps_its_laws, replicas
+from tests.core.data.replicas import LIMIT, NOW_MS, meet, merge_keeps_its_laws, replicas, run
 from tests.core.forms import NEVER, opening
 from tests.core.forms import both_forms as both_forms
 
-from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.document import BucketRules
 from ringwise.core.data import deltas, list_rows, versions
 from ringwise.core.data.collection_sync import as_sent
 from ringwise.core.data.or_list import elements
 from ringwise.core.data.or_map import LIST
 from ringwise.core.data.record import decode, encode, encoded, unpack
 from ringwise.core.data.validation import check_record
-from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.operations import lists
-from ringwise.core.operations.draft import Draft
-
-LIMIT = 1 << 30
-BUCKET = Bucket(BucketRules())
 
 
 @pytest.fixture(autouse=True)
 def short_chunks(monkeypatch):
     monkeypatch.setattr(list_rows, "CHUNK_MAX", 4)
-
-
-def run(replica, operation, *arguments):
-    clock = HybridClock(0, replica.next_stamp())
-    draft = Draft(replica.state, NOW_MS, NOW_MS, replica.dots, clock, BUCKET)
-    result = operation(draft, *arguments)
-    replica.state, replica.stamp = draft.record, clock.last
-    return result
 
 
 def shown(replica):

@@ -2,8 +2,7 @@
 
 import random
 
-from tests.core.data.replicas import NOW_MS, replicas
-from tests.core.data.test_or_list import LIMIT, run
+from tests.core.data.replicas import LIMIT, NOW_MS, replicas, run
 from tests.core.forms import ALWAYS, opening
 
 from ringwise.core.data.collection_sync import as_sent

@@ -306,3 +306,20 @@ def test_a_promise_does_not_protect_a_copy_that_an_evicted_write_has_replaced():
     cache.evict(node)
     assert node.eviction.may_be_overwritten(SLOT, promised.encode())
     assert not node.eviction.may_be_overwritten(SLOT, promised._replace(accepted=promised.promised).encode())
+
+
+@pytest.mark.parametrize("through", [0, 2])
+def test_an_update_does_not_use_a_copy_for_which_a_hint_waits(through):
+    cache = Cache(3)
+    a, b, c = cache.owners
+    cache.update(a, "set_add", BYTES_MAX, b"first")
+    cache.read(a)
+    a.hints.tick = lambda: None
+    cache.split(c)
+    cache.update(a, "set_add", BYTES_MAX, b"missed")
+    cache.evict(a, b)
+    cache.split(b)
+    cache.connect(a, c)
+    cache.connect(c, a)
+    cache.update(cache.owners[through], "set_add", BYTES_MAX, b"last")
+    assert set(versions.members(cache.read(a, QUORUM), cache.wall_ms)) == {b"last"}

@@ -37,6 +37,7 @@ from ringwise.core.data.stream_rows import (
     NAME,
     UNKNOWN,
     Consumer,
+    Cursor,
     Group,
     Head,
     Id,
@@ -173,7 +174,7 @@ class Stream(Elements):
         missing = indexed.progress.missing if indexed is not None else ()
         return xxh3_64_digest(epoch + records.pack(sorted(missing))) if missing else epoch
 
-    def _holds(self, cursor: rows.Cursor) -> bool:
+    def _holds(self, cursor: Cursor) -> bool:
         """Whether it has passed all entries up to its id. It may have come before the head that it has seen, too."""
         seen = versions.seen_dots(self._record)
         return cursor.epoch == self.epoch() and all(starmap(seen.has, chain(cursor.vector, cursor.cloud)))

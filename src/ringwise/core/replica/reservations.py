@@ -22,6 +22,7 @@ from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER, UNKNOWN
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
 from ringwise.core.peers.messages import Granted, NodeId, Reserve, Vouch, Vouched, encode
+from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 IN_REGISTER = b"R"  # in the place of a checksum: this owner would refuse an ordinary write (V10)
@@ -60,8 +61,9 @@ class _Remote:
 class Reservations(NodeProtocol):
     """The keys that are reserved at this owner."""
 
-    def __init__(self, shared: SharedState, started_ms: int) -> None:
+    def __init__(self, shared: SharedState, started_ms: int, eviction: Eviction) -> None:
         super().__init__(shared)
+        self._eviction = eviction
         self.term = (started_ms << 20) + int.from_bytes(self._dots.prefix[-4:])  # no other run has it
         self._lapsed: dict[NodeId, _Remote] = {}  # the last request of each node that has lost a grant
         self._holders: dict[bytes, tuple[Asker, int, float]] = {}  # by row key: with slot and time, the oldest first
@@ -109,6 +111,8 @@ class Reservations(NodeProtocol):
             return IN_REGISTER
         if rkey in self.open_groups and self._topology.is_upgraded:
             return IN_GROUP
+        if not record and record is not None and self._eviction.has_buckets and self._eviction.bury(rkey):
+            return UNKNOWN
         return None if record is None else UNKNOWN if rkey in self._doubted else record[CHECKSUM]
 
     def reserve(self, asker: Asker, slot: int, rkey: bytes) -> bool:

@@ -24,7 +24,8 @@ def level_to_write(node: Node, key: bytes, level: Level) -> Level:
         return level
     if level is QUORUM:
         return STRONG
-    raised = with_majority(level, len(node.topology.owners[node.bucket.slot_of(key)]))
+    topology = node.topology
+    raised = with_majority(level, len(topology.owners[node.bucket.slot_of(key)]), topology.spans_datacenters)
     return level if raised.code == level.code else raised
 
 

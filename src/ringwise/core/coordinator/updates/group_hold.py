@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from ringwise.core.consistency import LOCAL, LOCAL_STRONG, STRONG
+from ringwise.core.consistency import LOCAL, LOCAL_STRONG, STRONG, without_fallbacks
 from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.coordinator.updates.agreement import Agreement, Promise, merge_pending
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
@@ -128,7 +128,7 @@ class GroupHold(Drafts):
         self._ends_other_lane = False  # it runs no steps, and they begin again afterwards
         self._late: dict[bytes, bytes] = {}  # those of them whose keys have become linearizable (V10)
         self._afters: dict[_Key, bytes] = {}  # the records to write
-        self._is_pinned = self._is_proposed = self._is_on_fallback = False
+        self._is_pinned = self._is_proposed = False
 
     # -- what the steps see
 
@@ -391,7 +391,6 @@ class GroupHold(Drafts):
         self.ended()
 
     def note_fallback(self) -> None:
-        self._is_on_fallback |= self._hold.state is WRITING
         if not self.is_sloppy:
             self.is_sloppy = self._is_outdated = True
             self._hold.fallback_counted(0)
@@ -436,6 +435,8 @@ class GroupHold(Drafts):
     def chosen(self, stored_at: NodeId) -> None:
         self._has_changes = self._is_proposed or bool(self._pending)
         self._hold.state = WRITING
+        for held in self._afters:  # the step is settled only when owners have it, and a fallback node may be faster
+            held.level = without_fallbacks(held.level)
         for rkey, state in self._late.items():
             self._shared.late_writes.keep(rkey, state)
         self._store(stored_at)
@@ -493,7 +494,7 @@ class GroupHold(Drafts):
             if self._is_proposed and held.rkey in proposed:  # V2: another holder may still store these dots
                 self._shared.dots.retire(proposed.pop(held.rkey))
         if self._agreement is not None:
-            is_written = self._hold.state is WRITING and self._hold.failure is None and not self._is_on_fallback
+            is_written = self._hold.state is WRITING and self._hold.failure is None
             self._agreement.end(is_written)
         # They refer to this object, which only the garbage collector could free then.
         self._keys, self._afters, self._agreement = {}, {}, None
@@ -503,7 +504,7 @@ class GroupHold(Drafts):
         self._let_go()
         if self._pending or self._ends_other_lane:  # the steps have not run
             hold.state, hold.written = HELD, b""
-            if hold.failure is None and not self._is_on_fallback:
+            if hold.failure is None:
                 self._holds.begin_again(hold)
                 return
             hold.failure = Busy(NOT_FINISHED) if self._has_changes or hold.failure is None else hold.failure

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from msgspec import structs
-
 from ringwise.core.consistency import level_named
 from ringwise.core.coordinator.keyspace.scan import ScanCoordinator
 from ringwise.core.coordinator.reads.read import ReadCoordinator
@@ -15,11 +13,9 @@ from ringwise.core.coordinator.updates.roll_call import RollCalls
 from ringwise.core.coordinator.writes.batch import WriteBatch
 from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data import versions
-from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.strings import DELETE
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.replica.step_acceptor import StepAcceptor
@@ -90,7 +86,7 @@ class HeldKeys(NodeProtocol):
         record = draft.record
         if draft.evicted_stamp is None or (record and versions.newest(record) is not None):
             return record
-        tombstone = self._dots.write(b"", structs.replace(DELETE, context=Context(stamp=draft.evicted_stamp)), 0)
+        tombstone = self._eviction.tombstone(draft.evicted_stamp)
         return versions.merge(record, tombstone) if record else tombstone
 
     def batch_for(self, held: HeldKey, again: Callable[[], None]) -> WriteBatch | None:

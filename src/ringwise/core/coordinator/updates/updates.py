@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from itertools import filterfalse
+from math import inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.forming import Forming
@@ -46,7 +47,9 @@ WAITING_MAX = 10_000  # steps on one key or group
 DEADLINE_TIMEOUTS = 1.15
 RENEWAL_SHARE = 0.25  # of the time for which a reservation lasts
 KEPT_MS = 20  # without a step. If its node hangs meanwhile, others have to wait for a request timeout
-QUEUED_TIMEOUTS = 2  # more, while the group is in use: across data centres, each holder takes several long round trips
+QUEUED_TIMEOUTS = (
+    2  # more, while the key or group is in use: across data centres, each holder takes several long round trips
+)
 KEY_IS_BUSY = "other updates have held the key for a request timeout, nothing was done; try again"
 _NO_RECORD = frozenset({None, IN_REGISTER, IN_GROUP})  # in the place of a checksum
 
@@ -85,6 +88,7 @@ class Updates(NodeProtocol):
         self.reserving = Reserving(shared, reservations)
         self._holds: dict[bytes, Hold] = {}  # by the row key of their name
         self._busy: list[Callable[[], None]] = []  # each ends, in the next tick, that a slot counts as busy (B6)
+        self._changes: dict[Hold, tuple[bytes, float]] = {}  # of keys that steps wait for: the checksum, and since when
 
     def run(self, key: bytes, step: Step, level: Level, sink: Sink, index: int, bucket: Bucket | None = None) -> None:
         """In the default bucket if none is given. The sink gets `updated`, or `replied` for a step of commands. HOT"""
@@ -389,16 +393,22 @@ class Updates(NodeProtocol):
                 self.fence(hold)
 
     def _wait_for_progress(self) -> None:
-        """While the steps of other nodes on a group follow each other, those that wait get more time, as behind a long step."""
+        """While the steps of other nodes follow each other, those that wait get more time, as behind a long step."""
         now_ms, timeout_ms, acceptor = self._now.now_ms, self._config.request_timeout_ms, self._keys.acceptor
         ends, self._busy = self._busy, []
         for end in ends:
             end()
-        for hold in self._holds.values() if acceptor.groups else ():
+        before, self._changes = self._changes, {}
+        for hold in self._holds.values():
             waited_ms = now_ms - hold.waiting[0].arrived_ms if hold.waiting else 0.0
-            lanes = acceptor.lanes(hold.rkey) if timeout_ms / 2 < waited_ms < QUEUED_TIMEOUTS * timeout_ms else ()
-            if any(now_ms - each.settled_ms < timeout_ms / 2 for each in lanes):
-                self._busy.append(self._long_steps.keep_busy(hold.slot))
+            if timeout_ms / 4 < waited_ms < QUEUED_TIMEOUTS * timeout_ms:
+                checksum = (self._store.find(hold.slot, hold.rkey) or b"")[CHECKSUM]
+                last, changed_ms = before.get(hold, (checksum, -inf))
+                changed_ms = changed_ms if checksum == last else now_ms
+                self._changes[hold] = checksum, changed_ms
+                times_ms = changed_ms, *(each.settled_ms for each in acceptor.lanes(hold.rkey))
+                if waited_ms > timeout_ms / 2 > now_ms - max(times_ms):
+                    self._busy.append(self._long_steps.keep_busy(hold.slot))
 
     def _is_late(self, slot: int, waiting: Waiting) -> bool:
         """A slow node waits longer (B3), and so does a step behind a long one (B6). But a forwarded DEL does not: its sender
