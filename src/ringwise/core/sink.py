@@ -28,6 +28,10 @@ class Sink:
         """The record that a read finds is merged: fewer owners than answered have all of it. This comes before the outcome."""
         return
 
+    def most_owners_lack(self, index: int) -> None:
+        """A majority has no record of the key that an update reads in a cache (S7). This comes before the outcome."""
+        return
+
     def found_linearizable(self, index: int) -> None:
         """The key of a read turns out to be linearizable (V10). On a node that is no owner, and for an update, this comes
         before the outcome."""
@@ -119,6 +123,10 @@ class FanOut(Sink):
     def owners_differ(self, _index: int) -> None:
         for sink, index in self._sinks:
             sink.owners_differ(index)
+
+    def most_owners_lack(self, _index: int) -> None:
+        for sink, index in self._sinks:
+            sink.most_owners_lack(index)
 
     def found_linearizable(self, _index: int) -> None:
         for sink, index in self._sinks:

@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 from tests.core.growing import add, settle
 from tests.core.nodes import Cluster, Heard
-from tests.core.rebalancing.moves import FORGETFUL, NEW, SLOT, Moves
+from tests.core.rebalancing.moves import FORGETFUL, KEY, NEW, SLOT, Moves
 from tests.core.replacing import FAST, LIVE, write
 
 from ringwise.core.cluster.ring import slot_of
@@ -170,3 +170,16 @@ def test_two_lost_members_can_be_removed_at_once() -> None:
     cluster.until(lambda: not cluster.is_moving(a))
     assert {a.id, *(node.id for node in cluster.others)} == set(a.topology.owners[SLOT])
     assert cluster.shows(NEW, a, ALL)
+
+
+def test_a_strong_read_through_the_one_that_leaves_of_two_owners_counts_its_vote():
+    moves = Moves(4)
+    stays, leaves, _ = moves.owners
+    new = moves.others[0]
+    moves.move(stays, leaves)
+    moves.until(moves.is_quiescent)
+    stays.put(KEY, NEW, ALL, heard := Heard(), 0)
+    assert moves.is_acknowledged(heard)
+    moves.copy(stays, new)
+    moves.switch(new, leaves)
+    assert leaves.topology.stores(leaves.id, SLOT) and moves.shows(NEW, leaves, STRONG)

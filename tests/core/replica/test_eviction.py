@@ -309,6 +309,22 @@ def test_a_promise_does_not_protect_a_copy_that_an_evicted_write_has_replaced():
 
 
 @pytest.mark.parametrize("through", [0, 2])
+def test_an_update_does_not_use_an_old_copy_that_most_owners_lack(through):
+    cache = Cache(3, FORGETFUL)
+    a, b, c = cache.owners
+    cache.update(a, "set_add", BYTES_MAX, b"first")
+    cache.read(a)
+    cache.split(c)
+    cache.update(a, "set_add", BYTES_MAX, b"missed")
+    cache.evict(a, b)
+    a.hints.tick = lambda: None
+    cache.pass_time(3000)
+    cache.heal()
+    cache.update(cache.owners[through], "set_add", BYTES_MAX, b"last")
+    assert set(versions.members(cache.read(a), cache.wall_ms)) == {b"last"}
+
+
+@pytest.mark.parametrize("through", [0, 2])
 def test_an_update_does_not_use_a_copy_for_which_a_hint_waits(through):
     cache = Cache(3)
     a, b, c = cache.owners

@@ -374,7 +374,8 @@ class Forwarding(NodeProtocol):
             return
         for position in sorted(batch.unanswered):
             operation, sink, index = batch.operations[position], batch.sinks[position], batch.indexes[position]
-            if not batch.is_second and is_repeatable(operation):
+            bucket = self._buckets.get(operation.bucket)  # R12: in a grouped one, the reply of a DEL has to be exact
+            if not (batch.is_second or (bucket and bucket.grouped)) and is_repeatable(operation):
                 operation = structs.replace(operation, again=True)
                 self._add(operation, slot_in(operation.bucket, operation.key), sink, index, peer)
             else:

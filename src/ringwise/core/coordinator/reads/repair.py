@@ -79,6 +79,11 @@ class ReadRepair(NodeProtocol):
             return
         if position in batch.raw and any(map(is_register, others)):  # a merge hides a first state that may still fail
             sink.found_linearizable(index)
+        if position in batch.raw and batch.owned and batch.bucket and batch.bucket.rules.evicts:
+            have = len(others) - others.count(b"")
+            lack = len(others) - have if batch.records[position] else batch.tally.acknowledged(position) - have
+            if 2 * lack > len(batch.replicas.owners):
+                sink.most_owners_lack(index)
         names = batch.names(position)
         if not batch.owned and names is None:
             self._keep(rkey, record)

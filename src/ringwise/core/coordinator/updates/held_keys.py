@@ -16,6 +16,7 @@ from ringwise.core.data import versions
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.draft import Draft
+from ringwise.core.operations.strings import DELETE_KEY
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.replica.step_acceptor import StepAcceptor
@@ -88,6 +89,13 @@ class HeldKeys(NodeProtocol):
             return record
         tombstone = self._eviction.tombstone(draft.evicted_stamp)
         return versions.merge(record, tombstone) if record else tombstone
+
+    def without_remnant(self, record: bytes) -> bytes:
+        """S7: the owners that lack a record may have evicted a later write. Only a recent one may still be on its way."""
+        stamp = versions.max_stamp(record)
+        if stamp >= self._clock.last - 2 * self._lag:
+            return record
+        return self._dots.write(record, DELETE_KEY, stamp + 1)
 
     def batch_for(self, held: HeldKey, again: Callable[[], None]) -> WriteBatch | None:
         return self.writes.batch_for(held.slot, held.rkey, held.level, False, again, held, 0, held.bucket)

@@ -88,11 +88,12 @@ class Hold(Claim, HeldKey):
     """The steps of this node on one key or group, and the sink of their read and their write."""
 
     agree: bool  # the grants have told the checksum of this node's record
+    is_remnant: bool  # in a second read, most owners have had no record (S7)
     stored_ms: float  # since when it is FENCING or KEPT
     undecided: dict[bytes, bytes] | None  # with `failure`: the records of steps that may still be dropped, by row key
 
     __slots__ = (
-        "_updates", "agree", "all_answered", "bucket", "differs", "failure", "is_wide", "keeps", "key", "running",
+        "_updates", "agree", "all_answered", "bucket", "differs", "failure", "is_remnant", "is_wide", "keeps", "key", "running",
         "stamp", "state", "stored_ms", "undecided", "vouched", "waiting", "writes", "written",
     )  # fmt: skip
 
@@ -174,6 +175,9 @@ class Hold(Claim, HeldKey):
         for each in self.running:
             each.sink.fallback_counted(each.index)
 
+    def most_owners_lack(self, index: int) -> None:
+        self.is_remnant = True
+
     def found(self, index: int, record: bytes) -> None:
         if self.is_wide:
             self._updates.read(self)
@@ -198,9 +202,9 @@ class Hold(Claim, HeldKey):
                     self._updates.fence(self)
 
     def failed(self, index: int, error: Failure) -> None:
-        if index == SECOND_READ:  # the first one had its quorum, so one more owner must not fail the steps
+        if index == SECOND_READ:  # a quorum is enough, so one more owner must not fail the steps
             self.all_answered = False
-            self.found(index, b"")
+            self._updates.read(self)
             return
         self.failure = error
         if self.state is WRITING:

@@ -47,9 +47,8 @@ WAITING_MAX = 10_000  # steps on one key or group
 DEADLINE_TIMEOUTS = 1.15
 RENEWAL_SHARE = 0.25  # of the time for which a reservation lasts
 KEPT_MS = 20  # without a step. If its node hangs meanwhile, others have to wait for a request timeout
-QUEUED_TIMEOUTS = (
-    2  # more, while the key or group is in use: across data centres, each holder takes several long round trips
-)
+# More, while the key or group is in use: across data centres, each holder takes several long round trips.
+QUEUED_TIMEOUTS = 4
 KEY_IS_BUSY = "other updates have held the key for a request timeout, nothing was done; try again"
 _NO_RECORD = frozenset({None, IN_REGISTER, IN_GROUP})  # in the place of a checksum
 
@@ -178,6 +177,8 @@ class Updates(NodeProtocol):
             self._loader.load(hold.slot, hold.rkey, partial(self.read, hold), partial(hold.failed, 0))
         elif checksum == IN_REGISTER or IN_REGISTER in hold.told:
             self.begin_again(hold, in_register=True)
+        elif hold.bucket.rules.evicts and b"" in (checksum, *told) and self._may_ask_all(hold):
+            self._ask_all(hold)  # at once, because a read of fewer would spread an old copy
         else:
             self._keys.ask_owners(hold)
 
@@ -198,9 +199,12 @@ class Updates(NodeProtocol):
         if local is None and (local := self._ordinary_record(hold, found)) is None:
             return
         record = versions.merge(local, found) if found else local
-        if not record and bucket.rules.evicts and hold.all_answered is None:
-            self._ask_all(hold)
-            return
+        if bucket.rules.evicts:
+            if hold.all_answered is None and not record:
+                self._ask_all(hold)
+                return
+            if record and hold.all_answered is not None and hold.is_remnant:
+                record = self._keys.without_remnant(record)
         batch = self._writes.batch_for(slot, rkey, hold.level, False, hold.read, hold, 0, bucket)
         if batch is None:
             return
@@ -229,8 +233,13 @@ class Updates(NodeProtocol):
             return None
         return local
 
+    def _may_ask_all(self, hold: Hold) -> bool:
+        """Whether a read of all owners nearby is one at the level of the hold, and has not been tried."""
+        return hold.all_answered is None and None not in hold.told and self._topology.distant.isdisjoint(hold.owners)
+
     def _ask_all(self, hold: Hold) -> None:
-        """S7: the owners that were read may only have evicted the key."""
+        """S7: the owners that were read may only have evicted the key, or its last change."""
+        hold.is_remnant = False
         if hold.may_widen():
             self._widen(hold, is_read=True)
         else:

@@ -230,7 +230,10 @@ class WriteCoordinator(NodeProtocol):
         if rkey[:BUCKET_BYTES] not in self._live:
             sink.failed(index, Flushed())
             return
-        owned = self._me in self._topology.serving[slot]
+        replicas, is_excerpt = self._topology.sets[self._owner_set[slot]], collection_excerpts.is_excerpt(record)
+        # T4: a partner's vote counts only with that of this node, and of two owners none can be spared.
+        shares_vote = self._me == replicas.extra and replicas.partner is not None and need > 1 and not is_excerpt
+        owned = shares_vote or self._me in replicas.serving
         local_record = self._store.find(slot, rkey) if owned else b""
         if local_record is None:
             again = partial(self.repair, slot, rkey, record, need, sink, index, names, scope)
@@ -240,8 +243,8 @@ class WriteCoordinator(NodeProtocol):
             sink.failed(index, WritesStopped(self._store.failure or "the cluster is forming; try again"))
             return
         in_pages = need > 1 and names is None and owned and isinstance(record, IndexedCollection)
-        batch = self.batches.open_internal(slot, rkey, need, False, in_pages=in_pages, scope=scope)
-        if collection_excerpts.is_excerpt(record):  # it is marked, because it is not the whole record
+        batch = self.batches.open_internal(slot, rkey, need, False, in_pages=in_pages, scope=scope, is_stored=owned)
+        if is_excerpt:  # it is marked, because it is not the whole record
             batch.rows.append((slot, rkey, OFFERED, record, sink, index))
             return
         merged = versions.merge(local_record, record) if local_record else record
