@@ -192,6 +192,8 @@ def test_rows_that_are_written_in_each_tick_are_hashed_and_settled_seldom(monkey
             machine.write(key, write=Write(b"v", expiry_ms=NOW_MS + DAY_MS))
         if tick == 25:  # what it takes up and leaves in the journal is put aside again
             machine.store.fold(1)
+        machine.ask_due(NOW_MS, lambda *_: None)  # as collection does, just before the slice
+        machine.worker.drain()
         machine.time_ms += 10.0
         machine.store.background(1.0)
     assert len(calls) == 2 and max(calls.values()) < 5 * 50 * 1.5  # each write would take three hashes

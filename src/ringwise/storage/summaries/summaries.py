@@ -44,6 +44,7 @@ from ringwise.storage.summaries.expired import MARK_BYTES, ExpiredKeys
 UNSETTLED_MAX = 16_384  # two MiB, and a tenth of a second of work, in slices, before a flush
 SETTLED_PER_S = 3_000  # a few percent of a core, for usual records
 WAIT_S = 1.0  # while writes come, a row stays unsettled for about so long
+IDLE_MS = 100  # without a write; then rows are settled at once. Others than `keep_up` empty the journal, too
 ASIDE_MAX = 1_024  # rows: a few milliseconds to fold
 SETTLE_RUN = 128  # rows: about a millisecond
 SETTLE_MS = 2.0  # for a call, because rows with many versions take much longer
@@ -88,7 +89,7 @@ class Summaries:
         self._is_void: Callable[[bytes], bool] = lambda _: False
         self._layers = layers  # the tables of memory, newest first
         self._clock_ms = clock_ms
-        self._settled_ms = clock_ms()
+        self._settled_ms = self._written_ms = clock_ms()
 
     # -- buckets and slots
 
@@ -174,7 +175,8 @@ class Summaries:
         allowed = int(passed_s * SETTLED_PER_S)
         if allowed:
             self._settled_ms, due = now_ms, ceil(len(self._unsettled) * passed_s / WAIT_S)
-            self.settle(min(allowed, due, SETTLE_RUN) if self.written_rkeys else SETTLE_RUN)
+            is_idle = not self.written_rkeys and now_ms - self._written_ms > IDLE_MS
+            self.settle(SETTLE_RUN if is_idle else min(allowed, due, SETTLE_RUN))
         return allowed > 0
 
     def fold(self, limit: int = maxsize) -> bool:
@@ -183,9 +185,12 @@ class Summaries:
         return self._fold(limit)
 
     def _fold_before_settling(self, rkeys: Iterable[bytes]) -> None:
-        self._put_aside()
+        if self.written_rkeys:
+            self._written_ms = self._clock_ms()
+            self._put_aside()
         self._take_up(rkeys)
-        self._fold(maxsize)
+        if self.written_rkeys:
+            self._fold(maxsize)
 
     def _put_aside(self) -> None:
         """Takes the changes of unsettled rows out of the journal. HOT"""
