@@ -244,3 +244,19 @@ def test_a_script_moves_2000_due_jobs():
         return #due"""
     assert cluster.ask(script(text, "2 delayed ready 9999")) == len(jobs)
     assert (cluster.ask("LRANGE ready 0 -1"), cluster.ask("EXISTS delayed")) == (jobs, 0)
+
+
+def test_short_work_does_not_wait_a_slice_for_each_long_one_that_came_before():
+    node, now_ms, ended_ms = ThreadedSlices(), [0.0], []
+    node.clock_ms = lambda: now_ms[0]
+
+    def long():
+        for _ in range(100):
+            now_ms[0] += 1
+            slices.pause()
+
+    for work in [long] * 12 + [lambda: ended_ms.append(now_ms[0])]:
+        node.run(work, lambda: None)
+    while now_ms[0] < 12 * 100 or node._under_way:
+        node.tick()
+    assert ended_ms[0] <= 3 * slices.SLICE_MS

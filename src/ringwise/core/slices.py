@@ -18,6 +18,9 @@ from typing import NamedTuple, TypeAlias, TypeVar
 T = TypeVar("T")
 
 SLICE_MS = 20.0  # of each tick, for each of these: work that runs at once, work that begins, and work that goes on
+FIRST_SLICE_MS_MIN = (
+    2.0  # work that begins in one tick shares its time, so short work does not wait behind each long one
+)
 UNDER_WAY_MAX = 16  # each may have the memory of a script. Further work waits
 PACED_AT_ONCE = 1_000  # items that take a few microseconds each
 
@@ -99,14 +102,15 @@ class Slices:
             self._under_way.append(self._waiting.popleft())
         for queue in (self._new, self._under_way) if self._new or self._under_way else ():
             end_ms = self.clock_ms() + SLICE_MS
+            slice_ms = max(FIRST_SLICE_MS_MIN, SLICE_MS / len(queue)) if queue and queue is self._new else SLICE_MS
             for _ in range(len(queue)):
-                self._run_slice(queue.popleft(), queue is self._under_way)
+                self._run_slice(queue.popleft(), queue is self._under_way, slice_ms)
                 if self.clock_ms() >= end_ms:
                     break
         self._left_ms = SLICE_MS
 
-    def _run_slice(self, job: _Job, is_under_way: bool) -> None:
-        self._end_ms = self.clock_ms() + SLICE_MS
+    def _run_slice(self, job: _Job, is_under_way: bool, slice_ms: float) -> None:
+        self._end_ms = self.clock_ms() + slice_ms
         self._has_room = is_under_way or len(self._under_way) < UNDER_WAY_MAX
         try:
             has_ended = job.run_slice()
