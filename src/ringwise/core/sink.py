@@ -29,7 +29,7 @@ class Sink:
         return
 
     def most_owners_lack(self, index: int) -> None:
-        """A majority has no record of the key that an update reads in a cache (S7). This comes before the outcome."""
+        """A majority has no record of an old key that an update reads in a cache (S7). This comes before the outcome."""
         return
 
     def found_linearizable(self, index: int) -> None:

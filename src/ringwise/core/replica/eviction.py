@@ -11,14 +11,10 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import partial
 
-from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data import versions
-from ringwise.core.data.causal_context import Context
-from ringwise.core.data.counter import DELETES_EARLIER
 from ringwise.core.data.keys import POSITION_BITS, is_memory_row
 from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.data.register import NO_BALLOT, decode, is_register
-from ringwise.core.data.versions import Write
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
 
@@ -77,17 +73,9 @@ class Eviction(NodeProtocol):
         self._stamps[slot] = max(self._stamps.get(slot, 0), versions.max_stamp(record))
         self._journal.store(slot, rkey, record[:CHECKSUM_BYTES], b"")
 
-    def tombstone(self, stamp: int, value: bytes = b"") -> bytes:
-        """It hides the copies of an evicted key up to this stamp, but no newer key."""
-        return self._dots.write(b"", Write(value, tombstone=True, context=Context(stamp=stamp)), 0)
-
-    def bury(self, rkey: bytes) -> bool:
-        """Before an update of an absent key. If it has a hint, an owner has an old copy, so it gets the tombstone
-        of a DEL, which outlasts the next change."""
-        if is_buried := bool(is_memory_row(rkey) and self._hints_of(rkey)) and not self._store.failed:
-            slot = slot_of_row(rkey)
-            self._journal.store(slot, rkey, b"", self.tombstone(self.may_lack_upto(slot), DELETES_EARLIER))
-        return is_buried
+    def has_evicted_a_hint(self, rkey: bytes) -> bool:
+        """Of a key without a record: whether an owner has missed a write that this node has evicted."""
+        return is_memory_row(rkey) and bool(self._hints_of(rkey))
 
     def evict_slot(self, prefix: bytes, slot: int, then: Callable[[], None]) -> None:
         """Evicts all keys of a bucket in the slot, in the background. `then` is called in the turn that logs the last one."""

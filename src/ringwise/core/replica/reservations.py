@@ -26,6 +26,7 @@ from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 IN_REGISTER = b"R"  # in the place of a checksum: this owner would refuse an ordinary write (V10)
+EVICTED = b"E"  # the same: it has no record, and another owner has missed the last one (S7)
 IN_GROUP = b"G"  # the same: a step on the group with the name of the key may be open (R12)
 
 
@@ -111,8 +112,8 @@ class Reservations(NodeProtocol):
             return IN_REGISTER
         if rkey in self.open_groups and self._topology.is_upgraded:
             return IN_GROUP
-        if not record and record is not None and self._eviction.has_buckets and self._eviction.bury(rkey):
-            return UNKNOWN
+        if not record and record is not None and self._eviction.has_buckets and self._eviction.has_evicted_a_hint(rkey):
+            return EVICTED
         return None if record is None else UNKNOWN if rkey in self._doubted else record[CHECKSUM]
 
     def reserve(self, asker: Asker, slot: int, rkey: bytes) -> bool:

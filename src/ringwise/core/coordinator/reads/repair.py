@@ -22,6 +22,7 @@ from ringwise.core.data.large_string import as_large
 from ringwise.core.data.record import FORM_AT, ROWS, Indexed
 from ringwise.core.data.register import NO_BALLOT, Register, decode, is_fast, is_register, votes_needed
 from ringwise.core.errors import Failure, ReadNotAnswered
+from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import NULL_SINK, NullSink, Sink
 
@@ -82,7 +83,10 @@ class ReadRepair(NodeProtocol):
         if position in batch.raw and batch.owned and batch.bucket and batch.bucket.rules.evicts:
             have = len(others) - others.count(b"")
             lack = len(others) - have if batch.records[position] else batch.tally.acknowledged(position) - have
-            if 2 * lack > len(batch.replicas.owners):
+            is_under_way = (
+                wall_of(versions.max_stamp(record)) >= self._now.wall_ms - 2 * self._config.request_timeout_ms
+            )
+            if 2 * lack > len(batch.replicas.owners) and not is_under_way:
                 sink.most_owners_lack(index)
         names = batch.names(position)
         if not batch.owned and names is None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from msgspec import structs
+
 from ringwise.core.consistency import level_named
 from ringwise.core.coordinator.keyspace.scan import ScanCoordinator
 from ringwise.core.coordinator.reads.read import ReadCoordinator
@@ -13,10 +15,11 @@ from ringwise.core.coordinator.updates.roll_call import RollCalls
 from ringwise.core.coordinator.writes.batch import WriteBatch
 from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data import versions
+from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.strings import DELETE_KEY
+from ringwise.core.operations.strings import DELETE, DELETE_KEY
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.replica.step_acceptor import StepAcceptor
@@ -75,7 +78,9 @@ class HeldKeys(NodeProtocol):
             evicted_stamp = self._eviction.may_lack_upto(held.slot)
             self._clock.follow(evicted_stamp + 2, wall_ms)  # what the steps write is later than the tombstone
         stamp = 0
-        if hold.is_exact and held.all_answered is None and not held.bucket.grouped:  # S7: later than what was evicted
+        if (
+            hold.is_exact and (held.all_answered is None or record) and not held.bucket.grouped
+        ):  # S7: later than what was evicted
             stamp = self._clock.issue() - self._lag
             if hold.stamp > stamp:
                 stamp = hold.stamp
@@ -87,15 +92,12 @@ class HeldKeys(NodeProtocol):
         record = draft.record
         if draft.evicted_stamp is None or (record and versions.newest(record) is not None):
             return record
-        tombstone = self._eviction.tombstone(draft.evicted_stamp)
+        tombstone = self._dots.write(b"", structs.replace(DELETE, context=Context(stamp=draft.evicted_stamp)), 0)
         return versions.merge(record, tombstone) if record else tombstone
 
     def without_remnant(self, record: bytes) -> bytes:
-        """S7: the owners that lack a record may have evicted a later write. Only a recent one may still be on its way."""
-        stamp = versions.max_stamp(record)
-        if stamp >= self._clock.last - 2 * self._lag:
-            return record
-        return self._dots.write(record, DELETE_KEY, stamp + 1)
+        """S7: other owners may have evicted a later write. So the key begins anew, and its old copies stay hidden."""
+        return self._dots.write(record, DELETE_KEY, versions.max_stamp(record) + 1)
 
     def batch_for(self, held: HeldKey, again: Callable[[], None]) -> WriteBatch | None:
         return self.writes.batch_for(held.slot, held.rkey, held.level, False, again, held, 0, held.bucket)

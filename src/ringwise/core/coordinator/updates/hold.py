@@ -88,7 +88,7 @@ class Hold(Claim, HeldKey):
     """The steps of this node on one key or group, and the sink of their read and their write."""
 
     agree: bool  # the grants have told the checksum of this node's record
-    is_remnant: bool  # in a second read, most owners have had no record (S7)
+    is_remnant: bool  # after a second read: a later write than its record may have been evicted (S7)
     stored_ms: float  # since when it is FENCING or KEPT
     undecided: dict[bytes, bytes] | None  # with `failure`: the records of steps that may still be dropped, by row key
 

@@ -37,7 +37,7 @@ from ringwise.core.errors import Busy, Failure, Overloaded, QuorumNotReached, Un
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, NeedsMore, WideStep
 from ringwise.core.operations.table import COMMANDS, DELETE, MISTAKES, READ_LATEST, Step, failure_of
-from ringwise.core.replica.reservations import IN_GROUP, IN_REGISTER, Reservations
+from ringwise.core.replica.reservations import EVICTED, IN_GROUP, IN_REGISTER, Reservations
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import NullSink, Sink
 from ringwise.core.slices import Later
@@ -177,7 +177,7 @@ class Updates(NodeProtocol):
             self._loader.load(hold.slot, hold.rkey, partial(self.read, hold), partial(hold.failed, 0))
         elif checksum == IN_REGISTER or IN_REGISTER in hold.told:
             self.begin_again(hold, in_register=True)
-        elif hold.bucket.rules.evicts and b"" in (checksum, *told) and self._may_ask_all(hold):
+        elif hold.bucket.rules.evicts and {b"", EVICTED} & {checksum, *told} and self._may_ask_all(hold):
             self._ask_all(hold)  # at once, because a read of fewer would spread an old copy
         else:
             self._keys.ask_owners(hold)
@@ -239,7 +239,8 @@ class Updates(NodeProtocol):
 
     def _ask_all(self, hold: Hold) -> None:
         """S7: the owners that were read may only have evicted the key, or its last change."""
-        hold.is_remnant = False
+        own = self._reservations.checksum(hold.rkey, self._store.find(hold.slot, hold.rkey))
+        hold.is_remnant = EVICTED in (own, *hold.told)
         if hold.may_widen():
             self._widen(hold, is_read=True)
         else:

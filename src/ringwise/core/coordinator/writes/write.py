@@ -233,7 +233,7 @@ class WriteCoordinator(NodeProtocol):
         replicas, is_excerpt = self._topology.sets[self._owner_set[slot]], collection_excerpts.is_excerpt(record)
         # T4: a partner's vote counts only with that of this node, and of two owners none can be spared.
         shares_vote = self._me == replicas.extra and replicas.partner is not None and need > 1 and not is_excerpt
-        owned = shares_vote or self._me in replicas.serving
+        owned = (shares_vote and not self._store.failed) or self._me in replicas.serving
         local_record = self._store.find(slot, rkey) if owned else b""
         if local_record is None:
             again = partial(self.repair, slot, rkey, record, need, sink, index, names, scope)
