@@ -19,6 +19,7 @@ from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data import collection_sync
 from ringwise.core.data.record import size_of
 from ringwise.core.errors import Failure, NoSuchBucket, OwnersChanged, TooLate, UnknownOutcome
+from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.strings import DELETE_KEY
 from ringwise.core.operations.table import COMMANDS, Arguments, LabelledStep, Step, names_in
 from ringwise.core.peers import messages
@@ -102,6 +103,7 @@ class ForwardReceiver(NodeProtocol):
         commands: Callable[[Arguments], Step],
     ) -> None:
         super().__init__(shared)
+        self._age_max = stamp_at(self._config.update_lag_ms // 2)  # of the stamp of a write
         self._commands = commands
         self._reads = reads
         self._writes = writes
@@ -148,6 +150,8 @@ class ForwardReceiver(NodeProtocol):
                 self._reads.get(key, level, repeated, position, bucket, ordered=False, raw=True)
             elif isinstance(operation, ForwardedWrite):
                 write, stamp, blind = operation.write, operation.stamp, operation.blind
+                if stamp < self._clock.last - self._age_max:  # R11: an update that misses it has to be earlier
+                    stamp = 0
                 is_plain = write.context is None and not (write.tombstone or write.flags or write.content_type)
                 if is_plain and stamp <= self._clock.last and not self._shared.has_key_events:
                     self._writes.put(key, write.value, level, outcomes, position, write.expiry_ms, bucket, stamp)

@@ -78,9 +78,8 @@ class HeldKeys(NodeProtocol):
             evicted_stamp = self._eviction.may_lack_upto(held.slot)
             self._clock.follow(evicted_stamp + 2, wall_ms)  # what the steps write is later than the tombstone
         stamp = 0
-        if (
-            hold.is_exact and (held.all_answered is None or record) and not held.bucket.grouped
-        ):  # S7: later than what was evicted
+        is_evicted = held.all_answered is not None and not record  # S7: then it has to be later than what was evicted
+        if hold.is_exact and not is_evicted and not held.bucket.grouped:
             stamp = self._clock.issue() - self._lag
             if hold.stamp > stamp:
                 stamp = hold.stamp
