@@ -1,6 +1,7 @@
 """Mixed histories pass, and random ones find a lost write when its remedy is taken out."""
 
 import pytest
+from msgspec import structs
 from tests.sim.planted import replace_operation
 
 from ringwise.core.cluster import ring
@@ -41,7 +42,7 @@ def a_step_uses_a_grant_from_before_its_arrival(patch):
 
 def an_update_has_the_stamp_of_the_clock(patch):
     draft_of = HeldKeys.draft_of
-    patch.setattr(HeldKeys, "draft_of", lambda *given: draft_of(*given[:-1], is_exact=False))
+    patch.setattr(HeldKeys, "draft_of", lambda *given: structs.replace(draft_of(*given), stamp=0))
 
 
 def a_transaction_is_a_batch(patch):
