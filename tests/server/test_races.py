@@ -26,7 +26,15 @@ long = partial(pytest.param, marks=pytest.mark.long)
 
 
 def faults(cluster, cases, tag=""):
-    return (fault for case in cases if (fault := Race(cluster, case, tag).start().fault()))
+    def lapses():
+        return sum(node.reservations.ended_early for node in cluster.nodes)
+
+    for case in cases:
+        before = lapses()
+        if fault := Race(cluster, case, tag).start().fault():
+            yield fault
+        elif lapses() > before:
+            yield f"{case}: a reservation has lapsed, and others have waited for that"
 
 
 def all_cases():

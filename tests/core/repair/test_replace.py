@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 from itertools import pairwise
-from typing import Any
 
 import pytest
 from tests.core.nodes import Cluster, Heard
@@ -179,19 +178,11 @@ def test_all_needs_all_copies() -> None:
     assert isinstance(error(heard, 0), QuorumNotReached) and isinstance(error(heard, 1), QuorumNotReached)
 
 
-def test_a_node_in_bootstrap_coordinates_no_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_in_bootstrap_coordinates_no_writes() -> None:
     cluster = Cluster(config=FAST)
     write(cluster, cluster.nodes[0], 5)
     _, new = empty_third(cluster)
     pause_filling(new)
-    issued: set[bytes] = set()  # by whom: it holds no clock for its keys (V2)
-    write_dot = DotSource.write
-
-    def tell(self: DotSource, *arguments: Any) -> bytes:
-        issued.add(self.prefix[:6])
-        return write_dot(self, *arguments)
-
-    monkeypatch.setattr(DotSource, "write", tell)
     heard = Heard()
     new.put(b"key-0", b"w", QUORUM, heard, 0)
     new.update(b"key-1", "delete", (), QUORUM, heard, 1)
@@ -201,7 +192,9 @@ def test_a_node_in_bootstrap_coordinates_no_writes(monkeypatch: pytest.MonkeyPat
     cluster.run()
     assert [heard.outcomes[i][0] for i in range(4)] == ["stored", "updated", "found", "found"]
     assert heard.outcomes[2][1] and heard.outcomes[3][1]
-    assert issued and new.id not in issued
+    for key in (b"key-0", b"key-1"):  # it holds no clock for its keys (V2)
+        actors = versions.seen_dots(cluster.stores[0].records[LIVE.row_key(key)]).vector
+        assert actors and not any(actor.startswith(new.id) for actor in actors)
     pages: list[Page | Failure] = []
     new.scan(0, 100, QUORUM, pages.append)
     cluster.run()
