@@ -12,7 +12,7 @@ from tests.core.replacing import FAST
 
 from ringwise.core.bucket_view import BucketView
 from ringwise.core.cluster import bucket_rules
-from ringwise.core.consistency import ALL, LINEARIZABLE, LOCAL_QUORUM, QUORUM, Level
+from ringwise.core.consistency import ALL, LINEARIZABLE, LOCAL_QUORUM, ONE, QUORUM, Level
 from ringwise.core.data import register, versions
 from ringwise.core.data.record import alarms
 from ringwise.core.node import Node
@@ -339,3 +339,18 @@ def test_an_update_does_not_use_a_copy_for_which_a_hint_waits(through):
     cache.connect(c, a)
     cache.update(cache.owners[through], "set_add", BYTES_MAX, b"last")
     assert set(versions.members(cache.read(a, QUORUM), cache.wall_ms)) == {b"last"}
+
+
+def test_a_read_does_not_repair_with_a_record_that_its_node_has_replaced_and_evicted_since():
+    cache = Cache(3)
+    a, b, c = cache.owners
+    cache.set(a, OLD)
+    cache.read(a)
+    cache.evict(b, c)
+    cache.view(a).get(KEY, QUORUM, heard := Heard(), 0)
+    cache.step(a)
+    cache.view(a).put(KEY, NEW, ONE, Heard(), 0)
+    cache.step(a)
+    cache.evict(a)
+    cache.until(lambda: 0 in heard.outcomes and cache.is_quiescent())
+    assert versions.value_of(a.store.find(SLOT, cache.rkey), cache.wall_ms) != OLD

@@ -135,3 +135,20 @@ def test_a_grouped_bucket_is_read_while_all_logs_have_failed():
         scene.command("disk", name, "failed")
     scene.command("tick", "1100")
     assert scene.command("b>", "SELECT 1; GET n") == ["b< 1"]
+
+
+def test_a_chosen_step_is_stored_although_a_key_has_left_the_memory():
+    scene = Scene(3, FAST)
+    store = scene.node("a").store
+    scene.command("hold", "b>a")
+    scene.command("a>", "MSET {k}a 1 {k}b 2")
+    while not scene.node("a").writes.batches.proposed:
+        scene.command("hold", "a>b")
+        scene.command("deliver", "b>a")
+        if not scene.node("a").writes.batches.proposed:
+            scene.command("hold", "b>a")
+            scene.command("deliver", "a>b")
+    store.cold.add(LIVE.row_key(b"{k}b"))
+    assert scene.command("deliver") == []
+    store.loaded()
+    assert scene.command("tick", "10") == ["a< OK"]

@@ -105,6 +105,12 @@ class ReadRepair(NodeProtocol):
                 self.merged.append(MergedRecord(slot, rkey, record, 1, NULL_SINK, 0, names, batch.replicas.scope))
 
     def _is_due(self, batch: ReadBatch, position: int, record: bytes) -> bool:
+        if (
+            batch.owned
+            and batch.records[position]
+            and self._store.find(batch.slots[position], batch.rkeys[position]) == b""
+        ):
+            return False  # S7: it has evicted its record during the read, maybe after a later write
         if type(record) is bytes:
             return not is_excerpt(record)
         if not batch.owned or record == batch.records[position]:

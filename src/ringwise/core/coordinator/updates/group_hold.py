@@ -446,7 +446,10 @@ class GroupHold(Drafts):
         hold, keys, afters, find = self._hold, self._held, self._afters, self._shared.store.find
         batch, self._open = None, 1
         present = {held: find(held.slot, held.rkey) for held, after in afters.items() if after is not held.record}
-        if None in present.values() or any(map(is_register, filter(None, present.values()))):
+        if cold := [held for held, record in present.items() if record is None]:  # a pin does not keep "absent"
+            self._shared.loader.load(hold.slot, cold[0].rkey, partial(self._store, b""), self.failed)
+            return
+        if any(map(is_register, filter(None, present.values()))):
             self.failed(Busy(NOT_STORED))
             return
         for held in present:  # each may send the open batches, so all get the last one
