@@ -34,7 +34,7 @@ class Call:
     slots: set[int] = field(default_factory=set)
     missing: set[NodeId] = field(default_factory=set)  # the owners that have not answered
     waiting: list[Callable[[], None]] = field(default_factory=list)
-    stamp: int = 0  # of its updates. 0: an old one
+    stamp: int = 0  # of its updates
     is_over: bool = False
 
 
@@ -89,14 +89,11 @@ class RollCalls(NodeProtocol):
             self._end_if_over(message.id)
 
     def _end_if_over(self, call_id: int) -> None:
-        """A silent owner may have a SET under way, so the stamp is an old one. But not if that would surely pass writes of other
-        data centres."""
+        """A silent owner is not waited for. Its writes and the update then have the order of their stamps (V5)."""
         call, now_ms = self._sent[call_id], self._now.now_ms
         for owner in call.missing:
             if now_ms - self._silent_ms.get(owner, call.started_ms) < self._hedge_ms([owner]):
                 return
-        if call.missing and not self._topology.spans_datacenters:
-            call.stamp = 0
         del self._sent[call_id]
         call.is_over = True
         for then in call.waiting:
