@@ -85,7 +85,8 @@ slow-programs: test-programs
 	  default-jdk-headless maven nodejs npm golang-go gcc libc6-dev
 
 test-slow: test-bytecode slow-programs
-	$(PYTEST) --left-out -m 'cluster or found_a_bug'
+	$(PYTEST) --left-out -m '(cluster or found_a_bug) and not alone'
+	$(BIN)/pytest --left-out -m alone
 
 # Targets that run side by side must find everything installed: apt and pip take one caller at a time.
 ci-setup: $(VENV)/.test slow-programs

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import signal
 import subprocess
 import time
@@ -69,10 +70,13 @@ def test_a_killed_node_is_called_dead_by_all_and_alive_in_a_new_incarnation(clus
 
 def test_a_stopped_node_has_left_at_once(cluster: Cluster) -> None:
     victim = node_id(cluster, 2)
+    logs = [cluster.directory / "data" / f"n{each}.log" for each in (1, 3)]
+    starts = [len(log.read_text()) for log in logs]  # on a busy machine, a node that starts may be suspected
     cluster.command("dev", "stop", "2")
     all_say(cluster, (1, 3), victim, "left")
-    assert sum(counted(cluster, each, "deaths") + counted(cluster, each, "suspicions") for each in (1, 3)) == 0
-    assert "member_left member=n2" in (cluster.directory / "data" / "n1.log").read_text()
+    for log, start in zip(logs, starts, strict=True):
+        until(lambda log=log: "member_left member=n2" in log.read_text(), "the log says so")
+        assert not re.search(r"member_(suspect|dead) member=n2", log.read_text()[start:])
     cluster.command("dev", "start", "2")
     all_say(cluster, (1, 2, 3), victim, "alive")
 

@@ -392,8 +392,14 @@ def test_a_node_gets_more_files(machine):
     assert "raise 'ulimit -n'" in n2.refusal(prefix=["prlimit", "--nofile=64"])
     n2.start(prefix=["prlimit", "--nofile=512"])
     idle = [socket.create_connection(("127.0.0.1", n2.port)) for _ in range(512)]
+
+    def is_full():
+        """An earlier client may have left after these were refused."""
+        idle.append(socket.create_connection(("127.0.0.1", n2.port)))
+        return any("n2 refuses more clients: let some close idle" in each for each in status(n1)["attention"])
+
     try:
-        assert "let some close idle connections" in attention(n1, "n2 refuses more clients")
+        until(is_full, "n2 refuses more clients")
     finally:
         for each in idle:
             each.close()

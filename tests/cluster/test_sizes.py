@@ -82,6 +82,7 @@ def test_http_takes_them(shared) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.alone
 def test_twenty_writers_wait_for_each_other_but_a_bystander_does_not(cluster) -> None:
     """Its wait is compared with theirs, so that a busy machine does no harm. `python -m checks.hostile` judges milliseconds."""
 

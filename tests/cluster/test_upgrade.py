@@ -167,6 +167,7 @@ def test_beside_10cd5ed_a_node_ends_and_the_way_through_the_last_release_loses_n
 
 
 @pytest.mark.timeout(350)
+@pytest.mark.alone
 def test_clients_notice_nothing_while_a_cluster_is_upgraded_node_by_node():
     command = [sys.executable, "-m", "checks.upgrade"]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as check:
