@@ -93,6 +93,8 @@ class WriteBatch(QuorumBatch[WriteRequest]):
     stored_at: NodeId = field(init=False, default=b"")  # an owner that has acknowledged all rows already (R12)
     sent_again: frozenset[int] = field(init=False, default=frozenset())  # positions that later batches have (T4)
     greater_stamps: dict[int, int] = field(init=False, default_factory=dict)  # that owners know, by position (V5)
+    # Acknowledgements with such stamps that do not count yet, each with the positions of these writes.
+    objections: tuple[tuple[WriteRequest, WriteReply, list[int]], ...] = field(init=False, default=())
     # Set when the batch is sent:
     counter: AnswerCounter = field(init=False)
     chunk: bytes = field(init=False)

@@ -236,8 +236,6 @@ class WriteQuorum(NodeProtocol):
         """Counts what a node has stored. R2: an owner and its fallback node count once, because only one copy is left when the
         hint is handed over. HOT"""
         batch = request.batch
-        if reply.higher:
-            self._note_stamps(request, reply)
         fresh = request.count_answer(self._peers, reply.positions and request.in_batch(reply.positions))
         if request.stands_for:
             batch.by_fallback = batch.by_fallback.union(fresh)
@@ -245,8 +243,30 @@ class WriteQuorum(NodeProtocol):
             sinks, owner, batch_id, term = batch.sinks, request.peer, batch.id, reply.term
             for i in fresh:
                 sinks[i].acknowledged(owner, batch_id, term)
-        if batch.tally.open:
+        if not batch.tally.open:
+            return
+        if reply.higher or batch.objections:
+            self._count_with_objections(request, reply, fresh)
+        else:
             self._count(batch, request.stands_for or request.peer, fresh)
+
+    def _count_with_objections(self, request: WriteRequest, reply: WriteReply, fresh: Sequence[int]) -> None:
+        """V5: an acknowledgement that tells of a greater stamp counts last. If the others are enough, the SET need not be written
+        again, and must not: an update may have found its value there."""
+        batch = request.batch
+        shadowed = {request.positions[at] for at, _ in reply.higher}
+        if shadowed:
+            batch.objections += ((request, reply, [i for i in fresh if i in shadowed]),)
+        self._count(batch, request.owner, [i for i in fresh if i not in shadowed])
+        if not (batch.blind and batch.is_healthy and {each.peer for each in batch.pending} - self._topology.distant):
+            self._count_objections(batch)
+
+    def _count_objections(self, batch: WriteBatch) -> None:
+        objections, batch.objections = batch.objections, ()
+        for request, reply, _ in objections:
+            self._note_stamps(request, reply)
+        for request, _, positions in objections:
+            self._count(batch, request.owner, positions)
 
     def _note_stamps(self, request: WriteRequest, reply: WriteReply) -> None:
         stamps = request.batch.greater_stamps
@@ -256,7 +276,6 @@ class WriteQuorum(NodeProtocol):
     def refused(self, request: WriteRequest, link: Link, message: WriteReply) -> None:
         """A node has refused some writes of a request, or all."""
         batch, peer = request.batch, link.peer
-        self._note_stamps(request, message)
         refused = [(request.positions[at], reason) for at, reason in message.refused]
         reasons = {reason for _, reason in refused}
         sync_topology(self._peers, self._topology, link, reasons)
@@ -330,6 +349,7 @@ class WriteQuorum(NodeProtocol):
 
     def fail_hopeless(self, batch: WriteBatch) -> None:
         """Fails the writes that too few owners can still acknowledge. They may be stored somewhere, so the outcome is unknown."""
+        self._count_objections(batch)
         tally = batch.tally
         own = {batch.place} if batch.state is AWAITS_LOG else set()
         unreached = tally.unreached()
@@ -376,6 +396,9 @@ class WriteQuorum(NodeProtocol):
         for batch in [each for each in self._sent.values() if each.has_collections] if self._long_steps.busy_ms else ():
             if len(batch.chunk) >= LARGE_BYTES and self._long_steps.since_ms(batch.slots[0], 0) > batch.started_ms:
                 self._renew(batch)
+        slow_ms = self._now.now_ms - self._hedge_ms(())
+        for batch in [each for each in self._sent.values() if each.objections and each.started_ms <= slow_ms]:
+            self._count_objections(batch)
         late_ms = self._now.now_ms - self._timeout_ms
         for batch in list(takewhile(lambda batch: batch.started_ms <= late_ms, self._sent.values())):
             self._sent.pop(batch.id, None)
