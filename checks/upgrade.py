@@ -20,14 +20,15 @@ from __future__ import annotations
 import argparse
 import random
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
 import threading
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import permutations
 from pathlib import Path
@@ -130,7 +131,8 @@ class Upgrade:
             report.say(f"upgrade {node.name}")
             self.story.add(self._loads.pop(node.name).stop())
             self._banks.leave(node.port)
-            node.stop()
+            with _unfinished_request(node):
+                node.stop()
             self._wait_for_clients()
             node.start()
             servers.until(node.takes_writes, f"{node.name} takes writes")
@@ -238,6 +240,17 @@ class Upgrade:
                 wrong += Ledger(counters=self.story.counters).lost(client).values()
             wrong += differences(node.port, expected)
         self.failures += wrong
+
+
+@contextmanager
+def _unfinished_request(node: Node) -> Iterator[None]:
+    """As docs/operate/upgrade.md says: release 0.3.0 waits for it, and meanwhile finishes what other nodes have forwarded."""
+    with socket.create_connection(("127.0.0.1", node.port + 1000), READABLE_S) as connection:
+        head = "PUT /api/v1/kv/wait HTTP/1.1", "Host: localhost", "Transfer-Encoding: chunked", "Expect: 100-continue"
+        connection.sendall("\r\n".join((*head, "", "")).encode())
+        if not (answer := connection.recv(1024)).startswith(b"HTTP/1.1 100"):
+            raise servers.BenchmarkError(f"{node.name} does not wait for the body: {answer!r}")
+        yield
 
 
 def _format(node: Node) -> int:

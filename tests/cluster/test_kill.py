@@ -8,7 +8,9 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TypedDict
 
@@ -131,6 +133,40 @@ def test_a_clean_stop_keeps_everything_and_the_identity(cluster: Cluster) -> Non
     cluster.command("dev", "start", "2")
     old, new = [identity["incarnation"] for identity in identities], _incarnations(cluster)
     assert (new[0], new[2]) == (old[0], old[2]) and new[1] != old[1]
+
+
+def test_a_clean_stop_finishes_the_updates_that_other_nodes_have_forwarded(tmp_path: Path) -> None:
+    cluster, rounds, over = Cluster(tmp_path, nodes=5), [], threading.Event()
+
+    def reaches_all(node: int) -> bool:
+        with cluster.client(node) as client:
+            return bool(client.info("ringwise")["members_up"] == 5)
+
+    def count() -> None:
+        with cluster.client(1) as client:
+            while not over.is_set():
+                pipeline = client.pipeline(transaction=False)
+                for number in range(200):
+                    pipeline.incr(f"count:{number}")
+                rounds.append(set(map(str, pipeline.execute(raise_on_error=False))))
+
+    try:
+        cluster.start()
+        with ThreadPoolExecutor() as pool:
+            counting = pool.submit(count)
+            try:
+                for node in "2345":
+                    before = len(rounds)
+                    until(lambda before=before: len(rounds) > before + 2 or counting.done(), "the client counts")
+                    cluster.command("dev", "stop", node)
+                    cluster.command("dev", "start", node)
+                    until(lambda: all(map(reaches_all, range(1, 6))), "all links stand")
+            finally:
+                over.set()
+            counting.result()
+    finally:
+        cluster.abandon()
+    assert rounds == [{str(number + 1)} for number in range(len(rounds))]
 
 
 def test_a_stopped_node_stays_down_and_comes_back_by_command(cluster: Cluster) -> None:

@@ -329,7 +329,7 @@ class Process:
         self._turn.enter()
         self._node.leave()
         drain_s = self._node.config.request_timeout_ms / 1000 + 0.1
-        await asyncio.gather(self._server.drain(drain_s), self._http.drain(drain_s))
+        await asyncio.gather(self._server.drain(drain_s), self._http.drain(drain_s), self._drain_forwarded(drain_s))
         self._server.close()
         await self._peers.close()
         self._gossip.close()
@@ -367,6 +367,12 @@ class Process:
             # systemd takes an end before READY=1 for a failure, whatever the code, and would start the node again.
             systemd.notify(story, ready=True)
         return 0 if clean else 1
+
+    async def _drain_forwarded(self, timeout_s: float) -> None:
+        """Waits for the commands of other nodes' clients, which would get an error when the links close."""
+        left_ms, deadline_s = self._node.now.now_ms, self._loop.time() + timeout_s
+        while self._loop.time() < deadline_s and not self._node.forward_receiver.is_drained(left_ms):
+            await asyncio.sleep(0.01)
 
     async def _flush_for_stop(self) -> bool:
         """Flushes the memtable if the next start needs that. False if this has failed."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
+from math import inf
 
 from ringwise.core.consistency import level_named
 from ringwise.core.coordinator.forwarding import SILENT_TIMEOUTS, is_repeatable
@@ -31,6 +32,7 @@ from ringwise.core.sink import Sink
 IDS_MAX = (
     4096  # Forwards of a link that are recognised when they come again: more than a link carries before their deadline
 )
+QUIET_MS = 100  # without a Forward, until a node that stops takes it that all senders know
 
 
 @dataclass(eq=False)
@@ -111,6 +113,13 @@ class ForwardReceiver(NodeProtocol):
         self.replies: list[_Outcomes] = []  # for the end of the turn
         self._senders: dict[bytes, _Sender] = {}
         self._paused_until_ms = 0.0
+        self._unanswered = 0  # operations
+        self._heard_ms = 0.0  # when the last of them came
+
+    def is_drained(self, left_ms: float) -> bool:
+        """Whether no operation is under way, and none is to be expected since this node has said that it stops."""
+        way_ms = max([self._peers.round_trips_ms.get(peer, 0.0) for peer in self._senders], default=-inf)
+        return not self._unanswered and max(left_ms, self._heard_ms) + way_ms + QUIET_MS <= self._now.now_ms
 
     def paused(self) -> None:
         """This process has paused, so frames that come now may be old."""
@@ -134,6 +143,7 @@ class ForwardReceiver(NodeProtocol):
         is_given_up = age_ms > SILENT_TIMEOUTS * self._timeout_ms or message.stamp < self._clock.floor
         self._clock.follow(message.stamp, self._now.wall_ms)  # V5: updates get stamps after the time of their request
         outcomes = _Outcomes(self, link, message.id)
+        self._unanswered, self._heard_ms = self._unanswered + len(message.operations), self._now.now_ms
         for position, operation in enumerate(message.operations):
             key, level, bucket = operation.key, level_named(operation.level), self._buckets.get(operation.bucket)
             if bucket is None:
@@ -186,6 +196,7 @@ class ForwardReceiver(NodeProtocol):
         for reply in replies:
             outcomes, reply.outcomes = reply.outcomes, []
             size, reply.size = reply.size, 0
+            self._unanswered -= len(outcomes)
             for part in [outcomes] if size <= self._config.frame_bytes_max else self._parts(outcomes):
                 self._peers.post(reply.link, encode(ForwardReply(reply.id, part, 0)))
 
