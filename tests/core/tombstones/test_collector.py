@@ -578,6 +578,16 @@ def test_a_node_is_quiescent_when_its_deletions_are_on_the_disk() -> None:
     until(cluster, lambda: bool(answers))
 
 
+def test_a_node_that_is_long_in_becoming_quiescent_keeps_one_question_of_each_member():
+    """Members give their rounds up and ask again, and each question that is kept costs time in every turn."""
+    cluster, answers = cluster_of(), []
+    for number in range(3):
+        cluster.nodes[0]._barrier.ask(partial(answers.append, number), cluster.nodes[1].id)
+        cluster.pass_time(0)
+    until(cluster, lambda: bool(answers))
+    assert answers == [2]
+
+
 @pytest.mark.parametrize("fields", [1, 200])
 def test_nothing_is_left_of_the_removed_fields_of_a_linearizable_key(fields):
     """A queue may live for years."""

@@ -359,7 +359,7 @@ class TombstoneCollector(NodeProtocol):
             if link is not None:
                 self._asked[peer, request_id] = []
                 self._peers.ask_in_background(link, request_id, self, frame)
-        self._barrier.ask(partial(self._member_quiescent, self._number, self._peers.me))
+        self._barrier.ask(partial(self._member_quiescent, self._number, self._peers.me), self._peers.me)
 
     def _member_quiescent(self, number: int, member: NodeId) -> None:
         if number == self._number and self._phase is Phase.QUIESCE:

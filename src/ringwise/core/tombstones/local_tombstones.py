@@ -255,7 +255,7 @@ class LocalTombstones(NodeProtocol):
     def answer_quiesce(self, link: Link, message: Quiesce) -> None:
         """Answers when this node is quiescent. Without an answer, the asker gives up."""
         if not self._refusal(message.epoch) and self._observe(message.stamp):
-            self._barrier.ask(lambda: self._peers.post(link, encode(QuiesceReply(message.id))))
+            self._barrier.ask(lambda: self._peers.post(link, encode(QuiesceReply(message.id))), link.peer)
 
     def answer_drop(self, link: Link, message: DropTombstones) -> None:
         """All owners have these records or none, and all members are quiescent."""

@@ -14,7 +14,7 @@ two request timeouts, and is a hint by then.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -46,26 +46,25 @@ class QuiescenceBarrier(NodeProtocol):
     def __init__(self, shared: SharedState, background: Sequence[Background]) -> None:
         super().__init__(shared)
         self._background = background
-        self._new: list[Callable[[], None]] = []  # questions of this turn
-        self._questions: list[_Question] = []
+        self._new: dict[Hashable, Callable[[], None]] = {}  # questions of this turn
+        self._questions: dict[Hashable, _Question] = {}  # by asker
 
-    def ask(self, then: Callable[[], None]) -> None:
-        """Calls `then` at the end of a turn, when all that is under way now has ended."""
-        self._new.append(then)
+    def ask(self, then: Callable[[], None], asker: Hashable = None) -> None:
+        """Calls `then` at the end of a turn, when all that is under way now has ended. It replaces the asker's last question."""
+        self._new[asker or then] = then
 
     def end_turn(self) -> None:
         """No batch is open: every operation waits for a peer or for the disk."""
         if self._new:
-            new, self._new = self._new, []
-            self._questions += [_Question(self._peers.last_id, self._loader.last_load, then) for then in new]
-        if self._questions:
-            self._questions = [question for question in self._questions if not self._answer(question)]
+            new, self._new = self._new, {}
+            for asker, then in new.items():
+                self._questions[asker] = _Question(self._peers.last_id, self._loader.last_load, then)
+        if self._questions and all(protocol.is_quiescent for protocol in self._background):
+            self._questions = {asker: each for asker, each in self._questions.items() if not self._answer(each)}
 
     def _answer(self, question: _Question) -> bool:
         """Answers a question if it is time. Returns whether it was."""
         if self._peers.has_pending(question.last_request) or self._loader.has_pending(question.last_load):
-            return False
-        if not all(protocol.is_quiescent for protocol in self._background):
             return False
         if question.generation < GENERATIONS:
             question.generation += 1
