@@ -57,7 +57,7 @@ NODES_MIN, NODES_MAX = 8, 60  # of --nodes: fewer have nothing to gain by regrou
 LARGE_CAPACITY = 500.0  # with --nodes, the nodes themselves need most of the machine
 DOWN_S = 2.0  # between a kill and the start
 ENDING_S = 0.5  # between the last answer of a node that leaves and the first error, at most: it answers several clients
-POLL_S = 0.5  # for each answer, a node counts the slots of all members
+POLL_S = 0.5  # for each answer, all members count their keys
 READABLE_S = 30.0
 STEADY_PAUSE_S, STEADY_TIMEOUT_S = 0.05, 5.0
 
@@ -331,7 +331,7 @@ class Changes:
                 self._share = 1 - left / max(1, moves)
             return not status["changing"]
 
-        _wait(is_over, "the change of the members is over")
+        _wait(is_over, "the change of the members is over", POLL_S * max(1, len(self._cluster.ports) / 6))
 
     # -- the kills
 
@@ -345,12 +345,12 @@ class Changes:
             result.killed.append(part)
 
 
-def _wait(is_over: Callable[[], bool], what: str) -> None:
+def _wait(is_over: Callable[[], bool], what: str, pause_s: float = POLL_S) -> None:
     deadline_s = time.monotonic() + STEP_S_MAX
     while not is_over():
         if time.monotonic() > deadline_s:
             raise servers.BenchmarkError(f"{what}: not within {STEP_S_MAX:.0f} s")
-        time.sleep(POLL_S)
+        time.sleep(pause_s)
 
 
 HEADINGS = (

@@ -57,6 +57,11 @@ class BySlot(Generic[T]):
         return bytes(map(accepted.__getitem__, self._numbers))
 
 
+def _standing(document: Document) -> object:
+    """All that the replicas of a route depend on."""
+    return document.members, document.former, document.bootstrapping, bool(document.survivors)
+
+
 class Topology:
     """The arrays are changed in place, so references to them stay valid."""
 
@@ -86,6 +91,7 @@ class Topology:
         self.spans_datacenters = False
         self.local = BySlot[PreferenceList](())  # by slot: the serving owners that local levels count
         self._scopes: dict[tuple[int, int], Replicas] = {}  # by index into `sets`, and scope
+        self._kinds: dict[Route, tuple[PreferenceList, Replicas]] = {}  # the next document mostly has the same
 
     def in_scope(self, number: int, scope: int) -> Replicas:
         """The nodes of `sets[number]`, with votes for those that count in this scope (R10)."""
@@ -186,6 +192,7 @@ class Topology:
         """Puts a decided document in force. False if it is not newer, or belongs to another cluster."""
         if self.document is not None and (document.cluster != self.document.cluster or document.epoch <= self.epoch):
             return False
+        is_alike = self.document is not None and _standing(self.document) == _standing(document)
         self.document = document
         self.epoch = document.epoch
         self.format = document.format
@@ -209,7 +216,8 @@ class Topology:
         self.slots = len(document.numbers)
         numbers = document.numbers + (0,) * (ALL_SLOTS - self.slots)
         steps = [route.present for route in document.routes]
-        kind_of = {step: self._kind(step) for step in set(steps)}
+        known = self._kinds if is_alike else {}
+        self._kinds = kind_of = {step: known.get(step) or self._kind(step) for step in set(steps)}
         kinds = [kind_of[step] for step in steps]
         # The sort keeps ties in this order, which must be the same in every process. So this is a dict, and not a set.
         used = dict.fromkeys(kinds[number][1] for number in document.used_numbers)
