@@ -73,7 +73,7 @@ class Eviction(NodeProtocol):
         self._stamps[slot] = max(self._stamps.get(slot, 0), versions.max_stamp(record))
         self._journal.store(slot, rkey, record[:CHECKSUM_BYTES], b"")
 
-    def has_evicted_a_hint(self, rkey: bytes) -> bool:
+    def has_evicted_missed_write(self, rkey: bytes) -> bool:
         """Of a key without a record: whether an owner has missed a write that this node has evicted."""
         return is_memory_row(rkey) and bool(self._hints_of(rkey))
 

@@ -112,7 +112,12 @@ class Reservations(NodeProtocol):
             return IN_REGISTER
         if rkey in self.open_groups and self._topology.is_upgraded:
             return IN_GROUP
-        if not record and record is not None and self._eviction.has_buckets and self._eviction.has_evicted_a_hint(rkey):
+        if (
+            not record
+            and record is not None
+            and self._eviction.has_buckets
+            and self._eviction.has_evicted_missed_write(rkey)
+        ):
             return EVICTED
         return None if record is None else UNKNOWN if rkey in self._doubted else record[CHECKSUM]
 

@@ -18,7 +18,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.reads.batch import Names
 from ringwise.core.coordinator.updates.reserving import Claim, Reserving
-from ringwise.core.coordinator.updates.roll_call import Call
+from ringwise.core.coordinator.updates.roll_call import Roll
 from ringwise.core.errors import Failure
 from ringwise.core.operations.group import Outcome, WideStep
 from ringwise.core.operations.table import Step
@@ -44,7 +44,7 @@ class Waiting(Struct, eq=False):
     sink: Sink
     index: int
     arrived_ms: float
-    call: Call | None  # that began after it arrived
+    call: Roll | None  # that began after it arrived
     outcome: Outcome | Failure = b""  # of its last run
 
 
@@ -147,7 +147,7 @@ class Hold(Claim, HeldKey):
             count += 1
         self.running, self.waiting = waiting[:count], waiting[count:]
 
-    def _called(self, call: Call) -> None:
+    def _called(self, call: Roll) -> None:
         """It has not asked the owners of a later topology."""
         self.stamp = call.stamp if call.epoch == self.epoch else 0
         self._updates.read(self)

@@ -26,8 +26,8 @@ ROOM = 1024  # stamps above t, for the further writes of the steps that share a 
 
 
 @dataclass(eq=False, slots=True)
-class Call:
-    """The roll call of one turn."""
+class Roll:
+    """The owners that the steps of one turn call."""
 
     epoch: int
     started_ms: float
@@ -54,24 +54,24 @@ class RollCalls(NodeProtocol):
         self._floors = floors
         self.is_on = False  # whether writes may end out of sight
         self._doubted_ms = -inf  # when a member was last down
-        self.open: Call | None = None
-        self._sent: dict[int, Call] = {}
+        self.open: Roll | None = None
+        self._sent: dict[int, Roll] = {}
         self._silent_ms: dict[NodeId, float] = {}  # since when an owner owes an answer
         self.questions: list[_Question] = []
 
-    def join(self, slot: int, level: Level, bucket: Bucket) -> Call | None:
+    def join(self, slot: int, level: Level, bucket: Bucket) -> Roll | None:
         """The call of this turn, if a step needs it. In a grouped bucket, a SET is a step itself."""
         topology = self._topology
         if bucket.grouped or not (level.read_scope == LOCAL if topology.spans_datacenters else level.sloppy):
             return None
         if self.open is None:
-            self.open = Call(topology.epoch, self._now.now_ms)
+            self.open = Roll(topology.epoch, self._now.now_ms)
         self.open.slots.add(slot)
         replicas = topology.in_scope(topology.owner_set[slot], level.read_scope)
         self.open.missing.update(self._peers.up(replicas.serving))
         return self.open
 
-    def send(self, call: Call) -> None:
+    def send(self, call: Roll) -> None:
         """The open one, at the end of the turn."""
         self.open, call.stamp, call_id = None, self._clock.issue(), self._peers.next_id()
         self._sent[call_id] = call
