@@ -621,7 +621,7 @@ def peer_frame() -> Decoder:
         reader, half = FrameReader(messages.decode), len(data) // 2
         return _present(reader.feed(data[:half]) + reader.feed(data[half:]))[0]
 
-    samples = list(map(messages.encode, _examples(messages.Message)))
+    samples = list(map(messages.encode, _examples(messages.ANY_MESSAGE)))
     return Decoder(samples, decode, (FrameDamaged, Dropped), True, lambda data: frame(data[8:]))
 
 

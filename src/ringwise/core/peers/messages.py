@@ -12,7 +12,9 @@ a default. A new type of message is sent only if all members can read the format
 
 from __future__ import annotations
 
-from typing import NamedTuple, TypeAlias
+from functools import reduce
+from operator import or_
+from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -41,16 +43,20 @@ LINEARIZABLE = 11  # the key is linearizable, and takes no ordinary writes (V10)
 OUTBID = 12  # it has promised a greater ballot for the group (R12)
 
 
-class _Request(msgspec.Struct, array_like=True, frozen=True):
+class _Message(msgspec.Struct, array_like=True, frozen=True):
+    """Each subclass with a tag travels in a frame of its own."""
+
+
+class _Request(_Message, frozen=True):
     id: int
     epoch: int  # of the sender's topology document (T5)
 
 
-class Answer(msgspec.Struct, array_like=True, frozen=True):
+class Answer(_Message, frozen=True):
     id: int  # of the request
 
 
-class Hello(msgspec.Struct, array_like=True, frozen=True, tag=1):
+class Hello(_Message, frozen=True, tag=1):
     """The first frame of each side of a link."""
 
     version: int
@@ -249,13 +255,13 @@ class DigestsReply(Answer, frozen=True, tag=13):
         return {rkey: self.digests[i : i + DIGEST_BYTES] for rkey, i in zip(self.rkeys, at, strict=True)}
 
 
-class Gossip(msgspec.Struct, array_like=True, frozen=True, tag=14):
+class Gossip(_Message, frozen=True, tag=14):
     """A packet of the membership protocol (R6) that must arrive, or is too long for a datagram."""
 
     packet: bytes
 
 
-class Time(msgspec.Struct, array_like=True, frozen=True, tag=23):
+class Time(_Message, frozen=True, tag=23):
     """Asks for the wall clock with `wall_ms` 0. The answer repeats `sent_ms` (core/peers/clock_skew.py)."""
 
     sent_ms: float  # the monotonic clock of the asking node
@@ -282,7 +288,7 @@ class FeedBatch(msgspec.Struct, array_like=True, frozen=True):
     messages: list[Published]
 
 
-class FeedFrame(msgspec.Struct, array_like=True, frozen=True, tag=50):
+class FeedFrame(_Message, frozen=True, tag=50):
     """Subscriptions and messages, and the acknowledgement of those of the receiver (core/pubsub/feed.py)."""
 
     session: int
@@ -336,7 +342,7 @@ class Standing(msgspec.Struct, array_like=True, frozen=True):
     reaches: list[NodeId]
 
 
-class ReadyProbe(msgspec.Struct, array_like=True, frozen=True, tag=51):
+class ReadyProbe(_Message, frozen=True, tag=51):
     """Asks whether clients should use the receiver. The answer has `ready` (R15, R16)."""
 
     ready: bool | None = None
@@ -468,7 +474,7 @@ class Reserve(_Request, frozen=True, tag=30):
     stamp: int = 0  # the sender's greatest, so that the next holder's time is later
 
 
-class Granted(msgspec.Struct, array_like=True, frozen=True, tag=31):
+class Granted(_Message, frozen=True, tag=31):
     """The sender of a Reserve holds these keys. It waits for the others, which later messages with this id grant."""
 
     id: int
@@ -478,7 +484,7 @@ class Granted(msgspec.Struct, array_like=True, frozen=True, tag=31):
     term: int = 0  # changes whenever one of its grants ends early, also by a restart
 
 
-class Vouch(msgspec.Struct, array_like=True, frozen=True, tag=90):
+class Vouch(_Message, frozen=True, tag=90):
     """Renews the sender's reservation of a key, and asks whether its write was the only one (R11)."""
 
     id: int
@@ -491,7 +497,7 @@ class Vouched(Answer, frozen=True, tag=91):
     vouches: bool
 
 
-class RollCall(msgspec.Struct, array_like=True, frozen=True, tag=111):
+class RollCall(_Message, frozen=True, tag=111):
     """Asks for `Present`, and that later writes in these slots get greater stamps (R11)."""
 
     id: int
@@ -499,13 +505,13 @@ class RollCall(msgspec.Struct, array_like=True, frozen=True, tag=111):
     slots: list[int]
 
 
-class Present(msgspec.Struct, array_like=True, frozen=True, tag=112):
+class Present(_Message, frozen=True, tag=112):
     """The sender of the roll call has acknowledged the earlier writes in its slots."""
 
     id: int
 
 
-class Wanted(msgspec.Struct, array_like=True, frozen=True, tag=92):
+class Wanted(_Message, frozen=True, tag=92):
     """Another node waits for a reservation that the receiver keeps (R12)."""
 
     name: bytes
@@ -554,7 +560,7 @@ class SettledStep(NamedTuple):
     ballot: bytes
 
 
-class Settled(msgspec.Struct, array_like=True, frozen=True, tag=96):
+class Settled(_Message, frozen=True, tag=96):
     """A majority has the changes of these steps as ordinary records. With an id, it is logged, and answered by a StepVote."""
 
     id: int
@@ -572,27 +578,27 @@ class Line(NamedTuple):
     length: int
 
 
-class Awaiting(msgspec.Struct, array_like=True, frozen=True, tag=60):
+class Awaiting(_Message, frozen=True, tag=60):
     """The sender's lines for keys of the receiver."""
 
     lines: list[Line]
     digest: int = 0  # of all of them; it asks whether the receiver has the same
 
 
-class Wake(msgspec.Struct, array_like=True, frozen=True, tag=61):
+class Wake(_Message, frozen=True, tag=61):
     """The first commands in these lines may try again."""
 
     lines: list[Line]
     digest: int = 0  # of an Awaiting, if the sender has the same lines
 
 
-class BusySlots(msgspec.Struct, array_like=True, frozen=True, tag=110):
+class BusySlots(_Message, frozen=True, tag=110):
     """The sender is running long steps in these slots (core/replica/long_steps.py)."""
 
     slots: list[int]
 
 
-class KeyCounts(msgspec.Struct, array_like=True, frozen=True, tag=75):
+class KeyCounts(_Message, frozen=True, tag=75):
     """Asks an owner to count its share of the keys, or answers (core/coordinator/keyspace/key_counts.py)."""
 
     buckets: dict[int, tuple[int, int, int]] | None = (
@@ -605,62 +611,16 @@ class KeyCounts(msgspec.Struct, array_like=True, frozen=True, tag=75):
     counts: dict[int, tuple[int, int, int, int, int]] = {}  # by number, as `Counts` has them
 
 
-Message: TypeAlias = (
-    Hello
-    | Write
-    | Read
-    | Fetch
-    | Forward
-    | Scan
-    | GetHashes
-    | GetDigests
-    | CheckTombstones
-    | Quiesce
-    | DropTombstones
-    | Gossip
-    | Time
-    | FeedFrame
-    | ReadyProbe
-    | WriteReply
-    | ReadReply
-    | FetchReply
-    | ForwardReply
-    | ScanReply
-    | HashesReply
-    | DigestsReply
-    | CheckReply
-    | ShareScripts
-    | ScriptsReply
-    | AskClients
-    | ClientsReply
-    | QuiesceReply
-    | DropReply
-    | AskRegisters
-    | RegisterVotes
-    | AcceptStates
-    | CompareStates
-    | Reserve
-    | Granted
-    | Vouch
-    | Vouched
-    | RollCall
-    | Present
-    | Wanted
-    | PrepareStep
-    | AcceptStep
-    | StepVote
-    | Settled
-    | Awaiting
-    | Wake
-    | BusySlots
-    | KeyCounts
-    | RelayWrite
-    | RelayReply
-    | PaxosMessage
-)
+def _tagged(base: type[_Message]) -> list[type[_Message]]:
+    below = [each for subclass in base.__subclasses__() for each in _tagged(subclass)]
+    return [base, *below] if base.__struct_config__.tag else below
+
+
+Message: TypeAlias = _Message | PaxosMessage
+ANY_MESSAGE: Any = reduce(or_, _tagged(_Message), PaxosMessage)  # the same as a union of all types, for decoders
 
 _message_encoder = msgspec.msgpack.Encoder(enc_hook=encoded)
-_message_decoder: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(Message)
+_message_decoder: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(ANY_MESSAGE)
 _encode = _message_encoder.encode
 decode = _message_decoder.decode  # for the body of a frame
 
