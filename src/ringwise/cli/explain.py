@@ -5,13 +5,16 @@ from __future__ import annotations
 from typing import Any
 
 import click
+from rich.console import Console
+from rich.table import Column, Table
 
 from ringwise.admin.node_client import NodeClient
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json, in_bucket
-from ringwise.cli.output import print_json, print_table, readable, terminal
+from ringwise.cli.output import print_json, readable
 
 TIMEOUT_S = 5.0  # longer than the node waits for the owners, so that it can say which were silent
+COLUMNS = "owner", "clock", "versions", "hints", "state"
 # The state of an owner's copy, in a few words.
 STATES = {
     "current": "current",
@@ -39,25 +42,24 @@ def explain(key: str, bucket: str, node: NodeClient, as_json: bool) -> None:
 
 
 def _print(explained: dict[str, Any]) -> None:
-    console = terminal()
     owners = explained["owners"]
     preference = ", ".join(owner["node"] for owner in owners)
-    console.print(f"key {explained['key']!r}: slot {explained['slot']}, preference list {preference}", soft_wrap=True)
-    rows = []
+    click.echo(f"key {explained['key']!r}: slot {explained['slot']}, preference list {preference}")
+    table = Table(*(Column(name, overflow="fold") for name in COLUMNS), box=None, pad_edge=False, padding=(0, 2, 0, 0))
     for owner in (*owners, *explained["stand_ins"]):
         answered = owner["state"] == "answered"
         versions = ", ".join(_version(version) for version in owner["versions"]) or ("nothing" if answered else "")
         state = STATES[owner["compared"] if answered else owner["state"]] if owner in owners else "stands in"
         hints = f"at {', '.join(owner['hints'])}" if owner["hints"] else "none" if answered else ""
-        rows.append((owner["node"], owner["clock"], versions, hints, state))
-    print_table(console, ("owner", "clock", "versions", "hints", "state"), rows, wrap=True)
+        table.add_row(owner["node"], owner["clock"], versions, hints, state)
+    Console(highlight=False, markup=False).print(table)  # it breaks long cells into lines
     siblings = explained["siblings"]
     together = ", ".join(_shortened(sibling["value"]) for sibling in siblings) or "no value"
     kind = "siblings" if len(siblings) > 1 else "together"
-    console.print(f"{kind}: {together}   clock {explained['clock'] or 'empty'}", soft_wrap=True)
+    click.echo(f"{kind}: {together}   clock {explained['clock'] or 'empty'}")
     for level, answers in explained["reads"].items():
         text = " or ".join("nothing" if answer is None else _shortened(answer) for answer in answers)
-        console.print(f"GET at {level}: {text or 'refused, too few owners answer'}", soft_wrap=True)
+        click.echo(f"GET at {level}: {text or 'refused, too few owners answer'}")
 
 
 def _version(version: dict[str, Any]) -> str:

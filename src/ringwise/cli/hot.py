@@ -8,7 +8,7 @@ from ringwise.admin.hot_keys import FROM_EACH, most_used
 from ringwise.admin.node_client import NodeClient
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
-from ringwise.cli.output import print_json, print_table, readable, terminal
+from ringwise.cli.output import print_json, print_table, readable
 
 
 @click.command()
@@ -27,7 +27,7 @@ def hot(count: int, node: NodeClient, as_json: bool) -> None:
         click.echo("no key was used in the last seconds")
     else:
         cells = [(hot["bucket"], _name(hot["key"]), hot["kind"], f"{hot['per_second']:,.0f}") for hot in hottest]
-        print_table(terminal(), ("bucket", "key", "kind", "a second"), cells)
+        print_table(("bucket", "key", "kind", "a second"), cells)
 
 
 def _name(key: str | dict[str, bytes]) -> str:

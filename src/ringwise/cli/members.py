@@ -10,7 +10,7 @@ import click
 from ringwise.admin.node_client import DECISION_TIMEOUT_S, NodeClient
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
-from ringwise.cli.output import print_json, print_result, print_table, size_text, terminal
+from ringwise.cli.output import print_json, print_result, print_table, size_text
 
 PLAN_TIMEOUT_S = 60.0  # for 1,000 members on a busy machine
 MOVES_SHOWN_MAX = 100  # pairs of members
@@ -139,15 +139,14 @@ def _change(node: NodeClient, as_json: bool, text: str, *arguments: str, timeout
 
 
 def _print(reply: dict[str, Any]) -> None:
-    console = terminal()
     amount = f"{reply['slots']:,} slots would move, with about {reply['keys']:,} keys and {size_text(reply['bytes'])}"
-    console.print(amount if reply["slots"] else "no slot would move", soft_wrap=True)
+    click.echo(amount if reply["slots"] else "no slot would move")
     if len(reply["moves"]) > MOVES_SHOWN_MAX:
         received: Counter[str] = Counter()
         for move in reply["moves"]:
             received[move["to"]] += move["bytes"]
         ((name, most),) = received.most_common(1)
-        console.print(f"{name} would get the most, about {size_text(most)}; --json lists all moves", soft_wrap=True)
+        click.echo(f"{name} would get the most, about {size_text(most)}; --json lists all moves")
     elif reply["moves"]:
         rows = [
             (
@@ -159,18 +158,16 @@ def _print(reply: dict[str, Any]) -> None:
             )
             for move in reply["moves"]
         ]
-        print_table(console, ("from", "to", "slots", "keys", "size"), rows)
-        console.print()
+        print_table(("from", "to", "slots", "keys", "size"), rows)
+        click.echo()
     members = [
         (member["node"], f"{member['weight']:g}", f"{member['slots']:,}", f"{member['slots_planned']:,}")
         for member in reply["members"]
     ]
-    print_table(console, ("member", "weight", "slots now", "slots then"), members)
+    print_table(("member", "weight", "slots now", "slots then"), members)
     if "owner_sets" in reply:  # older nodes do not tell it
-        console.print(f"sets of owners: {reply['owner_sets']:,} now, and {reply['owner_sets_planned']:,} then")
+        click.echo(f"sets of owners: {reply['owner_sets']:,} now, and {reply['owner_sets_planned']:,} then")
         chances = f"{100 * reply['loss_chance']:.3g}% now, and {100 * reply['loss_chance_planned']:.3g}% then"
-        console.print(f"chance that three failed nodes take all copies of a slot: {chances}", soft_wrap=True)
+        click.echo(f"chance that three failed nodes take all copies of a slot: {chances}")
     now, then = reply["worst_load"], reply["worst_load_planned"]
-    console.print(
-        f"the fullest member has {now:.3f} times its fair share now, and {then:.3f} times then", soft_wrap=True
-    )
+    click.echo(f"the fullest member has {now:.3f} times its fair share now, and {then:.3f} times then")

@@ -5,15 +5,11 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING
 
 import click
 import msgspec
 
 from ringwise.admin.sizes import size_text as size_text
-
-if TYPE_CHECKING:
-    from rich.console import Console
 
 _RAW_IN_JSON = re.compile(rb"\x7f|\xc2[\x80-\x9f]")  # control characters that the encoder does not escape
 
@@ -74,25 +70,7 @@ def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
     return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
 
 
-def terminal() -> Console:
-    """A console that prints text as it stands."""
-    # Imported here, and below: it takes longer to load than most commands take to run.
-    from rich.console import Console
-
-    return Console(highlight=False, markup=False)
-
-
-def print_table(console: Console, columns: Iterable[str], rows: Iterable[Sequence[str]], *, wrap: bool = False) -> None:
-    """Columns under their names; with `wrap`, long cells are broken into lines. No cell is cut off, however narrow the screen."""
-    if not wrap:
-        for number, line in enumerate(aligned([tuple(columns), *rows])):
-            console.print(line, style=None if number else "bold", soft_wrap=True)
-        return
-    from rich.table import Table
-
-    table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0))
-    for column in columns:
-        table.add_column(column, overflow="fold")
-    for row in rows:
-        table.add_row(*row)
-    console.print(table)
+def print_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
+    """Columns under their names. No cell is cut off, however narrow the screen."""
+    names, *lines = aligned([columns, *rows])
+    click.echo("\n".join([click.style(names, bold=True), *lines]))

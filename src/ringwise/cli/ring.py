@@ -9,7 +9,7 @@ import click
 from ringwise.admin.node_client import NodeClient
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
-from ringwise.cli.output import print_json, print_table, terminal
+from ringwise.cli.output import print_json, print_table
 from ringwise.core.cluster.ring import SLOTS, slot_of
 
 
@@ -34,17 +34,16 @@ def ring(key: str | None, slot: int | None, node: NodeClient, as_json: bool) -> 
 
 
 def _print(ring: dict[str, Any]) -> None:
-    console = terminal()
     copies = sum(member["slots"] for member in ring["members"]) / ring["slots"]
     state = "formed" if ring["formed"] else "forming until the first write"
-    console.print(f"{ring['slots']:,} slots, {copies:g} copies of each, epoch {ring['epoch']}, {state}")
+    click.echo(f"{ring['slots']:,} slots, {copies:g} copies of each, epoch {ring['epoch']}, {state}")
     columns = ("member", "rack", "weight", "slots", "of its fair share", "first owner of")
     rows = []
     for member in sorted(ring["members"], key=lambda each: each["node"]):
         share = f"{member['slots'] / member['fair']:.3f}" if member["fair"] else ""
         slots, first = f"{member['slots']:,}", f"{member['first']:,}"
         rows.append((member["node"], member["rack"] or "-", f"{member['weight']:g}", slots, share, first))
-    print_table(console, columns, rows)
+    print_table(columns, rows)
     if "loss_chance" in ring:  # older nodes do not tell it
         percent = f"{100 * ring['loss_chance']:.3g}%"
-        console.print(f"chance that three failed nodes take all copies of a slot: {percent}")
+        click.echo(f"chance that three failed nodes take all copies of a slot: {percent}")

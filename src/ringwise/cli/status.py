@@ -18,7 +18,7 @@ from ringwise.admin.node_client import CallError, NodeClient
 from ringwise.admin.sizes import size_text
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
-from ringwise.cli.output import counted, print_json, print_table, terminal
+from ringwise.cli.output import counted, print_json, print_table
 from ringwise.wire.refusals import NOT_SERVED, REASONS
 
 ATTENTION = 3
@@ -97,14 +97,12 @@ def _pace(moved: int, seconds: float, left: int) -> str:
 
 
 def _print(cluster: ClusterStatus) -> None:
-    console = terminal()
     state = "formed" if cluster.formed else "forming until the first write"
     named = f", {counted(cluster.named_buckets, 'named bucket')}" if cluster.named_buckets else ""
     versions = sorted({member.version for member in cluster.members if member.answers})
     common = f", version {versions[0]}" if len(versions) == 1 else ""
-    console.print(
-        f"cluster {cluster.cluster}{common}, epoch {cluster.epoch}, {state}, {cluster.replicas} copies of each key{named}",
-        soft_wrap=True,
+    click.echo(
+        f"cluster {cluster.cluster}{common}, epoch {cluster.epoch}, {state}, {cluster.replicas} copies of each key{named}"
     )
     columns: tuple[str, ...] = ("member", "state", "gossip", "redis", "peers", "epoch", "clients", "commands", "up")
     rows: list[tuple[str, ...]] = []
@@ -119,28 +117,27 @@ def _print(cluster: ClusterStatus) -> None:
         columns, rows = ("data centre", *columns), _grouped(datacenters, rows)
     elif 1 < len(set(hosts)) < len(hosts):  # some host has several members
         columns, rows = ("host", *columns), _grouped(hosts, rows)
-    print_table(console, columns, rows)
+    print_table(columns, rows)
     if len(versions) > 1:
         for version in versions:
             names = ", ".join(member.name for member in cluster.members if member.version == version)
-            console.print(f"version {version}: {names}", soft_wrap=True)
+            click.echo(f"version {version}: {names}")
     waiting = sum(member.reap_waiting for member in cluster.members)
     if waiting:
         blockers = sorted({name for member in cluster.members for name in member.reap_waits_for.split(",") if name})
         held_up = f", waiting for {', '.join(blockers)}" if blockers else ""
-        console.print(f"deleted or expired, and not gone yet: {counted(waiting, 'record')}{held_up}", soft_wrap=True)
+        click.echo(f"deleted or expired, and not gone yet: {counted(waiting, 'record')}{held_up}")
     for line in (*_background(cluster), *_refusals(cluster)):
-        console.print(line, soft_wrap=True)
+        click.echo(line)
     if cluster.worth_regrouping:
-        console.print(
+        click.echo(
             f"{cluster.owner_sets:,} sets of owners: with fewer, three failed nodes would lose keys less often; "
-            "see 'ringwise plan --regroup'",
-            soft_wrap=True,
+            "see 'ringwise plan --regroup'"
         )
     if cluster.change is not None:
-        console.print(f"change under way: {cluster.change}", soft_wrap=True)
+        click.echo(f"change under way: {cluster.change}")
     for line in cluster.attention:
-        console.print(f"attention: {line}", soft_wrap=True)
+        click.echo(f"attention: {line}")
 
 
 def _background(cluster: ClusterStatus) -> Iterator[str]:
