@@ -25,6 +25,7 @@ from ringwise.admin.transfer.journal import Journal
 from ringwise.admin.transfer.redis_layout import Primary
 from ringwise.admin.transfer.redis_server import SENTINEL_PASSWORD
 from ringwise.admin.transfer.redis_source import RedisSource, milliseconds_of
+from ringwise.cli.jobs import status_line
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import FILE, as_json
 from ringwise.cli.output import counted, escaped_json, print_json, printable, readable
@@ -51,7 +52,7 @@ def export(file: str, only: tuple[str, ...], level: str, node: NodeClient) -> No
     cluster = Cluster(node, level, _warn)
     rules = cluster.buckets()
     count = unagreed = 0
-    with _output(file) as output, closing(_Progress()) as progress:
+    with _output(file) as output, _progress() as progress:
         is_terminal = output.isatty()
         output.write(json_lines.BEGIN)
         for bucket in dict.fromkeys(only or rules):
@@ -62,7 +63,7 @@ def export(file: str, only: tuple[str, ...], level: str, node: NodeClient) -> No
                     line = json_lines.key_line(bucket, entry)
                     output.write(escaped_json(line) if is_terminal else line)
                     count += 1
-                    progress.add("exporting", 1)
+                    progress("exporting", 1)
                 unagreed += client.unagreed
         output.write(json_lines.END)
     if unagreed:
@@ -170,8 +171,8 @@ def import_(
                 warnings += file.warnings()
                 journal = stack.enter_context(closing(Journal()))
                 buckets = file.buckets()
-            progress = stack.enter_context(closing(_Progress(source.count())))
-            importer = Importer(source, journal, cluster.limits, progress.add, replace=replace, listed_max=listed_max)
+            progress = stack.enter_context(_progress(source.count()))
+            importer = Importer(source, journal, cluster.limits, progress, replace=replace, listed_max=listed_max)
             warnings += _run(importer, cluster, buckets, compare_only)
             if is_redis:
                 warnings += [warning for warning in redis.warnings() if warning not in warnings]
@@ -266,22 +267,14 @@ def _report(importer: Importer, expired: Findings, warnings: list[str], as_json:
     click.echo("keys: " + ", ".join(f"{count:,} {name.replace('_', ' ')}" for name, count in counts.items()))
 
 
-class _Progress:
-    """Counts keys on stderr: in one line of a terminal, or with a line every ten seconds in a log."""
+@contextmanager
+def _progress(total: int = 0) -> Iterator[Callable[[str, int], None]]:
+    """Counts the keys of each phase on stderr."""
+    counts, began_s, of = Counter[str](), time.monotonic(), f" of about {total:,}" if total else ""
 
-    def __init__(self, total: int = 0) -> None:
-        self._of = f" of about {total:,}" if total else ""
-        self._counts: Counter[str] = Counter()
-        self._erase = "\r\033[K" if sys.stderr.isatty() else ""
-        self._began = self._printed = time.monotonic()
+    def add(phase: str, count: int) -> None:
+        counts[phase] += count
+        show(f"{phase}: {counts[phase]:,}{of} keys, {time.monotonic() - began_s:.0f} s")
 
-    def add(self, phase: str, count: int) -> None:
-        self._counts[phase] += count
-        now = time.monotonic()
-        if now - self._printed >= (0.2 if self._erase else 10):
-            self._printed = now
-            text = f"{phase}: {self._counts[phase]:,}{self._of} keys, {now - self._began:.0f} s"
-            click.echo(self._erase + text, nl=not self._erase, err=True)
-
-    def close(self) -> None:
-        click.echo(self._erase, nl=False, err=True)
+    with status_line() as show:
+        yield add

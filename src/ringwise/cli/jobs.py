@@ -1,4 +1,4 @@
-"""What `ringwise backup`, `restore`, `check` and `compact` share: progress, and long jobs on members (runtime/jobs.py)."""
+"""What the commands that take long share: progress, and long jobs on members (runtime/jobs.py)."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ def progress(task: str) -> Iterator[Callable[[int], None]]:
 
 
 @contextmanager
-def status_line() -> Iterator[Callable[[str], None]]:
-    """Shows the latest text on stderr: in one line of a terminal, or with a line every ten seconds in a log."""
+def status_line(*, shows_all: bool = False) -> Iterator[Callable[[str], None]]:
+    """Shows the latest text on stderr: in one line of a terminal, or in a log: every ten seconds, unless it `shows_all`."""
     live = sys.stderr.isatty()
     shown_s = time.monotonic()
 
     def show(text: str) -> None:
         nonlocal shown_s
-        if time.monotonic() - shown_s >= (POLL_S if live else LINE_EVERY_S):
+        if shows_all or time.monotonic() - shown_s >= (POLL_S if live else LINE_EVERY_S):
             shown_s = time.monotonic()
             click.echo(f"\r{text}\033[K" if live else text, nl=not live, err=True)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import asdict
 
 import click
@@ -16,6 +16,7 @@ import click
 from ringwise.admin.cluster_status import ClusterStatus, change_status, cluster_status, state_of
 from ringwise.admin.node_client import CallError, NodeClient
 from ringwise.admin.sizes import size_text
+from ringwise.cli.jobs import status_line
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
 from ringwise.cli.output import counted, print_json, print_table
@@ -35,7 +36,8 @@ BEHIND_S_SHOWN = 60
 def status(watch: bool, node: NodeClient, as_json: bool) -> None:
     """Show the members, their state, and what needs attention."""
     if watch:
-        node = _watch(node)
+        with status_line(shows_all=True) as show:
+            node = _watch(node, show)
     cluster = cluster_status(node)
     if as_json:
         print_json(asdict(cluster))
@@ -47,9 +49,8 @@ def status(watch: bool, node: NodeClient, as_json: bool) -> None:
         sys.exit(ATTENTION)
 
 
-def _watch(node: NodeClient) -> NodeClient:
+def _watch(node: NodeClient, show: Callable[[str], None]) -> NodeClient:
     """Shows the progress of a change until it is over. Returns a node that answers: the one that was asked may leave."""
-    live = sys.stderr.isatty()
     others: list[NodeClient] = []
     began: tuple[int, float, int] | None = None  # the number of planned moves, the time, and the slots that had moved
     shown = ""
@@ -71,20 +72,14 @@ def _watch(node: NodeClient) -> NodeClient:
             if (host, int(port)) != (node.host, node.port) or addresses.count(f"{host}:{port}") > 1
         ]
         if change is None:
-            break
+            return node
         now_s = time.monotonic()
         if began is None or began[0] != change.moves:
             began = change.moves, now_s, change.moved
-        text = str(change) + _pace(change.moved - began[2], now_s - began[1], change.moves - change.moved)
-        if live:
-            click.echo(f"\r{text}\033[K", nl=False, err=True)
-        elif str(change) != shown:
+        if sys.stderr.isatty() or str(change) != shown:
             shown = str(change)
-            click.echo(text, err=True)
+            show(shown + _pace(change.moved - began[2], now_s - began[1], change.moves - change.moved))
         time.sleep(WATCH_S)
-    if live:
-        click.echo("\r\033[K", nl=False, err=True)
-    return node
 
 
 def _pace(moved: int, seconds: float, left: int) -> str:
