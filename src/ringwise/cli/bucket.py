@@ -11,7 +11,7 @@ from ringwise.admin.bucket_defaults import UNCHANGED
 from ringwise.admin.node_client import DECISION_TIMEOUT_S, NodeClient
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
-from ringwise.cli.output import aligned, confirm, print_json
+from ringwise.cli.output import aligned, confirm, print_json, print_result
 from ringwise.core.cluster.copies import least_copies, parse_copies
 
 F = TypeVar("F", bound=Callable[..., object])
@@ -107,7 +107,7 @@ def list_(everything: bool, node: NodeClient, as_json: bool) -> None:
 @as_json
 def show(name: str, node: NodeClient, as_json: bool) -> None:
     """Show the rules of bucket NAME."""
-    _print_rules(_call(node, "SHOW", name), as_json)
+    print_result(as_json, _call(node, "SHOW", name), _print_rules)
 
 
 @bucket.command()
@@ -117,7 +117,7 @@ def show(name: str, node: NodeClient, as_json: bool) -> None:
 @as_json
 def create(name: str, node: NodeClient, as_json: bool, **rules: str | int | None) -> None:
     """Create bucket NAME; without effect where it is there with the same rules."""
-    _print_rules(_call(node, "CREATE", name, *_arguments(rules)), as_json)
+    print_result(as_json, _call(node, "CREATE", name, *_arguments(rules)), _print_rules)
 
 
 @bucket.command("set")
@@ -130,7 +130,7 @@ def set_(name: str, node: NodeClient, as_json: bool, **rules: str | int | None) 
     arguments = _arguments(rules)
     if not arguments:
         raise click.UsageError("give a rule to change, such as --n, --level, --policy, --ttl or --max-mb")
-    _print_rules(_call(node, "SET", name, *arguments), as_json)
+    print_result(as_json, _call(node, "SET", name, *arguments), _print_rules)
 
 
 @bucket.command()
@@ -153,20 +153,17 @@ def _call(node: NodeClient, *arguments: str) -> Any:
     return node.json("RW.BUCKET", *arguments, timeout_s=DECISION_TIMEOUT_S)
 
 
-def _print_rules(bucket: dict[str, Any], as_json: bool) -> None:
-    if as_json:
-        print_json(bucket)
-    else:
-        _print([bucket])
-        if "grouped" in bucket:
-            click.echo("All keys of this bucket have the same owners, so more nodes do not make it faster.", err=True)
-        elif "conditions" in bucket:
-            click.echo("In a partition, both sides may win a SET NX here. Keep locks in another bucket.", err=True)
-        r, w, n = str(bucket["r"]), str(bucket["w"]), least_copies(parse_copies(str(bucket["n"])))
-        if r.isdigit() and w.isdigit() and int(r) + int(w) <= n:
-            click.echo(
-                f"A read may miss the last write, because R + W = {int(r) + int(w)} is not more than N = {n}.", err=True
-            )
+def _print_rules(bucket: dict[str, Any]) -> None:
+    _print([bucket])
+    if "grouped" in bucket:
+        click.echo("All keys of this bucket have the same owners, so more nodes do not make it faster.", err=True)
+    elif "conditions" in bucket:
+        click.echo("In a partition, both sides may win a SET NX here. Keep locks in another bucket.", err=True)
+    r, w, n = str(bucket["r"]), str(bucket["w"]), least_copies(parse_copies(str(bucket["n"])))
+    if r.isdigit() and w.isdigit() and int(r) + int(w) <= n:
+        click.echo(
+            f"A read may miss the last write, because R + W = {int(r) + int(w)} is not more than N = {n}.", err=True
+        )
 
 
 def _print(buckets: list[dict[str, Any]]) -> None:

@@ -11,7 +11,7 @@ from rich.table import Column, Table
 from ringwise.admin.node_client import NodeClient
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json, in_bucket
-from ringwise.cli.output import print_json, readable
+from ringwise.cli.output import print_result, readable
 
 TIMEOUT_S = 5.0  # longer than the node waits for the owners, so that it can say which were silent
 COLUMNS = "owner", "clock", "versions", "hints", "state"
@@ -35,10 +35,7 @@ STATES = {
 def explain(key: str, bucket: str, node: NodeClient, as_json: bool) -> None:
     """Show what each owner of KEY holds, how the copies compare, and what a read would answer."""
     reply = node.json("RW.EXPLAIN", key, bucket=bucket, timeout_s=TIMEOUT_S)
-    if as_json:
-        print_json(reply)
-    else:
-        _print(reply)
+    print_result(as_json, reply, _print)
 
 
 def _print(explained: dict[str, Any]) -> None:

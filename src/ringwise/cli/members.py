@@ -10,7 +10,7 @@ import click
 from ringwise.admin.node_client import DECISION_TIMEOUT_S, NodeClient
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
-from ringwise.cli.output import print_json, print_result, print_table, size_text
+from ringwise.cli.output import print_result, print_table, size_text
 
 PLAN_TIMEOUT_S = 60.0  # for 1,000 members on a busy machine
 MOVES_SHOWN_MAX = 100  # pairs of members
@@ -46,10 +46,7 @@ def plan(
             raise click.UsageError("--regroup is a change of its own: leave out the other options")
         options = ["REGROUP"]
     reply = node.json("RW.MEMBERS", "PLAN", *options, timeout_s=PLAN_TIMEOUT_S)
-    if as_json:
-        print_json(reply)
-    else:
-        _print(reply)
+    print_result(as_json, reply, _print)
 
 
 @click.command()

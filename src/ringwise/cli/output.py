@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from typing import TypeVar
 
 import click
 import msgspec
 
 from ringwise.admin.sizes import size_text as size_text
 
+T = TypeVar("T")
 _RAW_IN_JSON = re.compile(rb"\x7f|\xc2[\x80-\x9f]")  # control characters that the encoder does not escape
 
 
@@ -18,12 +20,14 @@ def print_json(value: object) -> None:
     click.echo(escaped_json(msgspec.json.format(msgspec.json.encode(value), indent=2)))
 
 
-def print_result(as_json: bool, value: object, text: str) -> None:
-    """The value for programs, or the text for people."""
+def print_result(as_json: bool, value: T, for_people: str | Callable[[T], None]) -> None:
+    """The value for programs. People get a text, or what a function prints of the value."""
     if as_json:
         print_json(value)
+    elif isinstance(for_people, str):
+        click.echo(for_people)
     else:
-        click.echo(text)
+        for_people(value)
 
 
 def escaped_json(text: bytes) -> bytes:

@@ -12,7 +12,7 @@ from ringwise.admin.node_client import NodeClient
 from ringwise.cli.jobs import TIMEOUT_S, status_line
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
-from ringwise.cli.output import counted, print_json
+from ringwise.cli.output import counted, print_result
 from ringwise.core.cluster.ring import SLOTS
 
 POLL_S = 0.2
@@ -42,12 +42,7 @@ def repair(slot: int | None, watch: bool, node: NodeClient, as_json: bool) -> No
         raise click.ClickException("the node was restarted, or another repair took the place of this one; try again")
     # The node counts from its start; the difference is of this round.
     status |= {name: status[name] - before[name] for name in COUNTERS}
-    if as_json:
-        print_json(status)
-    elif not watch:
-        click.echo("a round has begun; --watch waits for its end")
-    else:
-        _print(status)
+    print_result(as_json, status, _print if watch else "a round has begun; --watch waits for its end")
     if watch and not _is_complete(status, before):
         sys.exit(1)
 

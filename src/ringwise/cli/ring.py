@@ -9,7 +9,7 @@ import click
 from ringwise.admin.node_client import NodeClient
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
-from ringwise.cli.output import print_json, print_table
+from ringwise.cli.output import print_result, print_table
 from ringwise.core.cluster.ring import SLOTS, slot_of
 
 
@@ -25,12 +25,7 @@ def ring(key: str | None, slot: int | None, node: NodeClient, as_json: bool) -> 
     if key is not None:
         slot = slot_of(key.encode("utf-8", "surrogateescape"))
     reply = node.json("RW.RING", *(() if slot is None else ("SLOT", str(slot))))
-    if as_json:
-        print_json(reply)
-    elif slot is not None:
-        click.echo(f"slot {slot}: {', '.join(reply['owners'])}")
-    else:
-        _print(reply)
+    print_result(as_json, reply, _print if slot is None else f"slot {slot}: {', '.join(reply['owners'])}")
 
 
 def _print(ring: dict[str, Any]) -> None:
