@@ -12,7 +12,6 @@ from ringwise.server.connection.session import Session
 from ringwise.sim.history import Operation
 from ringwise.sim.scheduler import Scheduler
 from ringwise.sim.witnessed_node import WitnessedNode
-from ringwise.sim.workload import Connection
 
 CLIENT_LATENCY_MS = 0.2
 
@@ -30,7 +29,7 @@ class Process(Protocol):
 
     life: int
     clients: Clients
-    connections: list[ClientConnection]
+    connections: list[Connection]
 
     @property
     def node(self) -> WitnessedNode | None: ...
@@ -40,7 +39,7 @@ class Process(Protocol):
     def count_down(self, event: str) -> None: ...
 
 
-class ClientConnection:
+class Connection:
     def __init__(self, machine: Process, scheduler: Scheduler, client: Client) -> None:
         self._machine = machine
         self._scheduler = scheduler

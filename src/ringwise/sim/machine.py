@@ -27,7 +27,7 @@ from ringwise.core.peers.messages import Hello, Message, NodeId, encode
 from ringwise.server.commands.table import forwarded_commands
 from ringwise.server.connection.clients import Clients
 from ringwise.sim.checks.bucket_rules import FAILURES, FUNCTION, union
-from ringwise.sim.connection import Client, ClientConnection
+from ringwise.sim.connection import Client, Connection
 from ringwise.sim.disk import Crash, PowerFailure, TornDisk
 from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.sim.history import History, Violation
@@ -137,7 +137,7 @@ class Machine:
     def _reset(self) -> None:
         """Forget the state of a process that ended."""
         self.clients = Clients()
-        self.connections: list[ClientConnection] = []
+        self.connections: list[Connection] = []
         self.paused = False
         self.stopping = False
         self._delayed_inputs: list[tuple[Callable[..., None], tuple[Any, ...]]] = []  # of a paused process
@@ -262,8 +262,8 @@ class Machine:
             self.later(self._turn_ms, self._end_turn)
         self._node.advance(self.world.scheduler.now_ms - self._whole_ms)
 
-    def connect(self, client: Client) -> ClientConnection:
-        return ClientConnection(self, self.world.scheduler, client)
+    def connect(self, client: Client) -> Connection:
+        return Connection(self, self.world.scheduler, client)
 
     def _run_in_turn(self, call: Callable[..., None], *arguments: Any) -> None:
         self.begin_turn()

@@ -10,9 +10,10 @@ from collections.abc import Callable, Sequence
 import hiredis
 
 from ringwise.sim.cluster import Cluster
+from ringwise.sim.connection import Connection
 from ringwise.sim.history import Operation
 from ringwise.sim.machine import Machine
-from ringwise.sim.workload import Connection, encode_command
+from ringwise.sim.workload import encode_command
 
 EXPIRY_MS_MAX = 2_000
 GAPS_MS = (3.0, 100.0, 1_500.0, 3_000.0, 3_000.0)  # mean times between two commands on a key

@@ -9,12 +9,14 @@ import random
 from collections import Counter, defaultdict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any
 
 import hiredis
 
 from ringwise.sim.checks.merging_types import ADDITIONS, NUMBER, REMOVALS
+from ringwise.sim.connection import Connection
 from ringwise.sim.history import ALL_BUCKETS, EXPIRING, OTHER, RULED, History, N, Operation, Scan, bucket_of
+from ringwise.sim.machine import Machine
 from ringwise.sim.scheduler import Scheduler
 
 TIMEOUT_MS = 6_000.0
@@ -134,23 +136,6 @@ DELETIONS = Mix(
 )
 
 
-class Connection(Protocol):
-    """The client's end of a connection to a node (sim/connection.py)."""
-
-    def send(self, data: bytes) -> None: ...
-    def close(self) -> None: ...
-
-
-class Server(Protocol):
-    """A machine, as clients see it."""
-
-    name: str
-    datacenter: str
-    up: bool
-
-    def connect(self, client: "Client") -> Connection: ...
-
-
 class Client:
     def __init__(self, number: int, workload: "Workload", rng: random.Random) -> None:
         self.number = number
@@ -221,7 +206,7 @@ class Client:
         assert self._connection is not None
         self._connection.send(b"".join(requests))
 
-    def ask(self, server: Server, kind: str, key: bytes, level: str) -> Operation:
+    def ask(self, server: Machine, kind: str, key: bytes, level: str) -> Operation:
         """Send one command to this server."""
         if self._connection is None or self._node != server.name:
             self.leave()
@@ -236,7 +221,7 @@ class Client:
             self._connection.close()
             self._give_up("no answer in time")
 
-    def _connect(self, server: Server) -> None:
+    def _connect(self, server: Machine) -> None:
         self._connection, self._node = server.connect(self), server.name
         self._datacenter = server.datacenter
 
@@ -410,7 +395,7 @@ class Workload:
         scheduler: Scheduler,
         rng: random.Random,
         mix: Mix,
-        servers: Sequence[Server],
+        servers: Sequence[Machine],
         default_level: str,
         clients: int,
         until_ms: float,
