@@ -7,6 +7,7 @@ import random
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
+from unittest.mock import patch
 
 from msgspec import structs
 
@@ -27,7 +28,7 @@ from ringwise.sim.nemesis import Nemesis
 from ringwise.sim.races import GROUPED, LEAD_MS, RACE_MS, STRUCK_MS, Races
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import INDEXED_BYTES_MIN, READ_ATTEMPTS, READ_PAUSE_MS, Report, Simulation
-from ringwise.sim.small_ring import replaced, small_ring
+from ringwise.sim.small_ring import small_ring
 from ringwise.sim.streams import Streams
 from ringwise.storage import memory
 
@@ -91,9 +92,9 @@ class MixedSimulation(Simulation):
         counted = self._rng.choice((1, linearizable_handover.OPERATIONS_COUNTED_DEFAULT))
         with (
             small_ring(self._grouped),
-            replaced(indexed_collection, "INDEX_FROM_BYTES", indexed_bytes),
-            replaced(linearizable_handover, "OPERATIONS_COUNTED", counted),
-            replaced(memory, "ENTRY_BYTES", 100_000 if self._evicts else memory.ENTRY_BYTES),  # room for ten keys
+            patch.object(indexed_collection, "INDEX_FROM_BYTES", indexed_bytes),
+            patch.object(linearizable_handover, "OPERATIONS_COUNTED", counted),
+            patch.object(memory, "ENTRY_BYTES", 100_000 if self._evicts else memory.ENTRY_BYTES),  # room for ten keys
         ):
             self._prepare()
             self._run()

@@ -10,6 +10,7 @@ import traceback
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
+from unittest.mock import patch
 
 from ringwise.core.cluster import bucket_rules
 from ringwise.core.coordinator.linearizable import handover as linearizable_handover
@@ -28,7 +29,6 @@ from ringwise.sim.cluster import Cluster
 from ringwise.sim.history import N, Operation, Violation
 from ringwise.sim.nemesis import FAULTS_MIN, Nemesis
 from ringwise.sim.scenario import MIXES, Scenario
-from ringwise.sim.small_ring import replaced
 from ringwise.sim.workload import REGISTERS, Client, Workload
 
 CLIENTS = 5
@@ -261,7 +261,7 @@ def run(
     simulation.command += " --linearizable" if linearizable else ""
     simulation.command += " --datacenters" if datacenters else ""
     with (
-        replaced(indexed_collection, "INDEX_FROM_BYTES", indexed_bytes),
-        replaced(linearizable_handover, "OPERATIONS_COUNTED", counted),
+        patch.object(indexed_collection, "INDEX_FROM_BYTES", indexed_bytes),
+        patch.object(linearizable_handover, "OPERATIONS_COUNTED", counted),
     ):
         return simulation.run_and_report()

@@ -4,23 +4,13 @@ import sys
 from binascii import crc_hqx
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from unittest.mock import patch
 
 from ringwise.core.cluster import placement, ring, slot_moves
 from ringwise.core.data.keys import POSITION_BITS
 from ringwise.core.replica import merkle_tree
 
 SMALL = merkle_tree.GROUP_SLOTS
-
-
-@contextmanager
-def replaced(owner: object, name: str, value: object) -> Iterator[None]:
-    """An attribute has another value meanwhile."""
-    usual = getattr(owner, name)
-    setattr(owner, name, value)
-    try:
-        yield
-    finally:
-        setattr(owner, name, usual)
 
 
 @contextmanager
@@ -38,8 +28,8 @@ def small_ring(own_ranges: int = 0) -> Iterator[None]:
         for module in [module for name, module in sys.modules.items() if name.startswith("ringwise.")]:
             for name, usual, small in constants:
                 if vars(module).get(name) == usual:
-                    stack.enter_context(replaced(module, name, small))
+                    stack.enter_context(patch.object(module, name, small))
         for function in (placement.plan, placement.fair_shares, ring.slot_point):
-            stack.enter_context(replaced(function, "__defaults__", (SMALL,)))
-        stack.enter_context(replaced(ring, "crc_hqx", lambda key, start: crc_hqx(key, start) % SMALL))
+            stack.enter_context(patch.object(function, "__defaults__", (SMALL,)))
+        stack.enter_context(patch.object(ring, "crc_hqx", lambda key, start: crc_hqx(key, start) % SMALL))
         yield
