@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ringwise.core.consistency import Level
+from ringwise.core.consistency import Level, covering
 from ringwise.core.errors import ImpossibleLevel, UnknownLevel
 
 
@@ -57,3 +57,19 @@ def test_two_majorities_always_meet(n: int) -> None:
         level = Level.parse(name)
         assert level.needed_reads(n) + level.needed_writes(n) > n
         assert 2 * (level.needed_writes(n) - 1) <= n
+
+
+@pytest.mark.parametrize(
+    ("levels", "chosen"),
+    [
+        ("local_strong strong", "each_quorum"),
+        ("local_strong quorum", "each_quorum"),
+        ("local_strong one", "local_strong"),
+        ("local_quorum quorum", "quorum"),
+        ("local_strong r=5", "r=all,w=each_quorum"),
+        ("strong each_quorum", "each_quorum"),
+        ("strong r=strong,w=local_strong", "r=strong,w=each_quorum"),
+    ],
+)
+def test_a_step_at_several_levels_meets_the_majority_of_a_data_centre_too(levels, chosen):
+    assert covering(tuple(map(Level.parse, levels.encode().split())), 6, True).name == chosen

@@ -21,7 +21,6 @@ If R + W > N, every read meets every acknowledged write. If W + W > N, a later `
 """
 
 import re
-from collections.abc import Collection
 from functools import lru_cache
 
 import msgspec
@@ -117,35 +116,32 @@ def without_fallbacks(level: Level) -> Level:
 
 
 @lru_cache(maxsize=256)
-def with_majority(level: Level, n: int, spans_datacenters: bool = False) -> Level:
-    """The weakest level that has the R and W of this one, and needs a majority of all `n` owners. That need not meet the
-    majority of a data centre, which `local_strong` promises."""
+def covering(levels: tuple[Level, ...], n: int, spans_datacenters: bool) -> Level:
+    """For one step that has to keep the promises of all these levels: the first of them that does, or else the weakest one
+    with enough owners, and without fallback nodes. That one may lack `repair`, which a step does anyway (R2)."""
 
-    def raised(count: int, scope: int) -> bytes:
-        if scope == EACH or (spans_datacenters and scope == LOCAL and not level.sloppy):
-            return b"each_quorum"
-        return b"all" if count == ALL_OWNERS else b"%d" % count if count > needed(MAJORITY, n) else b"strong"
+    def is_enough(count: int, scope: int, asked: int, asked_scope: int, is_sloppy: bool) -> bool:
+        """A majority of all owners need not meet that of a data centre. A sloppy level promises that only while the owners
+        nearby answer, and these are asked first."""
+        is_implied = asked == 1 or (asked_scope == LOCAL and (is_sloppy or not spans_datacenters))
+        is_as_wide = is_implied or count == ALL_OWNERS or scope in (asked_scope, EACH)
+        return is_as_wide and needed(count, n) >= min(needed(asked, n), n)
 
-    return Level.of(raised(level.r, level.read_scope), raised(level.w, level.write_scope))
+    def reads_enough(level: Level) -> bool:
+        return all(is_enough(level.r, level.read_scope, each.r, each.read_scope, each.sloppy) for each in levels)
 
+    def writes_enough(level: Level) -> bool:
+        return all(is_enough(level.w, level.write_scope, each.w, each.write_scope, each.sloppy) for each in levels)
 
-def covering(levels: Collection[Level], n: int) -> Level:
-    """For one step of commands at these levels: the first of them that asks for no less than any, or else a stronger one."""
-
-    def is_enough(count: int, scope: int, asked: int, asked_scope: int) -> bool:
-        is_as_wide = count == ALL_OWNERS or scope in (asked_scope, EACH) or asked_scope == LOCAL
-        return is_as_wide and needed(count, n) >= needed(asked, n)
-
-    def covers(level: Level, other: Level) -> bool:
-        return level.linearizable or (
-            not other.linearizable
-            and level.repair >= other.repair
-            and level.sloppy <= other.sloppy
-            and is_enough(level.r, level.read_scope, other.r, other.read_scope)
-            and is_enough(level.w, level.write_scope, other.w, other.write_scope)
-        )
-
-    return next(each for each in (*levels, LOCAL_STRONG, STRONG, ALL) if all(covers(each, other) for other in levels))
+    if any(each.linearizable for each in levels):
+        return LINEARIZABLE
+    for level in filter(reads_enough, filter(writes_enough, levels)):
+        if all(level.repair >= each.repair and level.sloppy <= each.sloppy for each in levels):
+            return level
+    numbers = [b"%d" % count for count in range(needed(MAJORITY, n) + 1, n)]
+    names = b"local_strong", b"strong", b"each_quorum", *numbers, b"all"
+    reads = next(name for name in names if reads_enough(Level.of(name, name)))
+    return Level.of(reads, next(name for name in names if writes_enough(Level.of(name, name))))
 
 
 level_named = lru_cache(maxsize=256)(Level.parse)  # for the names in messages, which come with each operation

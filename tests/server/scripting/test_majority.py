@@ -8,7 +8,7 @@ from tests.server.differential import ADD, RELEASE_LOCK, REPLACE
 from tests.server.racing import Racing, says
 
 from ringwise.core.cluster.topology import Topology
-from ringwise.core.consistency import Level, with_majority
+from ringwise.core.consistency import STRONG, Level, covering
 
 LATE_REPLACE = b"redis.call('ttl', KEYS[1]) " + REPLACE
 LIMIT = b"local n = redis.call('incr', KEYS[1]) if n == 1 then redis.call('expire', KEYS[1], 60) end return n"
@@ -94,7 +94,7 @@ def test_a_script_does_not_overtake_a_write_at_a_lower_level():
     ],
 )
 def test_a_raised_level_asks_for_no_less(asked, raised):
-    level = with_majority(Level.parse(asked.encode()), 5)
+    level = covering((Level.parse(asked.encode()), STRONG), 5, False)
     assert level.name == raised and level == Level.parse(raised.encode()) and not level.sloppy
 
 

@@ -101,7 +101,7 @@ class OneStep:
             return next(iter(self._levels.values()), self._call.level)
         node = self._call.node
         owners = node.topology.owners[node.bucket.slot_of(next(iter(self._keys), b""))]
-        return covering(self._levels.values(), len(owners))
+        return covering((*self._levels.values(),), len(owners), node.topology.spans_datacenters)
 
     def refusal(self, watched: Bucket) -> Failure:
         """For watched commands that are no step. A grouped bucket helps only if their groups differ."""
@@ -137,7 +137,8 @@ class OneStep:
             level = level_to_write(node, keys[0], level) if is_like_a_script else node.bucket.conditional(level)
         needs_merge = node.bucket.merge and needs.reads and not watch  # a merge function runs outside the event loop
         was_absent = watch and any(each[:1] == ABSENT for each in watch.fingerprints.values())
-        if len(self._keys) == 1 and not (self._writes or self._has_script or self._messages or watch or grouped):
+        is_read = len(self._keys) == 1 and not (self._writes or self._has_script or self._messages or watch or grouped)
+        if is_read and all(level.repair >= each.repair for each in self._levels.values()):
             view.run(self._read(view, keys[0], level, needs.names, done))
         elif needs.is_apart or needs_merge or (len(keys) > 1 and level.linearizable):
             call.client.clients.transactions_in_parts += not watch

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from ringwise.core.consistency import QUORUM, STRONG, Level, with_majority
+from ringwise.core.consistency import QUORUM, STRONG, Level, covering
 from ringwise.core.errors import Failure, QuorumNotReached
 from ringwise.server.execute.view import Plan
 from ringwise.server.node_interface import Node
@@ -25,7 +25,7 @@ def level_to_write(node: Node, key: bytes, level: Level) -> Level:
     if level is QUORUM:
         return STRONG
     topology = node.topology
-    raised = with_majority(level, len(topology.owners[node.bucket.slot_of(key)]), topology.spans_datacenters)
+    raised = covering((level, STRONG), len(topology.owners[node.bucket.slot_of(key)]), topology.spans_datacenters)
     return level if raised.code == level.code else raised
 
 
