@@ -108,6 +108,7 @@ class Writer:
                 for key in self.counters:
                     batch.incr(key)
                 self.writes += len(batch.execute())
+                client.pipeline().decr(f"{{bank}}{number % 3}").incr(f"{{bank}}{(number + 1) % 3}").execute()
                 self.acknowledged = number
 
     def check(self, port: int, least: int, most: int) -> None:
@@ -121,6 +122,8 @@ class Writer:
             expect(all(least <= int(each or 0) <= most for each in reached), f"{name}: {least}, {reached}, {most}")
             expect(client.mget([f"new:{n}" for n in rounds]) == [b"%d" % n for n in rounds], f"{name}: keys are lost")
             expect(not client.exists("flushed", *(f"deleted:{n}" for n in rounds)), f"{name}: deleted keys are back")
+            accounts = client.mget([f"{{bank}}{number}" for number in range(3)])
+            expect(not sum(int(each or 0) for each in accounts), f"{name}: a transfer is there in part: {accounts}")
             members = set(map(int, client.smembers("set")))
             expect(members >= set(rounds) and max(members) <= most, f"{name}: the set differs")
             expect(0 < client.ttl("expires") <= 3600, f"{name}: a time to live is lost")

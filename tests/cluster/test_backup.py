@@ -102,9 +102,9 @@ def test_a_backup_that_cannot_be_trusted_fails(tmp_path: Path, monkeypatch: pyte
         at = "--port", cluster.port
         with pytest.raises(redis.ResponseError, match="has restarted"):
             client.execute_command("RW.BACKUP", "SNAPSHOT", NAME, str(backups))
-        run_jobs = module.run_jobs
+        make = module._make_snapshots
         with monkeypatch.context() as patch:
-            patch.setattr(module, "run_jobs", lambda *arguments: client.flushall() and run_jobs(*arguments))
+            patch.setattr(module, "_make_snapshots", lambda *arguments: client.flushall() and make(*arguments))
             assert "changed during the snapshots" in ringwise("backup", backups, *at, code=1)
         assert "no finished backup" in ringwise("check", backups, code=1)
         client.mset(VALUES)
@@ -116,10 +116,10 @@ def test_a_backup_that_cannot_be_trusted_fails(tmp_path: Path, monkeypatch: pyte
 
 def test_an_interrupted_backup_is_passed_over_and_removed(tmp_path, monkeypatch):
     module, backups = import_module("ringwise.cli.backup"), tmp_path / "backups"
-    run_jobs = module.run_jobs
+    run_jobs, make_snapshots = module.run_jobs, module._make_snapshots
 
     def only_n1_saves(clients, *arguments):
-        run_jobs(dict(list(clients.items())[:1]), *arguments)
+        make_snapshots(dict(list(clients.items())[:1]), *arguments)
         raise KeyboardInterrupt
 
     def n2_dies(clients, failures, task, *command):
@@ -127,8 +127,9 @@ def test_an_interrupted_backup_is_passed_over_and_removed(tmp_path, monkeypatch)
             cluster.kill(2)
         return run_jobs(clients, failures, task, *command)
 
-    def back_up(jobs, code, *options):
+    def back_up(jobs, code, *options, snapshots=make_snapshots):
         monkeypatch.setattr(module, "run_jobs", jobs)
+        monkeypatch.setattr(module, "_make_snapshots", snapshots)
         ringwise("backup", backups, *options, "--port", cluster.port, code=code)
         return max(backups.iterdir())
 
@@ -136,7 +137,7 @@ def test_an_interrupted_backup_is_passed_over_and_removed(tmp_path, monkeypatch)
         client.set("k", "saved")
         whole = back_up(run_jobs, 0)
         client.set("k", "later")
-        interrupted = back_up(only_n1_saves, 1)
+        interrupted = back_up(run_jobs, 1, snapshots=only_n1_saves)
         assert f"{whole.name} has the snapshots of all" in ringwise("check", backups)
         (tmp_path / "new").mkdir()
         with running(tmp_path / "new", 1) as new, connect(new.port) as restored:

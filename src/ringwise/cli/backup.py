@@ -13,7 +13,7 @@ import click
 
 from ringwise.admin.download import Download
 from ringwise.admin.node_client import CallError, NodeClient
-from ringwise.cli.jobs import TIMEOUT_S, ask_all, clients_of, document_in, failure_text, progress, run_jobs
+from ringwise.cli.jobs import TIMEOUT_S, ask_all, await_jobs, clients_of, document_in, failure_text, progress, run_jobs
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
 from ringwise.cli.output import aligned, print_json, size_text
@@ -55,15 +55,19 @@ def backup(directory: Path, download: bool, partial: bool, node: NodeClient, as_
     infos = ask_all(clients, failures, "INFO", "server")
     if older := [member.name for member, info in infos.items() if "ringwise_version:0.1.0" in info]:
         raise click.ClickException(f"{', '.join(older)}: older than 0.3.0; use the command of that release")
+    if document.is_upgraded and (partial or not failures):  # so that paused steps wait for no flush
+        ask_all(clients, dict(failures), "SAVE")
     # No snapshot begins before all members keep their records.
     ask_all(clients, failures, "RW.BACKUP", "HOLD", name, str(document.epoch))
     if failures and not (partial and len(failures) < len(clients)):
         hint = "; --partial saves the other members" if len(failures) < len(clients) else ""
         raise click.ClickException(f"{failure_text(failures)}. Nothing was saved{hint}")
     if download or stream is not None:
-        results = _download(clients, failures, name, directory if stream is None else stream, partial)
+        staged = _make_snapshots(clients, failures, document, "STAGE", name)
+        results = _download(clients, failures, name, staged, directory if stream is None else stream, partial)
     else:
-        results = _save_on_nodes(clients, failures, name, directory, partial)
+        prepared = _make_snapshots(clients, failures, document, "PREPARE", name, str(directory))
+        results = _finish_on_nodes(clients, failures, name, prepared, partial)
     if failures and not (partial and results):
         raise click.ClickException(f"backup {name} is not complete. {failure_text(failures)}")
     if failures:
@@ -92,10 +96,30 @@ def _make_directory(directory: Path, is_needed: bool) -> None:
             raise click.ClickException(str(error)) from error
 
 
-def _save_on_nodes(
-    clients: dict[Member, NodeClient], failures: dict[Member, str], name: str, directory: Path, partial: bool
+def _make_snapshots(
+    clients: dict[Member, NodeClient],
+    failures: dict[Member, str],
+    document: Document,
+    action: str,
+    name: str,
+    *words: str,
 ) -> Results:
-    results = run_jobs(clients, failures, "saving", "RW.BACKUP", "PREPARE", name, str(directory))
+    """Steps on groups are paused until each snapshot has its last write. Beside release 0.3.0, they have no agreement (R12)."""
+    pausing = {member: each for member, each in clients.items() if document.is_upgraded and member not in failures}
+    too_late: dict[Member, str] = {}
+    try:
+        ask_all(pausing, failures, "RW.BACKUP", "PAUSE", name)
+        jobs = ask_all(clients, failures, "RW.BACKUP", action, name, *words)
+    finally:
+        ask_all(pausing, too_late, "RW.BACKUP", "RESUME", name)
+    results = await_jobs(clients, failures, "saving", jobs)
+    failures.update(too_late | failures)
+    return {member: result for member, result in results.items() if member not in failures}
+
+
+def _finish_on_nodes(
+    clients: dict[Member, NodeClient], failures: dict[Member, str], name: str, results: Results, partial: bool
+) -> Results:
     if partial or not failures:
         finished = run_jobs(clients, failures, "finishing", "RW.BACKUP", "FINISH", name)
         results = {member: results[member] for member in finished}
@@ -105,9 +129,13 @@ def _save_on_nodes(
 
 
 def _download(
-    clients: dict[Member, NodeClient], failures: dict[Member, str], name: str, target: Path | BinaryIO, partial: bool
+    clients: dict[Member, NodeClient],
+    failures: dict[Member, str],
+    name: str,
+    staged: Results,
+    target: Path | BinaryIO,
+    partial: bool,
 ) -> Results:
-    staged = run_jobs(clients, failures, "saving", "RW.BACKUP", "STAGE", name)
     clients = {member: clients[member] for member in staged}
     results: Results = {}
     try:

@@ -99,8 +99,15 @@ def run_jobs(
     clients: dict[Member, NodeClient], failures: dict[Member, str], task: str, *command: str
 ) -> dict[Member, dict[str, Any]]:
     """As `ask_all`, for a command that starts a job. Waits for the jobs, and returns their results."""
+    return await_jobs(clients, failures, task, ask_all(clients, failures, *command))
+
+
+def await_jobs(
+    clients: dict[Member, NodeClient], failures: dict[Member, str], task: str, jobs: dict[Member, str]
+) -> dict[Member, dict[str, Any]]:
+    """The results of the jobs with these ids."""
     results = {}
-    for member, job in ask_all(clients, failures, *command).items():
+    for member, job in jobs.items():
         try:
             with progress(f"{task} {member.name}") as show:
                 while (state := clients[member].json("RW.JOB", job, timeout_s=TIMEOUT_S))["running"]:

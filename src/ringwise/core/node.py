@@ -181,7 +181,8 @@ class Node:
         held = HeldKeys(shared, reads, self.writes, self.scans, self.eviction, step_acceptor)
         self._roll_calls = held.roll_calls
         self.updates = Updates(shared, forming, forwarding, registers, held, reservations)
-        self._settling = settling = Settling(shared, step_acceptor, reservations, self.updates.finish)
+        self._settling = settling = Settling(shared, step_acceptor, reservations, held.pause, self.updates.finish)
+        self.step_pause = held.pause
         self.reserving = self.updates.reserving
         self.exclusions = Exclusions(self.id, self.reserving)
         self.pubsub = Broker(peers, topology, self.now, config, started_ms)

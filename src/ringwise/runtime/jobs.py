@@ -41,6 +41,7 @@ from ringwise.storage.verification import Verification
 T = TypeVar("T")
 
 HOLD_S = 60.0  # for the command to reach all members. If it has died, the node deletes records again
+PAUSE_S = 15.0  # likewise, for the steps on groups
 # In the data directory: the snapshot that is being copied elsewhere. It keeps replaced SSTables on the disk, so it does not stay.
 OUTGOING = "outgoing"
 OUTGOING_S = 600.0  # without a request for it
@@ -70,6 +71,8 @@ class NodeJobs:
         self._enter_turn = enter_turn
         self._task: asyncio.Task[None] | None = None
         self._hold: tuple[str, Document, asyncio.TimerHandle] | None = None
+        self._pause: tuple[str, asyncio.TimerHandle] | None = None
+        self._when_cut: list[Callable[[], None]] = []
         self._snapshot: Path | None = None  # the last one that was begun
         self._is_verified = False
         self._finished_s = math.inf  # when that snapshot began to count
@@ -82,6 +85,28 @@ class NodeJobs:
         self._release()
         self._hold = backup, document, asyncio.get_running_loop().call_later(HOLD_S, self._release)
         self._node.keep_records(True)
+
+    def pause_steps(self, backup: str, done: Callable[[], None]) -> None:
+        self._held(backup)
+        if self._pause is not None:
+            self._pause[1].cancel()
+        self._pause = backup, asyncio.get_running_loop().call_later(PAUSE_S, self.resume_steps, backup)
+        self._node.step_pause.begin(done)
+
+    def resume_steps(self, backup: str) -> None:
+        if self._pause is None or self._pause[0] != backup:
+            raise Refused(f"this node has restarted, or the snapshots have not all begun in {PAUSE_S:.0f} s: try again")
+        self._pause[1].cancel()
+        self._pause = None
+        self._enter_turn()
+        self._node.step_pause.end()
+        self._tell_cut()
+
+    def await_cut(self, done: Callable[[], None]) -> None:
+        if self._pause is None:
+            done()
+        else:
+            self._when_cut.append(done)
 
     def back_up(self, backup: str, directory: str, *, finish: bool = True) -> Job:
         return self._start_held(backup, partial(self._back_up, backup, Path(directory), finish))
@@ -138,11 +163,21 @@ class NodeJobs:
             self._hold[2].cancel()
         self._hold = None
         self._node.keep_records(False)
+        self._tell_cut()
 
-    def _start_held(self, backup: str, work: Callable[[Document, Job], Awaitable[None]]) -> Job:
+    def _tell_cut(self) -> None:
+        """The snapshot gets no more writes, or it will fail."""
+        while self._when_cut:
+            self._enter_turn()
+            self._when_cut.pop()()
+
+    def _held(self, backup: str) -> tuple[Document, asyncio.TimerHandle]:
         if self._hold is None or self._hold[0] != backup:
             raise Refused(f"this node has restarted, has waited {HOLD_S:.0f} s, or has begun another backup: try again")
-        _, document, timer = self._hold
+        return self._hold[1:]
+
+    def _start_held(self, backup: str, work: Callable[[Document, Job], Awaitable[None]]) -> Job:
+        document, timer = self._held(backup)
         job = self._start("backup", partial(work, document))
         timer.cancel()
         return job
@@ -214,6 +249,7 @@ class NodeJobs:
         return snapshot
 
     async def _take_snapshot(self, document: Document, snapshot: Path, previous: Path | None) -> None:
+        self._store.when_cut.append(partial(asyncio.get_running_loop().call_soon, self._tell_cut))
         await self._run(partial(self._engine.snapshot, snapshot, previous), after_flush=True)
         self._release()
         if self._node.topology.epoch != document.epoch:

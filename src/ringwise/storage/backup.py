@@ -14,9 +14,10 @@ import errno
 import heapq
 import re
 import shutil
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import closing, suppress
-from functools import reduce
+from functools import partial, reduce
 from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
@@ -27,12 +28,15 @@ from ringwise.core.cluster.document import Document, NodeId, TopologyDamaged
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.cluster.topology import Topology
-from ringwise.core.consistency import EACH
+from ringwise.core.consistency import EACH, LOCAL
 from ringwise.core.data import register, versions
+from ringwise.core.data.indexed_collection import indexed_if_large
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, MEMORY, BucketIncarnation, is_memory_row, key_of, storage_key
 from ringwise.core.data.record import CHECKSUM_BYTES, UNDECODABLE, encoded, with_checksum
 from ringwise.core.operations.late import with_late
+from ringwise.core.peers.chunks import decode_chunk
 from ringwise.core.replica.late_writes import LATE, written_row
+from ringwise.core.replica.step_rows import STEPS, StoredStep, as_late_write, decode_row, with_change
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engines import Engines
 from ringwise.storage.errors import BackupUnusable, UnknownFormat
@@ -43,6 +47,7 @@ MANIFEST = "manifest"
 UNFINISHED = ".unfinished"
 BACKUP_NAME = re.compile(r"[0-9]{8}-[0-9]{6}\.[0-9]{3}")
 SNAPSHOT_NAME = re.compile(r".*-[0-9a-f]{12}")
+_LATE, _PENDING = b"", b"?"  # in the place of the node that has a copy
 _DOWNLOAD = "save to the machine of the command, with --download"
 
 
@@ -171,6 +176,8 @@ def _sizes(directory: Path) -> dict[int, int]:
 class Snapshot:
     """The part of a backup that one node has made."""
 
+    steps: dict[bytes, StoredStep]  # its votes on groups (R12), by lane, once it is verified
+
     def __init__(self, path: Path) -> None:
         """Raises StorageError and TopologyTooNew."""
         self.path = path
@@ -202,13 +209,15 @@ class Snapshot:
 
     def verify(self, progress: Callable[[int], None]) -> None:
         """Reads all rows, and calls `progress` with each slot. Raises StorageError."""
-        late = []
+        late, self.steps = [], {}
         for slot, rows in groupby(self.rows(), itemgetter(1)):
             progress(slot)
             for _, _, row, state in rows:
                 if row.startswith(HINTS.prefix) and key_of(row).startswith(LATE):
                     rkey = written_row(key_of(row))
                     late.append((storage_key(slot_of_row(rkey), rkey), slot_of_row(rkey), rkey, state))
+                elif row.startswith(HINTS.prefix) and key_of(row).startswith(STEPS):
+                    self.steps[key_of(row)] = decode_row(state)
         self._late = sorted(late)
 
     def late_writes(self) -> list[StoredRow]:
@@ -277,18 +286,39 @@ class Backup:
                 if rkey[:BUCKET_BYTES] in live:
                     yield key, slot, rkey, node, record
 
-        sources = [live_rows(b"", each.late_writes()) for each in self.snapshots.values()]
+        sources = [live_rows(_LATE, each.late_writes()) for each in self.snapshots.values()]
+        sources.append(live_rows(_PENDING, self._pending_changes()))
         sources += [live_rows(node, each.rows()) for node, each in self.snapshots.items()]
         for (slot, rkey), rows in groupby(heapq.merge(*sources), itemgetter(1, 2)):
             found = [(node, record) for _, _, _, node, record in rows]
-            copies = {node: record for node, record in found if node}
-            late = [record for node, record in found if not node]
+            copies = {node: record for node, record in found if node not in (_LATE, _PENDING)}
+            late, changes = ([record for node, record in found if node == source] for source in (_LATE, _PENDING))
             accepted = (register.decode(each).accepted != register.NO_BALLOT for each in copies.values())
             is_cached = is_memory_row(rkey) and not any(accepted)
             if is_cached and topology.may_be_alone(slot, self.snapshots.keys() - copies.keys()):
                 continue  # S7: the others may have evicted a later write
-            if record := merge_copies(copies, topology.sets[topology.owner_set[slot]], self.snapshots, late):
+            merge = partial(merge_copies, copies, topology.sets[topology.owner_set[slot]], self.snapshots)
+            record = merge(late) if copies or late else b""
+            if changes and register.is_register(record):
+                record = merge([*late, *map(as_late_write, changes)])
+            elif changes:
+                record = encoded(reduce(with_change, changes, indexed_if_large(record)))
+            if record:
                 yield slot, rkey, record
+
+    def _pending_changes(self) -> list[StoredRow]:
+        """Those that the next holder of each group would finish (R12), as rows of their keys, in ascending order."""
+        lanes: defaultdict[tuple[bytes, str], list[StoredStep]] = defaultdict(list)
+        for node, snapshot in self.snapshots.items():
+            for lane, step in snapshot.steps.items():
+                if self._topology.stores(node, step.slot):
+                    lanes[lane, self._topology.datacenter_of[node] if step.scope == LOCAL else ""].append(step)
+        newest = (max(steps, key=lambda step: (step.ballot, not step.changes)) for steps in lanes.values())
+        return sorted(
+            (storage_key(slot, rkey), slot, rkey, change)
+            for chunk in (decode_chunk(step.changes) for step in newest if step.changes)
+            for slot, rkey, change in zip(chunk.slots, chunk.rkeys, chunk.records, strict=True)
+        )
 
 
 def merge_copies(

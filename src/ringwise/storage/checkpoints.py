@@ -22,12 +22,15 @@ class Checkpoints:
         self.waiting: list[_Job] = []
         self._flushing: list[_Job] = []
         self.running = 0
+        self.when_cut: list[Callable[[], object]] = []  # called when the next flush begins: it has no later write
 
     def add(self, work: Callable[[], Any], then: Callable[[Any], None]) -> None:
         self.waiting.append((work, then))
 
     def begin_flush(self) -> None:
         self._flushing, self.waiting = self.waiting, []
+        while self.when_cut:
+            self.when_cut.pop()()
 
     def end_flush(self) -> None:
         jobs, self._flushing = self._flushing, []
@@ -38,6 +41,7 @@ class Checkpoints:
     def fail(self, error: BaseException) -> None:
         """The store cannot flush, so all jobs that have not begun get the error."""
         jobs, self._flushing, self.waiting = self._flushing + self.waiting, [], []
+        self.when_cut.clear()
         for _, then in jobs:
             then(error)
 

@@ -110,6 +110,7 @@ class Store(Records, StoreLog):
         self._taken_slots: set[int] = set()  # in which the memtable has taken records
         self.is_in_haste = False  # no client waits for this node, and a move waits for its flushes
         self._checkpoints = Checkpoints(worker)
+        self.when_cut = self._checkpoints.when_cut
         self._has_timed_flushes = False
         self._frozen_ms = clock_ms()
         self._purge: Purge | None = None

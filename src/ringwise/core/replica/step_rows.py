@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import msgspec
 
+from ringwise.core.data import deltas, patches, versions
 from ringwise.core.data import record as records
+from ringwise.core.data.indexed_collection import indexed_if_large
 
 STEPS = b"{step}"
 _ACTOR = bytes(records.ACTOR_BYTES)
@@ -34,6 +36,20 @@ def encode_row(step: StoredStep) -> bytes:
 def decode_row(row: bytes) -> StoredStep:
     """Of a record that is intact."""
     return _decoder.decode(memoryview(row)[records.CHECKSUM_BYTES + len(_HEAD) :])
+
+
+def with_change(record: bytes, change: bytes) -> bytes:
+    """An ordinary record, merged with a pending change of its key."""
+    if patches.is_patch(change):  # without its base, the record has the change, or a SET that counts as later
+        return versions.merge(record, patches.rebuilt(record, change))
+    if not record and deltas.is_delta(change):  # S7: the collection was evicted
+        return record
+    return versions.merge(record, indexed_if_large(change))
+
+
+def as_late_write(change: bytes) -> bytes:
+    """V10: the state, or b"", for a pending change whose key has become linearizable."""
+    return b"" if patches.is_patch(change) else deltas.as_partial_state(change) if deltas.is_delta(change) else change
 
 
 _EMPTY = records.Record([(_ACTOR, 1)], [], [records.Sibling(_ACTOR, 1, 0, 0, 0, "", False, b"")])

@@ -34,10 +34,20 @@ def rw_backup(call: Call, action: bytes, *words: bytes) -> Plan[Value]:
                 raise Refused("buckets, members or owners have just changed, or this node is cut off: try again")
             _jobs(call).hold(_name(name), document)
             return DONE
+        case b"PAUSE", [name]:
+            yield from wait(partial(_jobs(call).pause_steps, _name(name)))
+            return DONE
+        case b"RESUME", [name]:
+            _jobs(call).resume_steps(_name(name))
+            return DONE
         case b"SNAPSHOT" | b"PREPARE" as step, [name, directory]:
-            return _jobs(call).back_up(_name(name), directory.decode("utf-8", "replace"), finish=step == b"SNAPSHOT").id
+            job = _jobs(call).back_up(_name(name), directory.decode("utf-8", "replace"), finish=step == b"SNAPSHOT")
+            yield from wait(_jobs(call).await_cut)
+            return job.id
         case b"STAGE", [name]:
-            return _jobs(call).stage(_name(name)).id
+            job = _jobs(call).stage(_name(name))
+            yield from wait(_jobs(call).await_cut)
+            return job.id
         case b"READ", [name, file, offset]:
             at = integer_of(offset, least=0)
             return bytes((yield from wait(partial(_jobs(call).read, _name(name), file.decode("utf-8", "replace"), at))))

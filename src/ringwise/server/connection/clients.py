@@ -62,6 +62,15 @@ class Jobs(Protocol):
     def hold(self, backup: str, document: Document) -> None:
         """The node deletes no record until its snapshot for this backup (S8)."""
 
+    def pause_steps(self, backup: str, done: Callable[[], None]) -> None:
+        """No step on a group begins to write here. Calls `done` when none does. Raises Refused if the hold has ended."""
+
+    def resume_steps(self, backup: str) -> None:
+        """Raises Refused if they have gone on already."""
+
+    def await_cut(self, done: Callable[[], None]) -> None:
+        """While steps are paused, calls `done` only when the snapshot that was just begun gets no more writes."""
+
     def back_up(self, backup: str, directory: str, *, finish: bool = True) -> Job:
         """Saves a snapshot, and verifies it. With `finish`, it counts at once. Raises Refused if the hold has ended."""
 

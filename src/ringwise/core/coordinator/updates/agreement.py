@@ -20,8 +20,6 @@ from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.consistency import MAJORITY
 from ringwise.core.coordinator.updates.hold import Hold
 from ringwise.core.coordinator.updates.poll import Poll, Polls
-from ringwise.core.data import deltas, patches, versions
-from ringwise.core.data.indexed_collection import indexed_if_large
 from ringwise.core.data.keys import BUCKET_BYTES, key_of
 from ringwise.core.data.register import NO_BALLOT
 from ringwise.core.errors import Failure, QuorumNotReached, UnknownOutcome, WritesStopped
@@ -43,6 +41,7 @@ from ringwise.core.peers.messages import (
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.shared_state import SharedState
 from ringwise.core.replica.step_acceptor import StepAcceptor, lane_of, other_scope
+from ringwise.core.replica.step_rows import as_late_write, with_change
 
 
 class Promise(NamedTuple):
@@ -72,13 +71,10 @@ def merge_pending(drafts: Drafts, changes: bytes) -> dict[bytes, bytes]:
         try:
             draft = drafts.open(key_of(rkey), False)
         except NeedsMore:
-            if not patches.is_patch(change):
-                late[rkey] = deltas.as_partial_state(change) if deltas.is_delta(change) else change
-            continue
-        if patches.is_patch(change):  # without its base, the record has the change, or a SET that counts as later
-            draft.record = versions.merge(draft.record, patches.rebuilt(draft.record, change))
-        elif draft.record or not deltas.is_delta(change):  # S7: else the collection was evicted
-            draft.record = versions.merge(draft.record, indexed_if_large(change))
+            if state := as_late_write(change):
+                late[rkey] = state
+        else:
+            draft.record = with_change(draft.record, change)
     return late
 
 

@@ -266,7 +266,7 @@ class GroupHold(Drafts):
             for held in lone:
                 self._held.writes.confirm(held.key, held.record, held.level, _Sharing(self, held), 0, held.bucket)
             self.ended()
-        else:
+        elif not writes or self._held.pause.admits(self, hold.slot, self._end_long_run):
             self._write(used)
 
     def _is_to_share(self, held: _Key) -> bool:
@@ -499,6 +499,7 @@ class GroupHold(Drafts):
         if self._agreement is not None:
             is_written = self._hold.state is WRITING and self._hold.failure is None
             self._agreement.end(is_written)
+        self._held.pause.leave(self)
         # They refer to this object, which only the garbage collector could free then.
         self._keys, self._afters, self._agreement = {}, {}, None
 

@@ -12,6 +12,7 @@ from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.coordinator.updates.hold import SECOND_READ, HeldKey, Hold
 from ringwise.core.coordinator.updates.poll import Polls
 from ringwise.core.coordinator.updates.roll_call import RollCalls
+from ringwise.core.coordinator.updates.step_pause import StepPause
 from ringwise.core.coordinator.writes.batch import WriteBatch
 from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data import versions
@@ -41,6 +42,7 @@ class HeldKeys(NodeProtocol):
         self._reads, self.writes, self.scan, self._eviction = reads, writes, scans.scan, eviction
         self.acceptor, self.polls = acceptor, Polls(shared)
         self.roll_calls = RollCalls(shared, writes.floors)
+        self.pause = StepPause(shared.long_steps)
         self._lag = stamp_at(self._config.update_lag_ms)
         self.holding: set[object] = set()  # holds that keep records of other owners
 

@@ -17,6 +17,7 @@ from math import inf
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import EACH, EACH_QUORUM, LOCAL, LOCAL_STRONG, STRONG, Level
+from ringwise.core.coordinator.updates.step_pause import StepPause
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.peers.link import Link, Request
 from ringwise.core.peers.messages import Answer, NodeId, Settled, SettledStep, StepVote, encode
@@ -53,10 +54,11 @@ class Settling(NodeProtocol):
         shared: SharedState,
         acceptor: StepAcceptor,
         reservations: Reservations,
+        pause: StepPause,
         finish: Callable[[bytes, Level, Bucket], None],
     ) -> None:
         super().__init__(shared)
-        self._acceptor, self._reservations, self._finish = acceptor, reservations, finish
+        self._acceptor, self._reservations, self._pause, self._finish = acceptor, reservations, pause, finish
         self.answered = self._peers.answered
         # By new owner: the epoch, and the lanes of whose ballots it has still to hear.
         self._handovers: dict[NodeId, tuple[int, dict[bytes, bytes]]] = {}
@@ -76,7 +78,8 @@ class Settling(NodeProtocol):
             acceptor.load()
         elif acceptor.to_check and not self._store.failed and self._topology.epoch >= acceptor.voted_epoch:
             self._shrink_some()
-            self._check_some()
+            if not self._pause.is_on:  # S8: an earlier snapshot may have the changes that a ballot here has dropped
+                self._check_some()
 
     def _shrink_some(self) -> None:
         """Also the rows of groups that are never idle."""
