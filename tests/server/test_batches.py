@@ -5,6 +5,8 @@ from tests.server.fake import Connection, FakeNode, request
 from tests.server.racing import Racing, encoded, parsed, says
 
 from ringwise.core.coordinator.updates import group_hold, updates
+from ringwise.core.data.register import decode
+from ringwise.core.data.versions import value_of
 from ringwise.core.errors import QuorumNotReached
 
 
@@ -113,10 +115,48 @@ def test_if_the_step_of_a_group_fails_each_of_its_commands_says_so():
     assert connection.send(request("PING")) == b"+PONG\r\n"
 
 
-def test_the_commands_of_a_group_with_a_linearizable_key_run_one_after_another():
-    client = Racing(5).client()
+def test_a_group_with_a_linearizable_key_is_counted_and_logged():
+    client, warnings = Racing(5).client(), []
+    client.session.clients.warn_of_parts = lambda **fields: warnings.append(fields)
     assert client("SET {k}a 1 NX; MULTI; INCR {k}a; INCR x; INCR {k}b; MGET x {k}b; EXEC") == [2, 1, 1, ["1", "1"]]
-    assert "transactions_in_parts:1\r" in client("INFO ringwise")
+    assert "transactions_in_parts:1\r" in client("INFO ringwise") and len(warnings) == 1
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        "DEL {k}h; INCR {k}a; HSET {k}h f 1",
+        "INCR {k}a; DEL {k}h; INCR x; INCR {k}b; HSET {k}h f 1; MGET {k}a {k}h",
+        "DEL {k}h; RW.AT linearizable INCR {k}new; HSET {k}h f 1",
+        "DEL {k}b; INCR {k}n; SET {k}b 1",
+    ],
+)
+def test_beside_linearizable_keys_the_others_are_one_step_and_so_is_each_of_these(commands):
+    cluster = Racing(5)
+    cluster.client()("SET {k}a 1 NX; SET {k}b 1 NX; HSET {k}h f 1")
+    read = "HGET {k}h f" if "{k}h" in commands else "GET {k}b"
+    assert seen_by_readers(cluster, f"MULTI; {commands}; EXEC", read) == {"1"}
+
+
+def test_commands_on_one_linearizable_key_that_are_no_step_are_not_divided_again():
+    line = "RW.CONSISTENCY linearizable; MULTI; INCR {k}a; COPY {k}a {k}a DB 1; INCR {k}b; INCR {k}a; EXEC"
+    assert Racing(3).client()(line) == [1, 1, 1, 2]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_lock_is_released_after_the_writes_before_it(seed):
+    cluster = Racing(5, seed)
+    cluster.client()("SET {k}lock mine NX")
+    cluster.run()
+
+    def owners_with(key):
+        records = [node.store.records.get(node.bucket.row_key(key), b"") for node in cluster.owners]
+        return sum(bool(value_of(decode(record).state, 0)) for record in records)
+
+    assert owners_with(b"{k}lock") == 3
+    cluster.start([says("MULTI; SET {k}a 1; SET {k}b 1; DEL {k}lock; EXEC")])
+    cluster.until(lambda: owners_with(b"{k}lock") < 3)
+    assert owners_with(b"{k}b") >= 2
 
 
 def test_one_that_changes_too_much_is_refused(monkeypatch):

@@ -371,6 +371,7 @@ class Clients:
     warn_of_protocol: Callable[..., None] = lambda **_: (
         None
     )  # logs the `client` that speaks another one, and the `reason`
+    warn_of_parts: Callable[..., None] = lambda **_: None  # logs the `client` of one of the `transactions_in_parts`
     multi: bool = True  # whether MULTI is served
     encodings: dict[str, str] = field(default_factory=dict)  # that CONFIG SET has accepted
     standalone: bool = False  # whether the ordinary port says that it is a single server

@@ -5,11 +5,12 @@
 
 The commands of one group are a transaction of their own (one_step.py), which begins at the place of the first one. It ends before
 a command that also uses another group, or concerns all keys. Every other command runs as if it had been sent alone.
+If a group turns out to have linearizable keys, each of them counts as a group of its own.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -46,11 +47,12 @@ class _Stage(NamedTuple):
     waiting: frozenset[int] = frozenset()  # they begin when all that began before has ended
 
 
-def _stage_from(call: Call, commands: Sequence[Request], start: int) -> _Stage:
+def _stage_from(call: Call, commands: Sequence[Request], start: int, linearizable: Collection[bytes]) -> _Stage:
     """Raises Later."""
     bucket, slices = call.client.node.bucket, call.node.slices
-    open_: dict[bytes, list[int]] = {}  # by group
-    spanned: set[bytes] = set()
+    open_: dict[object, list[int]] = {}  # by group
+    spanned: set[object] = set()
+    was_linearizable = False
     groups: dict[int, list[int]] = {}
     waiting: set[int] = set()
     with slices:
@@ -58,8 +60,12 @@ def _stage_from(call: Call, commands: Sequence[Request], start: int) -> _Stage:
             slices.check()
             command, line = call.table.innermost(commands[at])
             assert command is not None, "or it would not have been queued"
-            names, is_function = {*map(bucket.group_of, command.keys_of(line))}, isinstance(command.handler, Function)
-            if is_function and (len(names) == 1 or bucket.grouped):
+            keys, is_function = command.keys_of(line), isinstance(command.handler, Function)
+            names = {(key,) if key in linearizable else bucket.group_of(key) for key in keys}
+            if linearizable and not names <= open_.keys() and was_linearizable != (tuple in map(type, names)):
+                was_linearizable = not was_linearizable
+                waiting.add(at)  # so a lock is released after the writes before it
+            if is_function and (len(names) == 1 or (bucket.grouped and not names)):
                 members = open_.setdefault(name := names.pop() if names else b"", [])
                 members.append(at)
                 if len(members) == 2:
@@ -97,6 +103,7 @@ class Batch(ReplyBatch):
         self._running = False
         self._resumes = False  # in a coming turn
         self._known: Known = {}
+        self._linearizable: Collection[bytes] = ()
 
     def begin(self, watch: Watch | None = None) -> None:
         """Runs the commands as one step, if they are one. Otherwise, those of each group."""
@@ -105,16 +112,18 @@ class Batch(ReplyBatch):
 
     def _begin(self, view: PlanView, watch: Watch | None) -> Plan[Value]:
         step = yield from view.at_length(partial(OneStep, self._call, watch, self._commands))
-        if not step.run(self._go_on_with):
+        if not step.run(partial(self._go_on_with, step)):
             if watch is not None:
                 raise step.refusal(watch.bucket)
             self._stage = _Stage(0) if self._may_divide and not step.is_whole else self._stage
-            self._run_ready()
+            self._go_on_with(step, {})
         return ANSWERED
 
-    def _go_on_with(self, known: Known) -> None:
+    def _go_on_with(self, step: OneStep, known: Known) -> None:
         """The step has ended, with the replies to the commands at these positions."""
         self._known = known
+        if step.apart:
+            self._stage, self._linearizable = _Stage(0), step.apart
         self._run_ready()
 
     def _run_ready(self) -> None:
@@ -141,7 +150,9 @@ class Batch(ReplyBatch):
             self._end()
 
     def _find_stage(self, view: PlanView) -> Plan[Value]:
-        self._stage = yield from view.at_length(partial(_stage_from, self._call, self._commands, self._next))
+        self._stage = yield from view.at_length(
+            partial(_stage_from, self._call, self._commands, self._next, self._linearizable)
+        )
         self._resume()
         return ANSWERED
 

@@ -10,6 +10,8 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from itertools import chain
 
+from msgspec import msgpack
+
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.ring import HASHTAG
 from ringwise.core.consistency import LOCAL, LOCAL_QUORUM, QUORUM, STRONG, Level
@@ -23,6 +25,7 @@ from ringwise.server.execute.call import Call
 from ringwise.server.execute.group_step import (
     AMONG_ALL,
     AMONG_LOCAL,
+    HAS_LINEARIZABLE,
     NEEDS_EXCLUSION,
     NO_EXCLUSION,
     GroupStep,
@@ -38,6 +41,13 @@ from ringwise.wire.resp import Request
 
 NOT_READ = "the owner that was asked has not answered, nothing was changed; try again"
 NOT_ONE = Result({}, [], [])  # the lines are not one step, and have not run
+
+
+class HasLinearizable(Exception):
+    """Several optional lines have not run, because these keys of theirs cannot share a step."""
+
+    def __init__(self, outcome: bytes) -> None:
+        self.keys = msgpack.decode(outcome[1:], type=set[bytes])
 
 
 def is_one_group(bucket: Bucket, keys: Collection[bytes]) -> bool:
@@ -118,10 +128,12 @@ def run_group(
             if is_optional and level.sloppy and _is_cut_off(view, key, failure):
                 return NOT_ONE
             raise (failure if writes or is_refusal(failure) else Busy(NOT_READ)) from None
-        if not outcome.startswith(NEEDS_EXCLUSION):
+        if not outcome.startswith((NEEDS_EXCLUSION, HAS_LINEARIZABLE)):
             break
         if leave is not None:
             leave(())
+        if outcome.startswith(HAS_LINEARIZABLE):
+            raise HasLinearizable(outcome)
         leave, task.exclusion = None, exclusion_for(call, level, outcome[1])
     result = result_of(outcome)
     try:  # it does not wait, so `finally` is safe

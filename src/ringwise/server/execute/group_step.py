@@ -41,6 +41,8 @@ NEEDS_EXCLUSION = (
     b"?"  # begins the outcome of a step that has done nothing, because it needs the exclusion in the next byte
 )
 
+HAS_LINEARIZABLE = b"/"  # begins that of a transaction that has done nothing, because of the keys behind it
+
 
 class Task(Struct, array_like=True, gc=False):
     """What a step is to do."""
@@ -216,7 +218,10 @@ class GroupStep(WideStep):
                 elif replies:
                     slices.check()
                 view.later = []
-                replies.append(view.run(function_of(self._table, line), line, task.protocol))
+                try:
+                    replies.append(view.run(function_of(self._table, line), line, task.protocol))
+                except NeedsMore as needs:
+                    return self._name_linearizable(view, mark, needs)
                 if (view.later or task.publishes) and task.exclusion < needed:
                     drafts.undo(mark)
                     if self.announcement is not None:
@@ -231,6 +236,23 @@ class GroupStep(WideStep):
         if view.is_conditional and drafts.bucket.rules.conditions == "agreed" and not drafts.in_register:
             self._ask_for_agreement(drafts, mark)
         return replies[0] if later == [[]] and not fingerprints else msgpack.encode((fingerprints, replies, later))
+
+    def _name_linearizable(self, view: GroupView, mark: int, needs: NeedsMore) -> bytes:
+        """So that the node of the client can make a step of the other keys. Release 0.3.0 gets a refusal (T6)."""
+        task, linearizable = self.task, {}
+        is_transaction = task.is_optional and task.is_several and len(task.lines) > 1
+        if not (needs.in_register and is_transaction and self._node.topology.is_upgraded):
+            raise needs
+        view.drafts.undo(mark)
+        if self.announcement is not None:
+            self.announcement.begin()
+        for key in chain.from_iterable(map(self._table.keys_of, task.lines)):
+            self._node.slices.check()
+            try:
+                view.read(key)
+            except NeedsMore as other:
+                linearizable[key] = other.in_register
+        return HAS_LINEARIZABLE + msgpack.encode([*filter(linearizable.get, linearizable)])
 
     def _ask_for_agreement(self, drafts: Drafts, mark: int) -> None:
         """Only one key can be agreed on. Conditions on several are ordered, unless a single command can do without a step."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
 from itertools import compress, count, islice
@@ -22,6 +22,7 @@ from ringwise.server.execute.call import Call, Command, level_in, parts_of_at
 from ringwise.server.execute.function import Function, function_of
 from ringwise.server.execute.group_call import (
     NOT_ONE,
+    HasLinearizable,
     channels_of,
     exclude_publishers,
     exclusion_for,
@@ -63,6 +64,8 @@ class OneStep:
         self._barrier_at = len(commands)  # the first SUBSCRIBE, WAIT or the like. No later message overtakes it
         self._replies: dict[int, bytes | Callable[[], bytes]] = {}
         self._names: list[str] = []
+        self._linearizable: set[bytes] = set()  # the keys that are known to be so
+        self.apart: Collection[bytes] = ()  # those, if they have kept the commands from being one step
         self._writes = self._has_script = self._script_may_write = False
         with call.node.slices:
             self.is_whole = all(map(self._add, count(), commands))  # nothing keeps them from being one step so far
@@ -91,6 +94,8 @@ class OneStep:
         self._names.append(command.name)
         self._keys.update(dict.fromkeys(keys))
         self._levels[level.code] = level
+        if level.linearizable:
+            self._linearizable.update(keys)
         self._writes |= "write" in command.flags
         self._has_script |= command.is_script
         self._script_may_write |= command.is_script and not command.only_reads
@@ -141,7 +146,8 @@ class OneStep:
         if is_read and all(level.repair >= each.repair for each in self._levels.values()):
             view.run(self._read(view, keys[0], level, needs.names, done))
         elif needs.is_apart or needs_merge or (len(keys) > 1 and level.linearizable):
-            call.client.clients.transactions_in_parts += not watch
+            if not watch:
+                self._report_parts()
             return False
         elif watch and was_absent and node.now.now_ms - watch.since_ms > node.config.kept_dead_ms:
             call.reply(NULL_ARRAY[call.client.protocol])  # it may have come and gone without a trace (V8)
@@ -180,9 +186,12 @@ class OneStep:
             publish=publish,
         )
         needs_majority = self._script_may_write and keys
-        result = yield from run_scripts(view.node, keys[0], level, run) if needs_majority else run(level=level)
+        try:
+            result = yield from run_scripts(view.node, keys[0], level, run) if needs_majority else run(level=level)
+        except HasLinearizable as found:
+            result, self._linearizable = NOT_ONE, found.keys
         if result is NOT_ONE:
-            self._call.client.clients.transactions_in_parts += 1
+            self._report_parts()
             done({})
             return ANSWERED
         return ANSWERED if result.fingerprints == watched else NULL_ARRAY[view.protocol]
@@ -197,6 +206,11 @@ class OneStep:
         finally:
             leave(channels_of([*self._messages.values()]))
         return ANSWERED
+
+    def _report_parts(self) -> None:
+        client, self.apart = self._call.client, self._linearizable if len(self._keys) > 1 else ()
+        client.clients.transactions_in_parts += 1
+        client.clients.warn_of_parts(client=client.address, linearizable_keys=len(self.apart))
 
     def _count_calls(self) -> None:
         for name in self._names:
