@@ -1,13 +1,17 @@
 """Steps that run in slices (B6). Each look at the clock ends a slice here, so a step takes many request timeouts."""
 
+from collections import Counter
 from dataclasses import replace
 from itertools import count
 from urllib.parse import quote
 
 import pytest
+from tests.core.nodes import DictStore
 from tests.server.racing import Grouped, says
 
 from ringwise.core import slices
+from ringwise.core.coordinator.updates import group_hold
+from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.operations import lists, long_change, maps, sets
 from ringwise.core.replica import large_writes
 from ringwise.server.execute.threaded_slices import ThreadedSlices
@@ -260,3 +264,56 @@ def test_short_work_does_not_wait_a_slice_for_each_long_one_that_came_before():
     while now_ms[0] < 12 * 100 or node._under_way:
         node.tick()
     assert ended_ms[0] <= 3 * slices.SLICE_MS
+
+
+@pytest.mark.parametrize("kind", ["tagged", "grouped"])
+def test_no_turn_touches_all_keys_of_a_wide_step(kind, monkeypatch):
+    for module in (slices, group_hold):
+        monkeypatch.setattr(module, "PACED_AT_ONCE", 5)
+    cluster, touched, most = Sliced(kind, 3), Counter(), Counter()
+
+    def counted(name, function):
+        return lambda *arguments, **named: touched.update([name]) or function(*arguments, **named)
+
+    for owner, name in (
+        (DictStore, "put"),
+        (group_hold, "size_of_change"),
+        (HeldKeys, "with_tombstone"),
+        (HeldKeys, "ask_owners"),
+    ):
+        monkeypatch.setattr(owner, name, counted(name, getattr(owner, name)))
+    keys = [f"{{k}}{number}" for number in range(40)]
+    for node in cluster.nodes:  # the second holder finds that it lacks them
+        client = cluster.client(node).start(says(cluster.line(transaction(*(f"INCR {key}" for key in keys)))))
+        node.store.records.clear()
+        while client in cluster.busy:
+            touched.clear()
+            cluster.advance()
+            most |= touched
+    assert client.history[-1].reply == [3] * 40
+    assert len(most) == 4 and max(most.values()) <= 20, most
+
+
+@pytest.mark.parametrize("stored", [1, 12])
+def test_a_wide_step_is_whole_if_its_holder_dies_between_two_parts(stored, monkeypatch):
+    monkeypatch.setattr(group_hold, "PACED_AT_ONCE", 5)
+    cluster, keys = Sliced("tagged", 3), [f"{{k}}{number}" for number in range(20)]
+    holder, other, _ = cluster.nodes
+    rkeys = [other.bucket.row_key(key.encode()) for key in keys]
+    cluster.client(holder).start(says(transaction(*(f"INCR {key}" for key in keys))))
+    cluster.until(lambda: stored <= len(other.store.records.keys() & rkeys))
+    assert not holder.store.records.keys() >= {*rkeys}
+    cluster.die(0)
+    assert cluster.ask(f"MGET {' '.join(keys)}", other) == ["1"] * 20
+
+
+def test_a_set_between_the_slices_of_a_wide_step_is_not_lost(monkeypatch):
+    for module in (slices, group_hold):
+        monkeypatch.setattr(module, "PACED_AT_ONCE", 5)
+    cluster, seen, with_tombstone = Sliced("tagged", 3), [], HeldKeys.with_tombstone
+    monkeypatch.setattr(HeldKeys, "with_tombstone", lambda *given: seen.append(given) or with_tombstone(*given))
+    holder = cluster.nodes[0]
+    step = cluster.client(holder).start(says(transaction(*(f"APPEND {{k}}{number} x" for number in range(40)))))
+    cluster.until(lambda: seen)
+    assert cluster.ask("SET {k}0 new", holder) == "OK"
+    assert cluster.finish([step])[-1].reply[0] == 4 and cluster.ask("GET {k}0") == "newx"

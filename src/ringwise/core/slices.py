@@ -10,7 +10,7 @@ It can do so at any depth, also under a Lua script, because it has a stack of it
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextvars import ContextVar
 from itertools import chain, islice
 from typing import NamedTuple, TypeAlias, TypeVar
@@ -51,6 +51,11 @@ def paced(items: Iterable[T], at_once: int = 0) -> Iterator[T]:
             yield chain((first,), islice(left, count - 1))
 
     return chain.from_iterable(parts())
+
+
+def paced_if_many(items: Collection[T]) -> Iterable[T]:
+    """The same, at no cost for a few. HOT"""
+    return paced(items) if len(items) > PACED_AT_ONCE else items
 
 
 class _Job(NamedTuple):

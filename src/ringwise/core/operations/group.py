@@ -10,6 +10,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.errors import Refused
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import Arguments, Step
+from ringwise.core.slices import paced_if_many
 
 Outcome = bytes | tuple[bytes, bytes]  # a reply, or the records before and after an operation
 
@@ -83,9 +84,9 @@ class Drafts:
                 draft.record = record
 
     def used(self, mark: int) -> dict[bytes, tuple[bytes, bytes]]:
-        """The keys that were used since the mark, with their records then and now."""
+        """The keys that were used since the mark, with their records then and now. Raises Later."""
         since = reversed(self._uses[mark:])
-        return {key: (record, draft.record) for uses in since for key, (draft, record) in uses.items()}
+        return {key: (record, draft.record) for uses in since for key, (draft, record) in paced_if_many(uses.items())}
 
 
 class _OneDraft(Drafts):

@@ -42,6 +42,7 @@ from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.shared_state import SharedState
 from ringwise.core.replica.step_acceptor import StepAcceptor, lane_of, other_scope
 from ringwise.core.replica.step_rows import as_late_write, with_change
+from ringwise.core.slices import paced
 
 
 class Promise(NamedTuple):
@@ -65,9 +66,10 @@ class Proposer(Protocol):
 
 
 def merge_pending(drafts: Drafts, changes: bytes) -> dict[bytes, bytes]:
-    """Merges pending changes into the drafts. Returns those whose keys have become linearizable since, by row key (V10)."""
+    """Merges pending changes into the drafts. Returns those whose keys have become linearizable since, by row key (V10).
+    Raises Later."""
     chunk, late = decode_chunk(changes), {}
-    for rkey, change in zip(chunk.rkeys, chunk.records, strict=True):
+    for rkey, change in paced(zip(chunk.rkeys, chunk.records, strict=True)):
         try:
             draft = drafts.open(key_of(rkey), False)
         except NeedsMore:

@@ -6,10 +6,13 @@
 
 So a step needs one comparison, however it finds its keys. If the owners have changes of an earlier holder pending, these take the
 place of the steps, which then begin again. Without an agreement (agreement.py), as in a minority at `quorum`, each key is read.
+
+B6: on very many keys, it decides in slices, and acts in parts.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 from ringwise.core.consistency import LOCAL, LOCAL_STRONG, STRONG, without_fallbacks
@@ -18,10 +21,11 @@ from ringwise.core.coordinator.updates.agreement import Agreement, Promise, merg
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import HELD, SECOND_READ, WRITING, HeldKey, Hold, Holds, Waiting
 from ringwise.core.data import collection_sync, versions
+from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.large_string import LargeString
 from ringwise.core.data.record import CHECKSUM_BYTES, UNKNOWN, head_of, size_of
 from ringwise.core.data.register import is_register
-from ringwise.core.errors import Busy, Failure, Refused, UnknownOutcome, as_unknown
+from ringwise.core.errors import Busy, Failure, Flushed, Refused, UnknownOutcome, as_unknown
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, NeedsMore, Outcome, WideStep
 from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
@@ -30,7 +34,7 @@ from ringwise.core.peers.messages import NodeId
 from ringwise.core.replica.reservations import IN_GROUP
 from ringwise.core.replica.shared_state import SharedState
 from ringwise.core.sink import NullSink
-from ringwise.core.slices import Later
+from ringwise.core.slices import PACED_AT_ONCE, Later, Work, paced_if_many
 
 # Of one step, as many as a full MULTI can make, and of the steps before it in its hold. Together they fit into a frame.
 CHANGES_BYTES_MAX, SHARED_BYTES_MAX = 48 * 1024 * 1024, 4 * 1024 * 1024
@@ -96,6 +100,9 @@ class _Key(HeldKey):
             self._group.failed(error)
 
 
+Afters = list[tuple[_Key, bytes]]  # the used keys, with the records that the steps have left
+
+
 class _Sharing(NullSink):
     """Brings the record of a key to W owners. If that fails, the pending change is the whole string."""
 
@@ -127,7 +134,7 @@ class GroupHold(Drafts):
         self._pending = b""  # changes of an earlier holder, which run in the place of the steps
         self._ends_other_lane = False  # it runs no steps, and they begin again afterwards
         self._late: dict[bytes, bytes] = {}  # those of them whose keys have become linearizable (V10)
-        self._afters: dict[_Key, bytes] = {}  # the records to write
+        self._afters: Afters = []
         self._is_pinned = self._is_proposed = False
 
     # -- what the steps see
@@ -177,12 +184,28 @@ class GroupHold(Drafts):
             self._go_on()
 
     def _end_long_run(self) -> None:
+        self._decide(self._note_expiries)
+
+    def _note_expiries(self) -> Work:
         """A GET does not wait for the steps. So it may have seen a key expire, which they must not bring back."""
         then_ms, now_ms = self.wall_ms, self._shared.now.wall_ms
-        for key, draft in () if self.bucket.grouped or self._pending else self._drafts.items():
+        for key, draft in () if self.bucket.grouped or self._pending else paced_if_many(self._drafts.items()):
             if (before := self._keys[key].record) and draft.record is not before and not _exists(before, now_ms):
                 self._is_outdated |= _exists(before, then_ms) and _exists(draft.record, now_ms)
-        self._go_on()
+        return self._go_on
+
+    def _decide(self, choose: Callable[[], Work]) -> None:
+        """Calls what `choose` returns, in the turn in which that ends. It may pause, and run more than once."""
+        try:
+            action = choose()
+        except Later:
+            chosen: list[Work] = []
+            self._shared.long_steps.run(self._hold.slot, lambda: chosen.append(choose()), lambda: chosen.pop()())
+        else:
+            action()
+
+    def _in_next_tick(self, action: Work) -> None:
+        self._shared.long_steps.run(self._hold.slot, lambda: None, action)
 
     def _run_steps(self) -> None:
         hold, wall_ms = self._hold, self._shared.now.wall_ms
@@ -231,7 +254,8 @@ class GroupHold(Drafts):
     def _run_wide(self, step: WideStep, mark: int) -> tuple[Outcome, int]:
         """This and the next one also return the size of the changes."""
         reply = step.run_in(self)
-        if (size := sum([size_of_change(*each) for each in self.used(mark).values()])) > CHANGES_BYTES_MAX:
+        used = paced_if_many(self.used(mark).values())
+        if (size := sum([size_of_change(*each) for each in used])) > CHANGES_BYTES_MAX:
             raise Refused(f"a step may change {CHANGES_BYTES_MAX} bytes, and this one would change {size}")
         return reply, size
 
@@ -245,40 +269,49 @@ class GroupHold(Drafts):
 
     def _go_on(self, is_just_confirmed: bool = False) -> None:
         """Nothing is under way."""
+        self._decide(partial(self._next_action, is_just_confirmed))
+
+    def _next_action(self, is_just_confirmed: bool) -> Work:
         hold, find = self._hold, self._shared.store.find
-        used = [self._keys[key] for key in self._drafts]
-        present = [find(each.slot, each.rkey) for each in used]
-        unsure = [each for each, record in zip(used, present, strict=True) if record is None or not each.is_sure]
-        writes = bool(self._pending) or any(map(self._may_change, used))
-        is_final = is_just_confirmed and not (writes or unsure or self._wants_list)  # whatever SETs have come since
+        used, unsure, uncompared, lone = [], [], [], []
+        writes, is_same, may_share = bool(self._pending), True, self._agreement is not None and not self._pending
+        for key, draft in paced_if_many(self._drafts.items()):
+            used.append(held := self._keys[key])
+            record = find(held.slot, held.rkey)
+            is_same = is_same and (record is held.local or _is_same(record, held.local or b""))
+            writes = writes or draft.record is not held.record or draft.evicted_stamp is not None
+            if record is None or not held.is_sure:
+                unsure.append(held)
+            if not (held.is_compared or self._pending):
+                uncompared.append(held)
+            if may_share and not held.is_alike and self._is_to_share(held):
+                lone.append(held)
+        is_read = not (unsure or self._wants_list)
+        is_final = is_just_confirmed and is_read and not writes  # whatever SETs have come since
         if hold.failure is not None:
-            self._end()
-        elif self._held.is_stale(hold) or (self.is_sloppy and self._agreement is not None):
-            self._begin_again()
-        elif self._is_outdated or not (is_final or all(map(_is_same, present, [each.local or b"" for each in used]))):
-            self.run()
-        elif self._needs_promise(used, writes, is_read=not (unsure or self._wants_list)):
-            self._prepare([] if self._pending else [each for each in used if not each.is_compared], writes)
-        elif unsure or self._wants_list:
-            self._read(unsure)
-        elif self._agreement is not None and not self._pending and (lone := list(filter(self._is_to_share, used))):
-            self._open = 1 + len(lone)
-            for held in lone:
-                self._held.writes.confirm(held.key, held.record, held.level, _Sharing(self, held), 0, held.bucket)
-            self.ended()
-        elif not writes or self._held.pause.admits(self, hold.slot, self._end_long_run):
-            self._write(used)
+            return self._end
+        if self._held.is_stale(hold) or (self.is_sloppy and self._agreement is not None):
+            return self._begin_again
+        if self._is_outdated or not (is_final or is_same):
+            return self.run
+        if self._needs_promise(used, bool(uncompared), writes, is_read):
+            return partial(self._prepare, uncompared, writes)
+        if not is_read:
+            return partial(self._read, unsure)
+        return partial(self._share, lone) if lone else partial(self._write, used, writes)
+
+    def _share(self, lone: list[_Key]) -> None:
+        self._open = 1 + len(lone)
+        for held in lone:
+            self._held.writes.confirm(held.key, held.record, held.level, _Sharing(self, held), 0, held.bucket)
+        self.ended()
 
     def _is_to_share(self, held: _Key) -> bool:
         """V3: owners that lack some patches of a large string get these first, so that the step needs only its own."""
-        if held.is_alike or held.shared is not None or type(held.record) is not LargeString:
+        if held.shared is not None or type(held.record) is not LargeString:
             return False
         after = self._drafts[held.key].record
         return after is not held.record and type(after) is LargeString
-
-    def _may_change(self, held: _Key) -> bool:
-        draft = self._drafts[held.key]
-        return draft.record is not held.record or draft.evicted_stamp is not None
 
     def _begin_again(self) -> None:
         self._let_go()
@@ -301,15 +334,13 @@ class GroupHold(Drafts):
 
     # -- the promise
 
-    def _needs_promise(self, used: list[_Key], writes: bool, is_read: bool) -> bool:
+    def _needs_promise(self, used: list[_Key], has_uncompared: bool, writes: bool, is_read: bool) -> bool:
         """The key that has the name of the group is only fenced while it is alone (R11), unless an earlier step is open."""
         hold, agreement = self._hold, self._agreement
         if agreement is None:
             is_group = self._wants_list or any(hold.bucket.grouped or each.key != hold.key for each in used)
             return hold.is_exact and (is_group or IN_GROUP in hold.told or self._held.acceptor.is_open(hold.rkey))
-        if not self._pending and not all(each.is_compared for each in used):
-            return True
-        return is_read and not (agreement.may_change if writes else self._is_confirmed)
+        return has_uncompared or (is_read and not (agreement.may_change if writes else self._is_confirmed))
 
     def _prepare(self, compared: list[_Key], writes: bool) -> None:
         if not self._begin_round(is_counted=bool(compared)):
@@ -362,9 +393,7 @@ class GroupHold(Drafts):
             self._begin_again()
         else:
             self._hold.failure, self._has_changes = failure, isinstance(failure, UnknownOutcome)
-            self._hold.undecided = {
-                each.rkey: after for each, after in self._afters.items() if after is not each.record
-            }
+            self._hold.undecided = {each.rkey: after for each, after in self._afters if after is not each.record}
             self._end()
 
     # -- reading
@@ -373,11 +402,17 @@ class GroupHold(Drafts):
         if not self._begin_round(is_counted=self._agreement is None):
             return
         self._open = 1 + len(unsure) + self._wants_list
-        for held in unsure:
+        self._read_from(unsure, 0)
+
+    def _read_from(self, unsure: list[_Key], start: int) -> None:
+        for held in unsure[start : (end := start + PACED_AT_ONCE)]:
             if held.is_sure:
                 self._shared.loader.load(held.slot, held.rkey, self.ended, self.failed)
             else:
                 self._held.ask_owners(held, again=held.is_read)
+        if end < len(unsure):
+            self._in_next_tick(partial(self._read_from, unsure, end))
+            return
         if self._wants_list:
             self._list([], 0, 0)
         self.ended()
@@ -414,52 +449,78 @@ class GroupHold(Drafts):
 
     # -- writing
 
-    def _write(self, used: list[_Key]) -> None:
-        keys, agreement = self._held, self._agreement
-        self._afters = {held: keys.with_tombstone(self._drafts[held.key]) for held in used}
-        changed = {held: after for held, after in self._afters.items() if after is not held.record}
-        if agreement is None or not (changed or self._pending or (agreement.has_doubt and agreement.may_accept)):
+    def _write(self, used: list[_Key], writes: bool) -> None:
+        if not writes or self._held.pause.admits(self, self._hold.slot, self._end_long_run):
+            self._decide(partial(self._gather_changes, used))
+
+    def _gather_changes(self, used: list[_Key]) -> Work:
+        afters, rows, proposed, is_alike = [], [], {}, True
+        for held in paced_if_many(used):
+            afters.append((held, after := self._held.with_tombstone(self._drafts[held.key])))
+            if after is not held.record and self._agreement is not None and not self._pending:
+                rows.append((held.slot, held.rkey, held.base, after))
+                proposed[held.rkey], is_alike = after, is_alike and held.is_alike and held.key != self._hold.key
+        changes, is_few = encode_rows(rows) if rows else self._pending, len(used) <= PACED_AT_ONCE
+        return partial(self._propose if is_few else self._check_again, afters, changes, proposed, is_alike and is_few)
+
+    def _check_again(self, afters: Afters, changes: bytes, proposed: dict[bytes, bytes], is_alike: bool) -> None:
+        """Others have had turns. V2: a plain SET may have issued the same dot as a step, and cannot once that is `proposed`."""
+        find = self._shared.store.find
+        changed = [held for held, _ in afters if find(held.slot, held.rkey) is not held.local]
+        if self._held.is_stale(self._hold):
+            self._begin_again()
+        elif all(_is_same(find(held.slot, held.rkey), held.local or b"") for held in changed):
+            self._propose(afters, changes, proposed, is_alike)
+        else:
+            self.run()
+
+    def _propose(self, afters: Afters, changes: bytes, proposed: dict[bytes, bytes], is_alike: bool) -> None:
+        """`is_alike`: the other owners can store the changes at once."""
+        keys, agreement, self._afters, self._open = self._held, self._agreement, afters, 1
+        if agreement is None or not (changes or (agreement.has_doubt and agreement.may_accept)):
             self._store(b"")
             return
-        self._open = 1
-        if changed and keys.batch_for(next(iter(changed)), self._go_on) is None:  # afterwards it is too late to refuse
+        first = next((held for held, after in afters if after is not held.record), None)
+        if first is not None and keys.batch_for(first, self._go_on) is None:  # afterwards it is too late to refuse
             return
-        changes = self._pending
-        if changed and not changes:
-            self._is_proposed = True
-            keys.writes.batches.proposed.update({held.rkey: after for held, after in changed.items()})
-            changes = encode_rows([(each.slot, each.rkey, each.base, after) for each, after in changed.items()])
-        is_alike = all(held.is_alike and held.key != self._hold.key for held in changed)
+        self._is_proposed |= bool(proposed)
+        keys.writes.batches.proposed.update(proposed)
         agreement.accept(changes, may_be_stored=self._is_proposed and is_alike)
 
     def chosen(self, stored_at: NodeId) -> None:
         self._has_changes = self._is_proposed or bool(self._pending)
         self._hold.state = WRITING
-        for held in self._afters:  # the step is settled only when owners have it, and a fallback node may be faster
-            held.level = without_fallbacks(held.level)
+        level = without_fallbacks(self._hold.level)
+        for held, _ in self._afters:  # the step is settled only when owners have it, and a fallback node may be faster
+            held.level = level
         for rkey, state in self._late.items():
             self._shared.late_writes.keep(rkey, state)
         self._store(stored_at)
 
-    def _store(self, stored_at: NodeId) -> None:
-        """As ordinary records. A plain SET may have changed this node's own while the owners agreed."""
-        hold, keys, afters, find = self._hold, self._held, self._afters, self._shared.store.find
-        batch, self._open = None, 1
-        present = {held: find(held.slot, held.rkey) for held, after in afters.items() if after is not held.record}
+    def _store(self, stored_at: NodeId, start: int = 0) -> None:
+        """As ordinary records. A plain SET may have changed this node's own while the owners agreed. Chosen changes stay
+        pending until all are stored, so very many can go in parts."""
+        hold, keys, find, batch = self._hold, self._held, self._shared.store.find, None
+        end = start + PACED_AT_ONCE if hold.state is WRITING else len(self._afters)
+        afters, again = self._afters[start:end], partial(self._store, b"", start)
+        if start and (hold.failure is not None or hold.rkey[:BUCKET_BYTES] not in self._shared.buckets.live):
+            self.failed(hold.failure or Flushed())
+            return
+        present = {held: find(held.slot, held.rkey) for held, after in afters if after is not held.record}
         if cold := [held for held, record in present.items() if record is None]:  # a pin does not keep "absent"
-            self._shared.loader.load(hold.slot, cold[0].rkey, partial(self._store, b""), self.failed)
+            self._shared.loader.load(hold.slot, cold[0].rkey, again, self.failed)
             return
         if any(map(is_register, filter(None, present.values()))):
             self.failed(Busy(NOT_STORED))
             return
         for held in present:  # each may send the open batches, so all get the last one
-            if (batch := keys.batch_for(held, partial(self._store, b""))) is None:
+            if (batch := keys.batch_for(held, again)) is None:
                 return
         if batch is not None and stored_at and batch.local and batch.need > 1:
             batch = keys.writes.batches.open_apart(batch, stored_at)
         hold.state, self._has_changes = WRITING, self._has_changes or batch is not None
         first = len(batch.rows) if batch else 0
-        for held, after in afters.items():
+        for held, after in afters:
             is_changed, is_large = held in present, type(held.record) is not bytes
             confirms = bool(held.record) and (is_large or not is_changed) and keys.is_on_too_few(held)
             self._open += is_changed + confirms
@@ -474,7 +535,10 @@ class GroupHold(Drafts):
                 keys.writes.confirm(held.key, after, held.level, held, 0, held.bucket)
         if batch is not None:
             batch.joined = batch.joined.union(range(first + 1, len(batch.rows)))
-        self.ended()
+        if end < len(self._afters):
+            self._in_next_tick(partial(self._store, b"", end))
+        else:
+            self.ended()
 
     def failed(self, error: Failure) -> None:
         self._hold.failure = as_unknown(error) if self._has_changes else error
@@ -501,7 +565,7 @@ class GroupHold(Drafts):
             self._agreement.end(is_written)
         self._held.pause.leave(self)
         # They refer to this object, which only the garbage collector could free then.
-        self._keys, self._afters, self._agreement = {}, {}, None
+        self._keys, self._afters, self._agreement = {}, [], None
 
     def _end(self) -> None:
         hold = self._hold
