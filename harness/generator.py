@@ -13,6 +13,7 @@ import argparse
 import asyncio
 import gc
 import random
+import socket
 from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -58,6 +59,7 @@ class Kind:
     suffix: bytes
     lines: int
     good: Container[bytes]
+    bucket: int = 0
 
 
 SET = Kind(b"", 1, frozenset({OK}))
@@ -152,6 +154,16 @@ async def _finish(run: _Run) -> None:
     run.done.result()
 
 
+def _connected(port: int, bucket: int) -> socket.socket:
+    connection = socket.create_connection(("127.0.0.1", port), ANSWER_TIMEOUT_SECONDS)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    if bucket:
+        connection.sendall(command(b"SELECT", b"%d" % bucket))
+        if (answer := connection.recv(1024)) != OK:
+            raise RuntimeError(f"SELECT at port {port}: {answer.decode(errors='replace')}")
+    return connection
+
+
 async def _drive(
     requests: Sequence[tuple[int, Iterator[bytes]]], total: int, kind: Kind, connections: int
 ) -> tuple[_Run, float, list[int]]:
@@ -160,7 +172,7 @@ async def _drive(
     lanes = []
     for number in range(connections):
         port, own = requests[number % len(requests)]
-        _, lane = await loop.create_connection(partial(_Lane, run, own), "127.0.0.1", port)
+        _, lane = await loop.create_connection(partial(_Lane, run, own), sock=_connected(port, kind.bucket))
         lanes.append(lane)
     gc.collect()
     gc.disable()  # a collection over hundreds of thousands of request objects would be charged to the server as latency
