@@ -17,6 +17,7 @@ import redis
 from checks.backup import connect, run, value_of
 from tests.cluster.backup_commands import ringwise, running
 
+from ringwise.core.errors import Refused
 from ringwise.runtime.jobs import NodeJobs
 from ringwise.runtime.worker import ThreadWorker
 from ringwise.storage.backup import begin_snapshot, snapshots_in
@@ -190,6 +191,27 @@ def test_the_hold_lasts_until_the_snapshot_has_ended(tmp_path: Path) -> None:
         await jobs.close()
 
     asyncio.run(scene())
+
+
+def test_paused_steps_wait_for_no_flush_and_go_on_if_the_command_has_died(tmp_path, monkeypatch):
+    monkeypatch.setattr("ringwise.runtime.jobs.PAUSE_S", 0)
+    node, store, flushed = Mock(), Mock(is_flushing=True), Mock()
+
+    async def scene():
+        worker = ThreadWorker(asyncio.get_running_loop(), Mock(), Mock())
+        jobs = NodeJobs(node, store, Mock(), tmp_path, worker, Mock())
+        jobs.hold(NAME, Mock())
+        jobs.await_flush(flushed)
+        assert not flushed.called
+        store.is_flushing = False
+        jobs.pause_steps(NAME, Mock())
+        while not (flushed.called and node.step_pause.end.called):
+            await asyncio.sleep(0)
+        with pytest.raises(Refused, match="have not all begun"):
+            jobs.resume_steps(NAME)
+        await jobs.close()
+
+    asyncio.run(asyncio.wait_for(scene(), 60))
 
 
 def files_of(directory: Path) -> dict[Path, tuple[int, bytes]]:

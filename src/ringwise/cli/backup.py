@@ -55,8 +55,6 @@ def backup(directory: Path, download: bool, partial: bool, node: NodeClient, as_
     infos = ask_all(clients, failures, "INFO", "server")
     if older := [member.name for member, info in infos.items() if "ringwise_version:0.1.0" in info]:
         raise click.ClickException(f"{', '.join(older)}: older than 0.3.0; use the command of that release")
-    if document.is_upgraded and (partial or not failures):  # so that paused steps wait for no flush
-        ask_all(clients, dict(failures), "SAVE")
     # No snapshot begins before all members keep their records.
     ask_all(clients, failures, "RW.BACKUP", "HOLD", name, str(document.epoch))
     if failures and not (partial and len(failures) < len(clients)):

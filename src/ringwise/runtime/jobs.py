@@ -42,6 +42,7 @@ T = TypeVar("T")
 
 HOLD_S = 60.0  # for the command to reach all members. If it has died, the node deletes records again
 PAUSE_S = 15.0  # likewise, for the steps on groups
+POLL_S = 0.02
 # In the data directory: the snapshot that is being copied elsewhere. It keeps replaced SSTables on the disk, so it does not stay.
 OUTGOING = "outgoing"
 OUTGOING_S = 600.0  # without a request for it
@@ -85,6 +86,13 @@ class NodeJobs:
         self._release()
         self._hold = backup, document, asyncio.get_running_loop().call_later(HOLD_S, self._release)
         self._node.keep_records(True)
+
+    def await_flush(self, done: Callable[[], None], left_s: float = PAUSE_S) -> None:
+        if self._store.is_flushing and left_s > 0:
+            asyncio.get_running_loop().call_later(POLL_S, self.await_flush, done, left_s - POLL_S)
+        else:
+            self._enter_turn()
+            done()
 
     def pause_steps(self, backup: str, done: Callable[[], None]) -> None:
         self._held(backup)

@@ -237,6 +237,10 @@ class Store(Records, StoreLog):
         return max(self._memtable_bytes, collections) / self._memtable_bytes_max
 
     @property
+    def is_flushing(self) -> bool:
+        return self._flush is not None and not self._flush.failed
+
+    @property
     def flush_fails(self) -> bool:
         """The last flush has failed, and will be tried again."""
         return self._flush is not None and self._flush.failed

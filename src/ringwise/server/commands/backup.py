@@ -33,6 +33,7 @@ def rw_backup(call: Call, action: bytes, *words: bytes) -> Plan[Value]:
             if document.epoch != integer_of(epoch):
                 raise Refused("buckets, members or owners have just changed, or this node is cut off: try again")
             _jobs(call).hold(_name(name), document)
+            yield from wait(_jobs(call).await_flush)
             return DONE
         case b"PAUSE", [name]:
             yield from wait(partial(_jobs(call).pause_steps, _name(name)))

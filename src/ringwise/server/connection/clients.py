@@ -62,6 +62,9 @@ class Jobs(Protocol):
     def hold(self, backup: str, document: Document) -> None:
         """The node deletes no record until its snapshot for this backup (S8)."""
 
+    def await_flush(self, done: Callable[[], None]) -> None:
+        """Calls `done` when no flush runs, for which a snapshot and paused steps would have to wait, or after some seconds."""
+
     def pause_steps(self, backup: str, done: Callable[[], None]) -> None:
         """No step on a group begins to write here. Calls `done` when none does. Raises Refused if the hold has ended."""
 
