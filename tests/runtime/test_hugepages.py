@@ -35,6 +35,7 @@ def test_full_memory_gets_huge_pages_and_keeps_its_content() -> None:
         from pathlib import Path
         from ringwise.runtime.hugepages import HugePages
         values = {number: b"%0100d" % number for number in range(300_000)}
+        assert HugePages(lambda: True).collapse() == 0
         huge = HugePages().collapse()
         assert all(values[number] == b"%0100d" % number for number in range(300_000))
         print(huge, Path("/proc/self/smaps_rollup").read_text())

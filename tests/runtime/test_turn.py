@@ -89,6 +89,25 @@ def test_slices_have_no_pauses_while_the_store_is_in_haste(monkeypatch: pytest.M
     uvloop.run(scenario())
 
 
+def test_requests_get_the_time_back_by_which_a_slice_was_too_long():
+    async def scenario():
+        node, began_s = FakeNode(), []
+
+        def background(_budget_ms):
+            began_s.append(time.monotonic())
+            time.sleep(0.06)
+            return True
+
+        node.background = background
+        turn = Turn(asyncio.get_running_loop(), node, node, _nothing, _raise)
+        turn.start()
+        await until(lambda: len(began_s) >= 2)
+        turn.stop()
+        assert began_s[1] - began_s[0] > 0.1
+
+    uvloop.run(scenario())
+
+
 def test_ticks_and_slices_run_inside_turns_until_stopped() -> None:
     async def scenario() -> None:
         node = FakeNode()

@@ -13,6 +13,7 @@ from ringwise.core.consistency import QUORUM
 from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Context
 from ringwise.core.errors import SiblingsTooLarge
+from ringwise.core.peers.window import PAUSE_TICKS
 from ringwise.wire.replies import bulk
 
 KEY = b"{k}".ljust(16 * 1024, b"k")
@@ -150,6 +151,10 @@ def test_no_large_sender_is_read_while_the_largest_value_is_unanswered():
     node = cluster.nodes[0]
     node.put(b"k", VALUE, QUORUM, Heard(), 0)
     cluster.step(node)
+    for _ in range(PAUSE_TICKS):
+        assert node.peers.congested()
+        node.tick()
+        cluster.step(node)
     assert node.peers.congested()
     cluster.run()
     assert not node.peers.congested()

@@ -635,3 +635,19 @@ def test_a_scan_judges_the_records_in_the_pass_that_lists_them(is_flushed) -> No
     rkeys = [machine.row(key)[1] for key in KEYS if key != KEYS[1]]
     expected = {rkey: machine.record_of(rkey)[:8] for rkey in rkeys} | {machine.row(KEYS[2])[1]: b"?"}
     assert dict(pages[0][0]) == expected and bool(asked) == is_flushed
+
+
+def test_a_call_that_settles_ends_in_time_although_few_records_are_large(monkeypatch):
+    machine, lifetime = Machine(LARGE), summaries.lifetime
+    machine.work()
+    for key in KEYS[:3]:
+        machine.write(key, write=Write(bytes(summaries.LARGE_BYTES), expiry_ms=NOW_MS + DAY_MS))
+    kept = machine.store._summaries
+    kept.fold()
+
+    def slowly(record):
+        machine.time_ms += 10
+        return lifetime(record)
+
+    monkeypatch.setattr(summaries, "lifetime", slowly)
+    assert [kept.settle(100) for _ in range(3)] == [False, False, True]

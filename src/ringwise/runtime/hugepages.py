@@ -14,7 +14,7 @@ from __future__ import annotations
 import ctypes
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from ringwise.runtime.memory import PAGE_BYTES, resident_bytes
@@ -55,7 +55,9 @@ def candidates(maps: str) -> Iterator[int]:
 class HugePages:
     """A thread that collapses the full ranges of this process's memory, from `start` to `stop`."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_useless: Callable[[], bool] = lambda: False) -> None:
+        """It rests while `is_useless`: large values gain nothing, and to copy them all holds up the page faults of the node."""
+        self._is_useless = is_useless
         self._libc = ctypes.CDLL(None, use_errno=True)
         self._resident_pages = (ctypes.c_ubyte * (HUGE_BYTES // PAGE_BYTES))()
         self._stopped = threading.Event()
@@ -74,7 +76,7 @@ class HugePages:
         """Searches the memory once; returns the number of huge pages that it found or made."""
         count = 0
         for address in candidates(Path("/proc/self/maps").read_text()):
-            if self._stopped.is_set():
+            if self._stopped.is_set() or self._is_useless():
                 break
             if self._resident_share(address) >= RESIDENT_MIN:
                 began_s = time.perf_counter()

@@ -274,7 +274,7 @@ class Process:
             loop, turn, node, registry, limits, passwords, tls, self._is_congested, overview, sites
         )
         registry.register(NodeMetrics(node, store, engine, turn, server, http, settings.data_dir))
-        self._huge_pages = HugePages()
+        self._huge_pages = HugePages(lambda: store.has_large_records)
 
     async def start(self) -> None:
         """Opens the ports, and becomes a member of a cluster; raises StartError."""

@@ -57,6 +57,14 @@ def slice_ms(since_ms: float, pressure: float) -> float:
     return min(SLICE_MS_MAX, max(SLICE_MS_MIN, since_ms * share))
 
 
+def pause_s(overrun_ms: float, pressure: float) -> float:
+    """How long requests have the event loop after a slice that took so much longer than it should.
+
+    A large record cannot be divided. Without a longer pause, a large frame would need a whole flush to pass its link.
+    """
+    return max(CALM_PAUSE_S if pressure < CALM_PRESSURE else SLICE_PAUSE_S, overrun_ms / 1000 / max(1.0, pressure))
+
+
 class Turn:
     """Opens and ends the turns of one event loop, and runs the timers of the node. Calls `after_turn` at the end of each turn.
 
@@ -161,13 +169,14 @@ class Turn:
         self._slice_timer = None
         try:
             self.enter()
-            since_ms = (time.monotonic() - self._slice_ended_s) * 1000.0
-            pressure = self._background.pressure
-            more = self._background.background(slice_ms(since_ms, pressure))
+            began_s, pressure = time.monotonic(), self._background.pressure
+            budget_ms = slice_ms((began_s - self._slice_ended_s) * 1000.0, pressure)
+            more = self._background.background(budget_ms)
             self._slice_ended_s = time.monotonic()
         except BaseException as error:
             self._fail(error)
             return
         if more and not self._stopped:
-            pause_s = CALM_PAUSE_S if pressure < CALM_PRESSURE else SLICE_PAUSE_S
-            self._slice_timer = self._loop.call_later(0.0 if self._background.is_in_haste else pause_s, self._run_slice)
+            overrun_ms = (self._slice_ended_s - began_s) * 1000.0 - budget_ms
+            delay_s = 0.0 if self._background.is_in_haste else pause_s(overrun_ms, pressure)
+            self._slice_timer = self._loop.call_later(delay_s, self._run_slice)

@@ -59,6 +59,7 @@ DEATH_BYTES = 150  # of memory, for an entry of the index of deaths
 LENT_CACHE_SHARE = 0.75  # at most, for summaries, filters and indexes
 MARKS_SHARE = 0.25  # of the cache, at most, for the marks of expired keys
 SUMMARY_BYTES = 12 * MEBIBYTE  # those of one large bucket; more come out of the cache
+LARGE_RECORD_BYTES = 64 * 1024
 ENTRY_BYTES = 200  # what CPython spends on an entry of the memtable, beside the bytes of the chunk
 
 _NO_ROWS = encode_chunk([], [], [], [])
@@ -229,6 +230,11 @@ class Store(Records, StoreLog):
     def memtable_bytes(self) -> int:
         """About the memory of the records that the next flush will write."""
         return self._memtable_bytes + self._collection_bytes
+
+    @property
+    def has_large_records(self) -> bool:
+        """Whether those of the memtable are large on average. Any thread may ask."""
+        return self._memtable_bytes > LARGE_RECORD_BYTES * self._memtable_records
 
     @property
     def pressure(self) -> float:

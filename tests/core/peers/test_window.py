@@ -11,6 +11,7 @@ from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.node import Node
 from ringwise.core.peers.link import Request
 from ringwise.core.peers.messages import Write, WriteReply, decode
+from ringwise.core.peers.window import HUGE_BYTES
 from ringwise.wire.frame import FrameReader
 
 LARGE = b"x" * 100_000
@@ -51,6 +52,19 @@ def test_a_small_write_does_not_wait_behind_the_large_ones() -> None:
         cluster.step(other)
     cluster.deliver()
     assert heard.outcomes[100][0] == "stored" and len(heard.outcomes) < 9
+
+
+def test_a_small_write_that_has_waited_while_a_huge_one_was_made_passes_it() -> None:
+    cluster, heard = Cluster(), Heard()
+    node = cluster.nodes[0]
+    node.put(b"huge", bytes(HUGE_BYTES), QUORUM, heard, 0)
+    cluster.step(node)
+    cluster.pass_time(100)
+    node.put(b"small", b"v", QUORUM, heard, 1)
+    cluster.run()
+    assert list(heard.outcomes) == [1] and node.peers.congested()
+    cluster.pass_time(10)
+    assert heard.outcomes[0][0] == "stored" and not node.peers.congested()
 
 
 def test_b1_a_small_write_waits_behind_a_large_one_of_the_same_key() -> None:

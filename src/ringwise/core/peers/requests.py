@@ -14,7 +14,7 @@ from math import inf
 from ringwise.core.config import NodeConfig
 from ringwise.core.peers.link import Link, Receiver, Request
 from ringwise.core.peers.messages import Answer, Message, NodeId, encode
-from ringwise.core.peers.window import Window
+from ringwise.core.peers.window import HUGE_BYTES, Window
 from ringwise.core.turn_clock import TurnClock
 
 SLOW_ANSWER_MS = 2.0  # from here on an answer is remembered, for the slow log
@@ -96,8 +96,10 @@ class Peers:
         window.end(request.id)  # the caller may repeat a request
         large = len(frame) >= self._large
         if link.ready() and not window.has_keys(request.rkeys) and not (large and (window or not window.has_room())):
-            self._send(link, window if large else None, request, frame)
-            return True
+            if len(frame) < HUGE_BYTES or peer in self._unavailable:
+                self._send(link, window if large else None, request, frame)
+                return True
+            window.pause()
         if peer in self._unavailable or window.queued_bytes >= self._config.queue_bytes_max:
             return False
         self._outstanding[peer].pop(request.id, None)
@@ -260,9 +262,10 @@ class Peers:
             if oldest_ms + timeout_ms < now_ms and not self._waits_for_others(peer, now_ms - timeout_ms):
                 self.late.add(peer)
         self._unavailable = self.late | self.dead
-        for peer in sorted(self._queues & self._unavailable):
+        for peer in sorted(self._queues):
             for window in self._windows[peer]:
-                for request in window.clear():
+                window.tick()
+                for request in window.clear() if peer in self._unavailable else ():
                     request.lost(peer)
 
     def _waits_for_others(self, peer: NodeId, since_ms: float) -> bool:

@@ -5,6 +5,9 @@
 
 The window counts unanswered requests, so it covers the buffers on the way and the work of the peer, too. Requests for one key
 keep their order (B1): a small request waits behind a large one for the same key.
+
+A *huge* request waits in the queue even if there is room. This node has just worked on it for tens of milliseconds, and the peer
+is about to. So the small requests that have come meanwhile go first, or they would wait for both.
 """
 
 from __future__ import annotations
@@ -13,17 +16,21 @@ from collections.abc import Sequence
 
 from ringwise.core.peers.link import Request
 
+HUGE_BYTES = 8 * 1024 * 1024
+PAUSE_TICKS = 2  # the first one is overdue by then, and comes before any client is read
+
 
 class Window:
     """The large requests of one kind to one peer: those that wait, and those that are unanswered."""
 
-    __slots__ = ("_bytes_max", "_keys", "_queue", "_sent", "queued_bytes", "sent_bytes")
+    __slots__ = ("_bytes_max", "_keys", "_pause_ticks", "_queue", "_sent", "queued_bytes", "sent_bytes")
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self._queue: dict[int, tuple[Request, bytes]] = {}  # by request id, in order
         self._keys: dict[bytes, int] = {}  # for each key in the queue, its last request
         self._sent: dict[int, tuple[int, float]] = {}  # by request id: its size, and when it was sent
+        self._pause_ticks = 0
         self.queued_bytes = 0
         self.sent_bytes = 0
 
@@ -33,7 +40,14 @@ class Window:
 
     def has_room(self) -> bool:
         """Whether one more request may be sent. Its size does not matter, because even the largest has to pass."""
-        return self.sent_bytes < self._bytes_max
+        return self.sent_bytes < self._bytes_max and not self._pause_ticks
+
+    def pause(self) -> None:
+        """It has no room for the next ticks."""
+        self._pause_ticks = PAUSE_TICKS
+
+    def tick(self) -> None:
+        self._pause_ticks = max(0, self._pause_ticks - 1)
 
     def is_congested(self, queued_bytes_high: int) -> bool:
         """Whether so many bytes wait, or a request of several windows is unanswered. Each node works on such a one for tens of

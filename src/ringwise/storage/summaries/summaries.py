@@ -48,6 +48,7 @@ IDLE_MS = 100  # without a write; then rows are settled at once. Others than `ke
 ASIDE_MAX = 1_024  # rows: a few milliseconds to fold
 SETTLE_RUN = 128  # rows: about a millisecond
 SETTLE_MS = 2.0  # for a call, because rows with many versions take much longer
+LARGE_BYTES = 1024 * 1024  # a record may be copied to find its lifetime, so such a one can use up that time alone
 SLOT_BYTES = 750  # of memory, for the summary of a bucket in a slot
 SPARSE_SLOTS = 4_096  # to list more takes longer than a walk needs to find that the others are empty
 
@@ -253,8 +254,8 @@ class Summaries:
         self._fold_before_settling(islice(self._unsettled, limit))
         deadline_ms = self._clock_ms() + SETTLE_MS if self._unsettled else 0.0
         for count in range(1, 1 + min(limit, len(self._unsettled))):
-            self._settle(*self._unsettled.popitem(last=False))
-            if not count % 8 and self._clock_ms() >= deadline_ms:
+            size = self._settle(*self._unsettled.popitem(last=False))
+            if (not count % 8 or size > LARGE_BYTES) and self._clock_ms() >= deadline_ms:
                 break
         return not self._unsettled
 
@@ -265,10 +266,11 @@ class Summaries:
             if (before := self._unsettled.pop(rkey, None)) is not None:
                 self._settle(rkey, before)
 
-    def _settle(self, rkey: bytes, before: tuple[int, int, int]) -> None:
+    def _settle(self, rkey: bytes, before: tuple[int, int, int]) -> int:
+        """Returns the length of the record."""
         slot, counted, due_ms = before
         if (bucket := self.bucket_of(rkey[:BUCKET_BYTES])) is None:
-            return
+            return 0
         record = self._layers()[0][slot][rkey]
         life = lifetime(record)
         change = counts.pack(record, life) - counted
@@ -281,6 +283,7 @@ class Summaries:
             self.expired.mark(slot, rkey, False)
         if slot == self.scrubbed_upto >> POSITION_BITS:
             self._add_scrubbed(slot, rkey, SlotSummary(0, 0, change))
+        return len(record)
 
     def _add_scrubbed(self, slot: int, rkey: bytes, change: SlotSummary) -> None:
         if position_of(slot, key_of(rkey)) < self.scrubbed_upto:
