@@ -11,6 +11,9 @@ harness/generator.py. Systems and sizes alternate, and a ratio is taken inside a
 of all servers of a system together, until they are quiet again. *Growth* is that time beside the smallest collection's (1:
 nothing more). Bytes are what one SADD adds to the commit log of each node. `--alone` leaves Redis out.
 
+XADD trims its stream to its size. XACK needs an entry that was added and delivered, so its row is the mean of these three
+commands, from one connection.
+
 Ends with 1 where a write costs Ringwise more than 1.5 times what it costs in the smallest collection.
 """
 
@@ -25,8 +28,10 @@ from itertools import product
 from pathlib import Path
 from statistics import median
 
+import redis
 from harness import generator, redis_benchmark, repetitions, report, servers
 from harness.dev_cluster import DevCluster
+from harness.latency import Histogram
 from harness.repetitions import Result
 from harness.trials import Parser, Trial, numbers
 
@@ -45,8 +50,11 @@ COMMANDS = {
     "ZINCRBY": ("ZINCRBY", "sorted:{size}", "1", "m:__rand_int__"),
     "ZRANGE 0 9": ("ZRANGE", "sorted:{size}", "0", "9"),
     "ZRANK": ("ZRANK", "sorted:{size}", "m:__rand_int__"),
+    "XADD": ("XADD", "XADD:{size}", "MAXLEN", "{size}", "*", "field", "a value of some length"),
+    "XACK": ("XADD", "XACK:{size}", "MAXLEN", "{size}", "*", "field", "a value of some length"),
 }
-WRITES = ("HSET", "SADD", "ZADD", "ZINCRBY")
+STREAMS = ("XADD", "XACK")
+WRITES = ("HSET", "SADD", "ZADD", "ZINCRBY", *STREAMS)
 WAITING = WRITES[:3]  # what ZINCRBY answers is no count, so our generator cannot judge it
 BESIDE_WAIT = "+wait"
 GROWTH_MAX = 1.5
@@ -85,6 +93,30 @@ def fill(port: int, size: int) -> None:
                     answer = connection.recv(4096)
 
 
+def fill_stream(port: int, key: str, size: int) -> None:
+    """It gets a group that has read everything."""
+    script = "for _ = 1, ARGV[1] do redis.call('xadd', KEYS[1], '*', 'field', 'a value of some length') end"
+    with redis.Redis(port=port, socket_timeout=FILL_S_MAX) as client:
+        for start in range(0, size, BATCH):
+            client.eval(script, 1, key, min(BATCH, size - start))
+        client.xgroup_create(key, "group", "$")
+
+
+def acknowledging(port: int, addition: Sequence[str], count: int) -> Result:
+    """About so many commands: each entry is added, delivered and acknowledged."""
+    key, latencies, began_s = addition[1], Histogram(), time.monotonic()
+    with redis.Redis(port=port) as client:
+        for _ in range(entries := max(1, count // 3)):
+            id_ = client.execute_command(*addition)
+            client.xreadgroup("group", "consumer", {key: ">"}, count=1)
+            sent_s = time.monotonic()
+            if client.xack(key, "group", id_) != 1:
+                raise servers.BenchmarkError(f"entry {id_!r} of {key} was not pending")
+            latencies.add(time.monotonic() - sent_s)
+    rate = 3 * entries / (time.monotonic() - began_s)
+    return Result(3 * entries, rate, latencies.percentile_ms(50), latencies.percentile_ms(99), 0)
+
+
 def logged(directory: Path, port: int, size: int, count: int = 100) -> float:
     """Bytes that one SADD to a set of that size adds to the commit logs of all nodes."""
 
@@ -101,6 +133,8 @@ def once(system: servers.System, title: str, size: int, pair: int, requests: int
     words = [word.format(size=size) for word in COMMANDS[title]]
 
     def load(count: int) -> Result:
+        if title == "XACK":
+            return acknowledging(system.ports[0], words, count)
         drawn = NEW if title == "SADD" else size
         return redis_benchmark.run_command(
             system.ports[0], words, requests=count, numbers=drawn, connections=connections
@@ -184,6 +218,8 @@ def measure(
     for system, size in product(systems, sizes):
         report.say(f"{system.title}: filling collections of {size:,}")
         fill(system.ports[0], size)
+        for title in filter(only.__contains__, STREAMS):
+            fill_stream(system.ports[0], f"{title}:{size}", size)
     bytes_logged = {size: logged(trial.directory, ringwise.ports[0], size) for size in sizes}
     for title in only:
         for pair, (size, system) in repetitions.alternating(pairs, list(product(sizes, systems))):

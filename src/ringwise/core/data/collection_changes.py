@@ -48,6 +48,7 @@ from ringwise.core.data.stream_rows import NAME
 
 _dot_of = attrgetter("actor", "counter")
 COVERED_MAX = 8  # dots that a list holds as fast as a set
+EDITS_MAX = 8  # rows of a stream that are faster to change one by one
 _DELTA_FORM = bytes([DELTA])
 _NO_ROWS: Mapping[bytes, Row | None] = {}
 # What a delta means for a state: the progress after it, its complete changes, the versions that come, and the dots that go.
@@ -150,8 +151,16 @@ def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
     if new_others or (others and covered):
         others = _joined(others, new_others, covered, removed)
     rows, changed = state.rows, _NO_ROWS
-    if type(rows) is ListRows and (at_ends := _list_after(rows, delta, new_rows, covered, removed)) is not None:
-        rows = at_ends
+    at_once = None
+    if type(rows) is ListRows:
+        is_few = role == STREAM.entry and len(names) + len(new_rows) <= EDITS_MAX
+        at_once = (
+            rows.edited(names, covered, new_rows, removed)
+            if is_few
+            else _list_after(rows, delta, new_rows, covered, removed)
+        )
+    if at_once is not None:
+        rows = at_once
     elif changed := _changed_rows(rows, names, new_rows, covered, removed):
         rows = rows.changed(changed)
     if not rows.size or len(others) > OTHERS_MAX:

@@ -16,6 +16,7 @@ from typing import Any, TypeAlias
 
 from ringwise.core.data.counter import age_key
 from ringwise.core.data.record import Dot, Sibling
+from ringwise.core.data.stream_rows import NAME, NAME_LENGTH
 
 Position: TypeAlias = bytes
 Row: TypeAlias = tuple[Sibling, ...]  # the versions of a position: several only after LSETs at the same time
@@ -53,24 +54,53 @@ def _chunk_for(chunks: Sequence[Sequence[Sibling]], position: Position) -> int:
     return bisect_left(chunks, position, 1, last, key=_last_position)
 
 
+def _last_value(chunk: Sequence[Sibling]) -> bytes:
+    return chunk[-1].value
+
+
+def locate_value(chunks: Sequence[Sequence[Sibling]], start: bytes) -> tuple[int, int]:
+    """`locate` by the beginning of a value. It is faster, and for streams, whose positions have one length. HOT"""
+    number = len(chunks) - 1
+    if number and start <= chunks[-2][-1].value:
+        number = 0 if start <= chunks[0][-1].value else bisect_left(chunks, start, 1, number, key=_last_value)
+    return number, bisect_left(chunks[number], start, key=value_of)
+
+
 def _split(entries: Sequence[Sibling]) -> Chunks:
     """Into chunks of about equal size."""
     count = -(-len(entries) // CHUNK_MAX)
     return tuple([tuple(entries[at * len(entries) // count : (at + 1) * len(entries) // count]) for at in range(count)])
 
 
-def _with_chunk(chunks: Chunks, number: int, entries: tuple[Sibling, ...]) -> Chunks:
-    """With these entries in the place of one chunk. One in the middle that gets small joins its neighbour."""
-    changed = list(chunks)
+def _put_chunk(chunks: list[Row], number: int, entries: Row) -> None:
+    """Puts these entries in the place of one chunk. One in the middle that gets small joins its neighbour."""
     if len(entries) > CHUNK_MAX:
-        changed[number : number + 1] = _split(entries)
+        chunks[number : number + 1] = _split(entries)
     elif 0 < number < len(chunks) - 1 and len(chunks[number - 1]) + len(entries) <= CHUNK_MAX // 2:
-        changed[number - 1 : number + 1] = [chunks[number - 1] + entries]
+        chunks[number - 1 : number + 1] = [chunks[number - 1] + entries]
     elif entries or len(chunks) == 1:
-        changed[number] = entries
+        chunks[number] = entries
     else:
-        del changed[number]
+        del chunks[number]
+
+
+def _with_chunk(chunks: Chunks, number: int, entries: Row) -> Chunks:
+    _put_chunk(changed := list(chunks), number, entries)
     return tuple(changed)
+
+
+def _put_long_chunk(chunks: list[Row], number: int, entries: Row, at: int, has_lost: bool) -> None:
+    """The same after a change at this place. If that is near an end of all, the next one finds a short chunk there."""
+    if number == len(chunks) - 1 and at >= len(entries) - END_MAX:
+        chunks.append(entries[-END_MAX:])
+        entries = entries[:-END_MAX]
+        if number and len(chunks[number - 1]) + len(entries) <= CHUNK_MAX:
+            chunks[number - 1] += entries
+            entries = ()
+    elif has_lost and number <= 1 and at < END_MAX:
+        chunks.insert(number + 1, entries[at + END_MAX :])
+        entries = entries[: at + END_MAX]
+    _put_chunk(chunks, number, entries)
 
 
 def _without_few(chunk: Row, names: Sequence[Position], dots: Set[Dot]) -> tuple[Row, Row]:
@@ -162,12 +192,13 @@ class ListRows(Mapping[Position, Row]):
 
     def popped(self, dots: Container[Dot], removed: list[Sibling]) -> ListRows | None:
         """The state without the entry at one end, if that has one of these dots; it is added to `removed`. HOT"""
-        chunks = [*self.chunks]
         if self.several or self.size < 2:
             return None
-        if ((entry := (end := chunks[0])[0]).actor, entry.counter) in dots:
+        if ((entry := (end := self.chunks[0])[0]).actor, entry.counter) in dots:
+            chunks = [*self.chunks]
             chunks[:1] = (end[1:END_MAX], end[END_MAX:]) if len(end) > END_MAX else (end[1:],) if len(end) > 1 else ()
-        elif ((entry := (end := chunks[-1])[-1]).actor, entry.counter) in dots:
+        elif ((entry := (end := self.chunks[-1])[-1]).actor, entry.counter) in dots:
+            chunks = [*self.chunks]
             chunks[-1:] = (
                 (end[:-END_MAX], end[-END_MAX:-1]) if len(end) > END_MAX else (end[:-1],) if len(end) > 1 else ()
             )
@@ -175,6 +206,34 @@ class ListRows(Mapping[Position, Row]):
             return None
         removed.append(entry)
         return ListRows(tuple(chunks), self.size - 1, self.several)
+
+    def edited(
+        self, names: Sequence[Position], dots: Set[Dot], new: Sequence[Sibling], removed: list[Sibling]
+    ) -> ListRows | None:
+        """`without`, and with new entries anywhere, for a few changes of a stream. None if a position has or would get several
+        versions. HOT"""
+        changes: dict[bytes, Row] = {each.value[NAME]: (each,) for each in new}
+        if self.several or len(changes) < len(new):
+            return None
+        for name in names:
+            changes.setdefault(NAME_LENGTH + name, ())
+        chunks, size, gone = [*self.chunks], self.size, []
+        for start, row in changes.items():
+            number, at = locate_value(chunks, start)
+            chunk, end = chunks[number], at
+            if at < len(chunk) and (old := chunk[at]).value[NAME] == start:
+                if (old.actor, old.counter) in dots:
+                    gone.append(old)
+                    end += 1
+                elif row:
+                    return None
+            size += len(row) - (end - at)
+            if len(entries := chunk[:at] + row + chunk[end:]) > 2 * END_MAX:
+                _put_long_chunk(chunks, number, entries, at, not row)
+            else:
+                _put_chunk(chunks, number, entries)
+        removed += gone
+        return ListRows(tuple(chunks), size, self.several)
 
     def without(self, names: Sequence[Position], dots: Set[Dot], removed: list[Sibling]) -> ListRows | None:
         """The state without the entries with these dots, which are added to `removed`. `names`: their positions, sorted. None if

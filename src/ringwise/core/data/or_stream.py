@@ -10,8 +10,7 @@ has another epoch than its cursor.
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from itertools import chain, islice, starmap
 from operator import itemgetter
 from typing import Self
@@ -23,7 +22,7 @@ from ringwise.core.data import stream_rows as rows
 from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.indexed_collection import as_indexed
-from ringwise.core.data.list_rows import Row, value_of
+from ringwise.core.data.list_rows import Row, locate_value, value_of
 from ringwise.core.data.or_list import Elements
 from ringwise.core.data.or_map import STREAM
 from ringwise.core.data.record import Sibling
@@ -48,10 +47,6 @@ ROW = STREAM.entry
 _AFTER, _FOR_GROUP = ROW + "$", ROW + ">"  # begin what a blocked command waits for
 
 
-def _last_value(chunk: Sequence[Sibling]) -> bytes:
-    return chunk[-1].value
-
-
 class Stream(Elements):
     """One state of a stream. Its elements are all its rows, so it has none only if the key is absent.
 
@@ -68,16 +63,9 @@ class Stream(Elements):
             found._record = record
         return found
 
-    def _locate(self, start: bytes) -> tuple[int, int]:
-        """The chunk, and the place in it, of the first row whose value is not before these bytes."""
-        chunks = self._chunks
-        last = len(chunks) - 1
-        number = bisect_left(chunks, start, 1, last, key=_last_value) if last and chunks[0][-1].value < start else 0
-        return number, bisect_left(chunks[number], start, key=value_of)
-
     def rank(self, start: bytes) -> int:
         """How many rows are before these bytes."""
-        number, at = self._locate(start)
+        number, at = locate_value(self._chunks, start)
         return at + sum(map(len, self._chunks[:number])) if number else at
 
     def count(self, start: bytes) -> int:
@@ -88,7 +76,8 @@ class Stream(Elements):
         """The rows from one beginning to another."""
         if low >= (high := high + BEYOND):
             return iter(())
-        (first, start), (last, end), chunks = self._locate(low), self._locate(high), self._chunks
+        chunks = self._chunks
+        (first, start), (last, end) = locate_value(chunks, low), locate_value(chunks, high)
         numbers = range(last, first - 1, -1) if backwards else range(first, last + 1)
 
         def part(number: int) -> Iterator[Sibling]:
@@ -99,7 +88,7 @@ class Stream(Elements):
 
     def row(self, start: bytes) -> Sibling | None:
         """The first one that begins with these bytes."""
-        number, at = self._locate(start)
+        number, at = locate_value(self._chunks, start)
         chunk = self._chunks[number]
         return chunk[at] if at < len(chunk) and chunk[at].value.startswith(start) else None
 

@@ -33,7 +33,8 @@ UNKNOWN = -1  # how many entries a group has read, or when a consumer was active
 NO_EPOCH = bytes(8)
 
 # The beginnings of values: the length of the name, and the section.
-CONSUMERS, GROUPS, PENDING, ENTRIES, HEAD = (b"\0\0\0\x19%c" % section for section in b"cgpxz")
+NAME_LENGTH = b"\0\0\0\x19"
+CONSUMERS, GROUPS, PENDING, ENTRIES, HEAD = (b"%b%c" % (NAME_LENGTH, section) for section in b"cgpxz")
 BEYOND = b"\xff" * 26  # behind a beginning: sorts after all values that have it
 NAME = slice(0, 29)  # of a value, with its length
 ENTRY_ID, GROUP_HASH, PENDING_ID, PAYLOAD = slice(5, 21), slice(5, 13), slice(13, 29), slice(30, None)
