@@ -115,6 +115,25 @@ def test_a_reply_of_a_command_may_be_what_fills_the_memory():
     assert interpreter().memory_bytes < 9_000_000
 
 
+@pytest.mark.parametrize("may_pause", [True, False])
+def test_others_come_first_while_the_garbage_of_a_script_is_collected(may_pause):
+    lua, sizes, has_ended = Interpreter(), [], []
+
+    def call(*_):
+        has_ended.append(True)
+        return b"+OK\r\n"
+
+    def check():
+        if has_ended and lua.memory_bytes < 8_000_000:
+            sizes.append(lua.memory_bytes)
+            if not may_pause:
+                raise Later
+
+    script = b"local t for _ = 1, 150000 do t = {t} end return redis.call('ping')"
+    assert lua.run(script, (), 0, call, 2, 7, check, time_ms_max=60_000) == b"+OK\r\n"
+    assert len(set(sizes)) >= (3 if may_pause else 1) and lua.memory_bytes < 2_000_000
+
+
 def test_a_reply_has_a_greatest_depth():
     nested = "local t = 1 for i = 1, ARGV[1] do t = {t} end return t"
     assert run(nested, b"k", b"128") == b"*1\r\n" * 128 + b":1\r\n"

@@ -103,11 +103,11 @@ class Interpreter:
             reply, limit = self._enter(
                 self._digest, call is not None, function, protocol, seed, key_count, len(arguments), *first
             )
+            if self._lua.get_memory_used() > _KEPT_BYTES_MAX:
+                self._collect()
         finally:
             self.ticker.running = False
             self._arguments, self._call, self._check, self._line = (), None, None, []
-        if self._lua.get_memory_used() > _KEPT_BYTES_MAX:
-            self._collect()
         if reply is not None:
             return reply
         raised, self._raised = self._raised, None
@@ -177,7 +177,12 @@ class Interpreter:
         self._enter = enter
 
     def _collect(self) -> None:
-        self._lua.execute(b"collectgarbage()")
+        """It takes as long as to make the garbage did, so it pauses, too. The outcome of the script stays what it is."""
+        raised = self._raised
+        for _ in range(2):  # a cycle that is under way keeps what it has seen
+            while not self._lua.execute(b"return collectgarbage('step', 64)"):
+                self._is_late()
+        self._raised = raised
         if self._lua.get_memory_used() > _KEPT_BYTES_MAX // 2:
             self._open()
 
