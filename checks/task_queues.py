@@ -1,15 +1,16 @@
 """Celery, dramatiq, RQ and BullMQ, unmodified, on a grouped bucket: each task runs once, and none is lost when nodes fail.
 
-    python -m checks.task_queues [--tasks 10000] [--only celery] [--kills 1] [--pause] [--redis]
+    python -m checks.task_queues [--tasks 10000] [--only rq,bullmq] [--kills 1] [--pause] [--redis]
 
 Two workers are connected to different nodes, and the sender to that of the second worker. Each task appends its number to a file,
 so the count does not rest on the cluster. In the run with faults, nodes get SIGKILL and are started again:
 
-1. After a quarter of the tasks, the node without clients. It has the lowest id, so the others reserve there. No task may be lost.
-2. Once the first half has run, the node of the first worker (`--kills` times). No task may be lost here either. But
-   Celery takes a task with BRPOP, and notes it with a second command. If the kill falls between them, this check fails.
+1. The node without clients. It has the lowest id, so the others reserve there. No task may be lost.
+2. The node of the first worker (`--kills` times). No task may be lost here either. But Celery takes a task with BRPOP, and notes
+   it with a second command. If the kill falls between them, this check fails.
 
-With `--pause`, they get SIGSTOP and SIGCONT instead.
+With `--pause`, each also gets SIGSTOP and SIGCONT. The faults are spread over the first half of the tasks, so that abandoned ones
+come back while the others run.
 `--redis` shows the same for Redis: it runs the second part on a redis-server that syncs each write, with one worker.
 """
 
@@ -99,8 +100,8 @@ def _redis(stack: ExitStack, directory: Path) -> list[Server]:
 class Run:
     """The programs of one library on some servers. Its methods raise BenchmarkError if one of them fails."""
 
-    def __init__(self, trial: Trial, tasks: int, abandoned_s: int, pauses: bool) -> None:
-        self._trial, self._tasks, self._pauses = trial, tasks, pauses
+    def __init__(self, trial: Trial, tasks: int, abandoned_s: int) -> None:
+        self._trial, self._tasks = trial, tasks
         self._file = trial.directory / "runs"
         self._file.touch()
         self._settings = f"RUNS={self._file}", f"ABANDONED_S={abandoned_s}", f"PYTHONPATH={APPS}{os.pathsep}{LIBRARIES}"
@@ -133,13 +134,21 @@ class Run:
             time.sleep(0.2)
         return True
 
-    def kill_after(self, done: int, server: Server, whose: str) -> bool:
-        if is_reached := self.wait_for(lambda counts: len(counts) >= done):
+    def disturb(self, faults: list[tuple[str, Callable[[], None]]]) -> int:
+        """Returns how many of them came before the tasks stopped running."""
+        done, between = 0, self._tasks // 2 // len(faults)
+        for count, (title, fault) in enumerate(faults):
+            if not self.wait_for(partial(_has_run, min(self._tasks, done + between))):
+                return count
             if (done := len(self.counts())) == self._tasks:
-                raise BenchmarkError(f"all tasks have run before {whose} was killed; send more with --tasks")
-            report.say(f"{whose} is {'paused' if self._pauses else 'killed'} after {done:,} tasks")
-            (server.pause if self._pauses else server.kill)()
-        return is_reached
+                raise BenchmarkError(f"all tasks have run before {title}; send more with --tasks")
+            report.say(f"{title} after {done:,} tasks")
+            fault()
+        return len(faults)
+
+
+def _has_run(tasks: int, counts: Counter[int]) -> bool:
+    return len(counts) >= tasks
 
 
 def _end(program: Process) -> None:
@@ -149,48 +158,48 @@ def _end(program: Process) -> None:
 
 
 def run(trial: Trial, library: str, tasks: int, kills: int, on_redis: bool, pauses: bool) -> tuple[Counter[int], int]:
-    """How often each task has run, and how often the server of a worker was killed."""
+    """How often each task has run, and how many faults there were."""
     all_servers = (_redis if on_redis else _ringwise)(trial, trial.directory / "servers")
     used = all_servers[-2:]
-    programs = Run(trial, tasks, ABANDONED_S if kills else NEVER_S, pauses)
+    programs = Run(trial, tasks, ABANDONED_S if kills else NEVER_S)
     for at, server in enumerate(used):
         programs.start(f"worker{at}", server, WORKERS[library].format(number=at))
     sender = programs.start("sender", used[-1], f"{library}_app {tasks}")
+    victims = [("a worker's server", used[0])] * kills
     if kills and not on_redis:
-        programs.kill_after(tasks // 4, all_servers[0], "the node without clients")
-    killed, half = 0, tasks // 2
-    if kills and programs.wait_for(lambda counts: all(map(counts.__contains__, range(half)))):
-        killed = sum(
-            programs.kill_after(half + at * half // kills, used[0], "a worker's server") for at in range(kills)
-        )
-    if programs.wait_for(lambda counts: len(counts) == tasks):
+        victims.insert(0, ("the node without clients", all_servers[0]))
+    faults: list[tuple[str, Callable[[], None]]] = []
+    for whose, server in victims:
+        faults += [(f"{whose} is killed", server.kill), *[(f"{whose} is paused", server.pause)] * pauses]
+    happened = programs.disturb(faults) if faults else 0
+    if programs.wait_for(partial(_has_run, tasks)):
         if not programs.wait_for(lambda _: sender.popen.poll() == 0):
             raise BenchmarkError(f"the sender does not get its results:\n{sender.tail()}")
         time.sleep(REPEATS_S)
-    return programs.counts(), killed
+    return programs.counts(), happened
 
 
-def check(trial: Trial, tasks: int, only: str | None, kills: int, redis: bool, pause: bool) -> None:
+def check(trial: Trial, tasks: int, only: list[str], kills: int, redis: bool, pause: bool) -> None:
     install()
     rows = []
-    for library, faults in product([only] if only else WORKERS, [kills] if redis or pause else sorted({0, kills})):
-        fault = "paused" if pause else "killed"
+    for library, faults in product(only, [kills] if redis else sorted({0, kills})):
+        fault = "killed and paused" if pause else "killed"
         cluster = f"Redis, {fault}" if redis else f"nodes {fault}" if faults else "healthy"
         with trial.part(f"{library}, {cluster}") as part:
-            runs, killed = run(part, library, tasks, faults, redis, pause)
+            runs, happened = run(part, library, tasks, faults, redis, pause)
             lost, repeats = tasks - len(runs), runs.total() - len(runs)
             part.expect(not lost, f"{lost:,} tasks are lost")
             part.expect(faults or not repeats, f"{repeats:,} tasks were repeated without a fault")
-        rows.append([library, cluster, tasks, killed, lost, repeats])
+        rows.append([library, cluster, tasks, happened, lost, repeats])
         report.say(f"{library}, {cluster}: {lost:,} lost, {repeats:,} repeats")
-    trial.table("Tasks", ("library", "cluster", "tasks", "faults under a worker", "lost", "repeats"), rows, 2)
+    trial.table("Tasks", ("library", "cluster", "tasks", "faults", "lost", "repeats"), rows, 2)
 
 
 if __name__ == "__main__":
     parser = Parser(__doc__)
     parser.add_argument("--tasks", type=int, default=10_000)
-    parser.add_argument("--only", choices=WORKERS)
+    parser.add_some_of("--only", WORKERS)
     parser.add_argument("--kills", type=int, default=1, help="of the node of a worker; 0: only the healthy run")
-    parser.add_argument("--pause", action="store_true", help="pause nodes in the place of killing them")
+    parser.add_argument("--pause", action="store_true", help="also pause each node that is killed")
     parser.add_argument("--redis", action="store_true", help="kill a redis-server in the place of the cluster")
     parser.run(check)
