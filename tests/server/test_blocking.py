@@ -79,7 +79,7 @@ def test_a_wait_ends_with_its_timeout_and_holds_back_later_commands():
     cluster = Racing()
     client = cluster.client()
     assert client("BLPOP k 1.5; RPUSH k x") == 1
-    assert 1500 <= client.history[-1].ended - client.history[-1].began < 1600
+    assert 1500 <= client.history[-1].ended - client.history[-1].began < 1650
 
 
 def test_a_transaction_does_not_wait():

@@ -143,7 +143,7 @@ class Node:
         self.slices = slices = slices or Slices()
         self._shared = shared = SharedState(peers, topology, store, dots, clock, config, rng, self.conditions, slices)
         self.now = shared.now
-        self.loader = shared.loader
+        self.loader, self.long_steps = shared.loader, shared.long_steps
         self.buckets = shared.buckets
         self.bucket = self.buckets.home  # the default bucket
         self._views: dict[int, BucketView] = {}
@@ -385,6 +385,11 @@ class Node:
         """Calls `call` in the first tick after the delay."""
         self._timers_set += 1
         heapq.heappush(self._timers, (self.now.now_ms + delay_ms, self._timers_set, call))
+
+    @property
+    def due_ms(self) -> float:
+        """When a timer or gossip needs a tick, by the monotonic clock."""
+        return min(self.liveness.due_ms, self._timers[0][0]) if self._timers else self.liveness.due_ms
 
     def tick(self, delay_ms: float = 0.0) -> None:
         """Deadlines, retries and background work, every ten milliseconds or so. It has come `delay_ms` after it was due."""

@@ -20,6 +20,7 @@ from ringwise.runtime.histogram import Histogram
 
 if TYPE_CHECKING:
     from ringwise.core.node import Node
+    from ringwise.runtime.rest import Rest
     from ringwise.storage.store import Store
 
 
@@ -35,6 +36,7 @@ def elapsed_ms() -> float:
 _clock = partial(time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))  # Linux, or macOS
 
 TICK_S = 0.010
+WORK_MS = 1.0  # a tick that takes longer has found work, so the node does not rest
 SLICE_PAUSE_S = 0.002
 SLICE_MS_MIN = 1.0
 SLICE_MS_MAX = 10.0  # requests that arrive meanwhile wait for so long
@@ -79,12 +81,15 @@ class Turn:
         background: Store,
         after_turn: Callable[[], None],
         fail: Callable[[BaseException], None],
+        rest: Rest | None = None,
     ) -> None:
         self._loop = loop
         self._node = node
         self._background = background
         self._after_turn = after_turn
         self._fail = fail
+        self._rest = rest
+        self._resting: Rest | None = None
         self._open = False
         self._stopped = False
         self._tick_timer: asyncio.TimerHandle | None = None
@@ -117,14 +122,24 @@ class Turn:
         if len(self._measurements) < MEASUREMENTS_MAX:
             self._measurements.append((replies, self.began_ms, durations, weight))
 
-    def start(self) -> None:
-        """Starts the timers."""
-        self._tick_due_ms = elapsed_ms() + TICK_S * 1000
-        self._tick_timer = self._loop.call_later(TICK_S, self._tick)
+    def start(self, rest_until_ms: float = 0.0) -> None:
+        """Starts the timers, or sets the next tick anew."""
+        if self._tick_timer is not None:
+            self._tick_timer.cancel()
+        now_ms = elapsed_ms()
+        self._resting = self._rest if rest_until_ms > now_ms + TICK_S * 1000 else None
+        self._tick_due_ms = rest_until_ms + 1 if self._resting else now_ms + TICK_S * 1000  # the loop rounds its times
+        self._tick_timer = self._loop.call_later((self._tick_due_ms - now_ms) / 1000, self._tick)
+
+    def enter_result(self) -> None:
+        """`enter` for the result of a thread. The next tick may have more work for it."""
+        self.enter()
+        if self._resting:
+            self.start()
 
     def stop(self) -> None:
         """Stops the timers. An open turn still ends."""
-        self._stopped = True
+        self._stopped, self._resting = True, None
         for timer in (self._tick_timer, self._slice_timer):
             if timer is not None:
                 timer.cancel()
@@ -139,6 +154,8 @@ class Turn:
         try:
             self._node.end_turn()
             self._after_turn()
+            if self._resting and (until_ms := self._resting.after_input()) + 1 < self._tick_due_ms:
+                self.start(until_ms)
         except BaseException as error:
             self._fail(error)
         ended_ms = elapsed_ms()
@@ -163,7 +180,8 @@ class Turn:
         except BaseException as error:
             self._fail(error)
         if not self._stopped:
-            self.start()
+            has_worked = self._slice_timer is not None or elapsed_ms() - self._tick_due_ms - delay_ms > WORK_MS
+            self.start(0.0 if has_worked or self._rest is None else self._rest.after_tick())
 
     def _run_slice(self) -> None:
         self._slice_timer = None

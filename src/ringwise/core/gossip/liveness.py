@@ -49,6 +49,10 @@ class Liveness:
         self._membership = Membership(member.id, _address(member), started_ms, preset, rng)
         self.state, self.incarnation = self._membership.state, self._membership.incarnation
 
+    @property
+    def due_ms(self) -> float:
+        return self._membership.next_due_ms
+
     def tick(self, now_ms: float) -> None:
         self._update_members(now_ms)
         self._membership.tick(now_ms)

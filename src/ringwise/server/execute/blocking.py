@@ -30,7 +30,7 @@ from ringwise.wire.resp import Request
 
 TIMER_MS_MAX = 1_100  # timers cannot be cancelled, so longer ones would keep the commands that were answered
 CONFIRM_PAUSE_MS = 100
-TIMEOUT_GRID_MS = 50  # long waits end together, so their replies and the next commands of their clients share turns
+TIMEOUT_GRID_MS = 100  # long waits end together, so their replies and the next commands of their clients share turns
 _NOTHING = {NULL[2], NULL[3], NULL_ARRAY[2]}
 _PASSING = {Busy.code, QuorumNotReached.code, UnknownOutcome.code}
 
