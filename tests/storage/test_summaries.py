@@ -200,6 +200,18 @@ def test_rows_that_are_written_in_each_tick_are_hashed_and_settled_seldom(monkey
     machine.check()
 
 
+@pytest.mark.parametrize("framed", [False, True])
+def test_the_journal_keeps_no_record_of_a_row_that_is_put_aside(framed) -> None:
+    machine, expiring = Machine(LARGE), Write(b"v", expiry_ms=NOW_MS + DAY_MS)
+    for _ in range(2):
+        machine.write(KEYS[0], framed, write=expiring)
+        machine.store.settle(0)
+    for write in (expiring, None, VALUE):
+        machine.write(KEYS[0], framed, write=write)
+        assert not machine.store._summaries.written_records
+    machine.check()
+
+
 def test_a_bucket_is_flushed_twice_while_changes_wait() -> None:
     machine = Machine()
     for number in (0, 0, 1):

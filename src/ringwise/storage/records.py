@@ -14,10 +14,11 @@ Invariants
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from itertools import compress
 from math import inf
+from operator import not_
 
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.collection_changes import after_own_delta
@@ -56,7 +57,7 @@ class Records:
 
     # What `find` and `put` use. A store has more attributes than Python finds quickly without slots.
     __slots__ = (
-        "__dict__", "_has_older", "_memory_buckets", "_written_before", "_written_records", "_written_rkeys",
+        "__dict__", "_aside", "_has_older", "_memory_buckets", "_written_before", "_written_records", "_written_rkeys",
         "_written_slots", "tables",
     )  # fmt: skip
 
@@ -91,6 +92,7 @@ class Records:
         self._expiries: Expiries | None = None
         self._written_slots, self._written_rkeys = summaries.written_slots, summaries.written_rkeys
         self._written_before, self._written_records = summaries.written_before, summaries.written_records
+        self._aside = summaries.aside
 
     def find(self, slot: int, rkey: bytes) -> bytes | None:
         """The record; b"" if there is surely none; None if only the disk can tell (`load`). HOT"""
@@ -111,10 +113,11 @@ class Records:
         before = table.get(rkey)
         if before is None:
             before = self._older_of(slot, rkey, base) if self._has_older else b""
-        self._written_slots.append(slot)
-        self._written_rkeys.append(rkey)
-        self._written_before.append(before)
-        self._written_records.append(record)
+        if rkey not in self._aside:
+            self._written_slots.append(slot)
+            self._written_rkeys.append(rkey)
+            self._written_before.append(before)
+            self._written_records.append(record)
         if type(record) is not bytes:
             if type(table.get(rkey)) is not type(record) and isinstance(record, Indexed):
                 self._collection_bytes += record.memory_size
@@ -142,10 +145,7 @@ class Records:
         tables, nothing = self.tables, [b""] * len(rkeys)
         for slot, rkey in zip(slots, rkeys, strict=True):
             tables[slot][rkey] = b""
-        self._written_slots += slots
-        self._written_rkeys += rkeys
-        self._written_before += present
-        self._written_records += nothing
+        self._note_written(slots, rkeys, present, nothing)
         self._removed += len(rkeys)
         self._removed_bytes += sum(map(len, rkeys)) + sum(map(size_of, present))
         self.memory.put_many(slots, rkeys, nothing)
@@ -155,7 +155,8 @@ class Records:
     ) -> list[int]:
         """Put each record that was made from the present one, by its base, or that has no present one. A delta that was made
         from the present state is applied. Returns the positions of the others. HOT: `find` and `put` for a frame, in one loop."""
-        tables, before = self.tables, self._written_before
+        tables = self.tables
+        before: list[bytes] = []
         others: list[int] = []
         records = list(records)
         if not _ONLY_BYTES.issuperset(map(type, records)):
@@ -177,12 +178,25 @@ class Records:
                 replaced[position] = 0
             slots, rkeys = tuple(compress(slots, replaced)), tuple(compress(rkeys, replaced))
             records = list(compress(records, replaced))
-        self._written_slots += slots
-        self._written_rkeys += rkeys
-        self._written_records += records
+        self._note_written(slots, rkeys, before, records)
         if self._memory_buckets:
             self.memory.put_many(slots, rkeys, records)
         return others
+
+    def _note_written(
+        self, slots: Iterable[int], rkeys: Iterable[bytes], before: Iterable[bytes], records: Iterable[bytes]
+    ) -> None:
+        """For the summaries. A state that they need not see is freed at once, while the processor's cache still has it. HOT"""
+        if self._aside:
+            is_new = list(map(not_, map(self._aside.__contains__, rkeys)))
+            if True not in is_new:
+                return
+            slots, rkeys = compress(slots, is_new), compress(rkeys, is_new)
+            before, records = compress(before, is_new), compress(records, is_new)
+        self._written_slots += slots
+        self._written_rkeys += rkeys
+        self._written_before += before
+        self._written_records += records
 
     def _change(self, slot: int, rkey: bytes, listed: bytes, base: bytes, record: bytes) -> tuple[bytes, bytes] | None:
         """The records before and after a row whose base is not in the memtable; None if it has to be merged. HOT"""

@@ -79,7 +79,8 @@ class Summaries:
         self._journal: tuple[list[Any], ...] = (
             self.written_slots, self.written_rkeys, self.written_before, self.written_records
         )  # fmt: skip
-        self._aside: dict[bytes, tuple[int, bytes, bytes, bytes]] = {}  # as in the journal, but checksums for records
+        # Slot, and the checksum that the tree has. The store leaves the writes of these rows out of the journal.
+        self.aside: dict[bytes, tuple[int, bytes]] = {}
         self.folded: set[bytes] | None = None  # row keys, while a listing is under way (listings.py)
         # The scrub makes one slot anew at a time. By bucket, these are the summaries of its rows before a position.
         self.scrubbed: dict[bytes, SlotSummary] = {}
@@ -182,7 +183,7 @@ class Summaries:
 
     def fold(self, limit: int = maxsize) -> bool:
         """Folds up to `limit` changes into the tree, and returns whether it has all of them."""
-        self._take_up(list(self._aside))
+        self._take_up(list(self.aside))
         return self._fold(limit)
 
     def _fold_before_settling(self, rkeys: Iterable[bytes]) -> None:
@@ -195,20 +196,21 @@ class Summaries:
 
     def _put_aside(self) -> None:
         """Takes the changes of unsettled rows out of the journal. HOT"""
-        aside = self._aside
-        rows = self._unsettled if len(aside) < ASIDE_MAX else aside
-        if not rows or not any(is_again := list(map(rows.__contains__, self.written_rkeys))):
+        aside, rows = self.aside, self._unsettled
+        if not rows or len(aside) >= ASIDE_MAX or not any(is_again := list(map(rows.__contains__, self.written_rkeys))):
             return
-        for slot, rkey, before, record in compress(zip(*self._journal, strict=True), is_again):
-            aside[rkey] = slot, rkey, aside[rkey][2] if rkey in aside else before[CHECKSUM], record[CHECKSUM]
+        for slot, rkey, before, _ in compress(zip(*self._journal, strict=True), is_again):
+            aside.setdefault(rkey, (slot, before[CHECKSUM]))
         for column in self._journal:
             column[:] = compress(column, map(not_, is_again))
 
     def _take_up(self, rkeys: Iterable[bytes]) -> None:
-        """Puts what is aside of these rows back, before their later changes."""
-        if self._aside and (changes := [self._aside.pop(rkey) for rkey in rkeys if rkey in self._aside]):
-            for column, values in zip(self._journal, zip(*changes, strict=True), strict=True):
-                column[:0] = values
+        """Puts what is aside of these rows back, as one change for each. A void row may be gone."""
+        for rkey in filter(self.aside.__contains__, rkeys) if self.aside else ():
+            slot, before = self.aside.pop(rkey)
+            change = slot, rkey, before, self._layers()[0][slot].get(rkey, b"")[CHECKSUM]
+            for column, value in zip(self._journal, change, strict=True):
+                column.append(value)
 
     def _fold(self, limit: int) -> bool:
         """HOT: `key_of`, `SlotSummary.of` and `add` are written out."""
