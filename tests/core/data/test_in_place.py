@@ -174,6 +174,8 @@ def test_writes_of_one_hold_are_one_delta_and_keep_the_limit():
 def test_each_state_of_a_map_is_its_own_dict(seed, monkeypatch):
     monkeypatch.setattr(in_place_map, "CHANGES_MIN", (2, 64)[seed % 2])
     monkeypatch.setattr(sorted_index, "LIST_MAX", (8, 100)[seed % 3 == 0])
+    monkeypatch.setattr(sorted_index, "CHANGES_MIN", (0, 64)[seed < 2])
+    monkeypatch.setattr(sorted_index, "RUN", 12)
     rng, states = Random(seed), [(SortedIndex({}), {})]
     for _ in range(500):
         index, model = states[-1] if rng.random() < 0.8 else rng.choice(states)
@@ -190,6 +192,18 @@ def test_each_state_of_a_map_is_its_own_dict(seed, monkeypatch):
         if model and rng.random() < 0.3:
             assert index.any_name() in model
             assert list(index.members()) == sorted((score, name) for name, score in model.items())
+
+
+@pytest.mark.parametrize(("size", "is_kept"), [(50, False), (sorted_index.RUN + 1, True)])
+def test_only_a_long_order_follows_changes_that_nobody_reads(size, is_kept):
+    model = {b"%d" % each: 0.0 for each in range(size)}
+    index = SortedIndex(dict(model))
+    for _ in range(2):
+        for number in range(size + 100):
+            name, score = b"%d" % (number % size), float(number % 7)
+            index, model[name] = index.set(name, score), score
+        assert (index._note.table.order is not None) == is_kept
+        assert list(index.members()) == sorted((score, name) for name, score in model.items())
 
 
 def test_a_state_that_is_held_keeps_a_bounded_number_of_changes():

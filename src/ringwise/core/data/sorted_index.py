@@ -1,7 +1,7 @@
 """The scores of a sorted set, and its members in order, so that ranks and ranges do not need a look at all members.
 
 The order changes in place with the scores (in_place_map.py). To read it in an earlier state costs as much as that differs from
-the newest one, and is only for the thread that changes it.
+the newest one, and is only for the thread that changes it. A short order that nobody reads, as at most owners, is dropped.
 """
 
 from __future__ import annotations
@@ -14,11 +14,12 @@ from typing import Any, Self, TypeAlias, TypeVar
 
 from sortedcontainers import SortedList  # type: ignore[import-untyped]
 
-from ringwise.core.data.in_place_map import InPlaceMap, Table
+from ringwise.core.data.in_place_map import CHANGES_MIN, InPlaceMap, Table
 
 ScoredMember: TypeAlias = tuple[float, bytes]
 T = TypeVar("T", bound=tuple[Any, ...])
 RUN = 1_000  # members that are sorted in one call
+CHANGES_PER_SORT = 0.25  # for each member: so many changes of an order cost more than to make it anew
 LIST_MAX = 5_000  # members: up to here, to shift a plain list is faster than a SortedList
 
 
@@ -39,7 +40,8 @@ class _LongOrder(SortedList):  # type: ignore[misc]
 
 
 class _Scores(Table, gc=False):
-    order: Any = None  # a list or a SortedList; None in a snapshot, until somebody needs it
+    order: Any = None  # a list or a SortedList; None until somebody needs it
+    unread: int = 0  # changes since the order was read
 
     def in_order(self) -> Any:
         if self.order is None:
@@ -52,6 +54,18 @@ class _Scores(Table, gc=False):
             self.set(name, self.entries.get(name), score)
 
     def set(self, name: bytes, old: float | None, score: float | None) -> None:
+        """HOT"""
+        self.unread += 1
+        if self.unread > CHANGES_MIN + CHANGES_PER_SORT * len(self.entries) and len(self.entries) <= RUN:
+            self.order = None
+        else:
+            self._move(name, old, score)
+        if score is not None:
+            self.entries[name] = score
+        elif old is not None:
+            del self.entries[name]
+
+    def _move(self, name: bytes, old: float | None, score: float | None) -> None:
         """HOT"""
         order = self.order or self.in_order()
         if old is None and type(order) is list and len(order) >= LIST_MAX:
@@ -66,13 +80,9 @@ class _Scores(Table, gc=False):
                 order.remove((old, name))
             if score is not None:
                 order.add((score, name))
-        if score is not None:
-            self.entries[name] = score
-        elif old is not None:
-            del self.entries[name]
 
     def copy(self) -> Self:
-        return type(self)(self.entries.copy(), order=self.in_order().copy())
+        return type(self)(self.entries.copy(), order=self.order.copy() if self.order else None, unread=self.unread)
 
 
 class SortedIndex(InPlaceMap[float]):
@@ -86,5 +96,7 @@ class SortedIndex(InPlaceMap[float]):
 
     def members(self) -> Sequence[ScoredMember]:
         """In order. Other states change this list, so callers must not keep it."""
-        members: Sequence[ScoredMember] = self._newest().table.in_order()  # type: ignore[attr-defined]
+        table: Any = self._newest().table
+        table.unread = 0
+        members: Sequence[ScoredMember] = table.in_order()
         return members
