@@ -13,7 +13,6 @@ import asyncio
 import os
 import socket
 from collections.abc import Callable
-from contextlib import suppress
 from typing import TYPE_CHECKING, Protocol, cast
 
 from ringwise.core.peers.messages import Hello, NodeId, decode
@@ -91,8 +90,10 @@ class PeerLink(asyncio.Protocol):
                 data = self._authenticator.wrap(data)
             if not transport.get_write_buffer_size():
                 # The transport would wait for the end of the loop's iteration, but a long turn sends in between (`cut_turn`).
-                with suppress(OSError):  # if the socket is full or broken, the transport finds out
+                try:
                     sent = os.write(self._file, data)
+                except OSError:  # if the socket is full or broken, the transport finds out
+                    sent = 0
             if sent < len(data):
                 transport.write(memoryview(data)[sent:])
         return True

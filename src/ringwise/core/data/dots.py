@@ -209,17 +209,18 @@ class DotSource:
         state = records.unpack(old) if old and old[FORM_AT] < ROWS else records.NOTHING
         vector, siblings = state.vector, state.siblings
         actor, last = dot = self._last_dot(vector)
-        if not last or state.cloud or not siblings or siblings[-1].actor > actor:
+        if not last or state.cloud or not siblings:
             return self.replace(old, [(role, value)], replaced, stamp, flags, expiry_ms, tombstone)
         kept: list[object] = []
-        greatest = 0
+        greatest = at = 0
         for each in siblings:
             if each.stamp > greatest:
                 greatest = each.stamp
             if replaced is not None and each not in replaced:
                 kept.append(each)
+                at += each.actor <= actor
         stamp = stamp if stamp > greatest else stamp_above(greatest, stamp)
-        kept.append((actor, last + 1, stamp, expiry_ms, flags, role, tombstone, value))
+        kept.insert(at, (actor, last + 1, stamp, expiry_ms, flags, role, tombstone, value))
         vector = vector.copy()
         vector[vector.index(dot)] = actor, last + 1
         body = b"\x02" + records.pack((vector, (), kept, state.world, state.partial))

@@ -4,7 +4,6 @@ anything is sent."""
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from contextlib import suppress
 from itertools import groupby
 
 from ringwise.core.data.keys import BUCKET_BYTES
@@ -74,10 +73,12 @@ class Journal:
 
     def commit(self) -> None:
         """One append. If it fails, the store says so, and the operations that rely on it are refused."""
-        chunks = [
-            each if isinstance(each, bytes) else encode_rows(each) for each in (self.first, *self.entries) if each
-        ]
-        self.first.clear()
+        chunks = [each if isinstance(each, bytes) else encode_rows(each) for each in self.entries]
+        if self.first:
+            chunks.insert(0, encode_rows(self.first))
+            self.first.clear()
         self.entries.clear()
-        with suppress(LogFailed):
+        try:
             self._store.append(chunks)
+        except LogFailed:
+            return
