@@ -135,6 +135,9 @@ class PlanView(View, Sink):
     def found(self, index: int, record: bytes) -> None:
         self.resume(record)
 
+    def fallback_counted(self, index: int) -> None:
+        self._sloppy = True
+
     def failed(self, index: int, error: Failure) -> None:
         self.resume(None, error)
 
@@ -196,11 +199,11 @@ class PlanView(View, Sink):
         if not self.call.command.only_reads:
             self.hold_keys()
         self.records = records = dict.fromkeys(keys, b"")
-        if keys := [key for key in records if can_be(self, key)]:
-            about = None if names is None else lambda: names
-            gather = yield from self._all(
-                [partial(self.node.get, key, self.call.level, about=about) for key in keys], kind
-            )
+        get, level, about = self.node.get, self.call.level, None if names is None else lambda: names
+        if len(records) == 1 and kind is Gather and can_be(self, keys[0]):  # as most reads are: this is their sink
+            records[keys[0]] = yield partial(get, keys[0], level, about=about)
+        elif keys := [key for key in records if can_be(self, key)]:
+            gather = yield from self._all([partial(get, key, level, about=about) for key in keys], kind)
             if gather.failures:
                 raise gather.worst()
             records.update(zip(keys, gather.records, strict=True))
