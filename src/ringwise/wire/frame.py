@@ -50,17 +50,18 @@ class FrameReader(Generic[T]):
             if self._missing > 0:
                 return []
             data, self._parts = b"".join(self._parts), []
-        rest = memoryview(data)
+        view, at, size = memoryview(data), 0, len(data)
         messages: list[T] = []
-        while rest:
-            length, checksum = _unpack_header(rest) if len(rest) >= _HEADER_BYTES else (0, 0)
+        while at < size:
+            start = at + _HEADER_BYTES
+            length, checksum = _unpack_header(data, at) if start <= size else (0, 0)
             if length > self.frame_bytes_max:
                 raise FrameDamaged(f"a frame of {length} bytes; the limit is {self.frame_bytes_max}")
-            end = _HEADER_BYTES + length
-            if end > len(rest):
-                self._parts, self._missing = [bytes(rest)], end - len(rest)
+            end = start + length
+            if end > size:
+                self._parts, self._missing = [data[at:]], end - size
                 break
-            body, rest = rest[_HEADER_BYTES:end], rest[end:]
+            body, at = view[start:end], end
             if xxh32_intdigest(body) != checksum:
                 raise FrameDamaged("the checksum of a frame does not match")
             try:

@@ -32,7 +32,7 @@ from ringwise.core.data.list_rows import ListRows, Row
 from ringwise.core.data.or_map import STREAM, score_in_row
 from ringwise.core.data.or_set import MARK
 from ringwise.core.data.record import (
-    CHECKSUM_BYTES,
+    CHECKSUM,
     DELTA,
     FORM_AT,
     ROW_TYPES,
@@ -49,7 +49,7 @@ from ringwise.core.data.stream_rows import NAME
 _dot_of = attrgetter("actor", "counter")
 COVERED_MAX = 8  # dots that a list holds as fast as a set
 EDITS_MAX = 8  # rows of a stream that are faster to change one by one
-_DELTA_FORM = bytes([DELTA])
+_FORM, _DELTA_FORM = slice(FORM_AT, FORM_AT + 1), bytes([DELTA])
 _NO_ROWS: Mapping[bytes, Row | None] = {}
 # What a delta means for a state: the progress after it, its complete changes, the versions that come, and the dots that go.
 _News: TypeAlias = tuple[Progress, tuple[Dot, ...], list[Sibling], Set[Dot]]
@@ -100,7 +100,7 @@ def after_delta(state: IndexedCollection, delta: Delta, generic: Join, encoded_d
 def after_own_delta(state: IndexedCollection, base: bytes, record: bytes) -> IndexedCollection | None:
     """The state after a row of a chunk (`collection_sync.as_sent`), if that is a delta which was made from this state, and
     leaves nothing that could hide a write (V5). HOT"""
-    if base != state[:CHECKSUM_BYTES] + b"\1" or record[FORM_AT : FORM_AT + 1] != _DELTA_FORM:
+    if base != state[CHECKSUM] + b"\1" or record[_FORM] != _DELTA_FORM:
         return None
     if state.progress.cloud or state.progress.missing:  # the replica asks for what it lacks
         return None
@@ -166,7 +166,7 @@ def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
     if not rows.size or len(others) > OTHERS_MAX:
         return None
     totals = state.totals
-    revision = Revision(state[:CHECKSUM_BYTES], before, changes, encoded_delta, totals.stamp)
+    revision = Revision(state[CHECKSUM], before, changes, encoded_delta, totals.stamp)
     revisions = state.revisions.and_then(revision, totals.size)
     after = following(state, rows, others, totals.after(added, removed), progress, revisions)
     if changed and state.kind is not None:
@@ -206,7 +206,7 @@ def _after_one(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
         rows = rows.set(name, row or None)
     vector = {**before.vector, actor: counter}
     revisions = state.revisions.and_then(
-        Revision(state[:CHECKSUM_BYTES], before, (dot,), encoded_delta, totals.stamp), totals.size
+        Revision(state[CHECKSUM], before, (dot,), encoded_delta, totals.stamp), totals.size
     )
     after = following(state, rows, others, totals.after(delta.siblings, removed), Progress(vector), revisions)
     if index is not None:

@@ -24,7 +24,7 @@ from ringwise.core.data.collection_excerpts import excerpt, is_excerpt
 from ringwise.core.data.deltas import Revision
 from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed
 from ringwise.core.data.large_string import LargeString
-from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, STUB, UNKNOWN, Dot, Record, Sibling
+from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, FORM_AT, STUB, UNKNOWN, Dot, Record, Sibling
 
 SENT_WHOLE_MAX = 32 * 1024  # bytes: to encode or merge a larger state would stop the event loop for milliseconds
 
@@ -75,7 +75,7 @@ def _digest(versions: Iterable[Sibling]) -> bytes:
 
 def answer(record: bytes, question: bytes) -> bytes | None:
     """What an owner with this record answers to a question; None if the reader lacks nothing."""
-    if record[:CHECKSUM_BYTES] == question[:CHECKSUM_BYTES]:
+    if record[CHECKSUM] == question[CHECKSUM]:
         return None
     if not isinstance(record, IndexedCollection):
         if deltas.is_delta(record):

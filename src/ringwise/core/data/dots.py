@@ -331,7 +331,7 @@ class DotSource:
         if type(record) is IndexedCollection and not record.progress.cloud:
             return self._last_dot(record.progress.vector.items())[0]
         state = (record and record[FORM_AT] >= ROWS and as_indexed(record)) or records.unpack(record)
-        if isinstance(state, Record) and not state.cloud:
+        if type(state) is Record and not state.cloud:
             return self._last_dot(state.vector)[0]
         return self._last_dot(DotSet(state).last_counters(self.prefix).items())[0]
 

@@ -61,7 +61,7 @@ def increment(draft: Draft, amount: bytes, is_decimal: bool = False) -> Number:
     added, pending = decimal_of(amount) if is_decimal else int(amount), draft.sum
     if type(pending) is _Sum and type(pending.number) is int:
         pending.number, pending.amount = checked_sum(pending, added), add(pending.amount, added)
-    elif (pending := _begun_at_zero(draft.record, draft.wall_ms, added)) is not None:
+    elif (pending := _begun_at_zero(draft.whole(), draft.wall_ms, added)) is not None:
         pending.number = checked_sum(pending, added)
     else:
         siblings, value = _number(draft)

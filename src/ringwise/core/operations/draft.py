@@ -49,12 +49,16 @@ class Draft(Struct, eq=False):
     is_unbounded: bool = False  # a script or transaction has run on it, so the size of the change has to be checked
     sum: Sum | None = None  # that is not in the record yet
 
-    @property
-    def record(self) -> bytes:
+    def whole(self) -> bytes:
+        """`record`, for hot code: Python enters a method much faster than a property."""
         if self.sum is not None:
             pending, self.sum = self.sum, None
             pending.write(self)
         return self._record
+
+    @property
+    def record(self) -> bytes:
+        return self.whole()
 
     @record.setter
     def record(self, record: bytes) -> None:
@@ -85,7 +89,7 @@ class Draft(Struct, eq=False):
         return versions.visible_version(self.record, self.wall_ms)
 
     def exists(self) -> bool:
-        if (record := self.record) and record[FORM_AT] == PLAIN:
+        if (record := self.whole()) and record[FORM_AT] == PLAIN:
             return True
         return versions.visible_version(records.head_of(record), self.wall_ms) is not None
 
@@ -103,7 +107,7 @@ class Draft(Struct, eq=False):
     def delete(self, stamp: int) -> None:
         """The tombstone of a DEL that has found the key. `stamp` 0: that of the clock. HOT"""
         stamp = stamp or self.clock.issue()
-        self._record = self.dots.replace_one(self.record, "", DELETES_EARLIER, None, stamp, 0, 0, True)
+        self._record = self.dots.replace_one(self.whole(), "", DELETES_EARLIER, None, stamp, 0, 0, True)
 
     def write_each(
         self,
@@ -114,7 +118,7 @@ class Draft(Struct, eq=False):
         origin: int = 0,
     ) -> None:
         """New versions (content type, value) in the place of some, or of all. Raises CollectionTooLarge."""
-        record = self.dots.replace(self.record, new, replaced, self.stamp or self.clock.issue(), origin)
+        record = self.dots.replace(self.whole(), new, replaced, self.stamp or self.clock.issue(), origin)
         if bytes_max and (size := records.size_of(record)) > bytes_max:
             raise CollectionTooLarge(size, bytes_max, noun)
         self._record = record
@@ -140,7 +144,7 @@ class Draft(Struct, eq=False):
 
     def expire(self, expiry_ms: int) -> None:
         """A new expiry in the place of the others (V7). 0: never."""
-        record = self.record
+        record = self.whole()
         if replaced := versions.registers(record):
             ahead = [each for each in replaced if not has_expired(each.expiry_ms, self.wall_ms)]
             if len(ahead) < len(replaced) and (shown := self.visible()) is not None and not versions.is_plain(shown):

@@ -15,7 +15,7 @@ PLAIN = 16  # a condition of GETEX: the value must be plain
 
 def expire(draft: Draft, expiry_ms: int, conditions: int = 0) -> tuple[bool, bytes | None]:
     """0: never. An expiry in the past deletes the key. Returns whether it was set, and for PLAIN the value."""
-    record = draft.record
+    record = draft.whole()
     if record and has_no_expiry(record) and not conditions and expiry_ms > draft.now_ms:  # the usual case
         draft.expire(expiry_ms)
         return True, None

@@ -44,7 +44,7 @@ def _fields(kind: Kind, draft: Draft, names: Sequence[bytes] = ()) -> Fields:
     pending = draft.sum
     if type(pending) is RowWrites and names and pending.goes_on(kind.entry, names):
         return pending.members  # type: ignore[return-value]  # by its role
-    record = draft.record
+    record = draft.whole()
     if type(record) is IndexedCollection:
         if record.kind is kind and (fields := Fields.of_rows(record, draft.wall_ms)) is not None:
             return fields

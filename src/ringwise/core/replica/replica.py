@@ -22,7 +22,7 @@ from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.data import collection_excerpts, collection_sync, deltas, patches, versions
 from ringwise.core.data import indexed_collection as rows
 from ringwise.core.data.keys import BUCKET_BYTES, is_memory_row, is_whole_slot
-from ringwise.core.data.record import UNKNOWN, size_of
+from ringwise.core.data.record import CHECKSUM, UNKNOWN, size_of
 from ringwise.core.data.register import NO_BALLOT, decode, is_register
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.peers import messages
@@ -302,7 +302,7 @@ class Replica(NodeProtocol):
             for position, (record, digest) in enumerate(zip(records, message.digests, strict=False)):
                 if record is None:
                     cold.append(position)
-                elif record[:8] != digest and (difference := versions.reply_for(record, digest)) is not None:
+                elif record[CHECKSUM] != digest and (difference := versions.reply_for(record, digest)) is not None:
                     differing.append((position, difference))
                     size += size_of(difference)
         changed = self._topology.changed

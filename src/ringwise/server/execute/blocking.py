@@ -12,7 +12,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from math import inf
-from typing import NamedTuple
+
+from msgspec import Struct
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.coordinator.updates.waiters import QUIET_MS
@@ -35,7 +36,7 @@ _NOTHING = {NULL[2], NULL[3], NULL_ARRAY[2]}
 _PASSING = {Busy.code, QuorumNotReached.code, UnknownOutcome.code}
 
 
-class Wait(NamedTuple):
+class Wait(Struct):
     """What a command waits for."""
 
     keys: Sequence[bytes]

@@ -258,16 +258,16 @@ class Updates(NodeProtocol):
     def _run_steps(self, hold: Hold, draft: Draft) -> bytes | None:
         """Returns the record after them; None if the key was not enough. A mistake in one must not cost the others. HOT"""
         for each in hold.running:
-            before = b"" if each.step.name == COMMANDS else draft.record
+            before = b"" if each.step.name == COMMANDS else draft.whole()
             try:
-                each.outcome = each.step.run(draft) or (before, draft.record)
+                each.outcome = each.step.run(draft) or (before, draft.whole())
             except Failure as failure:
                 each.outcome = failure
             except MISTAKES as mistake:
                 each.outcome = failure_of(mistake, self._conditions)
             except (NeedsMore, Later):
                 return None
-        return draft.record
+        return draft.whole()
 
     def fence(self, hold: Hold) -> None:
         """Its writes have ended. It ends, too, when it is known whether another update of the key has run beside it."""
@@ -296,7 +296,7 @@ class Updates(NodeProtocol):
             elif isinstance(outcome, bytes):
                 each.sink.replied(each.index, outcome)
             elif isinstance(outcome, tuple):
-                each.sink.updated(each.index, *outcome)
+                each.sink.updated(each.index, outcome[0], outcome[1])
             else:
                 each.sink.failed(each.index, outcome)
         if keeps:

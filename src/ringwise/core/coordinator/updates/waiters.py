@@ -17,7 +17,9 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple, Protocol, TypeAlias
+from typing import Protocol, TypeAlias
+
+from msgspec import Struct
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.coordinator.updates.awaited_keys import STIRRED, TELL_MS, AwaitedKeys, digest_of, send_lines
@@ -60,7 +62,7 @@ class _Line:
         return Line(*self.wanted, next(iter(self.waiters.values()), 0), len(self.waiters))
 
 
-class _Place(NamedTuple):
+class _Place(Struct):
     ticket: int
     lines: list[_Line]
     since_ms: float
@@ -114,11 +116,10 @@ class Waiters(NodeProtocol):
                 self.untold[line] = None
 
     def remove(self, waiter: Waiter) -> None:
-        _, lines, since_ms = self._places.pop(waiter)
-        now_ms = self._now.now_ms
-        for line in lines:
+        place, now_ms = self._places.pop(waiter), self._now.now_ms
+        for line in place.lines:
             del line.waiters[waiter]
-            if not line.is_quiet and line.woken_ms < since_ms <= now_ms - QUIET_MS and line not in self.untold:
+            if not line.is_quiet and line.woken_ms < place.since_ms <= now_ms - QUIET_MS and line not in self.untold:
                 line.is_quiet = self._is_watched(line)
             if not line.is_quiet:
                 self.untold[line] = None
