@@ -12,7 +12,8 @@ from tests.server.racing import Grouped, says
 from ringwise.core import slices
 from ringwise.core.coordinator.updates import group_hold
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
-from ringwise.core.operations import lists, long_change, maps, sets
+from ringwise.core.data import record
+from ringwise.core.operations import copy, lists, long_change, maps, sets
 from ringwise.core.replica import large_writes
 from ringwise.server.execute.threaded_slices import ThreadedSlices
 
@@ -317,3 +318,25 @@ def test_a_set_between_the_slices_of_a_wide_step_is_not_lost(monkeypatch):
     cluster.until(lambda: seen)
     assert cluster.ask("SET {k}0 new", holder) == "OK"
     assert cluster.finish([step])[-1].reply[0] == 4 and cluster.ask("GET {k}0") == "newx"
+
+
+@pytest.mark.parametrize(("target", "is_one_step"), [("{k}copy", True), ("other", False)])
+def test_a_large_collection_is_copied_and_encoded_in_slices(target, is_one_step, monkeypatch):
+    monkeypatch.setattr(copy, "COPIED_AT_ONCE", 100)
+    monkeypatch.setattr(group_hold, "LARGE_BYTES", 10_000)
+    cluster, paused = Sliced(count=3), Counter()
+    assert cluster.ask("ZADD k " + " ".join(f"{number} m{number}" for number in range(400))) == 400
+
+    def counting(module):
+        def paced(items, _at_once=0):
+            for item in slices.paced(items, 100):
+                paused[module] += slices._pause.get() is not None
+                yield item
+
+        return paced
+
+    for module in (copy, record):
+        monkeypatch.setattr(module, "paced", counting(module))
+    assert cluster.ask(f"COPY k {target} REPLACE") == 1
+    assert paused[copy] >= 400 and (paused[record] >= 400 or not is_one_step)
+    assert cluster.ask(f"ZRANGE {target} 0 -1") == [f"m{number}" for number in range(400)]

@@ -171,9 +171,9 @@ class IndexedCollection(Indexed):
     def has_version(self, version: Sibling) -> bool:
         return version in (self.rows.get(name_of(version), ()) if is_row(version) else self.others)
 
-    def state(self) -> Record:
+    def state(self, may_pause: bool = False) -> Record:
         siblings = [*self.versions()]
-        records.sort_siblings(siblings)
+        records.sort_siblings(siblings, may_pause)
         return self.with_siblings(siblings)
 
     def with_siblings(self, siblings: list[Sibling]) -> Record:
@@ -181,7 +181,7 @@ class IndexedCollection(Indexed):
         vector, cloud, _ = self.progress.lists()
         return Record(vector, cloud, siblings, self.world, self.partial)
 
-    def encoded(self) -> bytes:
+    def encoded(self, may_pause: bool = False) -> bytes:
         """The bytes of the record. The last ones are kept, since each owner and the disk asks for them. They are kept by
         checksum: to keep a state would keep later differences, too (core/data/in_place_map.py)."""
         checksum = self[:CHECKSUM_BYTES]
@@ -189,7 +189,7 @@ class IndexedCollection(Indexed):
         if record is None:
             for old in list(_encoded)[: 1 - ENCODED_MAX]:  # a worker may do the same meanwhile
                 _encoded.pop(old, None)
-            record = records.encode_rows(checksum, self.state(), sorted(self.progress.missing))
+            record = records.encode_rows(checksum, self.state(may_pause), sorted(self.progress.missing), may_pause)
             _encoded[checksum] = record
         return record
 

@@ -92,8 +92,7 @@ def entry_of(name: bytes, payload: Payload, field: Field | None = None) -> bytes
     return pack_field(name, (_ADDED_TO if field is not None and field.was_added_to else _PLAIN) + payload)
 
 
-def score_bytes(score: float) -> bytes:
-    return _double.pack(score)
+score_bytes: Callable[[float], bytes] = _double.pack
 
 
 def score_from(payload: Payload) -> float:

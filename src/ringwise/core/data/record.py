@@ -38,6 +38,7 @@ from xxhash import xxh3_64_digest, xxh3_64_intdigest
 
 from ringwise.core.data.pages import hash_of
 from ringwise.core.errors import RecordDamaged
+from ringwise.core.slices import paced
 from ringwise.wire.frame import MALFORMED
 
 CHECKSUM_BYTES = 8
@@ -237,13 +238,13 @@ def dots_in(siblings: Iterable[Sibling]) -> set[Dot]:
 order: Callable[[Sibling], tuple[bytes, int, int, int, int, str, bool, bytes]] = attrgetter(*Sibling.__struct_fields__)
 
 
-def sort_siblings(siblings: list[Sibling]) -> None:
+def sort_siblings(siblings: list[Sibling], may_pause: bool = False) -> None:
     """Sorts very many siblings, in pieces (`PIECE`)."""
     parts: dict[tuple[bytes, int], list[Sibling]] = {}
-    for each in siblings:
+    for each in paced(siblings) if may_pause else siblings:
         parts.setdefault((each.actor, each.counter // PIECE), []).append(each)
     siblings.clear()
-    for part in sorted(parts):
+    for part in paced(sorted(parts), 2) if may_pause else sorted(parts):
         siblings += sorted(parts[part], key=order)
 
 
@@ -256,7 +257,7 @@ def head_hash(vector: list[Dot], cloud: list[Dot], world: int, partial: int) -> 
     return xxh3_64_intdigest(pack((vector, cloud, world, partial)))
 
 
-def encode_rows(checksum: bytes, state: Record, missing: Sequence[Dot] = ()) -> bytes:
+def encode_rows(checksum: bytes, state: Record, missing: Sequence[Dot] = (), may_pause: bool = False) -> bytes:
     """The bytes of a rows record with this checksum, which does not include `missing`: two owners with the same versions may lack
     different changes."""
     siblings = state.siblings
@@ -265,7 +266,8 @@ def encode_rows(checksum: bytes, state: Record, missing: Sequence[Dot] = ()) -> 
         body = pack((*fields, missing) if missing else fields)
     else:
         head = (WITH_MISSING if missing else b"\x95") + pack(state.vector) + pack(state.cloud)
-        pieces = [siblings[at : at + PIECE] for at in range(0, len(siblings), PIECE)]
+        starts = range(0, len(siblings), PIECE)
+        pieces = (siblings[at : at + PIECE] for at in (paced(starts, 2) if may_pause else starts))
         versions = [pack(piece)[len(_array_head(len(piece))) :] for piece in pieces]
         tail = pack(state.world) + pack(state.partial) + (pack(missing) if missing else b"")
         body = b"".join((head, _array_head(len(siblings)), *versions, tail))

@@ -9,6 +9,8 @@ later version of the source stays.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
+
 import msgspec
 
 from ringwise.core.data import or_map as maps
@@ -22,6 +24,7 @@ from ringwise.core.data.or_list import elements
 from ringwise.core.data.or_map import HASH, LIST, SORTED, STREAM
 from ringwise.core.data.or_stream import stream_in
 from ringwise.core.data.record import Sibling
+from ringwise.core.data.sorted_index import T, sorted_in_runs
 from ringwise.core.data.versions import Write, unseen
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.lists import list_store
@@ -29,24 +32,30 @@ from ringwise.core.operations.maps import store_all
 from ringwise.core.operations.sets import set_store
 from ringwise.core.operations.streams import copied_rows, stream_store
 from ringwise.core.operations.strings import delete
+from ringwise.core.slices import paced
 
+COPIED_AT_ONCE = 5_000  # members: a few milliseconds
 _INCREMENTS = CONTRIBUTION, HASH.contribution, SORTED.contribution
 
 
 def copied_values(record: bytes, version: Sibling, wall_ms: int) -> list[bytes]:
-    """The `values` of `place` for a record that shows this version."""
+    """The `values` of `place` for a record that shows this version. It pauses if they are many (B6)."""
     if version.content_type == sets.MEMBER:
-        return sorted(versions.members(record, wall_ms) or ())
+        return [name for (name,) in _in_order(zip(versions.members(record, wall_ms) or ()))]
     if version.content_type == HASH.entry:
-        return [part for pair in sorted((versions.fields(record, wall_ms) or {}).items()) for part in pair]
+        return [part for pair in _in_order((versions.fields(record, wall_ms) or {}).items()) for part in pair]
     if version.content_type == LIST.entry:
         return list(elements(record, wall_ms) or ())
     if version.content_type == STREAM.entry:
         return copied_rows(stream) if (stream := stream_in(record, wall_ms)) else []
     if version.content_type == SORTED.entry:
-        scores = sorted((versions.scores(record, wall_ms) or {}).items())
+        scores = _in_order((versions.scores(record, wall_ms) or {}).items())
         return [part for name, score in scores for part in (name, maps.score_bytes(score))]
     return [versions.hyperloglog_value(record, wall_ms) or b"" if version.content_type == ESTIMATE else version.value]
+
+
+def _in_order(items: Iterable[T]) -> Iterator[T]:
+    return paced(sorted_in_runs(paced(items, COPIED_AT_ONCE)), COPIED_AT_ONCE)
 
 
 def place(

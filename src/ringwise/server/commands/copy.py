@@ -7,6 +7,7 @@ of one source exclude each other, so only one of them finds it.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated
 
 from ringwise.core.data import versions
@@ -15,6 +16,7 @@ from ringwise.server.commands.buckets import numbered_bucket
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.function import always
 from ringwise.server.execute.parser import Key, Options
+from ringwise.server.execute.plan import at_length
 from ringwise.server.execute.shapes import plan
 from ringwise.server.execute.view import DONE, Plan, View
 from ringwise.server.node_interface import Node
@@ -77,7 +79,8 @@ def _place(view: View, record: bytes, target: bytes, bucket: Node | None, replac
     """Returns whether the target has got what the record shows."""
     if (version := versions.visible_version(record, view.wall_ms)) is None:
         return False
-    limit, values = view.node.config.collection_bytes_max, copied_values(record, version, view.wall_ms)
+    values = yield from at_length(view, partial(copied_values, record, version, view.wall_ms))
+    limit = view.node.config.collection_bytes_max
     head = replaces, limit, version.expiry_ms, version.flags, version.content_type.encode()
     before, after = yield from view.send(target, place, *head, *values, to=bucket, agreed=not replaces)
     return replaces or before != after

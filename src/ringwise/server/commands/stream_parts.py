@@ -28,9 +28,9 @@ from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import integer_of
 from ringwise.server.execute.function import Function
 from ringwise.server.execute.parser import Convert
-from ringwise.server.execute.plan import PlanView
+from ringwise.server.execute.plan import at_length
 from ringwise.server.execute.shapes import read
-from ringwise.server.execute.view import Plan, View
+from ringwise.server.execute.view import View
 from ringwise.wire.replies import NULL_ARRAY, Encoded, Value, encode
 
 BAD_ID = "ERR Invalid stream ID specified as stream command argument"
@@ -149,11 +149,6 @@ def array_of(view: View, values: Iterable[Value]) -> Encoded:
 
 def entries_reply(view: View, values: Iterable[bytes]) -> Encoded:
     return array_of(view, map(partial(entry_reply, view), values))
-
-
-def at_length(view: View, work: Callable[[], Value]) -> Plan[Value]:
-    """For work on what was read, which may pause (B6). In a step, all of that goes into slices."""
-    return (yield from view.at_length(work, holds_back=False)) if isinstance(view, PlanView) else work()
 
 
 def long_read(body: Callable[..., Value]) -> Function:

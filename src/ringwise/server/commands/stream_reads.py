@@ -17,7 +17,6 @@ from ringwise.core.operations.stream_groups import NEW, group_read
 from ringwise.core.slices import pause
 from ringwise.server.commands.stream_parts import (
     Count,
-    at_length,
     check_upgraded,
     entries_reply,
     id_in,
@@ -28,6 +27,7 @@ from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import check_key, check_value, integer_of
 from ringwise.server.execute.blocking import Wait
 from ringwise.server.execute.parser import Options, Rest
+from ringwise.server.execute.plan import at_length
 from ringwise.server.execute.shapes import PlanFunction
 from ringwise.server.execute.view import Plan, View
 from ringwise.wire.replies import NULL_ARRAY, Encoded, Value, bulk

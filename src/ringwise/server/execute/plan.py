@@ -291,3 +291,8 @@ class PlanView(View, Sink):
 
 def _step_of(operation: Callable[..., object], given: Sequence[bytes | int]) -> Step:
     return Step(name_of(operation), [int(each) if type(each) is bool else each for each in given])
+
+
+def at_length(view: View, work: Callable[[], T]) -> Plan[T]:
+    """For work on what was read, which may pause (B6). In a step, all of that goes into slices."""
+    return (yield from view.at_length(work, holds_back=False)) if isinstance(view, PlanView) else work()

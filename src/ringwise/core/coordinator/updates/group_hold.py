@@ -21,6 +21,7 @@ from ringwise.core.coordinator.updates.agreement import Agreement, Promise, merg
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.hold import HELD, SECOND_READ, WRITING, HeldKey, Hold, Holds, Waiting
 from ringwise.core.data import collection_sync, versions
+from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.large_string import LargeString
 from ringwise.core.data.record import CHECKSUM_BYTES, UNKNOWN, head_of, size_of
@@ -31,6 +32,7 @@ from ringwise.core.operations.group import Drafts, NeedsMore, Outcome, WideStep
 from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
 from ringwise.core.peers.chunks import encode_rows
 from ringwise.core.peers.messages import NodeId
+from ringwise.core.replica.large_writes import LARGE_BYTES
 from ringwise.core.replica.reservations import IN_GROUP
 from ringwise.core.replica.shared_state import SharedState
 from ringwise.core.sink import NullSink
@@ -179,9 +181,17 @@ class GroupHold(Drafts):
                 self._hold.failure = Busy(TOO_OFTEN)
                 self._end()
             else:
-                self._shared.long_steps.run(self._hold.slot, self._run_steps, self._end_long_run)
+                self._shared.long_steps.run(self._hold.slot, self._run_long, self._end_long_run)
         else:
             self._go_on()
+
+    def _run_long(self) -> None:
+        """A collection that travels as a whole keeps its bytes for the write, which could not pause while it makes them."""
+        self._run_steps()
+        for key, draft in paced_if_many(self._drafts.items()):
+            before, after = self._keys[key].record, draft.record
+            if isinstance(after, IndexedCollection) and size_of_change(before, after) == size_of(after) >= LARGE_BYTES:
+                after.encoded(may_pause=True)
 
     def _end_long_run(self) -> None:
         self._decide(self._note_expiries)
