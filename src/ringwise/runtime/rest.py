@@ -43,4 +43,5 @@ class Rest:
             or node.repair.running
             or node.tombstones.running
             or node.events.letters
+            or not node.store.settle(0)  # it has rows to count
         )
