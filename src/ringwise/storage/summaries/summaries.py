@@ -43,7 +43,7 @@ from ringwise.storage.summaries.expired import MARK_BYTES, ExpiredKeys
 
 UNSETTLED_MAX = 16_384  # two MiB, and a tenth of a second of work, in slices, before a flush
 SETTLED_PER_S = 3_000  # a few percent of a core, for usual records
-WAIT_S = 1.0  # while writes come, a row stays unsettled for about so long
+WAIT_S = 5.0  # while writes come, a row stays unsettled for about so long: less than a tombstone is kept
 IDLE_MS = 100  # without a write; then rows are settled at once. Others than `keep_up` empty the journal, too
 ASIDE_MAX = 1_024  # rows: a few milliseconds to fold
 SETTLE_RUN = 128  # rows: about a millisecond
