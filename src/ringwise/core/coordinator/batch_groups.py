@@ -21,6 +21,8 @@ INTERNAL, HEALTHY, NOT_BLIND = 1 << 21, 1 << 20, 1 << 19
 class BatchGroups(dict[int, int]):
     """By the number of a set of owners: its part of the code of a batch. Entries are made when they are asked for."""
 
+    __slots__ = ("_doubtful", "_epoch", "_numbers", "_peers", "_topology")
+
     def __init__(self, topology: Topology, peers: Peers) -> None:
         self._topology, self._peers = topology, peers
         self._epoch = topology.epoch

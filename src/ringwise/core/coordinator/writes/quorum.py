@@ -75,7 +75,7 @@ class WriteQuorum(NodeProtocol):
                 self._journal.log_staged(encode_rows(changed))
             batch.chunk = encode_offers([(slot, rkey, b"", record) for slot, rkey, _, record, _, _ in batch.rows])
         else:
-            batch.chunk = encode_chunk(batch.slots, batch.rkeys, *batch.sent)
+            batch.chunk = encode_chunk(batch.slots, batch.rkeys, batch.sent[0], batch.sent[1])
         self._sent[batch.id] = batch
         if batch.local:
             batch.state = AWAITS_LOG
