@@ -49,7 +49,17 @@ def test_a_node_that_waits_for_silent_peers_does_not_rest():
     assert rests and not any(rests)
 
 
-@pytest.mark.parametrize("cause", ["input", "thread"])
+def test_a_node_that_has_been_slow_or_has_sliced_work_does_not_rest():
+    cluster, node, rest = rested()
+    node.now.tick(2000)
+    assert not rest.after_tick()
+    cluster, node, rest = rested()
+    node.slices.run(lambda: None, lambda: None)
+    assert not rest.after_input()
+    cluster.until(rest.after_tick)
+
+
+@pytest.mark.parametrize("cause", ["input", "thread", "long turn"])
 def test_the_ticks_of_a_resting_node_come_again_when_it_has_work(cause, monkeypatch):
     monkeypatch.setattr(turns, "WORK_MS", inf)
 
@@ -69,7 +79,10 @@ def test_the_ticks_of_a_resting_node_come_again_when_it_has_work(cause, monkeypa
         else:
             rest.after_input = lambda: 0.0
             turn.enter()
+        if cause == "long turn":
+            monkeypatch.setattr(turns, "elapsed_ms", lambda: elapsed_ms() + 500)
         await until(lambda: len(ticks) > 1)
+        assert cause != "long turn" or ticks[1] > 400, "B3: the node has to learn that it was slow"
         turn.stop()
         assert not failures
 

@@ -101,6 +101,11 @@ class Slices:
         """Runs work in the coming ticks, perhaps more than once. Calls `then` in the turn in which it has ended."""
         self._new.append(self._job(work, then))
 
+    @property
+    def has_work(self) -> bool:
+        """Whether it needs the next tick, for a slice or for new time."""
+        return bool(self._new or self._under_way or self._waiting or self._left_ms < SLICE_MS / 2)
+
     def tick(self) -> None:
         """New work comes first, because it may be short, and only have found the time used up."""
         while self._waiting and len(self._under_way) < UNDER_WAY_MAX:

@@ -9,6 +9,7 @@ from ringwise.core.node import Node
 
 REST_MS = 100.0  # between two ticks
 AWAKE_MS = 200.0  # after a request to a peer, a write, or a change of the members
+SLOW_FROM = 1.2  # a slow node needs its ticks to see that it runs on time again (B3)
 
 
 class Rest:
@@ -28,7 +29,7 @@ class Rest:
         """The same for a node that rests already."""
         node, peers = self._node, self._node.peers
         seen = peers.last_id, node.store.position, node.topology.epoch, len(peers.links), peers.dead
-        if seen != self._seen or node.reservations.names or node.long_steps.busy_ms:
+        if seen != self._seen or node.reservations.names or node.long_steps.busy_ms or node.slices.has_work:
             self._seen, self._awake_until_ms = seen, node.now.now_ms + AWAKE_MS
         return 0.0 if node.now.now_ms < self._awake_until_ms else node.due_ms
 
@@ -43,5 +44,6 @@ class Rest:
             or node.repair.running
             or node.tombstones.running
             or node.events.letters
+            or node.now.slowness > SLOW_FROM
             or not node.store.settle(0)  # it has rows to count
         )

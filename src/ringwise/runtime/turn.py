@@ -135,7 +135,16 @@ class Turn:
         """`enter` for the result of a thread. The next tick may have more work for it."""
         self.enter()
         if self._resting:
+            self._wake(0.0)
+
+    def _wake(self, rest_until_ms: float) -> None:
+        """If the tick is overdue, or would be without the rest, it has to tell the node how slow it is (B3)."""
+        due_ms = min(self._tick_due_ms, self.began_ms + TICK_S * 1000)
+        if due_ms > elapsed_ms():
+            self.start(rest_until_ms)
+        else:
             self.start()
+            self._tick_due_ms = due_ms
 
     def stop(self) -> None:
         """Stops the timers. An open turn still ends."""
@@ -155,7 +164,7 @@ class Turn:
             self._node.end_turn()
             self._after_turn()
             if self._resting and (until_ms := self._resting.after_input()) + 1 < self._tick_due_ms:
-                self.start(until_ms)
+                self._wake(until_ms)
         except BaseException as error:
             self._fail(error)
         ended_ms = elapsed_ms()
