@@ -144,7 +144,8 @@ def test_commands_on_one_linearizable_key_that_are_no_step_are_not_divided_again
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_lock_is_released_after_the_writes_before_it(seed):
+@pytest.mark.parametrize("first", ["", "GET {k}lock; "])
+def test_a_lock_is_released_after_the_writes_before_it(seed, first):
     cluster = Racing(5, seed)
     cluster.client()("SET {k}lock mine NX")
     cluster.run()
@@ -154,7 +155,7 @@ def test_a_lock_is_released_after_the_writes_before_it(seed):
         return sum(bool(value_of(decode(record).state, 0)) for record in records)
 
     assert owners_with(b"{k}lock") == 3
-    cluster.start([says("MULTI; SET {k}a 1; SET {k}b 1; DEL {k}lock; EXEC")])
+    cluster.start([says("MULTI; " + first + "SET {k}a 1; SET {k}b 1; DEL {k}lock; EXEC")])
     cluster.until(lambda: owners_with(b"{k}lock") < 3)
     assert owners_with(b"{k}b") >= 2
 

@@ -43,7 +43,7 @@ class _Stage(NamedTuple):
     """The commands up to one that concerns all keys, or changes the meaning of later ones. All numbers are positions."""
 
     end: int
-    groups: Mapping[int, list[int]] = {}  # of each command that shares a step: all commands of that step
+    groups: Mapping[int, list[int]] = {}  # of commands that share a step: at one of them all, and at the others none
     waiting: frozenset[int] = frozenset()  # they begin when all that began before has ended
 
 
@@ -68,12 +68,12 @@ def _stage_from(call: Call, commands: Sequence[Request], start: int, linearizabl
             if is_function and (len(names) == 1 or (bucket.grouped and not names)):
                 members = open_.setdefault(name := names.pop() if names else b"", [])
                 members.append(at)
-                if len(members) == 2:
-                    if name in spanned or start:
-                        waiting.add(members[0])
-                    groups[members[0]] = members
-                if len(members) > 1:
-                    groups[at] = members
+                if len(members) > 1 and type(name) is tuple:  # its last command may release a lock
+                    groups[members[-2]], groups[at] = [], members
+                    waiting.add(at)
+                elif len(members) > 1:
+                    groups[members[0]], groups[at] = members, []
+                    waiting.update(members[:1] if name in spanned or start else ())
             elif names:
                 spanned |= names
                 if max([len(open_.pop(name, ())) for name in names]) > 1:
@@ -160,7 +160,7 @@ class Batch(ReplyBatch):
         """Returns False if it has to wait."""
         at, client, table = self._next, self.client, self._call.table
         members = self._stage.groups.get(at)
-        if members is not None and members[0] < at:
+        if members == []:
             self._next += 1
             return True
         if self._under_way >= (1 if at in self._stage.waiting else UNDER_WAY_MAX):
