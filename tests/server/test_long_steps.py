@@ -340,3 +340,18 @@ def test_a_large_collection_is_copied_and_encoded_in_slices(target, is_one_step,
     assert cluster.ask(f"COPY k {target} REPLACE") == 1
     assert paused[copy] >= 400 and (paused[record] >= 400 or not is_one_step)
     assert cluster.ask(f"ZRANGE {target} 0 -1") == [f"m{number}" for number in range(400)]
+
+
+@pytest.mark.parametrize("at", [0, 1])
+@pytest.mark.parametrize("change", [[], ["INCR {k}n"]])
+def test_sets_of_a_key_that_a_wide_step_only_reads_do_not_starve_it(at, change, monkeypatch):
+    for module in (slices, group_hold):
+        monkeypatch.setattr(module, "PACED_AT_ONCE", 5)
+    cluster, keys = Sliced("tagged", 3), " ".join(f"{{k}}{number}" for number in range(20))
+    cluster.ask("SET {k}0 0")
+    step, sets = cluster.client(cluster.nodes[0]).start(says(transaction(f"MGET {keys}", *change))), count(1)
+    while step in cluster.busy:
+        cluster.ask(f"SET {{k}}0 {next(sets)}", cluster.nodes[at])
+        cluster.advance()
+    (first, *others), *counts = step.history[-1].reply
+    assert int(first) < next(sets) and others == [None] * 19 and counts == [1] * len(change)

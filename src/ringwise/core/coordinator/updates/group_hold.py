@@ -288,7 +288,7 @@ class GroupHold(Drafts):
         for key, draft in paced_if_many(self._drafts.items()):
             used.append(held := self._keys[key])
             record = find(held.slot, held.rkey)
-            is_same = is_same and (record is held.local or _is_same(record, held.local or b""))
+            is_same = is_same and (record is held.local or self._still_counts(held, record))
             writes = writes or draft.record is not held.record or draft.evicted_stamp is not None
             if record is None or not held.is_sure:
                 unsure.append(held)
@@ -309,6 +309,15 @@ class GroupHold(Drafts):
         if not is_read:
             return partial(self._read, unsure)
         return partial(self._share, lone) if lone else partial(self._write, used, writes)
+
+    def _still_counts(self, held: _Key, record: bytes | None) -> bool:
+        """Whether the run stands, although this node has this record now. A SET that it has not seen is later (R11). So a step
+        on very many keys, which would never find all of them unchanged, begins again only for those that it changes."""
+        draft = self._drafts[held.key]
+        is_only_read = draft.record is held.record and draft.evicted_stamp is None
+        if is_only_read and len(self._drafts) > PACED_AT_ONCE and record is not None and held.local is not None:
+            return True
+        return _is_same(record, held.local or b"")
 
     def _share(self, lone: list[_Key]) -> None:
         self._open = 1 + len(lone)
@@ -429,7 +438,9 @@ class GroupHold(Drafts):
 
     def found(self, held: _Key, record: bytes, is_second: bool) -> None:
         held.is_read, held.is_alike = True, False
-        if record and not _is_same(self._shared.store.find(held.slot, held.rkey) or b"", record):
+        local = self._shared.store.find(held.slot, held.rkey)
+        self._is_outdated |= not _is_same(local, held.local or b"")  # the run has not used what was read
+        if record and not _is_same(local or b"", record):
             held.others, self._is_outdated = record, True
             self._held.holding.add(self)
         self._is_outdated |= is_second or held.has_votes
@@ -479,7 +490,7 @@ class GroupHold(Drafts):
         changed = [held for held, _ in afters if find(held.slot, held.rkey) is not held.local]
         if self._held.is_stale(self._hold):
             self._begin_again()
-        elif all(_is_same(find(held.slot, held.rkey), held.local or b"") for held in changed):
+        elif all(self._still_counts(held, find(held.slot, held.rkey)) for held in changed):
             self._propose(afters, changes, proposed, is_alike)
         else:
             self.run()
