@@ -30,7 +30,7 @@ from ringwise.core.errors import Busy, Failure, Flushed, Refused, UnknownOutcome
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, NeedsMore, Outcome, WideStep
 from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
-from ringwise.core.peers.chunks import encode_rows
+from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.replica.large_writes import LARGE_BYTES
 from ringwise.core.replica.reservations import IN_GROUP
@@ -205,12 +205,13 @@ class GroupHold(Drafts):
         return self._go_on
 
     def _decide(self, choose: Callable[[], Work]) -> None:
-        """Calls what `choose` returns, in the turn in which that ends. It may pause, and run more than once."""
+        """Calls what `choose` returns. That may pause, and run more than once; then the action gets a tick of its own."""
         try:
             action = choose()
         except Later:
             chosen: list[Work] = []
-            self._shared.long_steps.run(self._hold.slot, lambda: chosen.append(choose()), lambda: chosen.pop()())
+            then = partial(self._in_next_tick, lambda: chosen.pop()())
+            self._shared.long_steps.run(self._hold.slot, lambda: chosen.append(choose()), then)
         else:
             action()
 
@@ -479,19 +480,21 @@ class GroupHold(Drafts):
         for held in paced_if_many(used):
             afters.append((held, after := self._held.with_tombstone(self._drafts[held.key])))
             if after is not held.record and self._agreement is not None and not self._pending:
-                rows.append((held.slot, held.rkey, held.base, after))
+                rows.append((held.slot, held.rkey, *collection_sync.as_sent(held.base, after)))
                 proposed[held.rkey], is_alike = after, is_alike and held.is_alike and held.key != self._hold.key
-        changes, is_few = encode_rows(rows) if rows else self._pending, len(used) <= PACED_AT_ONCE
-        return partial(self._propose if is_few else self._check_again, afters, changes, proposed, is_alike and is_few)
+        changes = encode_chunk(*zip(*rows, strict=True)) if rows else self._pending
+        if len(used) <= PACED_AT_ONCE:
+            return partial(self._propose, afters, changes, proposed, is_alike)
+        return partial(self._check_again, used, partial(self._propose, afters, changes, proposed, False))
 
-    def _check_again(self, afters: Afters, changes: bytes, proposed: dict[bytes, bytes], is_alike: bool) -> None:
+    def _check_again(self, used: list[_Key], propose: Work) -> None:
         """Others have had turns. V2: a plain SET may have issued the same dot as a step, and cannot once that is `proposed`."""
         find = self._shared.store.find
-        changed = [held for held, _ in afters if find(held.slot, held.rkey) is not held.local]
+        changed = [held for held in used if find(held.slot, held.rkey) is not held.local]
         if self._held.is_stale(self._hold):
             self._begin_again()
         elif all(self._still_counts(held, find(held.slot, held.rkey)) for held in changed):
-            self._propose(afters, changes, proposed, is_alike)
+            propose()
         else:
             self.run()
 
