@@ -250,7 +250,7 @@ class Process:
             partition=peers.set_partition if settings.stop_with_stdin and not settings.shares_ports else None,
             save=partial(store.checkpoint, lambda: None),
             report=lambda error, address: log.error("request_failed", error, client=address),
-            warn_of_parts=log.LimitedWarning("transaction_in_parts").log,
+            warn_of_parts=log.LimitedWarning("transactions_in_parts").log,
             warn_of_protocol=log.LimitedWarning("wrong_protocol").log,
             slow_log=SlowLog(elapsed_ms),
             multi=settings.multi,

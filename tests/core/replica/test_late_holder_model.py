@@ -262,6 +262,110 @@ def explore_group(count, holders, fault=""):
     return explore((tuple(holders), tuple(owners)), moves, check)
 
 
+# -- both lanes of a group. Owners 0, 1 and 2 are one data centre, and 3 and 4 another. Steps have an order if they share a lane,
+# or the data centre of their holders. A holder's majority of all owners includes one nearby, as it does while these are up.
+
+WIDE, LOCAL = range(2)
+NEAR = {0, 1, 2}
+
+
+class Lane(NamedTuple):
+    promised: int = 0
+    near: int = 0  # the greatest ballot of a holder in the data centre of the owner
+    accepted: int = 0
+    pending: tuple | None = None
+    settled: int = 0
+
+
+class LanesOwner(NamedTuple):
+    record: frozenset = NOTHING
+    lanes: tuple = (Lane(), Lane())
+
+
+class LanesHolder(NamedTuple):
+    own_lane: int
+    quorums: tuple  # by lane
+    lane: int | None = None  # of its present ballot, if that is not its own
+    ballot: int = 0
+    phase: int = PREPARING
+    asked: int = 0
+    newest: tuple = (0, True, None)
+    is_crossed: bool = False
+    step: tuple | None = None
+    tries: int = 3
+
+    def again(self, lane=None):
+        return LanesHolder(self.own_lane, self.quorums, lane, tries=self.tries - 1)
+
+
+def lanes_moves(fault):
+    def moves(number, me, owners, holders):
+        lane = me.own_lane if me.lane is None else me.lane
+        quorum, held = me.quorums[lane], WIDE if fault == "one lane" else lane
+
+        def with_lane(owner, **fields):
+            return owner._replace(lanes=put(owner.lanes, held, owner.lanes[held]._replace(**fields)))
+
+        def at_all(change):
+            return tuple(change(owner) if at in quorum else owner for at, owner in enumerate(owners))
+
+        if me.phase == ENDED or not me.tries:
+            return
+        if not me.ballot:  # unique, and above all that its node has seen
+            seen = max(each.promised for each in owners[quorum[0]].lanes)
+            me = me._replace(ballot=(seen // len(holders) + 1) * len(holders) + number)
+        if me.phase == STORING:
+            if not me.asked and me.step:
+                yield me._replace(asked=1), at_all(lambda each: each._replace(record=each.record | {me.step}))
+            else:
+                after = me._replace(phase=ENDED) if me.step and me.step[0] == number else me.again()
+                yield after, at_all(lambda each: with_lane(each, settled=max(each.lanes[held].settled, me.ballot)))
+        elif me.asked < len(quorum):
+            owner = owners[at := quorum[me.asked]]
+            (own, other), is_near = (owner.lanes[held], owner.lanes[1 - held]), (at in NEAR) == (quorum[0] in NEAR)
+            if me.ballot < own.promised or (me.phase == PREPARING and is_near and me.ballot < other.near):
+                return
+            fields = {"promised": me.ballot, "near": me.ballot if is_near else own.near}
+            if me.phase == ACCEPTING:
+                fields |= {"accepted": me.ballot, "pending": me.step}
+            else:
+                pending = own.pending if own.accepted > own.settled else None
+                is_crossed = is_near and other.near > other.settled and fault != "the other lane is ignored"
+                newest = max(me.newest, (max(own.accepted, own.settled), pending is None, pending))
+                me = me._replace(newest=newest, is_crossed=me.is_crossed or is_crossed)
+            yield me._replace(asked=me.asked + 1), put(owners, at, with_lane(owner, **fields))
+        elif me.phase == ACCEPTING:
+            yield me._replace(phase=STORING, asked=0), owners
+        elif me.newest[2] or me.lane is not None:  # it finishes a step, or ends the other lane by an empty one
+            step = None if me.lane is not None and fault == "the other lane is dropped" else me.newest[2]
+            yield me._replace(phase=ACCEPTING, asked=0, step=step), owners
+        elif me.is_crossed:
+            yield me.again(1 - lane), owners
+        else:
+            step = step_on(number, NOTHING.union(*(owners[at].record for at in quorum)))
+            yield me._replace(phase=ACCEPTING, asked=0, step=step), owners
+
+    return moves
+
+
+def explore_lanes(count, holders, fault=""):
+    def has_order(one, other):
+        return one.own_lane == other.own_lane or {one.quorums[WIDE][0], other.quorums[WIDE][0]} <= NEAR
+
+    def check(holders, owners):
+        for pair in combinations(NOTHING.union(*(each.record for each in owners)), 2):
+            if has_order(*(holders[number] for number, _ in pair)) and are_concurrent(pair):
+                raise Violation(BOTH_STAY)
+
+    return explore((tuple(holders), (LanesOwner(),) * count), lanes_moves(fault), check)
+
+
+IN_BOTH_LANES = [LanesHolder(WIDE, ((0, 1, 3), (0, 1))), LanesHolder(LOCAL, ((2, 1, 4), (2, 1)))]
+WITH_A_DISTANT_HOLDER = [
+    LanesHolder(WIDE, ((3, 4, 2), ()), tries=1),
+    LanesHolder(LOCAL, ((0, 1, 3), (0, 1)), tries=1),
+    LanesHolder(WIDE, ((1, 0, 2), (1, 0))),
+]
 TWO_OF_THREE, THREE_OF_THREE, TWO_OF_FIVE = [(0, 1), (2, 1)], [(0, 1), (1, 2), (2, 0)], [(0, 1, 2), (4, 3, 2)]
 CUT_SHORT = [GroupHolder((0, 1), phase=ACCEPTING), (1, 2), (2, 0)]
 CUT_SHORT_AND_READ = [GroupHolder((0, 1), phase=ACCEPTING), GroupHolder((1, 2), READER), (2, 0)]
@@ -280,10 +384,15 @@ def test_no_two_steps_rest_on_the_same_state(model, holders):
     assert model(3, holders) > 300
 
 
+def test_nor_in_the_two_lanes_of_a_data_centre():
+    assert explore_lanes(5, IN_BOTH_LANES) > 200
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("model", "count", "quorums"),
     [
+        (explore_lanes, 5, WITH_A_DISTANT_HOLDER),
         (explore_group, 3, THREE_OF_THREE),
         (explore_group, 5, TWO_OF_FIVE),
         (explore_group, 5, CUT_SHORT_OF_FIVE),
@@ -309,6 +418,9 @@ def test_the_same_with_more_holders_or_owners(model, count, quorums):
         (explore_group, "a start ends the doubt", 3, CUT_SHORT_AND_READ, APPEARS),
         (explore_group, "a grant hides an open step", 3, WITH_THE_NAME, BOTH_STAY),
         (explore_group, "a promise beside a grant", 3, WITH_THE_NAME, BOTH_STAY),
+        (explore_lanes, "the other lane is ignored", 5, IN_BOTH_LANES, BOTH_STAY),
+        (explore_lanes, "the other lane is dropped", 5, IN_BOTH_LANES, BOTH_STAY),
+        (explore_lanes, "one lane", 5, WITH_A_DISTANT_HOLDER, BOTH_STAY),
         pytest.param(explore_group, "one prepare", 5, CUT_SHORT_OF_FIVE, APPEARS, marks=pytest.mark.long),
         pytest.param(explore_group, "five forget as three do", 5, TWO_OF_FIVE, BOTH_STAY, marks=pytest.mark.long),
     ],
