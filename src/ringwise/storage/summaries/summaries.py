@@ -1,7 +1,7 @@
 """Keeps the summaries of a store true to its records: the Merkle tree (R5), the counts, and the index of deaths (S9).
 
     put ─▶ journal: slot, row key, record before, record      four appends for a write, four extends for a frame of writes
-    fold ─▶ the tree; the counts of plain values              in every tick, and before anything reads the summaries
+    fold ─▶ the tree; the counts of plain values              every few ticks, and before anything reads the summaries
          └▶ other rows are *unsettled* ─▶ settle ─▶ their counts and deaths
 
 To tell when a counter or a hash ends takes as long as to write it. So such a row waits, and is settled once, however often it
@@ -44,6 +44,7 @@ from ringwise.storage.summaries.expired import MARK_BYTES, ExpiredKeys
 UNSETTLED_MAX = 16_384  # two MiB, and a tenth of a second of work, in slices, before a flush
 SETTLED_PER_S = 3_000  # a few percent of a core, for usual records
 WAIT_S = 5.0  # while writes come, a row stays unsettled for about so long: less than a tombstone is kept
+GATHER_S = 0.04  # a few changes wait so long for more: to begin costs as much as dozens of them
 IDLE_MS = 100  # without a write; then rows are settled at once. Others than `keep_up` empty the journal, too
 ASIDE_MAX = 1_024  # rows: a few milliseconds to fold
 SETTLE_RUN = 128  # rows: about a millisecond
@@ -175,9 +176,9 @@ class Summaries:
         now_ms = self._clock_ms()
         passed_s = (now_ms - self._settled_ms) / 1000
         allowed = int(passed_s * SETTLED_PER_S)
-        if allowed:
+        is_idle = not self.written_rkeys and now_ms - self._written_ms > IDLE_MS
+        if allowed and (is_idle or passed_s >= GATHER_S or len(self.written_rkeys) >= SETTLE_RUN):
             self._settled_ms, due = now_ms, ceil(len(self._unsettled) * passed_s / WAIT_S)
-            is_idle = not self.written_rkeys and now_ms - self._written_ms > IDLE_MS
             self.settle(SETTLE_RUN if is_idle else min(allowed, due, SETTLE_RUN))
         return allowed > 0
 
