@@ -143,6 +143,18 @@ def test_a_turn_notes_only_a_few_slow_commands(ask):
     assert len(ask.clients.slow_log.entries) == ENTRIES_A_TURN
 
 
+def test_a_long_overload_notes_fifty_slow_commands_a_second(ask):
+    now_ms = [0.0]
+    log = SlowLog(lambda: now_ms[0])
+    noted = []
+    for now_ms[0] in range(5_000):
+        log.next_turn(now_ms[0])
+        while log.is_slow(now_ms[0] - 15):
+            log.add(ask.node, [b"PING"], [], now_ms[0], "", b"", is_private=False)
+            noted.append(now_ms[0])
+    assert noted[:400] == sorted(list(range(100)) * ENTRIES_A_TURN) and 45 < sum(each >= 4_000 for each in noted) < 55
+
+
 def test_the_histogram_of_a_command_is_cumulative(ask):
     for duration_s, count in ((0.001, 16), (0.000_1, 4)):
         ask.clients.durations.add("get", duration_s, count)

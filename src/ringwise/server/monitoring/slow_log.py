@@ -15,6 +15,7 @@ from typing import NamedTuple
 from ringwise.server.node_interface import Node
 
 ENTRIES_A_TURN = 4  # under overload all commands are slow, and to note them all would make it worse
+ENTRY_MS, BURST_MS = 20.0, 10_000.0  # so in the long run it notes one in ENTRY_MS, and saves up for BURST_MS
 ARGUMENTS_MAX, ARGUMENT_BYTES_MAX = 32, 128  # as in Redis
 LATE_SHARE = 1 / 3  # of a command's time, for which a node is named: an update waits for two answers
 LONG_TURN_MS = 2.0
@@ -45,6 +46,7 @@ class SlowLog:
     before_ms: float = -inf
     _now_ms: float = 0.0
     _room: int = 0
+    _paid_ms: float = -inf  # when the entries so far are within the limit
     _last_id: int = -1
     _long_turns: deque[tuple[float, float]] = field(default_factory=lambda: deque(maxlen=16))
 
@@ -52,7 +54,8 @@ class SlowLog:
         """Call it at the end of each turn, with its start."""
         if (now_ms := self.clock_ms()) - began_ms >= LONG_TURN_MS:
             self._long_turns.append((began_ms, now_ms))
-        self.before_ms, self._room = inf if self.slower_than_us >= 0 else -inf, ENTRIES_A_TURN
+        is_on = self.slower_than_us >= 0 and self._paid_ms <= now_ms
+        self.before_ms, self._room = inf if is_on else -inf, ENTRIES_A_TURN
 
     def is_slow(self, began_ms: float) -> bool:
         if self.before_ms == inf:
@@ -88,7 +91,7 @@ class SlowLog:
         self._last_id += 1
         entries = self.private if is_private else self.entries
         entries.appendleft(Entry(self._last_id, node.now.wall_ms // 1000, duration_us, shown, address, name))
-        self._room -= 1
+        self._room, self._paid_ms = self._room - 1, max(self._paid_ms, self._now_ms - BURST_MS) + ENTRY_MS
         if not self._room:
             self.before_ms = -inf
 
