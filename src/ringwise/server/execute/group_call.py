@@ -43,13 +43,6 @@ NOT_READ = "the owner that was asked has not answered, nothing was changed; try 
 NOT_ONE = Result({}, [], [])  # the lines are not one step, and have not run
 
 
-class HasLinearizable(Exception):
-    """Several optional lines have not run, because these keys of theirs cannot share a step."""
-
-    def __init__(self, outcome: bytes) -> None:
-        self.keys = msgpack.decode(outcome[1:], type=set[bytes])
-
-
 def is_one_group(bucket: Bucket, keys: Collection[bytes]) -> bool:
     return len(keys) < 2 or len({*map(bucket.group_of, keys)}) == 1
 
@@ -92,10 +85,12 @@ def run_group(
     publish: Callable[[Result], object] | None = None,
     needed: int = NO_EXCLUSION,
     scripts_may_write: bool = True,
+    note_linearizable: Callable[[set[bytes]], object] = lambda _: None,
 ) -> Plan[Result]:
     """`is_optional`: the lines can also run one after another, so fallback nodes may serve them. If they are not one step, it
     returns NOT_ONE then, and with `has_other_way`; otherwise that is an error.
-    `publish` sends the `messages`, and those of the result. `needed`: the exclusion that it is known to need."""
+    `publish` sends the `messages`, and those of the result. `needed`: the exclusion that it is known to need.
+    `note_linearizable` gets such keys, if they keep optional lines from being one step."""
     call, node, level = view.call, view.node, level or view.call.level
     level = STRONG if level.linearizable and not keys else level  # there is no key to agree on
     key, needed = keys[0] if keys else b"", AMONG_LOCAL if messages else needed
@@ -133,7 +128,8 @@ def run_group(
         if leave is not None:
             leave(())
         if outcome.startswith(HAS_LINEARIZABLE):
-            raise HasLinearizable(outcome)
+            note_linearizable(msgpack.decode(outcome[1:], type=set[bytes]))
+            return NOT_ONE
         leave, task.exclusion = None, exclusion_for(call, level, outcome[1])
     result = result_of(outcome)
     try:  # it does not wait, so `finally` is safe

@@ -22,7 +22,6 @@ from ringwise.server.execute.call import Call, Command, level_in, parts_of_at
 from ringwise.server.execute.function import Function, function_of
 from ringwise.server.execute.group_call import (
     NOT_ONE,
-    HasLinearizable,
     channels_of,
     exclude_publishers,
     exclusion_for,
@@ -184,12 +183,10 @@ class OneStep:
             watched=watched,
             messages=list(self._messages.values()),
             publish=publish,
+            note_linearizable=self._linearizable.update,
         )
         needs_majority = self._script_may_write and keys
-        try:
-            result = yield from run_scripts(view.node, keys[0], level, run) if needs_majority else run(level=level)
-        except HasLinearizable as found:
-            result, self._linearizable = NOT_ONE, found.keys
+        result = yield from run_scripts(view.node, keys[0], level, run) if needs_majority else run(level=level)
         if result is NOT_ONE:
             self._report_parts()
             done({})
