@@ -86,10 +86,7 @@ def test_a_replaced_set_is_not_written_again() -> None:
 def test_a_set_that_is_written_again_does_not_hide_a_later_one_of_its_coordinator(first_answer: int) -> None:
     cluster, heard = Cluster(), Heard()
     a, b, c = cluster.nodes
-    cluster.links[b.id, a.id].up = cluster.links[b.id, c.id].up = False
-    b.clock.last += 5000 << 16
-    b.put(b"k", b"ahead", W1, heard, 0)  # on b only, and stamped five seconds ahead
-    cluster.run()
+    ahead(cluster, b, QUORUM)
     a.put(b"k", b"1", QUORUM, heard, 1)
     cluster.step(a)
     a.put(b"k", b"2", QUORUM, heard, 2)
@@ -128,6 +125,7 @@ def test_an_acknowledged_write_is_not_raised_above_a_later_one() -> None:
     assert heard.outcomes[3][0] == "stored"
     slow.wire.extend(late)
     cluster.run()  # c tells of the third SET, which a has not heard of
+    cluster.pass_time(50)  # a no longer waits for b
     assert heard.outcomes[1][0] == "stored"
     slow.wire.extend(later)
     cluster.links[c.id, a.id].wire.extend(unheard)
