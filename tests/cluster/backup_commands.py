@@ -17,7 +17,7 @@ def ringwise(*arguments: object, code: int = 0) -> str:
     result = CliRunner().invoke(cli, list(map(str, arguments)))
     text = result.output + (str(result.exception) if result.exit_code == 1 else "")
     assert result.exit_code == code, text
-    return text
+    return result.stdout if "--json" in arguments and not code else text  # a slow command shows its progress on stderr
 
 
 @contextmanager
