@@ -39,6 +39,7 @@ from ringwise.core.config import NodeConfig
 from ringwise.core.data.dots import DotSource
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.node import Node
+from ringwise.core.peers import window
 from ringwise.core.peers.messages import Message, NodeId, decode
 from ringwise.core.peers.scripts import digest_of
 from ringwise.runtime import turn
@@ -329,6 +330,7 @@ def stop_clocks() -> None:
     reads = count()
     turn._clock = map((5e-6).__mul__, map((200_000_000).__add__, reads)).__next__
     time.time_ns = map((1_800_000_000 * 10**9).__add__, map((5_000).__mul__, reads)).__next__
+    window.PAUSE_TICKS = 0  # no tick would end the pause of a huge frame
     lsm.perf_counter = page_cache.perf_counter = float  # type: ignore[attr-defined]
     page_cache._faults, page_cache.WARM_READS = int, 1
     lsm._options = partial(_without_timers, lsm._options)
