@@ -354,3 +354,37 @@ def test_a_read_does_not_repair_with_a_record_that_its_node_has_replaced_and_evi
     cache.evict(a)
     cache.until(lambda: 0 in heard.outcomes and cache.is_quiescent())
     assert versions.value_of(a.store.find(SLOT, cache.rkey), cache.wall_ms) != OLD
+
+
+@pytest.mark.parametrize("is_hash", [False, True])
+def test_old_members_stay_hidden_when_their_copy_is_merged_with_a_key_that_has_begun_anew(is_hash):
+    """As a restore merges them, before any hint has arrived."""
+    cache = Cache(3)
+    a, b, c = cache.owners
+
+    def add(name):
+        cache.update(a, *(("hash_set", *hash_arguments({name: NEW})) if is_hash else ("set_add", BYTES_MAX, name)))
+
+    add(b"first")
+    old = cache.read(a)
+    cache.split(c)
+    add(b"missed")
+    cache.evict(a, b)
+    add(b"next")
+    add(b"last")
+    merged = versions.merge(old, cache.read(a, QUORUM))
+    assert set((versions.fields if is_hash else versions.members)(merged, cache.wall_ms)) == {b"next", b"last"}
+
+
+def test_a_late_write_does_not_fill_a_register_that_began_after_an_eviction():
+    cache = Cache(3)
+    a = cache.owners[0]
+    cache.set(a, OLD)
+    old = cache.read(a)
+    cache.set(a, NEW)
+    cache.read(a)
+    cache.evict(*cache.owners)
+    assert not cache.read(a, LINEARIZABLE)
+    a._shared.late_writes.keep(cache.rkey, old)
+    cache.until(lambda: not a._shared.late_writes.keys)
+    assert not cache.read(a, LINEARIZABLE)

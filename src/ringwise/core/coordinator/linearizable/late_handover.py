@@ -15,7 +15,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.data import record as records
-from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, HINTS, key_of
+from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, HINTS, is_memory_row, key_of
 from ringwise.core.data.versions import has_seen_all
 from ringwise.core.operations.table import MERGE_LATE, Step
 from ringwise.core.replica.late_writes import written_row
@@ -76,7 +76,8 @@ class LateHandover(NodeProtocol):
 
     def _merge(self, key: bytes, state: bytes, agreed: bytes) -> None:
         rkey, end = written_row(key), partial(self._end, key, state)
-        if has_seen_all(agreed, state):
+        # S7: an empty register of a cache may have begun after a later write was evicted. So this one is evicted, too.
+        if has_seen_all(agreed, state) or (not agreed and is_memory_row(rkey)):
             end(is_done=True)
         elif (bucket := self._bucket_of(rkey)) is None:
             end(is_done=False)

@@ -20,7 +20,7 @@ from ringwise.core.data.causal_context import Context
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.operations.draft import Draft
-from ringwise.core.operations.strings import DELETE, DELETE_KEY
+from ringwise.core.operations.strings import DELETE_KEY
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.replica.step_acceptor import StepAcceptor
@@ -93,7 +93,7 @@ class HeldKeys(NodeProtocol):
         record = draft.record
         if draft.evicted_stamp is None or (record and versions.newest(record) is not None):
             return record
-        tombstone = self._dots.write(b"", structs.replace(DELETE, context=Context(stamp=draft.evicted_stamp)), 0)
+        tombstone = self._dots.write(b"", structs.replace(DELETE_KEY, context=Context(stamp=draft.evicted_stamp)), 0)
         return versions.merge(record, tombstone) if record else tombstone
 
     def without_remnant(self, record: bytes) -> bytes:
