@@ -352,3 +352,22 @@ def test_any_changes_in_any_order_keep_the_overlap_and_end(changes: list[str], r
     assert {len(set(owners)) for owners in document.owners()} == {
         min(document.copies(document.replicas), len(document.members))
     }
+
+
+def test_a_topology_that_has_followed_each_document_equals_a_new_one() -> None:
+    """It keeps what it has worked out for the document before."""
+    document, follower = formed(4), Topology()
+    for begin in (
+        lambda document: join(document, member(5)),
+        lambda document: join(document, member(6)),
+        lambda document: remove(document, member(2).name, member(2).id),
+        lambda document: set_weight(document, member(3).name, 0.0),
+    ):
+        following = begin(document)
+        while following is not None:
+            document, new = following, view(following)
+            assert follower.install(document)
+            assert (follower.sets, follower.owner_set) == (new.sets, new.owner_set)
+            assert (list(follower.owners), list(follower.serving)) == (list(new.owners), list(new.serving))
+            following = next_step(document)
+    assert len(document.members) == 4

@@ -19,7 +19,7 @@ from bisect import bisect_right
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import cached_property
-from itertools import accumulate, chain, repeat
+from itertools import accumulate, chain, pairwise, repeat
 from typing import Any, NamedTuple
 
 import msgspec
@@ -124,7 +124,8 @@ class Route(NamedTuple):
     @property
     def present(self) -> Route:
         """The part that decides which nodes store the slot now."""
-        return Route(self.lists[: 1 if self.phase == PLANNED else 2], self.phase)
+        count = 1 if self.phase == PLANNED else 2
+        return self if len(self.lists) == count else Route(self.lists[:count], self.phase)
 
 
 class PackedRoute(msgspec.Struct, array_like=True, frozen=True):
@@ -235,7 +236,8 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
         has_all_slots = len(document.numbers) in range(SLOTS, ALL_SLOTS + 1, OWN_SLOTS)
         if not has_all_slots or max(document.used_numbers) >= len(table.lists) + len(table.routes):
             raise TopologyDamaged("the topology's table does not name a list for each slot")
-        if any(len(raw) % 2 or max(indexes(raw), default=0) >= len(document.members) for raw in table.lists):
+        is_odd = any(size % 2 for size in set(map(len, table.lists)))
+        if is_odd or max(indexes(b"".join(table.lists)), default=0) >= len(document.members):
             raise TopologyDamaged("the topology's table names owners that are no members")
         counts = [count for count, _ in table.changed]
         if sum(counts) != len(document.numbers) or min(counts) < 0:
@@ -293,13 +295,15 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
     def lists(self) -> list[PreferenceList]:
         """The distinct preference lists."""
         ids = [member.id for member in self.members]
-        return [tuple(ids[index] for index in indexes(raw)) for raw in self.table.lists]
+        owners = tuple(map(ids.__getitem__, indexes(b"".join(self.table.lists))))
+        ends = accumulate([len(raw) // 2 for raw in self.table.lists], initial=0)
+        return [owners[start:end] for start, end in pairwise(ends)]
 
     @cached_property
     def routes(self) -> tuple[Route, ...]:
         """The distinct routes: first those of slots that do not move, which have one list."""
         lists = self.lists()
-        moving = [Route(tuple(lists[index] for index in packed.lists), packed.phase) for packed in self.table.routes]
+        moving = [Route(tuple(map(lists.__getitem__, each.lists)), each.phase) for each in self.table.routes]
         return (*(Route((nodes,)) for nodes in lists), *moving)
 
     @cached_property

@@ -18,7 +18,7 @@ Outcome = Enum("Outcome", "WON LOST PENDING")
 WON, LOST, PENDING = Outcome
 
 
-class Replicas(msgspec.Struct, frozen=True):
+class Replicas(msgspec.Struct, frozen=True, cache_hash=True):
     """The nodes that store a slot (T1, T4).
 
     While a slot moves from C to D, one of them is an owner, and the other is `extra`. Both get every write, and share one vote,

@@ -58,8 +58,8 @@ class BySlot(Generic[T]):
 
 
 def _standing(document: Document) -> object:
-    """All that the replicas of a route depend on."""
-    return document.members, document.former, document.bootstrapping, bool(document.survivors)
+    """All that the replicas of a route depend on. Its owners are members, unless they are former ones."""
+    return document.former, document.bootstrapping, bool(document.survivors)
 
 
 class Topology:
@@ -217,8 +217,15 @@ class Topology:
         numbers = document.numbers + (0,) * (ALL_SLOTS - self.slots)
         steps = [route.present for route in document.routes]
         known = self._kinds if is_alike else {}
-        self._kinds = kind_of = {step: known.get(step) or self._kind(step) for step in set(steps)}
-        kinds = [kind_of[step] for step in steps]
+        distinct = {each: each for each in self.sets}  # equal ones become one object, which dictionaries find faster
+
+        def add(step: Route) -> tuple[PreferenceList, Replicas]:
+            owners, replicas = self._kind(step)
+            kind = known[step] = owners, distinct.setdefault(replicas, replicas)
+            return kind
+
+        kinds = [known.get(step) or add(step) for step in steps]
+        self._kinds = dict(zip(steps, kinds, strict=True))
         # The sort keeps ties in this order, which must be the same in every process. So this is a dict, and not a set.
         used = dict.fromkeys(kinds[number][1] for number in document.used_numbers)
         self.sets[:] = sorted(used, key=lambda each: (each.owners, each.writers))
