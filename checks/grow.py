@@ -17,7 +17,7 @@ of that is a figure of its own.
 
 An ordinary client and a cluster client are started once, and used through all steps. They know one node, which stays.
 
-With `--nodes`, the cluster grows to that size in steps, regroups, and gets one more member. Its sets of owners are measured
+With `--nodes`, the cluster grows to that size node by node, regroups, and gets one more member. Its sets of owners are measured
 before and after it regroups (checks/grow_sets.py), and at the end those of a cluster that was formed at that size.
 """
 
@@ -30,7 +30,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from math import inf
 from typing import Any, Literal
@@ -61,7 +61,7 @@ POLL_S = 0.5  # for each answer, all members count their keys
 READABLE_S = 30.0
 STEADY_PAUSE_S, STEADY_TIMEOUT_S = 0.05, 5.0
 
-Change = Literal["add", "leave", "replace", "regroup"]
+Change = Literal["add", "grow", "leave", "replace", "regroup"]
 
 
 @dataclass(frozen=True)
@@ -85,9 +85,9 @@ SHORT_STEPS = (
 
 
 def large_steps(nodes: int) -> list[Stage]:
-    sizes = sorted({max(3, round(nodes * share)) for share in (0, 1 / 5, 2 / 5, 2 / 3, 5 / 6, 1)})
+    sizes = sorted({max(3, round(nodes * share)) for share in (0, 1 / 3, 2 / 3, 1)})
     return [
-        *(Stage(f"{few} → {more} nodes", "add", tuple(range(few + 1, more + 1))) for few, more in pairwise(sizes)),
+        *(Stage(f"{few} → {more} nodes", "grow", tuple(range(few + 1, more + 1))) for few, more in pairwise(sizes)),
         Stage("regroup", "regroup", (), ((0.3, 2, "a voter that gives and takes"),)),
         Stage(f"{nodes} → {nodes + 1} nodes", "add", (nodes + 1,), ((0.0, 3, "a donor"),)),
     ]
@@ -192,7 +192,8 @@ class Changes:
         with ThreadPoolExecutor() as pool:
             killing = pool.submit(self._kill, step, result, stopped := threading.Event())
             try:
-                changes = {"add": self._add, "leave": self._leave, "replace": self._replace, "regroup": self._regroup}
+                changes = {"add": self._add, "grow": self._grow, "leave": self._leave}
+                changes |= {"replace": self._replace, "regroup": self._regroup}
                 changes[step.change](step, result, loads)
             finally:
                 stopped.set()
@@ -200,7 +201,7 @@ class Changes:
         ended_s = time.monotonic()
         time.sleep(self._calm_s)
         result.seconds = ended_s - began_s
-        result.ideal = result.ideal or sum(max(0, slots - before.get(name, 0)) for name, slots in self._slots().items())
+        result.ideal = result.ideal or self._gained(before)
         seen = self._stop_loads(loads)
         operations, result.wrong_reads, result.error_texts = seen.operations, seen.wrong, seen.errors
         cluster.find_ends(operations)
@@ -276,6 +277,16 @@ class Changes:
             list(pool.map(self._cluster.add, step.nodes))
         self._connect(loads)
         self._wait_for_moves(result)
+
+    def _grow(self, step: Stage, result: Result, loads: list[Load]) -> None:
+        """One by one, which leaves the most sets of owners."""
+        for node in step.nodes:
+            before = self._slots()
+            self._add(replace(step, nodes=(node,)), result, loads)
+            result.ideal += self._gained(before)
+
+    def _gained(self, before: dict[str, int]) -> int:
+        return sum(max(0, slots - before.get(name, 0)) for name, slots in self._slots().items())
 
     def _leave(self, step: Stage, result: Result, loads: list[Load]) -> None:
         cluster = self._cluster
