@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 from tests.core.nodes import Cluster, Heard
 from tests.core.outcomes import error, value
@@ -11,6 +13,7 @@ from ringwise.core.data.versions import Write
 from ringwise.core.errors import ClockSkewed
 from ringwise.core.node import Node
 from ringwise.core.peers.clock_skew import INTERVAL_MS
+from ringwise.core.peers.messages import Time
 
 TEN_MINUTES_MS = 600_000
 
@@ -124,3 +127,27 @@ def test_a_clock_that_jumps_on_a_single_node_is_told() -> None:
     a.put(b"k", b"v", QUORUM, heard, 0)
     cluster.run()
     assert heard.outcomes[0][0] == "stored"
+
+
+@pytest.mark.parametrize("behind_ms", [0, 10_000])
+def test_late_answers_do_not_add_to_the_work_of_each_comparison(behind_ms: int) -> None:
+    """Each answer is compared with all remembered clocks. If lateness added to these, a busy cluster would get busier."""
+    cluster, chance = Cluster(), random.Random(1)
+    cluster.pass_time(3_000)
+    node, peer, _ = cluster.nodes
+    for late_ms in [0, *(chance.randrange(1_000) for _ in range(1_000))]:
+        cluster.now_ms += 10
+        cluster.wall_ms += 10
+        cluster.begin(node)
+        told_ms = cluster.wall_ms - behind_ms
+        node.receive(cluster.links[node.id, peer.id], Time(cluster.now_ms - late_ms, told_ms, 0, told_ms))
+    assert len(node._skew._recent_clocks) < 20
+    assert node.now.uncertainty_ms >= behind_ms
+
+
+def test_a_slow_clock_still_counts_after_it_has_become_skewed_and_was_set_right() -> None:
+    cluster = Skewed(-29_500)
+    for skew_ms in (-30_500, 0):
+        cluster.skew_ms = skew_ms
+        cluster.pass_time(2 * INTERVAL_MS)
+    assert all(node.now.uncertainty_ms >= 29_000 for node in cluster.nodes)

@@ -115,11 +115,19 @@ class ClockSkew:
     def _note_clock(self, clock_ms: float) -> None:
         self._recent_clocks[round(clock_ms)] = self._now.now_ms + SLOW_CLOCK_MS
 
+    def _forget_clocks(self, right_ms: float) -> None:
+        """Those that are old, or a little faster than a later one that counts. Each late answer looks like another such clock."""
+        clocks, self._recent_clocks = sorted(self._recent_clocks.items()), {}
+        slower_ms = later_ms = -inf
+        for clock_ms, until_ms in clocks:
+            if until_ms > self._now.now_ms and (until_ms > later_ms or clock_ms > slower_ms + ROUND_TRIP_MS_MAX):
+                self._recent_clocks[clock_ms] = until_ms
+                if right_ms - clock_ms <= self._limit_ms:
+                    slower_ms, later_ms = clock_ms, until_ms
+
     def _lag_ms(self, own_ms: float) -> int:
         """How far the slowest clock of the last minute is behind this one. A lock whose end it has computed must not end early
         when it is set right (R7). A clock that is skewed has computed none."""
-        now_ms = self._now.now_ms
-        self._recent_clocks = {each: until_ms for each, until_ms in self._recent_clocks.items() if now_ms < until_ms}
         return round(max((own_ms - each for each in self._recent_clocks if own_ms - each <= self._limit_ms), default=0))
 
     def _remember_slow_clocks(self, right_ms: float) -> None:
@@ -143,6 +151,7 @@ class ClockSkew:
             if node in self._topology.members
             and (abs(clock_ms - right_ms) <= self._clock.max_offset_ms or self._peers.is_up(node))
         ]
+        self._forget_clocks(right_ms)
         self._now.uncertainty_ms = round(max([self._lag_ms(right_ms), *distances]))
         self._remember_slow_clocks(right_ms)
 
