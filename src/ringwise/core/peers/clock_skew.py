@@ -116,7 +116,8 @@ class ClockSkew:
         self._recent_clocks[round(clock_ms)] = self._now.now_ms + SLOW_CLOCK_MS
 
     def _forget_clocks(self, right_ms: float) -> None:
-        """Those that are old, or a little faster than a later one that counts. Each late answer looks like another such clock."""
+        """Forgets a clock when its minute is over, or when a slightly slower one that is not skewed was seen later. A late
+        answer makes a clock look slightly fast, so each would add an entry otherwise."""
         clocks, self._recent_clocks = sorted(self._recent_clocks.items()), {}
         slower_ms = later_ms = -inf
         for clock_ms, until_ms in clocks:
