@@ -95,6 +95,7 @@ class Step(Struct, eq=False):
     _arguments: Arguments = ()
 
     is_several: ClassVar[bool] = False  # it names several keys (group.py), so it cannot run in a register
+    only_reads: ClassVar[bool] = False  # and tells no time. So on a group, it may do without a reservation (R12)
     kind: ClassVar[str] = (
         ""  # of its change, if the operation alone does not tell its key events (core/events/kinds.py)
     )
@@ -124,7 +125,13 @@ class LabelledStep(Step):
     kind: str = ""  # type: ignore[misc]
 
 
-DELETE = Step("delete")
+class _Read(Step):
+    only_reads: ClassVar[bool] = True
+
+    def run(self, draft: Draft) -> None: ...
+
+
+DELETE, READ = Step("delete"), _Read(READ_LATEST)
 
 
 def outcome_of(step: Step, draft: Draft, conditions: Conditions) -> bytes | Failure | None:

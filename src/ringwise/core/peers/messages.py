@@ -526,7 +526,7 @@ class _AboutStep(_Request, frozen=True):
 
 
 class PrepareStep(_AboutStep, frozen=True, tag=93):
-    """Asks for a promise, and compares records of the group (R12)."""
+    """Asks for a promise, and compares records of the group (R12). With NO_BALLOT it only looks, and gets no promise."""
 
     settled: bytes  # the greatest that the sender knows
     rkeys: list[bytes]

@@ -9,7 +9,8 @@ Steps at local levels are agreed in a *lane* of their own, because a majority in
 Invariants
 * A vote is told when the log has it, and in sync mode `batch` when the disk has it (S3).
 * A promise is in memory only. The log has a *ceiling* above all of them, and after a start the node takes no lower ballot.
-* Before a holder may propose changes, the row of the group says that a step is open. So it is still open after a start.
+* Before a holder may propose changes, the row of the group says that a step is open. So it is still open after a start. The
+  holder's own node needs no such row, because it logs the changes before anybody else gets them.
 * A group that this node does not remember has promised the *floor*, which is above the ballots of all forgotten groups.
 """
 
@@ -17,12 +18,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from itertools import takewhile
 from math import inf
 
-from msgspec import structs
+from msgspec import Struct, structs
 
 from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import EVERYWHERE, LOCAL
@@ -44,14 +44,15 @@ NAMES_LOADED, LOAD_TRIES_MAX = 1000, 20
 LOCAL_LANE = b"l"  # behind the row key of the name
 
 
-@dataclass(eq=False, slots=True)
-class GroupVotes:
+class GroupVotes(Struct, eq=False, gc=False):
     """What an owner knows of the last steps in one lane of a group."""
 
     name: bytes  # its row key
+    lane: bytes
     slot: int
     scope: int  # of their levels (R10)
     promised: bytes
+    used_ms: float = 0.0
     asked: bytes = NO_BALLOT  # the greatest ballot of a holder that has asked this owner
     near: bytes = NO_BALLOT  # the same, of a holder in this data centre
     accepted: bytes = NO_BALLOT
@@ -60,16 +61,12 @@ class GroupVotes:
     epoch: int = 0  # since which some are
     since_ms: float = -inf  # the same by the clock
     settled_ms: float = -inf
-    used_ms: float = 0.0
     must_tell: bool = False  # all other owners, before it is forgotten
     is_known: bool = False  # all other owners have acknowledged that `settled` is
     row: bytes = b""  # the checksum of its row, if it has one
     is_row_old: bool = False  # the row has an earlier ballot, or changes that are settled
     is_row_open: bool = False
-
-    @property
-    def lane(self) -> bytes:
-        return lane_of(self.name, self.scope)
+    may_change: bool = False  # the holder of an open step may propose changes
 
     @property
     def is_open(self) -> bool:
@@ -90,8 +87,7 @@ class _AllNames:
         return True
 
 
-@dataclass(slots=True)
-class _AfterLog:
+class _AfterLog(Struct):
     then: Callable[[], None]
     position: int = -1  # of the log, at the end of its turn
 
@@ -108,13 +104,16 @@ class StepAcceptor(NodeProtocol):
         # Those whose row has changes, pending or settled, and when it was logged. The oldest come first.
         self.logged_ms: dict[bytes, float] = {}
         self._open: set[bytes] = set()  # the names of those with an open lane
+        self.looking: set[bytes] = (
+            set()
+        )  # the names of groups at which this node looks. It forgets none of them meanwhile
         reservations.open_groups = _AllNames()  # until the rows are loaded
         self.to_check: deque[GroupVotes] = (
             deque()
         )  # each of them once, unless it is being checked (updates/settling.py)
         self._floor = NO_BALLOT
-        self._greatest = 0  # the stamp of all ballots that this node has seen
-        self._ceiling = GroupVotes(b"", 0, 0, NO_BALLOT)
+        self._greatest = NO_BALLOT  # of all ballots that this node has seen
+        self._ceiling = GroupVotes(b"", b"", 0, 0, NO_BALLOT)
         self.voted_epoch = (
             0  # before the start. The node may have lost that document, and must not judge by an older one
         )
@@ -148,11 +147,11 @@ class StepAcceptor(NodeProtocol):
         return EVERYWHERE if is_whole else scope
 
     def new_ballot(self) -> bytes:
-        self._greatest = max(self._greatest, self._clock.last) + 1
-        return ballot_of(self._greatest, self._dots.prefix)
+        self._greatest = ballot_of(max(stamp_of(self._greatest), self._clock.last) + 1, self._dots.prefix)
+        return self._greatest
 
     def note_ballot(self, ballot: bytes) -> None:
-        self._greatest = max(self._greatest, stamp_of(ballot))
+        self._greatest = max(self._greatest, ballot)
 
     # -- votes
 
@@ -161,60 +160,78 @@ class StepAcceptor(NodeProtocol):
             self.when_loaded(partial(self.receive, link, message))
             return
         self._shared.requests += 1
-        if isinstance(message, AcceptStep) and message.changes and not message.is_chosen:
-            decode_chunk(message.changes)  # bad bytes close the link now, and do not wait in the log
-        vote = self.vote(link.peer, message)
-        if isinstance(message, AcceptStep) and message.is_chosen and not vote.refused:
-            self._replica.write(link, Write(message.id, message.epoch, message.stamp, message.changes))
+        if isinstance(message, PrepareStep):
+            vote, only_reads = self.vote(link.peer, message), message.only_reads
+        else:
+            if message.changes and not message.is_chosen:
+                decode_chunk(message.changes)  # bad bytes close the link now, and do not wait in the log
+            vote, only_reads = self.vote(link.peer, message), False
+            if message.is_chosen and not vote.refused:
+                self._replica.write(link, Write(message.id, message.epoch, message.stamp, message.changes))
         if message.keeps:
             self._reservations.when_wanted(
                 link.peer, message.slot, message.name, partial(self._want, link, message.name)
             )
-        only_reads = isinstance(message, PrepareStep) and message.only_reads
         self.tell(vote, lambda told: self._peers.post(link, encode(told)), only_reads)
 
     def _want(self, link: Link, name: bytes) -> None:
         self._peers.post(link, encode(Wanted(name)))
 
     def vote(self, holder: NodeId, message: PrepareStep | AcceptStep) -> StepVote:
-        """It counts only after `tell`."""
+        """It counts only after `tell`. HOT"""
         topology, name, ballot = self._topology, message.name, message.ballot
         if message.epoch > topology.epoch:
             return StepVote(message.id, messages.BEHIND)
         is_void = name[:BUCKET_BYTES] not in self._live or holder in topology.former
         if is_void or topology.changed[message.slot] > message.epoch:
             return StepVote(message.id, messages.STALE)
+        if ballot == NO_BALLOT and isinstance(message, PrepareStep):
+            return self._look(message)
         group, is_near = self._group(name, message.slot, message.scope), holder not in topology.distant
         promised, crossing = group.promised, NO_BALLOT
         if isinstance(message, PrepareStep):
-            self._settle(group, message.settled)
-            if is_near and (other := self.groups.get(lane_of(name, other_scope(message.scope)))):
+            if message.settled > group.settled:
+                self._settle(group, message.settled)
+            if is_near and (other := self.groups.get(name + LOCAL_LANE if group.lane == name else name)):
                 promised, crossing = max(promised, other.near), self._crossing(other)
-        # R11: the holder of a grant that has told of no open step may update the key with this name, and will not prepare.
-        uses_name = isinstance(message, PrepareStep) and name in message.rkeys
-        if ballot < promised or (uses_name and self._reservations.is_held_by_other(holder, name)):
+            # R11: the holder of a grant that has told of no open step may update the key with this name, and will not prepare.
+            if name in message.rkeys and self._reservations.is_held_by_other(holder, name):
+                return StepVote(message.id, messages.OUTBID, promised)
+        if ballot < promised:
             return StepVote(message.id, messages.OUTBID, promised)
-        has_doubt = group.is_open and group.asked != ballot
+        has_doubt = ballot != group.asked > group.settled
         group.asked, group.near = ballot, ballot if is_near else group.near
-        if group.is_open:
+        if ballot > group.settled:
             self._open.add(name)
         self._promise(group, ballot)
         if isinstance(message, AcceptStep):
             return self._accept(group, message)
-        if not (message.only_reads or group.is_row_open):
+        if not (message.only_reads or group.is_row_open or holder == self._peers.me):
             self._log(group)
+        group.may_change |= not message.only_reads
+        return StepVote(message.id, 0, group.accepted, group.changes, self._differing(message), has_doubt, crossing)
+
+    def _look(self, message: PrepareStep) -> StepVote:
+        accepted = NO_BALLOT
+        if (group := self.groups.get(lane_of(message.name, message.scope))) is not None:
+            self._settle(group, message.settled)
+            accepted = group.accepted
+        return StepVote(message.id, 0, accepted, b"", self._differing(message), message.name in self._open)
+
+    def _differing(self, message: PrepareStep) -> list[int]:
+        """HOT"""
+        if not message.checksums:
+            return []
         found = map(self._store.find, [message.slot] * len(message.rkeys), message.rkeys)
-        differing = [
-            at
-            for at, (record, checksum) in enumerate(zip(found, message.checksums, strict=False))
-            if record is None or record[: records.CHECKSUM_BYTES] != checksum
-        ]
-        return StepVote(message.id, 0, group.accepted, group.changes, differing, has_doubt, crossing)
+        own = [record and record[records.CHECKSUM] for record in found]
+        if own == message.checksums:
+            return []
+        return [at for at, pair in enumerate(zip(own, message.checksums, strict=False)) if pair[0] != pair[1]]
 
     def _crossing(self, other: GroupVotes) -> bytes:
         """The ballot of an open step that has to end first. One that only reads does no harm, but in a lane that is out of use,
         nobody else would end it."""
-        matters = other.is_row_open or self.scope_at(other.slot, other.scope) != other.scope
+        matters = other.may_change or self.scope_at(other.slot, other.scope) != other.scope
         return other.near if matters and other.near > other.settled else NO_BALLOT
 
     def _accept(self, group: GroupVotes, message: AcceptStep) -> StepVote:
@@ -232,20 +249,23 @@ class StepAcceptor(NodeProtocol):
         return StepVote(message.id)
 
     def _group(self, name: bytes, slot: int, scope: int) -> GroupVotes:
-        group = self.groups.get(lane_of(name, scope)) or self._add(name, slot, scope)
+        group = self.groups.get(name + LOCAL_LANE if scope == LOCAL else name) or self._add(name, slot, scope)
         if scope != group.scope:
             group.scope, group.is_known, group.is_row_old = scope, False, bool(group.row)
         return group
 
     def _add(self, name: bytes, slot: int, scope: int) -> GroupVotes:
-        group = GroupVotes(name, slot, scope, self._floor, used_ms=self._now.now_ms)
+        group = GroupVotes(name, lane_of(name, scope), slot, scope, self._floor, self._now.now_ms)
         self.groups[group.lane] = group
         self.to_check.append(group)
         return group
 
     def _promise(self, group: GroupVotes, ballot: bytes) -> None:
-        group.promised, group.used_ms = max(group.promised, ballot), self._now.now_ms
-        self.note_ballot(ballot)
+        group.used_ms = self._now.now_ms
+        if ballot > group.promised:
+            group.promised = ballot
+        if ballot > self._greatest:
+            self._greatest = ballot
         if ballot > self._ceiling.accepted and not self._store.failed:
             self._ceiling.accepted = ballot_of(stamp_of(ballot) + CEILING_LEAD, self._dots.prefix)
             self._log(self._ceiling)
@@ -259,7 +279,7 @@ class StepAcceptor(NodeProtocol):
             else:
                 then(structs.replace(vote, is_logged=False) if only_reads else StepVote(vote.id, messages.NOT_WRITING))
 
-        self.after_log(logged)
+        self.waiting.append(_AfterLog(logged))
 
     def after_log(self, then: Callable[[], None]) -> None:
         """Calls `then` at the end of this turn, or when the log of this turn is synced (S3)."""
@@ -267,10 +287,13 @@ class StepAcceptor(NodeProtocol):
 
     def note_logged(self) -> bool:
         """The log has all of this turn. Returns whether anything has gone on."""
-        store, waiting, due = self._store, self.waiting, []
+        store, waiting, due = self._store, self.waiting, list[_AfterLog]()
+        if store.failed or not store.waits_for_sync:
+            due += waiting
+            waiting.clear()
         for each in takewhile(lambda each: each.position < 0, reversed(waiting)):
             each.position = store.position
-        while waiting and (store.failed or not store.waits_for_sync or waiting[0].position <= store.synced):
+        while waiting and waiting[0].position <= store.synced:
             due.append(waiting.popleft())
         for each in due:
             each.then()
@@ -302,13 +325,16 @@ class StepAcceptor(NodeProtocol):
             group.settled, group.settled_ms, group.is_known = ballot, self._now.now_ms, False
             self._promise(group, ballot)
             self._note_end(group.name)
+            group.may_change &= group.is_row_open or group.is_open
             if ballot >= group.accepted:
                 group.accepted, group.changes, group.is_row_old = ballot, b"", bool(group.row)
                 self.pending.pop(group.lane, None)
 
     def _note_end(self, name: bytes) -> None:
-        if not any(each.is_open for each in self.lanes(name)):
-            self._open.discard(name)
+        if name in self._open:
+            wide, local = self.groups.get(name), self.groups.get(name + LOCAL_LANE)
+            if not ((wide and wide.is_open) or (local and local.is_open)):
+                self._open.remove(name)
 
     def shrink(self, group: GroupVotes) -> None:
         """Settled changes leave the row."""
@@ -327,11 +353,13 @@ class StepAcceptor(NodeProtocol):
 
     def _log(self, group: GroupVotes) -> None:
         if not self._store.failed:
-            lane, epochs = group.lane, (group.epoch, self._topology.epoch)
-            stored = StoredStep(group.slot, group.scope, *epochs, group.accepted, group.changes, group.is_open)
-            row = encode_row(stored)
+            lane, epoch, is_open = group.lane, self._topology.epoch, group.asked > group.settled
+            row = encode_row(
+                StoredStep(group.slot, group.scope, group.epoch, epoch, group.accepted, group.changes, is_open)
+            )
             self._journal.store(self._slot, HINTS.row_key(STEPS + lane), group.row, row)
-            group.row, group.is_row_old, group.is_row_open = row[: records.CHECKSUM_BYTES], False, stored.is_open
+            group.row, group.is_row_old = row[records.CHECKSUM], False
+            group.is_row_open = group.may_change = is_open
             self.logged_ms.pop(lane, None)
             if group.changes:
                 self.logged_ms[lane] = self._now.now_ms
@@ -388,7 +416,7 @@ class StepAcceptor(NodeProtocol):
         group = self._add(name, stored.slot, stored.scope) if name else self._ceiling
         group.accepted, group.changes, group.epoch = stored.ballot, stored.changes, stored.epoch
         group.asked, group.row, group.is_row_open = stored.ballot, row[: records.CHECKSUM_BYTES], stored.is_open
-        group.must_tell = True
+        group.must_tell, group.may_change = True, stored.is_open
         if not stored.changes:
             group.settled = stored.ballot
             return

@@ -25,12 +25,12 @@ class StoredStep(msgspec.Struct, array_like=True, frozen=True):
     is_open: bool = False  # another owner may have changes pending under a ballot that this one has promised
 
 
-_decoder = msgspec.msgpack.Decoder(StoredStep)
+_encoder, _decoder = msgspec.msgpack.Encoder(), msgspec.msgpack.Decoder(StoredStep)
 
 
 def encode_row(step: StoredStep) -> bytes:
     """A plain record. Its dot has no meaning, since each row replaces the one before."""
-    return records.with_checksum(_HEAD + msgspec.msgpack.encode(step))
+    return records.with_checksum(_HEAD + _encoder.encode(step))
 
 
 def decode_row(row: bytes) -> StoredStep:

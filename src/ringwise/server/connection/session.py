@@ -23,6 +23,7 @@ from ringwise.server.connection.order import runs_alone
 from ringwise.server.connection.reply_batch import Pushes, ReplyBatch, Unheard
 from ringwise.server.errors import printable
 from ringwise.server.execute.call import Command, CommandTable
+from ringwise.server.execute.group_read import read_as_step, reads_here
 from ringwise.server.execute.transaction import queue_up
 from ringwise.server.node_interface import Node
 from ringwise.wire.replies import error
@@ -350,6 +351,15 @@ class Session(Client):
                 if name in _GET and key and len(key) <= self._key_max:
                     self._reading[key] = batch
                     self.node.get(key, self.level, batch, index)
+                    index += 1
+                    continue
+                if (
+                    name in _GET
+                    and 0 < len(key) <= self.node.config.key_bytes_max
+                    and reads_here(self.node, self.level)
+                ):
+                    self._reading[key] = batch
+                    read_as_step(self.node, key, self.level, batch, index)
                     index += 1
                     continue
             elif count < 6 and arguments[0] in _SETS[count]:

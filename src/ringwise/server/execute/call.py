@@ -182,6 +182,10 @@ class CommandTable:
         command = self.find(arguments[0])
         return command.keys_of(arguments) if command is not None else []
 
+    def is_script(self, line: Request) -> bool:
+        command = self.find(line[0])
+        return command is not None and command.is_script
+
     def innermost(self, line: Request) -> tuple[Command | None, Request]:
         """The row that says what a line does, with its line: that of the subcommand, or of the command inside RW.AT."""
         command = self._by_bytes.get(line[0]) or self.find(line[0])

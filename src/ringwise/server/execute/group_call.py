@@ -22,6 +22,7 @@ from ringwise.core.pubsub.publishing_order import Leave
 from ringwise.server.errors import is_refusal
 from ringwise.server.execute.arguments import can_be, distinct
 from ringwise.server.execute.call import Call
+from ringwise.server.execute.group_read import NOT_READ
 from ringwise.server.execute.group_step import (
     AMONG_ALL,
     AMONG_LOCAL,
@@ -39,7 +40,6 @@ from ringwise.server.execute.view import Plan
 from ringwise.wire.replies import Encoded, Value
 from ringwise.wire.resp import Request
 
-NOT_READ = "the owner that was asked has not answered, nothing was changed; try again"
 NOT_ONE = Result({}, [], [])  # the lines are not one step, and have not run
 
 
@@ -100,6 +100,7 @@ def run_group(
     )
     task.scripts_may_write = scripts_may_write
     writes = not call.command.only_reads if writes is None else writes
+    task.only_reads = not (writes or any(map(call.table.is_script, lines)))
     if writes and not call.updating:
         call.begin_update(keys)
     leave, may_repeat = None, not writes

@@ -57,6 +57,7 @@ class Task(Struct, array_like=True, gc=False):
     exclusion: int = AMONG_ALL  # release 0.3.0 sends none, and does not know NEEDS_EXCLUSION (T6)
     publishes: bool = False  # the node of the client has messages of its own to send with it
     scripts_may_write: bool = True  # False: no majority of the owners has answered (scripting/majority.py)
+    only_reads: bool = False  # as in `Step`
 
 
 class Result(NamedTuple):
@@ -188,6 +189,10 @@ class GroupStep(WideStep):
     @staticmethod
     def of(node: Node, table: CommandTable, task: Task) -> GroupStep:
         return GroupStep(COMMANDS, (), task.key, task.is_several, node, table, task)
+
+    @property
+    def only_reads(self) -> bool:  # type: ignore[override]
+        return self.task.only_reads
 
     def arguments(self) -> Arguments:
         return msgpack.encode(self.task), 0  # two of them, unlike a `KeyStep`

@@ -27,6 +27,7 @@ from ringwise.server.execute.call import Call
 from ringwise.server.execute.function import Function, When, never
 from ringwise.server.execute.gather import Gather, Outlines
 from ringwise.server.execute.group_call import as_one_step, keys_of_step, run_group
+from ringwise.server.execute.group_read import read_as_step, reads_here
 from ringwise.server.execute.group_step import ABSENT
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, BYTES_MAX, KeyStep
 from ringwise.server.execute.plan import ANSWERED, PlanView, after_writes, finished, split
@@ -58,10 +59,13 @@ class ReadFunction(Function):
 def _read(function: Function, view: PlanView, values: Sequence[Any], kind: type[Gather] = Gather) -> Plan[Value]:
     """Equal reads of one key in one turn share their reply (B5)."""
     call, clients = view.call, view.call.client.clients
-    if (keys := keys_of_step(call)) and (reply := (yield from as_one_step(view, keys))) is not None:
+    keys, cache, of_step = call.command.keys_of(call.arguments), clients.replies, keys_of_step(call)
+    if of_step and len(keys) == 1 and call.command.only_reads and reads_here(view.node, call.level):
+        view.records = {keys[0]: (yield partial(read_as_step, view.node, keys[0], call.level))}
+    elif of_step and (reply := (yield from as_one_step(view, of_step))) is not None:
         return reply
-    keys, cache = call.command.keys_of(call.arguments), clients.replies
-    yield from view.fetch(keys, function.members(values), kind)
+    else:
+        yield from view.fetch(keys, function.members(values), kind)
     if not cache.in_use:
         cache.in_use = True
         view.node.dirty.append(cache)

@@ -5,20 +5,20 @@
 
 Nothing here depends on the reservation, which only keeps two holders from disturbing each other. With three owners, the holder
 logs first. So the other owner knows that the changes are chosen, and stores them at once.
-tests/core/replica/test_late_holder_model.py checks these rules.
+
+Steps that change nothing first *look*: a prepare without a ballot. It leaves no trace, and disturbs nobody. It is enough if a
+majority has the same records, and no open step. tests/core/replica/test_late_holder_model.py checks these rules.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from functools import partial
 from typing import NamedTuple, Protocol
 
-from msgspec import structs
-
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.consistency import MAJORITY
-from ringwise.core.coordinator.updates.hold import Hold
+from ringwise.core.coordinator.updates.hold import PROMISE, Hold
 from ringwise.core.coordinator.updates.poll import Poll, Polls
 from ringwise.core.data.keys import BUCKET_BYTES, key_of
 from ringwise.core.data.register import NO_BALLOT
@@ -49,7 +49,7 @@ class Promise(NamedTuple):
     """What a majority has told."""
 
     pending: bytes  # changes that have to be finished before any other step
-    unread: Sequence[int]  # the positions of the keys for which the checksums were no read
+    unread: Container[int]  # the positions of the keys for which the checksums were no read
     is_crossed: bool  # a step of this data centre is open in the other lane
 
 
@@ -83,25 +83,28 @@ def merge_pending(drafts: Drafts, changes: bytes) -> dict[bytes, bytes]:
 class _Round(Poll):
     """A prepare or an accept, under one topology."""
 
-    def __init__(self, agreement: Agreement, question: PrepareStep | AcceptStep) -> None:
-        super().__init__(agreement.polls, agreement.hold)
+    question: PrepareStep | AcceptStep
+    is_outbid = False
+    stored_at = b""
+
+    def __init__(self, agreement: Agreement, ballot: bytes) -> None:
+        super().__init__(agreement.polls, hold := agreement.hold)
         self._agreement, self._topology = agreement, agreement.polls.topology
-        self.question = structs.replace(question, id=self.id, epoch=self._topology.epoch)
+        self.head = self.id, self._topology.epoch, hold.slot, agreement.scope, hold.rkey, ballot, hold.keeps
         self.votes: list[StepVote] = []
-        self.is_outbid = False
-        self.stored_at = b""
 
     def send(self) -> None:
         self.frame = encode(self.question)
         self.ask(self._agreement.hold.owners)
 
     def answer(self, link: Link, message: Answer) -> None:
-        if isinstance(message, WriteReply) and not (message.positions or message.refused):
-            self.stored_at = link.peer
         if not isinstance(message, StepVote):
+            if isinstance(message, WriteReply) and not (message.positions or message.refused):
+                self.stored_at = link.peer
             return
         self._peers.answered(link.peer, self.id)
-        sync_topology(self._peers, self._topology, link, {message.refused})
+        if message.refused:
+            sync_topology(self._peers, self._topology, link, {message.refused})
         if message.refused == messages.BEHIND and self.is_open:  # it has got the topology now
             if not self._peers.ask(link.peer, self, self.frame):
                 self.lost(link.peer)
@@ -137,7 +140,7 @@ class Agreement:
         self._me, self._ballot, self.scope = shared.peers.me, NO_BALLOT, scope
         self._other_settled = acceptor.settled(hold.rkey, other_scope(scope))
         # An earlier holder may have left changes at another owner. Unless a step is accepted, they can take effect later.
-        self.has_doubt = False
+        self.has_doubt = self.is_look = False
         self.may_accept = False  # a majority has logged its promise
         self.may_change = False  # and that a step is open
         self._is_clear = False  # a majority has promised, and had nothing pending
@@ -146,22 +149,27 @@ class Agreement:
         self._writers: Sequence[NodeId] = ()  # of the slot, when this node accepted the changes
         self._is_sent = False  # an owner may have accepted the changes
 
+    def look(self, rkeys: list[bytes], checksums: list[bytes]) -> None:
+        """In the place of the first `prepare`. Nothing can follow it."""
+        self.is_look = True
+        self.acceptor.looking.add(self.hold.rkey)
+        self.prepare(rkeys, checksums, only_reads=True)
+
     def prepare(self, rkeys: list[bytes], checksums: list[bytes], only_reads: bool) -> None:
         """It may be repeated, with other keys."""
         acceptor, hold = self.acceptor, self.hold
         if not acceptor.is_loaded:
             acceptor.when_loaded(partial(self.prepare, rkeys, checksums, only_reads))
             return
-        if self._ballot == NO_BALLOT:
+        if self._ballot == NO_BALLOT and not self.is_look:
             self._ballot = acceptor.new_ballot()
-        settled = acceptor.settled(hold.rkey, self.scope)
-        head = 0, 0, hold.slot, self.scope, hold.rkey, self._ballot, hold.keeps
-        poll = _Round(self, PrepareStep(*head, settled, rkeys, checksums, only_reads))
+        poll, settled = _Round(self, self._ballot), acceptor.settled(hold.rkey, self.scope)
+        poll.question = PrepareStep(*poll.head, settled, rkeys, checksums, only_reads)
         if not hold.owners and not self.is_majority_up(self.scope):
             poll.close()
             self._proposer.not_agreed(QuorumNotReached(poll.replicas.needed(MAJORITY), 1))
             return
-        own = acceptor.vote(self._me, structs.replace(poll.question, checksums=[]))
+        own = acceptor.vote(self._me, PrepareStep(*poll.head, settled, rkeys, [], only_reads))
         poll.send()
         acceptor.tell(own, partial(poll.count, self._me), only_reads)
 
@@ -175,14 +183,11 @@ class Agreement:
 
     def accept(self, changes: bytes, may_be_stored: bool = False) -> None:
         """`may_be_stored`: the other owners have the records from which the changes were made."""
-        hold = self.hold
-        head = 0, 0, hold.slot, self.scope, hold.rkey, self._ballot, hold.keeps
+        hold, poll = self.hold, _Round(self, self._ballot)
         # Of more than three owners, one could compare its records before this step, and another one when it has forgotten it.
         must_tell = self.has_doubt or len(self._replicas(self.scope).owners) > 3
-        poll = _Round(self, AcceptStep(*head, self._shared.clock.last, changes, False, must_tell))
-        others = [owner for owner in poll.replicas.writers if owner != self._me and poll.replicas.has_vote(owner)]
-        if may_be_stored and all(poll.replicas.is_majority((self._me, owner)) for owner in others):
-            poll.question = structs.replace(poll.question, is_chosen=True)
+        is_chosen = may_be_stored and self._is_any_other_enough(poll.replicas)
+        poll.question = AcceptStep(*poll.head, self._shared.clock.last, changes, is_chosen, must_tell)
         if not self._shared.topology.stores(self._me, hold.slot):
             poll.send()
             poll.note(self._me, None)
@@ -195,6 +200,13 @@ class Agreement:
             return
         self._is_sent |= bool(changes)
         self.acceptor.tell(own, partial(self._logged, poll))
+
+    def _is_any_other_enough(self, replicas: Replicas) -> bool:
+        """For a majority with this node."""
+        if not replicas.special:
+            return len(replicas.owners) <= 3 and self._me in replicas.owners
+        others = [owner for owner in replicas.writers if owner != self._me and replicas.has_vote(owner)]
+        return all(replicas.is_majority((self._me, owner)) for owner in others)
 
     def _refused(self, poll: _Round, own: StepVote) -> None:
         """By this node. So no other one is asked."""
@@ -239,7 +251,7 @@ class Agreement:
 
     def ended(self, poll: _Round, is_won: bool) -> None:
         if is_won and isinstance(poll.question, PrepareStep):
-            self._promised(poll, poll.question)
+            (self._looked if self.is_look else self._promised)(poll, poll.question)
         elif self._is_flushed:
             self._proposer.not_agreed(None)
         elif is_won:
@@ -251,6 +263,24 @@ class Agreement:
         else:
             self._proposer.not_agreed(QuorumNotReached(poll.replicas.needed(MAJORITY), len(poll.agreed)))
 
+    def _looked(self, poll: _Round, question: PrepareStep) -> None:
+        """As in `_promised`, this node's own state counts as it is now."""
+        own = self.acceptor.groups.get(lane_of(self.hold.rkey, self.scope))
+        newest = max([own.accepted if own else NO_BALLOT, *[vote.ballot for vote in poll.votes]])
+        if any(vote.has_doubt for vote in poll.votes) or not self._is_read(poll, question, newest):
+            self._proposer.not_agreed(None)
+        elif any(vote.differing for vote in poll.votes):
+            self.hold.needs = PROMISE
+            self._proposer.not_agreed(None)
+        else:
+            self._proposer.promised(Promise(b"", (), False))
+
+    def _is_read(self, poll: _Round, question: PrepareStep, newest: bytes) -> bool:
+        """An owner may have compared its records just before it got a step that was not yet settled when this node asked."""
+        replicas = poll.replicas
+        is_enough = replicas.votes(poll.agreed, reading=True) >= replicas.needed(self.hold.level.r)
+        return is_enough and newest <= question.settled and not replicas.moves
+
     def _promised(self, poll: _Round, question: PrepareStep) -> None:
         """All owners hear of a step that has dropped another before a majority forgets it. But one may have voted before it
         heard, and another after it forgot. So this node's own state counts as it is now, and changes count as pending only if a
@@ -259,29 +289,32 @@ class Agreement:
         if own is None:
             self._proposer.not_agreed(None)
             return
-        votes = [*poll.votes, StepVote(0, 0, own.accepted, own.changes)]
-        newest = max(votes, key=lambda vote: (vote.ballot, not vote.changes))
-        self.has_doubt |= any(vote.has_doubt for vote in votes)
+        newest, is_logged, crossing, differing = StepVote(0, 0, own.accepted, own.changes), True, NO_BALLOT, set[int]()
+        for vote in poll.votes:
+            if vote.ballot > newest.ballot or (vote.ballot == newest.ballot and not vote.changes):
+                newest = vote
+            self.has_doubt |= vote.has_doubt
+            is_logged, crossing = is_logged and vote.is_logged, max(crossing, vote.crossing)
+            differing.update(vote.differing)
         if newest.changes and newest.ballot != self._pending_ballot:
             self._pending_ballot = newest.ballot
             self.prepare(question.rkeys, question.checksums, only_reads=False)
             return
-        self._is_clear, self.may_accept = not newest.changes, all(vote.is_logged for vote in votes)
+        self._is_clear, self.may_accept = not newest.changes, is_logged
         self.may_change |= not question.only_reads
-        replicas = poll.replicas
         self._comparers = {*poll.agreed} & (self._comparers or {*poll.agreed})
-        # An owner may have compared its records just before it got a step that was not yet settled when this node asked.
-        is_read = newest.ballot <= question.settled and not replicas.moves
-        if is_read and replicas.votes(poll.agreed, reading=True) >= replicas.needed(self.hold.level.r):
-            unread: Sequence[int] = sorted({at for vote in votes for at in vote.differing if at < len(question.rkeys)})
+        if self._is_read(poll, question, newest.ballot):
+            unread: Container[int] = differing
         else:
             unread = range(len(question.rkeys))
-        crossing = max([vote.crossing for vote in votes])
         self.acceptor.note_ballot(crossing)
         self._proposer.promised(Promise(newest.changes, unread, crossing > self._other_settled))
 
     def end(self, is_stored: bool) -> None:
         """Tells the owners if nothing is left open. `is_stored`: a majority has all that was accepted, as ordinary records."""
+        if self.is_look:
+            self.acceptor.looking.discard(self.hold.rkey)
+            return
         has_ended = (
             is_stored and self.may_accept if self.has_doubt else is_stored or (self._is_clear and not self._is_sent)
         )
@@ -300,6 +333,6 @@ class Agreement:
 def _tell_settled(shared: SharedState, step: SettledStep) -> None:
     peers, topology, frame = shared.peers, shared.topology, encode(Settled(0, [step]))
     replicas = topology.in_scope(topology.owner_set[step.slot], step.scope)
-    for owner in peers.up(replicas.writers):
-        if owner not in replicas.distant and (link := peers.links[owner]).ready():
+    for owner in replicas.writers:
+        if (link := peers.links.get(owner)) and owner not in replicas.distant and peers.is_up(owner) and link.ready():
             peers.post(link, frame)

@@ -19,23 +19,23 @@ from ringwise.core.consistency import LOCAL, LOCAL_STRONG, STRONG, without_fallb
 from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.coordinator.updates.agreement import Agreement, Promise, merge_pending
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
-from ringwise.core.coordinator.updates.hold import HELD, SECOND_READ, WRITING, HeldKey, Hold, Holds, Waiting
+from ringwise.core.coordinator.updates.hold import GRANT, HELD, PROMISE, WRITING, Hold, Holds, Waiting
+from ringwise.core.coordinator.updates.used_key import Afters, Sharing, UsedKey
 from ringwise.core.data import collection_sync, versions
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.large_string import LargeString
-from ringwise.core.data.record import CHECKSUM_BYTES, UNKNOWN, head_of, size_of
+from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, head_of, size_of
 from ringwise.core.data.register import is_register
 from ringwise.core.errors import Busy, Failure, Flushed, Refused, UnknownOutcome, as_unknown
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, NeedsMore, Outcome, WideStep
-from ringwise.core.operations.table import COMMANDS, MISTAKES, failure_of
+from ringwise.core.operations.table import COMMANDS, MISTAKES, Step, failure_of
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.replica.large_writes import LARGE_BYTES
 from ringwise.core.replica.reservations import IN_GROUP
 from ringwise.core.replica.shared_state import SharedState
-from ringwise.core.sink import NullSink
 from ringwise.core.slices import PACED_AT_ONCE, Later, Work, paced_if_many
 
 # Of one step, as many as a full MULTI can make, and of the steps before it in its hold. Together they fit into a frame.
@@ -49,90 +49,19 @@ TOO_OFTEN = f"the step has had to begin again {LONG_RUNS_MAX} times, nothing was
 TOO_SLOW = "the step has not found all its keys while they were reserved, nothing was done; try again"
 
 
-class _Key(HeldKey):
-    """A key that a step has used."""
-
-    def __init__(self, group: GroupHold, hold: Hold, key: bytes) -> None:
-        self._group, self._hold, self.key, self.rkey = group, hold, key, hold.bucket.row_key(key)
-        self.slot, self.bucket, self.level = hold.slot, hold.bucket, hold.level
-        self.differs, self.all_answered = False, None
-        self.is_compared = self.is_read = self.has_votes = False
-        self.is_alike = True  # no read was needed
-        self.shared: bytes | None = (
-            None  # the checksum of a record that was brought to W owners; b"" if that has failed
-        )
-        self.is_target = False  # of an operation that may change it
-        self.others = b""  # what other owners have added
-        self.local: bytes | None = None  # as the last run has found it; None: on disk
-        self.record = b""  # with which that run began
-
-    @property
-    def is_sure(self) -> bool:
-        may_be_evicted = self.is_target and not self.record and self.bucket.rules.evicts and self.all_answered is None
-        return self.is_read and not may_be_evicted
-
-    @property
-    def base(self) -> bytes:
-        """Of its pending change. The patch of a large string is of use only if a majority has the state that it fits."""
-        checksum = self.record[:CHECKSUM_BYTES]
-        is_lone = not (self.is_alike or (checksum and self.shared == checksum))
-        return UNKNOWN if is_lone and type(self._group.open(self.key, False).record) is LargeString else checksum
-
-    def fallback_counted(self, index: int) -> None:
-        self._group.note_fallback()
-
-    def found_linearizable(self, index: int) -> None:
-        self.has_votes = True
-
-    def found(self, index: int, record: bytes) -> None:
-        self._group.found(self, record, index == SECOND_READ)
-
-    def acknowledged(self, owner: bytes, batch_id: int, term: int) -> None:
-        if self.key == self._hold.key:
-            self._hold.acknowledged(owner, batch_id, term)
-
-    def stored(self, index: int, record: bytes) -> None:
-        self._group.ended()
-
-    def failed(self, index: int, error: Failure) -> None:
-        if index == SECOND_READ:  # the first one had its quorum, so one more owner must not fail the steps
-            self.all_answered = False
-            self.found(index, b"")
-        else:
-            self._group.failed(error)
-
-
-Afters = list[tuple[_Key, bytes]]  # the used keys, with the records that the steps have left
-
-
-class _Sharing(NullSink):
-    """Brings the record of a key to W owners. If that fails, the pending change is the whole string."""
-
-    def __init__(self, group: GroupHold, held: _Key) -> None:
-        self._group, self._held, self._checksum = group, held, held.record[:CHECKSUM_BYTES]
-        held.shared = b""
-
-    def stored(self, index: int, record: bytes) -> None:
-        self._held.shared = self._checksum
-        self._group.ended()
-
-    def failed(self, index: int, error: Failure) -> None:
-        self._group.ended()
-
-
 class GroupHold(Drafts):
     """Runs the steps of a hold whose group is reserved. `is_read`: the grants were a read of the key with its name."""
 
     def __init__(self, holds: Holds, held: HeldKeys, shared: SharedState, hold: Hold, is_read: bool) -> None:
         self._holds, self._held, self._shared, self._hold, self._is_name_read = holds, held, shared, hold, is_read
-        self._keys: dict[bytes, _Key] = {}
+        self._keys: dict[bytes, UsedKey] = {}
         self._listed: list[bytes] | Failure | None = None
         self._open = 0  # reads, loads or writes
         self._rounds = self._long_runs = 0
         self._has_changes = False
         self.is_reserved, hold.undecided = bool(hold.owners), None
         self._agreement: Agreement | None = None
-        self._compared: list[_Key] = []  # in the last prepare
+        self._compared: list[UsedKey] = []  # in the last prepare
         self._pending = b""  # changes of an earlier holder, which run in the place of the steps
         self._ends_other_lane = False  # it runs no steps, and they begin again afterwards
         self._late: dict[bytes, bytes] = {}  # those of them whose keys have become linearizable (V10)
@@ -142,20 +71,23 @@ class GroupHold(Drafts):
     # -- what the steps see
 
     def open(self, key: bytes, changes: bool) -> Draft:
-        draft, held = self._drafts.get(key), self._keys.get(key)
-        if held is None:
-            if self.bucket.group_of(key) != self._hold.key:
+        """HOT"""
+        hold, bucket = self._hold, self.bucket
+        if (held := self._keys.get(key)) is None:
+            if not bucket.grouped and bucket.group_of(key) != hold.key:
                 raise NeedsMore(key)
-            held = self._keys[key] = _Key(self, self._hold, key)
-            held.is_read = self._is_name_read and key == self._hold.key and self._agreement is None
-        if draft is None:
+            rkey, is_read = bucket.heads[len(key)] + key, self._is_name_read and key == hold.key and not self._agreement
+            held = self._keys[key] = UsedKey(self, hold, key, hold.slot, rkey, bucket, hold.level, is_read)
+        if (draft := self._drafts.get(key)) is None:
             local = held.local = self._shared.store.find(held.slot, held.rkey)
-            held.record = versions.merge(local or b"", held.others)
-            if held.has_votes or is_register(held.record):
+            record = held.record = versions.merge(local or b"", held.others) if held.others else local or b""
+            if held.has_votes or (record and record[FORM_AT] == REGISTER):
                 raise NeedsMore(key, in_register=True)
-            draft = self._drafts[key] = self._held.draft_of(held, held.record, bool(held.others), self._hold)
-        held.is_target |= changes
-        self._is_guess |= not held.is_sure
+            draft = self._drafts[key] = self._held.draft_of(held, record, held.others != b"", hold)
+        if changes:
+            held.is_target = True
+        if not held.is_read or held.may_be_evicted:
+            self._is_guess = True
         return draft
 
     def keys(self) -> list[bytes]:
@@ -175,6 +107,9 @@ class GroupHold(Drafts):
         try:
             self._run_steps()
         except Later:
+            if self._hold.only_looks:
+                self._begin_again()
+                return
             self._keep(len(self._outcomes) + 1)
             self._long_runs += 1
             if self._long_runs > LONG_RUNS_MAX:
@@ -237,7 +172,7 @@ class GroupHold(Drafts):
             return
         for waiting in hold.running:
             self._is_guess = False
-            self._outcomes.append(self._outcome(waiting))
+            self._outcomes.append(self._outcome(waiting, waiting.step))
             if self._is_guess:
                 self._guesses.append(waiting)
             if self._size > SHARED_BYTES_MAX:
@@ -249,34 +184,37 @@ class GroupHold(Drafts):
         hold = self._hold
         hold.running, hold.waiting[:0] = hold.running[:count], hold.running[count:]
 
-    def _outcome(self, waiting: Waiting) -> Outcome | Failure | None:
-        mark, step = self.mark(), waiting.step
+    def _outcome(self, waiting: Waiting, step: Step) -> Outcome | Failure | None:
+        """A step on one key needs no undo, so successive increments or pushes still become one change (B5). HOT"""
         try:
-            outcome, size = self._run_wide(step, mark) if isinstance(step, WideStep) else self._run_on_key(waiting)
-        except (Failure, NeedsMore, *MISTAKES) as error:
-            self.undo(mark)
-            if isinstance(error, NeedsMore):
-                may_move = error.in_register and error.key == waiting.key and not step.is_several
-                return None if may_move else error.refusal(self.bucket)
-            return error if isinstance(error, Failure) else failure_of(error, self._shared.conditions)
-        self._size += size
+            if isinstance(step, WideStep):
+                return self._run_wide(step)
+            draft = self.open(waiting.key, not step.only_reads)
+            before = b"" if step.name == COMMANDS else draft.whole()
+            outcome = step.run(draft) or (before, draft.whole())
+        except NeedsMore as needs:
+            may_move = needs.in_register and needs.key == waiting.key and not step.is_several
+            return None if may_move else needs.refusal(self.bucket)
+        except Failure as failure:
+            return failure
+        except MISTAKES as mistake:
+            return failure_of(mistake, self._shared.conditions)
+        if draft.sum is None and type(after := draft.whole()) is bytes and after is not self._keys[waiting.key].record:
+            self._size += len(after)
         return outcome
 
-    def _run_wide(self, step: WideStep, mark: int) -> tuple[Outcome, int]:
-        """This and the next one also return the size of the changes."""
-        reply = step.run_in(self)
-        used = paced_if_many(self.used(mark).values())
-        if (size := sum([size_of_change(*each) for each in used])) > CHANGES_BYTES_MAX:
-            raise Refused(f"a step may change {CHANGES_BYTES_MAX} bytes, and this one would change {size}")
-        return reply, size
-
-    def _run_on_key(self, waiting: Waiting) -> tuple[Outcome, int]:
-        """It needs no undo, so successive increments or pushes still become one change (B5)."""
-        draft = self.open(waiting.key, changes=True)
-        before = b"" if waiting.step.name == COMMANDS else draft.record
-        outcome = waiting.step.run(draft) or (before, draft.record)
-        is_counted = not draft.sum and type(draft.record) is bytes
-        return outcome, size_of_change(self._keys[waiting.key].record, draft.record) if is_counted else 0
+    def _run_wide(self, step: WideStep) -> Outcome:
+        mark = self.mark()
+        try:
+            reply = step.run_in(self)
+            used = paced_if_many(self.used(mark).values())
+            if (size := sum([size_of_change(*each) for each in used])) > CHANGES_BYTES_MAX:
+                raise Refused(f"a step may change {CHANGES_BYTES_MAX} bytes, and this one would change {size}")
+        except (Failure, NeedsMore, *MISTAKES):
+            self.undo(mark)
+            raise
+        self._size += size
+        return reply
 
     def _go_on(self, is_just_confirmed: bool = False) -> None:
         """Nothing is under way."""
@@ -286,12 +224,15 @@ class GroupHold(Drafts):
         hold, find = self._hold, self._shared.store.find
         used, unsure, uncompared, lone = [], [], [], []
         writes, is_same, may_share = bool(self._pending), True, self._agreement is not None and not self._pending
+        evicts = self.bucket.rules.evicts
         for key, draft in paced_if_many(self._drafts.items()):
             used.append(held := self._keys[key])
             record = find(held.slot, held.rkey)
-            is_same = is_same and (record is held.local or self._still_counts(held, record))
-            writes = writes or draft.record is not held.record or draft.evicted_stamp is not None
-            if record is None or not held.is_sure:
+            if record is not held.local:
+                is_same = is_same and self._still_counts(held, record)
+            if not writes:
+                writes = draft.whole() is not held.record or draft.evicted_stamp is not None
+            if record is None or not held.is_read or (evicts and held.may_be_evicted):
                 unsure.append(held)
             if not (held.is_compared or self._pending):
                 uncompared.append(held)
@@ -303,6 +244,8 @@ class GroupHold(Drafts):
             return self._end
         if self._held.is_stale(hold) or (self.is_sloppy and self._agreement is not None):
             return self._begin_again
+        if self._agreement is not None and self._agreement.is_look and not (is_final and is_same):
+            return self._begin_again
         if self._is_outdated or not (is_final or is_same):
             return self.run
         if self._needs_promise(used, bool(uncompared), writes, is_read):
@@ -311,7 +254,7 @@ class GroupHold(Drafts):
             return partial(self._read, unsure)
         return partial(self._share, lone) if lone else partial(self._write, used, writes)
 
-    def _still_counts(self, held: _Key, record: bytes | None) -> bool:
+    def _still_counts(self, held: UsedKey, record: bytes | None) -> bool:
         """Whether the run stands, although this node has this record now. A SET that it has not seen is later (R11). So a step
         on very many keys, which would never find all of them unchanged, begins again only for those that it changes."""
         draft = self._drafts[held.key]
@@ -320,13 +263,13 @@ class GroupHold(Drafts):
             return True
         return _is_same(record, held.local or b"")
 
-    def _share(self, lone: list[_Key]) -> None:
+    def _share(self, lone: list[UsedKey]) -> None:
         self._open = 1 + len(lone)
         for held in lone:
-            self._held.writes.confirm(held.key, held.record, held.level, _Sharing(self, held), 0, held.bucket)
+            self._held.writes.confirm(held.key, held.record, held.level, Sharing(self, held), 0, held.bucket)
         self.ended()
 
-    def _is_to_share(self, held: _Key) -> bool:
+    def _is_to_share(self, held: UsedKey) -> bool:
         """V3: owners that lack some patches of a large string get these first, so that the step needs only its own."""
         if held.shared is not None or type(held.record) is not LargeString:
             return False
@@ -334,8 +277,10 @@ class GroupHold(Drafts):
         return after is not held.record and type(after) is LargeString
 
     def _begin_again(self) -> None:
+        hold = self._hold
         self._let_go()
-        self._holds.begin_again(self._hold)
+        hold.needs = max(hold.needs, GRANT if hold.only_looks else PROMISE)
+        self._holds.begin_again(hold)
 
     def _begin_round(self, is_counted: bool) -> bool:
         """False if the steps that still look for their keys were refused, and the others run again."""
@@ -354,33 +299,49 @@ class GroupHold(Drafts):
 
     # -- the promise
 
-    def _needs_promise(self, used: list[_Key], has_uncompared: bool, writes: bool, is_read: bool) -> bool:
+    def _needs_promise(self, used: list[UsedKey], has_uncompared: bool, writes: bool, is_read: bool) -> bool:
         """The key that has the name of the group is only fenced while it is alone (R11), unless an earlier step is open."""
         hold, agreement = self._hold, self._agreement
         if agreement is None:
             is_group = self._wants_list or any(hold.bucket.grouped or each.key != hold.key for each in used)
-            return hold.is_exact and (is_group or IN_GROUP in hold.told or self._held.acceptor.is_open(hold.rkey))
+            is_open = IN_GROUP in hold.told or self._held.acceptor.is_open(hold.rkey)
+            return hold.is_exact and (is_group or is_open or hold.only_looks)
         return has_uncompared or (is_read and not (agreement.may_change if writes else self._is_confirmed))
 
-    def _prepare(self, compared: list[_Key], writes: bool) -> None:
+    def _prepare(self, compared: list[UsedKey], writes: bool) -> None:
         if not self._begin_round(is_counted=bool(compared)):
             return
-        hold = self._hold
+        hold, looks = self._hold, self._agreement is None and not writes and self._may_look(compared)
+        if hold.only_looks and not looks:
+            self._begin_again()
+            return
         if self._agreement is None:
             acceptor, scope = self._held.acceptor, hold.level.read_scope
             scope = scope if self._ends_other_lane else acceptor.scope_at(hold.slot, scope)
             self._agreement = Agreement(self._shared, self._held.polls, acceptor, hold, scope, self)
             for each in self._keys.values():  # a read counts only after the promise
                 each.is_read = False
-            if hold.bucket.grouped and hold.owners:
+            if hold.bucket.grouped and hold.asked:
                 hold.keeps = True
                 self._holds.release_when_wanted(hold)
         self._compared = compared
-        checksums = [each.record[:CHECKSUM_BYTES] for each in compared]
-        self._agreement.prepare([each.rkey for each in compared], checksums, not writes)
+        rkeys, checksums = [each.rkey for each in compared], [each.record[:CHECKSUM_BYTES] for each in compared]
+        if looks:
+            self._agreement.look(rkeys, checksums)
+        else:
+            self._agreement.prepare(rkeys, checksums, not writes)
+
+    def _may_look(self, used: list[UsedKey]) -> bool:
+        """Whether a look could be enough for steps that have changed nothing."""
+        hold, acceptor = self._hold, self._held.acceptor
+        if hold.needs == PROMISE or self._wants_list or self._ends_other_lane or acceptor.is_open(hold.rkey):
+            return False
+        if used and self._held.is_on_too_few(used[0]):
+            return False
+        return all(each.local is not None and not (each.others or each.may_be_evicted) for each in used)
 
     def promised(self, promise: Promise) -> None:
-        unread, self._is_confirmed = set(promise.unread), True
+        unread, self._is_confirmed = promise.unread, True
         for at, held in enumerate(self._compared):
             held.is_compared, held.is_read = True, at not in unread and held.local is not None and not held.others
         self._compared = []
@@ -418,13 +379,13 @@ class GroupHold(Drafts):
 
     # -- reading
 
-    def _read(self, unsure: list[_Key]) -> None:
+    def _read(self, unsure: list[UsedKey]) -> None:
         if not self._begin_round(is_counted=self._agreement is None):
             return
         self._open = 1 + len(unsure) + self._wants_list
         self._read_from(unsure, 0)
 
-    def _read_from(self, unsure: list[_Key], start: int) -> None:
+    def _read_from(self, unsure: list[UsedKey], start: int) -> None:
         for held in unsure[start : (end := start + PACED_AT_ONCE)]:
             if held.is_sure:
                 self._shared.loader.load(held.slot, held.rkey, self.ended, self.failed)
@@ -437,7 +398,7 @@ class GroupHold(Drafts):
             self._list([], 0, 0)
         self.ended()
 
-    def found(self, held: _Key, record: bytes, is_second: bool) -> None:
+    def found(self, held: UsedKey, record: bytes, is_second: bool) -> None:
         held.is_read, held.is_alike = True, False
         local = self._shared.store.find(held.slot, held.rkey)
         self._is_outdated |= not _is_same(local, held.local or b"")  # the run has not used what was read
@@ -471,23 +432,31 @@ class GroupHold(Drafts):
 
     # -- writing
 
-    def _write(self, used: list[_Key], writes: bool) -> None:
-        if not writes or self._held.pause.admits(self, self._hold.slot, self._end_long_run):
+    def _write(self, used: list[UsedKey], writes: bool) -> None:
+        if self._agreement is not None and self._agreement.is_look:  # a majority has all that the replies rest on
+            self._end()
+        elif not writes or self._held.pause.admits(self, self._hold.slot, self._end_long_run):
             self._decide(partial(self._gather_changes, used))
 
-    def _gather_changes(self, used: list[_Key]) -> Work:
+    def _gather_changes(self, used: list[UsedKey]) -> Work:
         afters, rows, proposed, is_alike = [], [], {}, True
+        proposes, name = self._agreement is not None and not self._pending, self._hold.key
         for held in paced_if_many(used):
-            afters.append((held, after := self._held.with_tombstone(self._drafts[held.key])))
-            if after is not held.record and self._agreement is not None and not self._pending:
-                rows.append((held.slot, held.rkey, *collection_sync.as_sent(held.base, after)))
-                proposed[held.rkey], is_alike = after, is_alike and held.is_alike and held.key != self._hold.key
+            draft = self._drafts[held.key]
+            after = draft.whole() if draft.evicted_stamp is None else self._held.with_tombstone(draft)
+            afters.append((held, after))
+            if proposes and after is not held.record:
+                if type(after) is bytes:
+                    rows.append((held.slot, held.rkey, held.record[:CHECKSUM_BYTES], after))
+                else:
+                    rows.append((held.slot, held.rkey, *collection_sync.as_sent(held.base_of(after), after)))
+                proposed[held.rkey], is_alike = after, is_alike and held.is_alike and held.key != name
         changes = encode_chunk(*zip(*rows, strict=True)) if rows else self._pending
         if len(used) <= PACED_AT_ONCE:
             return partial(self._propose, afters, changes, proposed, is_alike)
         return partial(self._check_again, used, partial(self._propose, afters, changes, proposed, False))
 
-    def _check_again(self, used: list[_Key], propose: Work) -> None:
+    def _check_again(self, used: list[UsedKey], propose: Work) -> None:
         """Others have had turns. V2: a plain SET may have issued the same dot as a step, and cannot once that is `proposed`."""
         find = self._shared.store.find
         changed = [held for held in used if find(held.slot, held.rkey) is not held.local]
@@ -531,31 +500,36 @@ class GroupHold(Drafts):
             self.failed(hold.failure or Flushed())
             return
         present = {held: find(held.slot, held.rkey) for held, after in afters if after is not held.record}
-        if cold := [held for held, record in present.items() if record is None]:  # a pin does not keep "absent"
+        others = {held: record for held, record in present.items() if record is not held.local or record is None}
+        if cold := others and [
+            held for held, record in others.items() if record is None
+        ]:  # a pin does not keep "absent"
             self._shared.loader.load(hold.slot, cold[0].rkey, again, self.failed)
             return
-        if any(map(is_register, filter(None, present.values()))):
+        if others and any(map(is_register, filter(None, others.values()))):
             self.failed(Busy(NOT_STORED))
             return
-        for held in present:  # each may send the open batches, so all get the last one
-            if (batch := keys.batch_for(held, again)) is None:
-                return
+        if present and (batch := keys.batch_for_all(present, again)) is None:
+            return
         if batch is not None and stored_at and batch.local and batch.need > 1:
             batch = keys.writes.batches.open_apart(batch, stored_at)
         hold.state, self._has_changes = WRITING, self._has_changes or batch is not None
-        first = len(batch.rows) if batch else 0
+        first, batches = len(batch.rows) if batch else 0, keys.writes.batches
+        self._open += len(present)
         for held, after in afters:
-            is_changed, is_large = held in present, type(held.record) is not bytes
-            confirms = bool(held.record) and (is_large or not is_changed) and keys.is_on_too_few(held)
-            self._open += is_changed + confirms
+            is_changed = after is not held.record
             if batch is not None and is_changed:
-                hold.written = after[:CHECKSUM_BYTES] if held.key == hold.key else hold.written
+                if held.key == hold.key:
+                    hold.written = after[:CHECKSUM_BYTES]
                 local = present[held] or b""
-                state = after if _is_same(local, held.local or b"") else versions.merge(local, after)
-                keys.writes.batches.add(batch, held.slot, held.rkey, local, state, held, 0)
+                state = (
+                    after if held not in others or _is_same(local, held.local or b"") else versions.merge(local, after)
+                )
+                batches.add(batch, held.slot, held.rkey, local, state, held, 0)
                 if batch.local:
-                    keys.writes.batches.proposed.pop(held.rkey, None)
-            if confirms:
+                    batches.proposed.pop(held.rkey, None)
+            if (not is_changed or type(held.record) is not bytes) and held.record and keys.is_on_too_few(held):
+                self._open += 1
                 keys.writes.confirm(held.key, after, held.level, held, 0, held.bucket)
         if batch is not None:
             batch.joined = batch.joined.union(range(first + 1, len(batch.rows)))
@@ -603,12 +577,14 @@ class GroupHold(Drafts):
             self._holds.end(hold)
             return
         if hold.failure is None or self._has_changes:
-            ran, hold.running = hold.running, []
+            ran, moved, hold.running = hold.running, [], []
             for waiting, outcome in zip(ran, self._outcomes, strict=True):
-                if outcome is not None:
+                if outcome is None:
+                    moved.append(waiting)
+                else:
                     waiting.outcome = outcome
                     hold.running.append(waiting)
-            for waiting in [each for each, outcome in zip(ran, self._outcomes, strict=True) if outcome is None]:
+            for waiting in moved:
                 self._holds.run_anew(waiting, self.bucket, in_register=True)
         self._holds.fence(hold)
 

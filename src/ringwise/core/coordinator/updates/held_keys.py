@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 from msgspec import structs
 
@@ -102,6 +102,12 @@ class HeldKeys(NodeProtocol):
 
     def batch_for(self, held: HeldKey, again: Callable[[], None]) -> WriteBatch | None:
         return self.writes.batch_for(held.slot, held.rkey, held.level, False, again, held, 0, held.bucket)
+
+    def batch_for_all(self, held: Collection[HeldKey], again: Callable[[], None]) -> WriteBatch | None:
+        """Of keys with one slot and level. The open reads of any of them leave first."""
+        open_reads = self._reads.open_keys
+        being_read = (each for each in (held if open_reads else ()) if each.rkey in open_reads)
+        return self.batch_for(next(being_read, None) or next(iter(held)), again)
 
     def is_on_too_few(self, held: HeldKey) -> bool:
         """Whether fewer owners than a write needs may have the record that was read."""

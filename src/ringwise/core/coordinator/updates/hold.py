@@ -3,7 +3,8 @@
 RESERVING ─ granted ─▶ HELD: it reads, and the steps run ─▶ WRITING ─▶ FENCING ─▶ RELEASED ─ steps wait ─▶ RESERVING
                          └─ nothing to write, or it has to begin again ────────────────▲
 
-The hold of a grouped bucket is KEPT instead of RELEASED, until another node wants it or no step comes.
+The hold of a grouped bucket is KEPT instead of RELEASED, until another node wants it or no step comes. Steps that only read a
+group are HELD without a grant, if they can *look* (agreement.py).
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from ringwise.core.sink import Sink
 HOLD_PARTS_MAX = 500
 HOLD_BYTES_MAX = 128 * 1024
 SECOND_READ = 1  # its index
+NOTHING, GRANT, PROMISE = range(3)
 
 State = Enum("State", "RESERVING HELD WRITING FENCING KEPT RELEASED")
 RESERVING, HELD, WRITING, FENCING, KEPT, RELEASED = State  # faster than the attributes
@@ -90,11 +92,12 @@ class Hold(Claim, HeldKey):
     agree: bool  # the grants have told the checksum of this node's record
     is_remnant: bool  # after a second read: a later write than its record may have been evicted (S7)
     stored_ms: float  # since when it is FENCING or KEPT
+    needs: int  # of NOTHING, GRANT and PROMISE: the least with which its steps may get by, if they only read
     undecided: dict[bytes, bytes] | None  # with `failure`: the records of steps that may still be dropped, by row key
 
     __slots__ = (
-        "_updates", "agree", "all_answered", "bucket", "differs", "failure", "is_remnant", "is_wide", "keeps", "key", "running",
-        "stamp", "state", "stored_ms", "undecided", "vouched", "waiting", "writes", "written",
+        "_updates", "agree", "all_answered", "bucket", "differs", "failure", "is_remnant", "is_wide", "keeps", "key", "needs",
+        "running", "stamp", "state", "stored_ms", "undecided", "vouched", "waiting", "writes", "written",
     )  # fmt: skip
 
     def __init__(
@@ -112,7 +115,7 @@ class Hold(Claim, HeldKey):
         self.is_wide = is_wide  # its steps need more than the key whose name is reserved (R12)
         self.key, self.slot, self.rkey = key, slot, rkey
         self.bucket, self.peer, self.request, self.undecided = bucket, me, None, None
-        self.state, self.waiting = RESERVING, [first]
+        self.state, self.waiting, self.needs = RESERVING, [first], NOTHING
         self.running: list[Waiting] = []
 
     def held(self) -> None:
@@ -151,6 +154,11 @@ class Hold(Claim, HeldKey):
         """It has not asked the owners of a later topology."""
         self.stamp = call.stamp if call.epoch == self.epoch else 0
         self._updates.read(self)
+
+    @property
+    def only_looks(self) -> bool:
+        """Whether its steps run without a grant, although a majority is up."""
+        return bool(self.owners) and not self.asked
 
     def may_widen(self) -> bool:
         """Whether a step could use other keys of the group."""

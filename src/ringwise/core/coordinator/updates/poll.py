@@ -41,6 +41,7 @@ class Poll(Request):
         self.replicas = topology.in_scope(topology.owner_set[claim.slot], claim.level.read_scope)
         self.id, self.started_ms = self._peers.next_id(), self._peers.now.now_ms
         self.answers: dict[NodeId, bool | None] = {}  # None: there will be none
+        self.agreed: list[NodeId] = []
         self.awaited = {self._peers.me}
         polls.open[self] = None
 
@@ -51,17 +52,15 @@ class Poll(Request):
     def is_open(self) -> bool:
         return self in self._polls.open
 
-    @property
-    def agreed(self) -> list[NodeId]:
-        return [owner for owner, answer in self.answers.items() if answer]
-
     def close(self) -> None:
         """Further answers are ignored."""
         del self._polls.open[self]
 
     def ask(self, owners: Iterable[NodeId]) -> None:
-        for owner in self._peers.up(owners):
-            if owner not in self.answers and owner not in self.awaited and self._peers.ask(owner, self, self.frame):
+        peers = self._peers
+        for owner in owners:
+            is_new = not (owner in self.awaited or owner in self.answers or owner == peers.me)
+            if is_new and peers.is_up(owner) and peers.ask(owner, self, self.frame):
                 self.awaited.add(owner)
 
     def _ask_all(self) -> None:
@@ -72,11 +71,15 @@ class Poll(Request):
 
     def note(self, owner: NodeId, answer: bool | None) -> None:
         self.awaited.discard(owner)
-        self.answers.setdefault(owner, answer)
-        self._count()
+        if owner not in self.answers:
+            self.answers[owner] = answer
+            if answer:
+                self.agreed.append(owner)
+        if not (answer and self.awaited) or self.replicas.is_majority(self.agreed):
+            self._count()
 
     def _count(self, is_late: bool = False) -> None:
-        if not self.is_open:
+        if self not in self._polls.open:
             return
         agreed = self.agreed
         outcome = self.replicas.outcome(agreed, () if is_late else self.awaited)

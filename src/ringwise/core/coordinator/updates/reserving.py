@@ -108,8 +108,8 @@ class Reserving(NodeProtocol):
         self.before_release: dict[bytes, Callable[[], None]] = {}  # by row key
         self.unreserved = 0  # reservations without a majority of the owners
 
-    def reserve(self, claim: Claim, level: Level) -> None:
-        """Calls `claim.held` or `claim.begin`, now or in a later turn. HOT"""
+    def reserve(self, claim: Claim, level: Level, only_chooses: bool = False) -> None:
+        """Calls `claim.held` or `claim.begin`, now or in a later turn. `only_chooses`: the owners, without asking them. HOT"""
         topology, now_ms = self._topology, self._now.now_ms
         if self._checked_ms != now_ms or self._checked_epoch != topology.epoch:
             self._checked_ms, self._checked_epoch = now_ms, topology.epoch
@@ -126,8 +126,9 @@ class Reserving(NodeProtocol):
         claim.has_lapsed, claim.renewed_ms = False, now_ms
         claim.level, claim.told = level, () if is_read else (None,)
         claim.epoch, claim.began_ms, claim.asked = topology.epoch, now_ms, 0
-        self._claims[claim.rkey] = claim
-        self.go_on(claim)
+        if not only_chooses:
+            self._claims[claim.rkey] = claim
+            self.go_on(claim)
 
     def _choose(self, number: int, level: Level) -> tuple[Sequence[NodeId], bool, bool]:
         """The owners to reserve at, whether their checksums are a read at this level, and `Claim.is_exact`."""

@@ -27,6 +27,8 @@ from ringwise.core.replica.step_acceptor import GroupVotes, StepAcceptor, lane_o
 
 CHECKED_MAX = 400  # groups in a tick: about a millisecond
 BLOCKED_MAX = 20  # of these that have to wait for an owner
+# Of a request timeout. Most groups are forgotten before their row has to shrink.
+FORGET_SHARE, SHRINK_SHARE = 0.5, 0.75
 _LEVELS = {LOCAL: LOCAL_STRONG, EACH: EACH_QUORUM}
 
 
@@ -83,20 +85,22 @@ class Settling(NodeProtocol):
 
     def _shrink_some(self) -> None:
         """Also the rows of groups that are never idle."""
-        acceptor, old_ms = self._acceptor, self._now.now_ms - self._config.request_timeout_ms / 2
+        acceptor, old_ms = self._acceptor, self._now.now_ms - self._config.request_timeout_ms * SHRINK_SHARE
         old = takewhile(lambda item: item[1] <= old_ms, acceptor.logged_ms.items())
         for lane in list(islice((lane for lane, _ in old if lane not in acceptor.pending), CHECKED_MAX)):
             acceptor.shrink(acceptor.groups[lane])
 
     def _check_some(self) -> None:
         acceptor, notices, blocked = self._acceptor, dict[NodeId, _Notice](), 0
-        idle_ms = self._now.now_ms - self._timeout_ms
+        idle_ms, over_ms = self._now.now_ms - self._timeout_ms, self._now.now_ms - self._timeout_ms * FORGET_SHARE
         for _ in range(min(CHECKED_MAX, len(acceptor.to_check))):
             group = acceptor.to_check.popleft()
             name = group.name
             is_void = name[:BUCKET_BYTES] not in self._live or not self._topology.stores(self._peers.me, group.slot)
-            is_idle = group.used_ms <= idle_ms and name not in self._reservations.names
-            if is_void or (not acceptor.is_open(name) and (group.is_known or (is_idle and not group.must_tell))):
+            is_over = group.used_ms <= over_ms and name not in self._reservations.names
+            is_idle = is_over and group.used_ms <= idle_ms
+            is_used = acceptor.is_open(name) or name in acceptor.looking
+            if is_void or (not is_used and (group.is_known or (is_over and not group.must_tell))):
                 acceptor.forget(group)
                 continue
             acceptor.to_check.append(group)

@@ -27,7 +27,18 @@ from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.coordinator.updates.fence import Fence
 from ringwise.core.coordinator.updates.group_hold import CHANGES_BYTES_MAX, GroupHold, size_of_change
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
-from ringwise.core.coordinator.updates.hold import FENCING, HELD, KEPT, RELEASED, RESERVING, WRITING, Hold, Waiting
+from ringwise.core.coordinator.updates.hold import (
+    FENCING,
+    GRANT,
+    HELD,
+    KEPT,
+    NOTHING,
+    RELEASED,
+    RESERVING,
+    WRITING,
+    Hold,
+    Waiting,
+)
 from ringwise.core.coordinator.updates.reserving import Reserving
 from ringwise.core.data import versions
 from ringwise.core.data.keys import BUCKET_BYTES
@@ -113,7 +124,10 @@ class Updates(NodeProtocol):
             waiting = Waiting(key, step, level, sink, index, self._now.now_ms, call)
             if hold is None:
                 hold = self._holds[reserved] = Hold(self, self._me, name, slot, reserved, bucket, waiting, is_wide)
-                self.reserving.reserve(hold, level)
+                if is_wide and step.only_reads:
+                    self._try_to_look(hold)
+                else:
+                    self.reserving.reserve(hold, level)
             else:
                 self._join(hold, waiting, is_wide)
 
@@ -132,13 +146,33 @@ class Updates(NodeProtocol):
         is_owner = self._me in self._topology.serving[hold.slot] and hold.rkey[:BUCKET_BYTES] in self._live
         if hold.waiting and is_owner and not in_register:
             hold.state = RESERVING
-            self.reserving.reserve(hold, hold.waiting[0].level)
+            if hold.is_wide and hold.needs == NOTHING and hold.waiting[0].step.only_reads:
+                self._try_to_look(hold)
+            else:
+                self.reserving.reserve(hold, hold.waiting[0].level)
             return
         del self._holds[hold.rkey]
         for each in hold.waiting:
             self.run_anew(
                 each, hold.bucket, in_register and each.key == hold.key and not isinstance(each.step, WideStep)
             )
+
+    def _try_to_look(self, hold: Hold) -> None:
+        """At the end of the turn, when it is known whether all of its steps only read."""
+
+        def go_on() -> None:
+            is_calm = (
+                hold.is_exact and is_read and not (self._keys.acceptor.is_open(hold.rkey) or self._keys.is_stale(hold))
+            )
+            if is_calm and hold.waiting and all(each.step.only_reads for each in hold.waiting):
+                hold.held()
+            else:
+                hold.needs = GRANT
+                self.begin(hold)
+
+        self.reserving.reserve(hold, hold.waiting[0].level, only_chooses=True)
+        is_read, hold.told, hold.request = not hold.told, (None,), None
+        self._keys.acceptor.after_log(go_on)
 
     def run_anew(self, waiting: Waiting, bucket: Bucket, in_register: bool) -> None:
         self.run(
@@ -302,6 +336,7 @@ class Updates(NodeProtocol):
         if keeps:
             self._keep(hold)
         elif hold.waiting:
+            hold.needs = NOTHING
             self.begin(hold)
         else:
             del self._holds[hold.rkey]
@@ -309,7 +344,7 @@ class Updates(NodeProtocol):
     # -- the reservation of a grouped bucket is kept while no other node wants it (R12)
 
     def _keep(self, hold: Hold) -> None:
-        hold.state, hold.stored_ms = KEPT, self._now.now_ms
+        hold.state, hold.stored_ms, hold.needs = KEPT, self._now.now_ms, NOTHING
         if not hold.keeps:
             self.wanted(hold.rkey)
         elif hold.waiting:

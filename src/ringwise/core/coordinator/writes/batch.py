@@ -30,6 +30,7 @@ from ringwise.core.sink import Sink
 # Slot, row key, checksum of the record before, record, and the sink with the writer's index.
 Row: TypeAlias = tuple[int, bytes, bytes, bytes, Sink, int]
 WriteId: TypeAlias = tuple[bytes, Dot]  # the row key, and the dot that the write got
+_NO_CODE = -(2**63)
 
 
 class IssuedWrite(NamedTuple):
@@ -91,6 +92,7 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         init=False, default=frozenset()
     )  # rows that stay in the frame of the one before (R12)
     stored_at: NodeId = field(init=False, default=b"")  # an owner that has acknowledged all rows already (R12)
+    apart: int = field(init=False, default=_NO_CODE)  # the code of the last batch of this kind with such an owner
     sent_again: frozenset[int] = field(init=False, default=frozenset())  # positions that later batches have (T4)
     greater_stamps: dict[int, int] = field(init=False, default_factory=dict)  # that owners know, by position (V5)
     # Acknowledgements with such stamps that do not count yet, each with the positions of these writes.
@@ -177,9 +179,12 @@ class WriteBatches(NodeProtocol):
             self._dots.retire(self.proposed[rkey])
 
     def open_apart(self, like: WriteBatch, stored_at: NodeId) -> WriteBatch:
-        """A batch for the changes of one group, which another owner has stored."""
-        batch = self.open[-self._peers.next_id()] = WriteBatch(like.replicas, like.need, False, like.sloppy, like.local)
-        batch.is_healthy, batch.stored_at = like.is_healthy, stored_at
+        """In the place of an open batch, for changes of groups that another owner has stored."""
+        batch = self.open.get(like.apart)
+        if batch is None or batch.stored_at != stored_at:
+            like.apart = -self._peers.next_id()
+            batch = self.open[like.apart] = WriteBatch(like.replicas, like.need, False, like.sloppy, like.local)
+            batch.is_healthy, batch.stored_at = like.is_healthy, stored_at
         return batch
 
     def add(

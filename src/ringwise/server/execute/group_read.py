@@ -1,0 +1,62 @@
+"""The read of one key in a grouped bucket (R12). At an owner, the step only finds the record, and the command runs outside it,
+as it does in other buckets. Any other node sends the whole command (group_call.py), since the record may be large."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from ringwise.core.consistency import Level
+from ringwise.core.data.record import head_of
+from ringwise.core.data.versions import has_no_expiry, visible_version
+from ringwise.core.errors import Busy, Failure
+from ringwise.core.operations.table import READ
+from ringwise.core.sink import Sink
+from ringwise.server.errors import is_refusal
+from ringwise.server.node_interface import Node
+
+NOT_READ = "the owner that was asked has not answered, nothing was changed; try again"
+
+
+def reads_here(node: Node, level: Level) -> bool:
+    """Whether `read_as_step` can be used. While key events are on, steps go to the first owner (R13)."""
+    bucket = node.bucket
+    is_owner = bucket.grouped and node.id in node.topology.serving[bucket.slots[0]]
+    return is_owner and not (level.linearizable or node.events.letters)
+
+
+def read_as_step(node: Node, key: bytes, level: Level, sink: Sink, index: int, may_repeat: bool = True) -> None:
+    """The sink gets `found`. HOT"""
+    node.run(key, READ, level, _Reader(node, key, level, sink, node.now.wall_ms, may_repeat), index)
+
+
+class _Reader(Struct, Sink, eq=False):
+    node: Node
+    key: bytes
+    level: Level
+    sink: Sink
+    began_ms: int
+    may_repeat: bool
+
+    def fallback_counted(self, index: int) -> None:
+        self.sink.fallback_counted(index)
+
+    def updated(self, index: int, before: bytes, after: bytes) -> None:
+        """HOT"""
+        if has_no_expiry(after) or not self._has_just_expired(head_of(after)):
+            self.sink.found(index, after)
+        else:  # a later step may have extended it in time
+            read_as_step(self.node, self.key, self.level, self.sink, index, self.may_repeat)
+
+    def _has_just_expired(self, head: bytes) -> bool:
+        wall_ms = self.node.now.wall_ms
+        is_gone = wall_ms != self.began_ms and visible_version(head, wall_ms) is None
+        return is_gone and visible_version(head, self.began_ms) is not None
+
+    def failed(self, index: int, error: Failure) -> None:
+        """An unknown outcome is that of the writes which have shared its reservation."""
+        if is_refusal(error):
+            self.sink.failed(index, error)
+        elif self.may_repeat:
+            read_as_step(self.node, self.key, self.level, self.sink, index, may_repeat=False)
+        else:
+            self.sink.failed(index, Busy(NOT_READ))
