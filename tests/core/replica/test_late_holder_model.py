@@ -4,6 +4,7 @@ Each holder runs one step. A record is the set of steps that it has. Any holder 
 pause, a crash or a lost message. A grant may end at any moment, which is a timeout, a broken link or a restart of its owner.
 """
 
+from functools import partial
 from itertools import combinations
 from typing import NamedTuple
 
@@ -12,6 +13,7 @@ import pytest
 NOTHING = frozenset()
 BOTH_SUCCEED, BOTH_STAY = "two steps succeed on the same state", "two steps on the same state are stored"
 APPEARS = "an earlier step is stored after a reader has missed it"
+FIVE_AS_THREE = "five forget as three do"
 
 
 class Violation(Exception):
@@ -103,7 +105,7 @@ def explore_key(count, quorums, fault=""):
 # -- one lane of a group. The ballot of a holder is its number plus one. Only an update of the key with its name needs its grants.
 
 PREPARING, READING, ACCEPTING, STORING, ENDED = range(5)
-WRITER, READER, NAME_UPDATE = range(3)
+WRITER, READER, NAME_UPDATE, LOOKER = range(4)
 
 
 class GroupOwner(NamedTuple):
@@ -134,6 +136,7 @@ class GroupHolder(NamedTuple):
     found: int = 0  # the ballot that was pending in its last prepare
     newest: tuple = (0, False, None)  # of the votes: ballot, whether it is settled, and its step
     told: frozenset = NOTHING  # the records in the votes
+    earlier: frozenset = NOTHING  # of a looker: the holders that had proposed their step when it began
 
     def going_on(self, phase, step=None):
         return GroupHolder(self.quorum, self.kind, phase, self.has_doubt and phase <= ACCEPTING, step)
@@ -169,7 +172,9 @@ def prepare_moves(number, me, owners, fault):
                 told=me.told | {owner.record},
             )
             grant = owner.grant if fault == "a promise beside a grant" else None  # it is refused until that has ended
-            yield after, put(owners, at, owner._replace(promised=ballot, is_open=True, grant=grant))
+            tells = me.kind == WRITER and len(owners) > 3 and fault not in (FIVE_AS_THREE, "only acceptors tell")
+            owner = owner._replace(promised=ballot, is_open=True, grant=grant, must_tell=owner.must_tell or tells)
+            yield after, put(owners, at, owner)
     else:
         accepted, _, pending = max(me.newest, vote_of(owners[home]))
         if pending is None or fault == "nothing is finished":
@@ -191,7 +196,7 @@ def write_moves(number, me, owners, fault):
         if me.phase == STORING:
             owner = owner._replace(record=owner.record | {me.step})
         elif owner.promised <= ballot or fault == "no promise":
-            must_tell = owner.must_tell or me.has_doubt or (len(owners) > 3 and fault != "five forget as three do")
+            must_tell = owner.must_tell or me.has_doubt or (len(owners) > 3 and fault != FIVE_AS_THREE)
             owner = owner._replace(promised=ballot, accepted=ballot, pending=me.step, is_open=True, must_tell=must_tell)
             owner = owner.settled(ballot) if me.kind == READER else owner
         else:
@@ -199,15 +204,15 @@ def write_moves(number, me, owners, fault):
         yield me._replace(done=me.done | {at}), put(owners, at, owner)
 
 
-def settling_moves(number, me, owners, fault):
-    """Any owner hears that its step is settled, and may forget that."""
+def settling_moves(number, me, owners, fault, looking=()):
+    """Any owner hears that its step is settled, and may forget that, unless it is `looking`."""
     ballot = number + 1
     is_known = all(each.heard >= ballot for each in owners)
     for at, owner in enumerate(owners):
         yield me, put(owners, at, owner.settled(ballot)._replace(heard=max(ballot, owner.heard)))
         if (
             owner.accepted == ballot
-            and not owner.is_open
+            and not (owner.is_open or at in looking)
             and (is_known or not owner.must_tell or fault == "forgets at once")
         ):
             yield me, put(owners, at, GroupOwner(owner.record, owner.promised, grant=owner.grant, heard=owner.heard))
@@ -230,6 +235,23 @@ def name_moves(number, me, owners, fault):
         yield me._replace(done=me.done | {at}), put(owners, at, owner._replace(grant=number))
 
 
+def look_moves(me, owners, holders, fault):
+    """It changes no owner. If the look is not enough, it goes on as a reader, which is another holder here."""
+    home = owners[me.quorum[0]]
+    if me.phase == ENDED:
+        return
+    if len(me.done) < len(me.quorum):
+        owner = owners[at := me.quorum[len(me.done)]]
+        if not me.done:
+            proposed = (each.step[0] for each in holders if each.kind == WRITER and each.step)
+            me = me._replace(earlier=frozenset(proposed), known=owner.accepted)
+        if not owner.is_open or fault == "a look ignores an open step":
+            newest = max(me.newest, vote_of(owner))
+            yield me._replace(done=me.done | {at}, newest=newest, told=me.told | {owner.record}), owners
+    elif me.told == {home.record} and (max(me.newest[0], home.accepted) <= me.known or fault == "early checksums"):
+        yield GroupHolder(me.quorum, LOOKER, ENDED, step=step_on(0, home.record), earlier=me.earlier), owners
+
+
 def explore_group(count, holders, fault=""):
     """A holder is its quorum, or a GroupHolder. One that is accepting has its promises, and stops after its own vote."""
     holders, owners = (
@@ -238,14 +260,18 @@ def explore_group(count, holders, fault=""):
     )
     if has_stopped := holders[0].phase == ACCEPTING:
         for at in holders[0].quorum:
-            owners[at] = GroupOwner(promised=1, is_open=True)
+            owners[at] = GroupOwner(promised=1, is_open=True, must_tell=count > 3)
         owners[holders[0].quorum[0]] = GroupOwner(NOTHING, 1, 1, (0, NOTHING), True, count > 3)
 
     def moves(number, me, owners, holders):
         is_decided = all(each.phase >= STORING for each in holders[has_stopped:])  # votes do not matter any more
         if (has_stopped and not number) or (is_decided and me.phase == ENDED):
             return ()
-        by_phase = prepare_moves, prepare_moves, write_moves, write_moves, settling_moves
+        if me.kind == LOOKER:
+            return look_moves(me, owners, holders, fault)
+        looking = [each.quorum[0] for each in holders if each.kind == LOOKER and each.done]
+        settling = partial(settling_moves, looking=() if fault == "a looker forgets" else looking)
+        by_phase = prepare_moves, prepare_moves, write_moves, write_moves, settling
         kind = name_moves if me.kind == NAME_UPDATE else by_phase[me.phase]
         return kind(number, me, owners, fault)
 
@@ -257,6 +283,9 @@ def explore_group(count, holders, fault=""):
             raise Violation(BOTH_STAY)
         for number, read in (each.step for each in holders if each.kind == READER and each.phase == ENDED):
             if any(each < number and each not in read for each, _ in stored):
+                raise Violation(APPEARS)
+        for looker in (each for each in holders if each.kind == LOOKER and each.phase == ENDED):
+            if any(each in looker.earlier - looker.step[1] for each, _ in stored):
                 raise Violation(APPEARS)
 
     return explore((tuple(holders), tuple(owners)), moves, check)
@@ -369,7 +398,10 @@ WITH_A_DISTANT_HOLDER = [
 TWO_OF_THREE, THREE_OF_THREE, TWO_OF_FIVE = [(0, 1), (2, 1)], [(0, 1), (1, 2), (2, 0)], [(0, 1, 2), (4, 3, 2)]
 CUT_SHORT = [GroupHolder((0, 1), phase=ACCEPTING), (1, 2), (2, 0)]
 CUT_SHORT_AND_READ = [GroupHolder((0, 1), phase=ACCEPTING), GroupHolder((1, 2), READER), (2, 0)]
-CUT_SHORT_OF_FIVE = [GroupHolder((4, 3, 2), phase=ACCEPTING), GroupHolder((0, 1, 2), READER), (3, 4, 0)]
+CUT_SHORT_OF_FIVE = [GroupHolder((4, 3, 2), phase=ACCEPTING), GroupHolder((0, 1, 2), READER), (1, 4, 0)]
+WITH_A_LOOK = [(0, 1), GroupHolder((2, 1), LOOKER)]
+WITH_A_LOOK_OF_FIVE = [(4, 3, 2), GroupHolder((0, 1, 2), LOOKER)]
+CUT_SHORT_AND_A_LOOK = [GroupHolder((0, 1), phase=ACCEPTING, step=(0, NOTHING)), (1, 2), GroupHolder((2, 0), LOOKER)]
 WITH_THE_NAME = [(0, 1), GroupHolder((2, 1), NAME_UPDATE)]
 
 
@@ -377,7 +409,10 @@ WITH_THE_NAME = [(0, 1), GroupHolder((2, 1), NAME_UPDATE)]
     ("model", "holders"),
     [
         (explore_key, TWO_OF_THREE),
-        *[(explore_group, each) for each in (TWO_OF_THREE, CUT_SHORT_AND_READ, WITH_THE_NAME)],
+        *[
+            (explore_group, each)
+            for each in (TWO_OF_THREE, CUT_SHORT_AND_READ, WITH_THE_NAME, WITH_A_LOOK, CUT_SHORT_AND_A_LOOK)
+        ],
     ],
 )
 def test_no_two_steps_rest_on_the_same_state(model, holders):
@@ -396,6 +431,7 @@ def test_nor_in_the_two_lanes_of_a_data_centre():
         (explore_group, 3, THREE_OF_THREE),
         (explore_group, 5, TWO_OF_FIVE),
         (explore_group, 5, CUT_SHORT_OF_FIVE),
+        (explore_group, 5, WITH_A_LOOK_OF_FIVE),
         (explore_key, 5, TWO_OF_FIVE),
     ],
 )
@@ -416,13 +452,17 @@ def test_the_same_with_more_holders_or_owners(model, count, quorums):
         (explore_group, "forgets at once", 3, CUT_SHORT, BOTH_STAY),
         (explore_group, "a reader has no doubt", 3, CUT_SHORT_AND_READ, APPEARS),
         (explore_group, "a start ends the doubt", 3, CUT_SHORT_AND_READ, APPEARS),
+        (explore_group, "a look ignores an open step", 3, WITH_A_LOOK, APPEARS),
+        pytest.param(explore_group, "early checksums", 5, WITH_A_LOOK_OF_FIVE, APPEARS, marks=pytest.mark.long),
+        pytest.param(explore_group, "only acceptors tell", 5, WITH_A_LOOK_OF_FIVE, APPEARS, marks=pytest.mark.long),
+        pytest.param(explore_group, "a looker forgets", 5, WITH_A_LOOK_OF_FIVE, APPEARS, marks=pytest.mark.long),
         (explore_group, "a grant hides an open step", 3, WITH_THE_NAME, BOTH_STAY),
         (explore_group, "a promise beside a grant", 3, WITH_THE_NAME, BOTH_STAY),
         (explore_lanes, "the other lane is ignored", 5, IN_BOTH_LANES, BOTH_STAY),
         (explore_lanes, "the other lane is dropped", 5, IN_BOTH_LANES, BOTH_STAY),
         (explore_lanes, "one lane", 5, WITH_A_DISTANT_HOLDER, BOTH_STAY),
         pytest.param(explore_group, "one prepare", 5, CUT_SHORT_OF_FIVE, APPEARS, marks=pytest.mark.long),
-        pytest.param(explore_group, "five forget as three do", 5, TWO_OF_FIVE, BOTH_STAY, marks=pytest.mark.long),
+        pytest.param(explore_group, FIVE_AS_THREE, 5, TWO_OF_FIVE, BOTH_STAY, marks=pytest.mark.long),
     ],
 )
 def test_each_rule_is_needed(model, fault, count, quorums, found):

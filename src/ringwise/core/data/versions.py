@@ -404,6 +404,12 @@ def shadowing_stamp(state: bytes, record: bytes) -> int:
     return greatest if greatest > shown.stamp else 0
 
 
+def is_replaced(record: bytes, state: bytes) -> bool:
+    """Whether the newest value of `record` is gone from a state that has it merged in."""
+    written = newest(head_of(record))
+    return written is not None and version_at(head_of(state), written.actor, written.counter) is None
+
+
 def siblings(record: bytes, wall_ms: int) -> list[Sibling]:
     """The reply of `RW.GET`: all live versions, newest first. Equal ones (value, type, flags, expiry) are shown once (R1)."""
     shown: dict[tuple[bytes, str, int, int], Sibling] = {}

@@ -200,15 +200,19 @@ class StepAcceptor(NodeProtocol):
         if ballot < promised:
             return StepVote(message.id, messages.OUTBID, promised)
         has_doubt = ballot != group.asked > group.settled
+        # Of more than three owners, one could compare its records before this step, and another one when it has forgotten it.
+        if not (group.must_tell or (isinstance(message, PrepareStep) and message.only_reads)):
+            group.must_tell = len(topology.in_scope(topology.owner_set[message.slot], message.scope).owners) > 3
         group.asked, group.near = ballot, ballot if is_near else group.near
         if ballot > group.settled:
             self._open.add(name)
         self._promise(group, ballot)
         if isinstance(message, AcceptStep):
             return self._accept(group, message)
-        if not (message.only_reads or group.is_row_open or holder == self._peers.me):
-            self._log(group)
-        group.may_change |= not message.only_reads
+        if not message.only_reads:
+            if not (group.is_row_open or holder == self._peers.me):
+                self._log(group)
+            group.may_change = True
         return StepVote(message.id, 0, group.accepted, group.changes, self._differing(message), has_doubt, crossing)
 
     def _look(self, message: PrepareStep) -> StepVote:

@@ -1,6 +1,7 @@
 """Each rule of the fence (R11) and of the agreement (R12) has a transcript that goes wrong without it."""
 
 import pytest
+from msgspec import structs
 from tests.core.replacing import FAST, LIVE
 from tests.core.transcript import Scene, plays_as_written
 
@@ -10,8 +11,10 @@ from ringwise.core.coordinator.updates.group_hold import GroupHold
 from ringwise.core.coordinator.updates.roll_call import RollCalls
 from ringwise.core.coordinator.updates.settling import Settling
 from ringwise.core.coordinator.updates.updates import Updates
+from ringwise.core.coordinator.writes.shadowed import ShadowedWrites
 from ringwise.core.data.keys import HINTS
 from ringwise.core.data.register import NO_BALLOT
+from ringwise.core.replica.replica import Replica
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.step_acceptor import StepAcceptor
 from ringwise.core.replica.step_rows import STEPS
@@ -31,6 +34,10 @@ def no_floor(self, link, message, receive=RollCalls.receive):
     self._floors.clear()
 
 
+def calm_look(self, message, look=StepAcceptor._look):
+    return structs.replace(look(self, message), has_doubt=False)
+
+
 def forget_at_once(_self, _name, group, _notices):
     group.is_known = True
     return True
@@ -43,6 +50,14 @@ PLANTED = {
     "no roll call": ("reservations/update_after_a_distant_write", RollCalls, "join", lambda *_: None),
     "an owner is present at once": ("reservations/roll_call_waits_for_a_set", RollCalls, "_end_if_over", end_at_once),
     "a forwarded SET keeps its stamp": ("reservations/forwarded_set_after_a_roll_call", RollCalls, "receive", no_floor),
+    "nobody objects for a roll call": ("reservations/set_of_a_silent_owner", Replica, "_below_floors", lambda *_: []),
+    "a SET is written again at once": (
+        "reservations/shadowed_set_at_a_granter",
+        ShadowedWrites,
+        "_wait_for_updates",
+        ShadowedWrites._write_again,
+    ),
+    "a look ignores an open step": ("steps/look_meets_an_open_step", StepAcceptor, "_look", calm_look),
     "no agreement": ("steps/next_holder_finishes", GroupHold, "_needs_promise", lambda *_, **__: False),
     "pending changes are ignored": ("steps/next_holder_finishes", GroupHold, "promised", ignore_pending),
     "a reader has no doubt": (

@@ -184,10 +184,8 @@ class Agreement:
     def accept(self, changes: bytes, may_be_stored: bool = False) -> None:
         """`may_be_stored`: the other owners have the records from which the changes were made."""
         hold, poll = self.hold, _Round(self, self._ballot)
-        # Of more than three owners, one could compare its records before this step, and another one when it has forgotten it.
-        must_tell = self.has_doubt or len(self._replicas(self.scope).owners) > 3
         is_chosen = may_be_stored and self._is_any_other_enough(poll.replicas)
-        poll.question = AcceptStep(*poll.head, self._shared.clock.last, changes, is_chosen, must_tell)
+        poll.question = AcceptStep(*poll.head, self._shared.clock.last, changes, is_chosen, self.has_doubt)
         if not self._shared.topology.stores(self._me, hold.slot):
             poll.send()
             poll.note(self._me, None)

@@ -442,9 +442,7 @@ class GroupHold(Drafts):
         afters, rows, proposed, is_alike = [], [], {}, True
         proposes, name = self._agreement is not None and not self._pending, self._hold.key
         for held in paced_if_many(used):
-            draft = self._drafts[held.key]
-            after = draft.whole() if draft.evicted_stamp is None else self._held.with_tombstone(draft)
-            afters.append((held, after))
+            afters.append((held, after := self._held.with_tombstone(self._drafts[held.key])))
             if proposes and after is not held.record:
                 if type(after) is bytes:
                     rows.append((held.slot, held.rkey, held.record[:CHECKSUM_BYTES], after))

@@ -41,7 +41,7 @@ class HeldKeys(NodeProtocol):
         super().__init__(shared)
         self._reads, self.writes, self.scan, self._eviction = reads, writes, scans.scan, eviction
         self.acceptor, self.polls = acceptor, Polls(shared)
-        self.roll_calls = RollCalls(shared, writes.floors)
+        self.roll_calls = RollCalls(shared)
         self.pause = StepPause(shared.long_steps)
         self._lag = stamp_at(self._config.update_lag_ms)
         self.holding: set[object] = set()  # holds that keep records of other owners
@@ -90,7 +90,7 @@ class HeldKeys(NodeProtocol):
     def with_tombstone(self, draft: Draft) -> bytes:
         """The record of the draft. S7: a tombstone replaces the copy that another owner may have of an evicted key, but no newer
         key. So old members and increments do not join a key that has begun anew."""
-        record = draft.record
+        record = draft.whole()
         if draft.evicted_stamp is None or (record and versions.newest(record) is not None):
             return record
         tombstone = self._dots.write(b"", structs.replace(DELETE_KEY, context=Context(stamp=draft.evicted_stamp)), 0)

@@ -12,6 +12,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import takewhile
 
+from msgspec import structs
+
 from ringwise.core.cluster.quorum import LOST, Replicas
 from ringwise.core.coordinator.linearizable.registers import Registers
 from ringwise.core.coordinator.writes.batch import WriteBatch, WriteBatches, WriteRequest
@@ -52,7 +54,7 @@ class WriteQuorum(NodeProtocol):
         self._registers = registers
         self._hints = hints
         self._fallbacks = fallbacks
-        self._shadowed_writes = ShadowedWrites(shared, batches)
+        self.shadowed = ShadowedWrites(shared, batches)
         self.relays = RelaySender(shared, self)
         self.unlogged: list[WriteBatch] = []  # the end of the turn takes them, and calls `count_logged` when it is time
         # Requests that an owner has refused because it has a newer topology. It gets the writes again under that topology.
@@ -245,7 +247,10 @@ class WriteQuorum(NodeProtocol):
                 sinks[i].acknowledged(owner, batch_id, term)
         if not batch.tally.open:
             return
-        if reply.higher or batch.objections:
+        if reply.contested and batch.blind and not batch.below_majority:
+            batch.is_contested = True
+            self._count_with_objections(request, structs.replace(reply, higher=reply.higher + reply.contested), fresh)
+        elif reply.higher or batch.objections:
             self._count_with_objections(request, reply, fresh)
         else:
             self._count(batch, request.stands_for or request.peer, fresh)
@@ -334,7 +339,7 @@ class WriteQuorum(NodeProtocol):
             self._fallbacks.counted(batch.rkeys[i], reading=False)
             sinks[i].fallback_counted(indexes[i])
         if batch.below_majority or batch.greater_stamps:
-            reached = self._shadowed_writes.complete(batch, reached)
+            reached = self.shadowed.complete(batch, reached)
         for i in reached:
             sinks[i].stored(indexes[i], records[i])
 
@@ -370,7 +375,7 @@ class WriteQuorum(NodeProtocol):
     def _fail(self, batch: WriteBatch, position: int, detail: str = "") -> None:
         tally = batch.tally
         if tally.close(position):
-            self._shadowed_writes.remember(batch, [position])
+            self.shadowed.remember(batch, [position])
             error = UnknownOutcome(needed=tally.need, acknowledged=tally.acknowledged(position), detail=detail)
             batch.sinks[position].failed(batch.indexes[position], error)
 
@@ -391,7 +396,7 @@ class WriteQuorum(NodeProtocol):
 
     def tick(self) -> None:
         """Fails the writes that are past their deadline."""
-        self._shadowed_writes.tick()
+        self.shadowed.tick()
         self.relays.tick()
         for batch in [each for each in self._sent.values() if each.has_collections] if self._long_steps.busy_ms else ():
             if len(batch.chunk) >= LARGE_BYTES and self._long_steps.since_ms(batch.slots[0], 0) > batch.started_ms:

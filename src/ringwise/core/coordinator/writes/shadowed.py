@@ -6,6 +6,9 @@ If the coordinator has replaced the SET meanwhile, the replacement keeps its pla
 that stamp can hide it. Other replacements must stay as they are, because a later write may be above them already. So the
 coordinator remembers the writes that a greater stamp can hide: those that are under way, and for a while those that ended before
 more than half of the owners had answered.
+
+An update that has found the value must not find it again. So if one may have met the SET, the coordinator first reads the key in
+a step, behind that update.
 """
 
 from __future__ import annotations
@@ -13,24 +16,33 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from ringwise.core.consistency import LOCAL, LOCAL_STRONG, STRONG
+from ringwise.core.coordinator.routes import Run
 from ringwise.core.coordinator.writes.batch import IssuedWrite, WriteBatch, WriteBatches, WriteId
 from ringwise.core.data import versions
-from ringwise.core.data.keys import BUCKET_BYTES
+from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.data.record import Dot, Sibling
 from ringwise.core.data.register import is_register
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, Flushed, UnknownOutcome
 from ringwise.core.hybrid_clock import stamp_above
+from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.sink import Then
 
 
 class ShadowedWrites(NodeProtocol):
     """Writes again what an earlier write would hide."""
 
+    # Updates are built on writes, so the node sets these later.
+    run: Run
+    is_held: Callable[[bytes], bool]
+
     def __init__(self, shared: SharedState, batches: WriteBatches) -> None:
         super().__init__(shared)
         self._batches = batches
-        self._loading = 0  # SETs that wait for their record
+        self._loading = 0  # SETs that wait for their record, or for an update
+        self._waiting: dict[WriteId, IssuedWrite] = {}  # the latter
         # Ended writes that a greater stamp can hide, in two generations.
         self._ended: dict[WriteId, IssuedWrite] = {}
         self._ended_before: dict[WriteId, IssuedWrite] = {}
@@ -45,8 +57,37 @@ class ShadowedWrites(NodeProtocol):
             return reached
         # Of two SETs of a key, the later one first, so that the earlier one finds it raised.
         for i in reversed(shadowed):
-            self._write_again(batch, i)
+            if (batch.is_contested or self.is_held(batch.rkeys[i])) and not batch.below_majority:
+                self._wait_for_updates(batch, i)
+            else:
+                self._write_again(batch, i)
         return [i for i in reached if i not in batch.greater_stamps]
+
+    def _wait_for_updates(self, batch: WriteBatch, position: int) -> None:
+        """Without a majority for the step, no update is exact, and the SET is written again."""
+        rkey, record = batch.rkeys[position], batch.records[position]
+        bucket = self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big"))
+        is_owner = self._peers.me in self._topology.serving[batch.slots[position]]
+        if bucket is None or not is_owner or rkey[:BUCKET_BYTES] not in self._live:
+            self._write_again(batch, position)
+            return
+
+        writes = dict(batch.writes_at(position, self._dots.prefix))
+
+        def go_on(state: bytes) -> None:
+            """A majority has that state, so each later update finds it, too."""
+            for write_id in writes:
+                self._waiting.pop(write_id, None)
+            if not state or versions.is_replaced(record, state) or versions.shadowing_stamp(state, record):
+                self._loaded(batch, position)
+            else:
+                self._loading -= 1
+                batch.sinks[position].stored(batch.indexes[position], record)
+
+        self._loading += 1
+        self._waiting |= writes
+        level = LOCAL_STRONG if batch.replicas.scope == LOCAL else STRONG
+        self.run(key_of(rkey), Step(READ_LATEST), level, Then(go_on, lambda _error: go_on(b"")), 0, bucket)
 
     def _write_again(self, batch: WriteBatch, position: int) -> None:
         slot, rkey, record = batch.slots[position], batch.rkeys[position], batch.records[position]
@@ -104,7 +145,8 @@ class ShadowedWrites(NodeProtocol):
 
     def _find_write(self, rkey: bytes, dot: Dot) -> IssuedWrite | None:
         write_id = rkey, dot
-        return self._batches.find_write(rkey, dot) or self._ended.get(write_id) or self._ended_before.get(write_id)
+        under_way = self._batches.find_write(rkey, dot) or self._waiting.get(write_id)
+        return under_way or self._ended.get(write_id) or self._ended_before.get(write_id)
 
     def remember(self, batch: WriteBatch, positions: Sequence[int]) -> None:
         """These writes have ended, and a greater stamp can hide them. That matters for the SETs under way that they replaced."""
