@@ -14,6 +14,7 @@ class IdleNode:
     """A turn can open and end it, and it has no background work."""
 
     pressure = 0.0
+    has_large_records = False
     is_in_haste = False
 
     def advance(self, past_ms): ...

@@ -35,7 +35,7 @@ class FakeNode:
         self._note("tick")
 
     pressure = 0.0
-    is_in_haste = False
+    is_in_haste = has_large_records = False
 
     def background(self, budget_ms: float) -> bool:
         assert budget_ms > 0
@@ -104,6 +104,22 @@ def test_requests_get_the_time_back_by_which_a_slice_was_too_long():
         await until(lambda: len(began_s) >= 2)
         turn.stop()
         assert began_s[1] - began_s[0] > 0.1
+
+    uvloop.run(scenario())
+
+
+def test_with_large_records_a_slice_does_not_follow_a_long_turn_at_once() -> None:
+    async def scenario() -> None:
+        node, ended_s, began_s = FakeNode(), [], []
+        node.has_large_records = True
+        node.end_turn = lambda: ended_s or (time.sleep(0.06), ended_s.append(time.monotonic()))
+        node.background = lambda _budget_ms: began_s.append(time.monotonic())
+        turn = Turn(asyncio.get_running_loop(), node, node, _nothing, _raise)
+        turn.start()
+        turn.enter()
+        await until(lambda: began_s)
+        turn.stop()
+        assert began_s[0] - ended_s[0] > 0.03
 
     uvloop.run(scenario())
 

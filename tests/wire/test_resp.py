@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from itertools import pairwise
 from unittest.mock import patch
 
@@ -143,16 +144,28 @@ def test_a_header_alone_allocates_no_memory() -> None:
         assert parser._pure._size < 40
 
 
-def test_a_large_value_in_pieces_is_joined_once() -> None:
-    """Until all bytes are there, the pieces are only collected."""
+def test_a_large_value_in_pieces_is_never_copied_as_a_whole() -> None:
     parser = RequestParser()
     value = b"x" * 1_000_000
     data = encode(b"SET", b"k", value)
     pieces = [data[at : at + 1000] for at in range(0, len(data), 1000)]
-    for number, piece in enumerate(pieces[:-1]):
-        assert parser.feed(piece) == []
-        assert len(parser._pure._chunks) == max(1, number + 1)
-    assert parser.feed(pieces[-1] + encode(b"PING")) == [[b"SET", b"k", value], [b"PING"]]
+    tracemalloc.start()
+    try:
+        assert not any(map(parser.feed, pieces[:-1]))
+        requests = parser.feed(pieces[-1] + encode(b"PING"))
+        assert tracemalloc.get_traced_memory()[1] < 1.5 * len(value)
+    finally:
+        tracemalloc.stop()
+    assert requests == [[b"SET", b"k", value], [b"PING"]]
+
+
+@pytest.mark.parametrize("cut", range(-3, 4))
+def test_a_read_may_end_anywhere_around_the_end_of_a_large_value(cut) -> None:
+    parser, value = RequestParser(), bytes(range(256)) * 400
+    data = encode(b"SET", b"k", value, b"NX") + encode(b"PING")
+    end = data.index(value) + len(value) + cut
+    found = [each for piece in (data[:100], data[100:end], data[end:]) for each in parser.feed(piece)]
+    assert found == [[b"SET", b"k", value, b"NX"], [b"PING"]]
 
 
 @pytest.mark.parametrize(

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol, cast
 
 from ringwise.core.peers.messages import Hello, NodeId, decode
+from ringwise.core.peers.window import HUGE_BYTES
 from ringwise.runtime import log
 from ringwise.runtime.peer_authentication import PREFIX, Authenticator, NotAMember
 from ringwise.runtime.sockets import address_text, keep_alive, send_at_once
@@ -85,18 +86,24 @@ class PeerLink(asyncio.Protocol):
             if self._peers.partition == "out":
                 self.has_gap = True
                 return True  # in a real partition, the sender does not notice either
-            data, sent = b"".join(frames), 0
-            if self._authenticator is not None:
-                data = self._authenticator.wrap(data)
-            if not transport.get_write_buffer_size():
-                # The transport would wait for the end of the loop's iteration, but a long turn sends in between (`cut_turn`).
-                try:
-                    sent = os.write(self._file, data)
-                except OSError:  # if the socket is full or broken, the transport finds out
-                    sent = 0
-            if sent < len(data):
-                transport.write(memoryview(data)[sent:])
+            if len(frames) > 1 and len(frames[-1]) >= HUGE_BYTES:  # it comes last, and is not worth a copy
+                self._write(transport, b"".join(frames[:-1]))
+                del frames[:-1]
+            self._write(transport, b"".join(frames))
         return True
+
+    def _write(self, transport: asyncio.Transport, data: bytes) -> None:
+        sent = 0
+        if self._authenticator is not None:
+            data = self._authenticator.wrap(data)
+        if not transport.get_write_buffer_size():
+            # The transport would wait for the end of the loop's iteration, but a long turn sends in between (`cut_turn`).
+            try:
+                sent = os.write(self._file, data)
+            except OSError:  # if the socket is full or broken, the transport finds out
+                sent = 0
+        if sent < len(data):
+            transport.write(memoryview(data)[sent:])
 
     def connected(self) -> bool:
         transport = self._transport

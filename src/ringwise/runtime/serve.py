@@ -52,7 +52,7 @@ from ringwise.runtime.gossip import GossipSocket
 from ringwise.runtime.http import LIMITS, HttpServer
 from ringwise.runtime.hugepages import HugePages
 from ringwise.runtime.jobs import NodeJobs
-from ringwise.runtime.memory import share_one_heap, tune_garbage_collector, usage
+from ringwise.runtime.memory import LARGE_TURN_BYTES, reuse_large_blocks, share_one_heap, tune_garbage_collector, usage
 from ringwise.runtime.merging import Merger
 from ringwise.runtime.metrics import NodeMetrics
 from ringwise.runtime.overview import Gather, Overview
@@ -275,6 +275,7 @@ class Process:
             loop, turn, node, registry, limits, passwords, tls, self._is_congested, overview, sites
         )
         registry.register(NodeMetrics(node, store, engine, turn, server, http, settings.data_dir))
+        self._logged: int | None = store.position  # by the last turn, until the node has met large values
         self._huge_pages = HugePages(lambda: store.has_large_records)
 
     async def start(self) -> None:
@@ -410,6 +411,8 @@ class Process:
         self._condition_log.update()
         self._server.resume_suspended()
         self._server.clients.slow_log.next_turn(self._node.now.now_ms)
+        if self._logged is not None:
+            self._watch_for_large_values(self._logged)
         topology, moves = self._node.topology, self._node.liveness.moves
         if topology.document is None or (topology.saved_epoch == self._epoch and moves == self._moves):
             return
@@ -419,6 +422,12 @@ class Process:
         if topology.saved_epoch != self._epoch:
             self._epoch = topology.saved_epoch
             self._apply_topology(topology.document)
+
+    def _watch_for_large_values(self, logged: int) -> None:
+        self._logged = position = self._store.position
+        if position - logged >= LARGE_TURN_BYTES:
+            self._logged = None
+            reuse_large_blocks()
 
     def _apply_topology(self, document: Document) -> None:
         node = self._node

@@ -42,6 +42,8 @@ SLICE_MS_MIN = 1.0
 SLICE_MS_MAX = 10.0  # requests that arrive meanwhile wait for so long
 MEASUREMENTS_MAX = 64  # at once, because unanswered commands must not make each turn slower
 SHARE_MIN = 0.5
+# After a longer turn, the next slice waits so long if records are large. It may be as long, and nobody should wait for both.
+LONG_TURN_MS = 40.0
 # Below this pressure there is time: slices are short, and the pauses let waiting requests finish.
 CALM_PRESSURE = 0.15
 CALM_SHARE = 0.12
@@ -94,7 +96,7 @@ class Turn:
         self._stopped = False
         self._tick_timer: asyncio.TimerHandle | None = None
         self._slice_timer: asyncio.TimerHandle | None = None
-        self._slice_ended_s = 0.0
+        self._slice_ended_s = self._yields_until_ms = 0.0
         self.durations = Histogram()
         self.lags = Histogram()
         self.began_ms = 0.0  # monotonic time at the start of the last turn
@@ -169,6 +171,8 @@ class Turn:
             self._fail(error)
         ended_ms = elapsed_ms()
         self.durations.add((ended_ms - self.began_ms) / 1000)
+        if ended_ms - self.began_ms > LONG_TURN_MS and self._background.has_large_records:
+            self._yields_until_ms = ended_ms + LONG_TURN_MS
         if self._measurements:
             measurements, self._measurements = self._measurements, []
             for measurement in measurements:
@@ -193,6 +197,15 @@ class Turn:
             self.start(0.0 if has_worked or self._rest is None else self._rest.after_tick())
 
     def _run_slice(self) -> None:
+        self._slice_timer = None
+        if self._yields_until_ms:  # once, so that long turns cannot keep all slices away
+            delay_ms, self._yields_until_ms = self._yields_until_ms - elapsed_ms(), 0.0
+            if delay_ms > 0:
+                self._slice_timer = self._loop.call_later(delay_ms / 1000, self._run_slice_now)
+                return
+        self._run_slice_now()
+
+    def _run_slice_now(self) -> None:
         self._slice_timer = None
         try:
             self.enter()

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
-from typing import Generic, TypeVar
+from io import BytesIO
+from typing import Generic, TypeAlias, TypeVar
 
 import msgspec
-from xxhash import xxh32_intdigest
+from xxhash import xxh32, xxh32_intdigest
 
 T = TypeVar("T")
 
@@ -33,23 +34,43 @@ def frame(body: bytes) -> bytes:
     return _pack_header(len(body), xxh32_intdigest(body)) + body
 
 
+class LargeFrame:
+    """The same for a large body in parts. They are copied once, and only when the frame leaves."""
+
+    def __init__(self, *parts: bytes) -> None:
+        self._parts, self._size, self._frame = parts, sum(map(len, parts)), b""
+
+    def __len__(self) -> int:
+        return _HEADER_BYTES + self._size
+
+    def __bytes__(self) -> bytes:
+        if not self._frame:
+            checksum = xxh32()
+            for part in self._parts:
+                checksum.update(part)
+            self._frame, self._parts = b"".join((_pack_header(self._size, checksum.intdigest()), *self._parts)), ()
+        return self._frame
+
+
+Frame: TypeAlias = bytes | LargeFrame
+
+
 class FrameReader(Generic[T]):
     """Cuts a stream of bytes into messages. `decode` raises one of MALFORMED for an invalid body."""
 
     def __init__(self, decode: Callable[[memoryview], T], frame_bytes_max: int = FRAME_BYTES_MAX) -> None:
         self._decode = decode
         self.frame_bytes_max = frame_bytes_max
-        self._parts: list[bytes] = []  # joined when a whole frame is there, so that a large one is copied once
-        self._missing = 0  # bytes, until then
+        self._begun: BytesIO | None = None  # a frame. It grows with each read, so a large one is never copied at once
+        self._missing = 0  # of its bytes
 
     def feed(self, data: bytes) -> list[T]:
         """The messages that are now complete, in order. Raises FrameDamaged. HOT"""
-        if self._parts:
-            self._parts.append(data)
-            self._missing -= len(data)
+        if self._begun is not None:
+            self._missing -= self._begun.write(data)
             if self._missing > 0:
                 return []
-            data, self._parts = b"".join(self._parts), []
+            data, self._begun = self._begun.getvalue(), None
         view, at, size = memoryview(data), 0, len(data)
         messages: list[T] = []
         while at < size:
@@ -59,7 +80,8 @@ class FrameReader(Generic[T]):
                 raise FrameDamaged(f"a frame of {length} bytes; the limit is {self.frame_bytes_max}")
             end = start + length
             if end > size:
-                self._parts, self._missing = [data[at:]], end - size
+                self._begun, self._missing = BytesIO(), end - size
+                self._begun.write(view[at:])
                 break
             body, at = view[start:end], end
             if xxh32_intdigest(body) != checksum:

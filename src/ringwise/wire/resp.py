@@ -19,6 +19,7 @@ Invariants
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
+from io import BytesIO
 from operator import eq
 
 import hiredis
@@ -217,6 +218,7 @@ class PureParser:
         "_chunks",
         "_length",
         "_limits",
+        "_long",
         "_missing",
         "_needed",
         "_request_bytes",
@@ -234,6 +236,7 @@ class PureParser:
         self._arguments: Request = []
         self._missing = 0  # arguments; 0 between two requests
         self._length = -1  # of the next argument; -1 before its header
+        self._long: BytesIO | None = None  # so far, if it is long
         self._request_bytes = 0
         self._to_skip = 0  # bytes of an argument that is too long
 
@@ -254,12 +257,12 @@ class PureParser:
         """The requests that are now complete, at most `limit` of them (-1: all)."""
         if self.error or not data:
             return []
+        if self._length >= _LONG_BYTES and self._size < self._length and not (data := self._add_to_long(data)):
+            return []
         self._chunks.append(data)
         self._size += len(data)
         if self._size < self._needed:
             return []
-        if self._length >= _LONG_BYTES and self._size - self._length <= len(data):
-            self._take_long_argument()
         buffer = b"".join(self._chunks)
         requests: list[Request] = []
         at, are_short = 0, True
@@ -287,12 +290,17 @@ class PureParser:
         self._size = len(rest)
         return requests
 
-    def _take_long_argument(self) -> None:
-        """It ends in the last chunk. So it is copied once, and not cut out of all chunks together."""
-        last = self._chunks.pop()
-        end = len(last) - (self._size - self._length)
-        self._arguments.append(b"".join((*self._chunks, last[:end])))
-        self._chunks, self._length, self._to_skip = [last[end:]], -1, 2
+    def _add_to_long(self, data: bytes) -> bytes:
+        """A long argument grows with each read, so that it is never copied at once. Returns the bytes behind it."""
+        if self._long is None:
+            self._long = BytesIO()
+            self._long.write(self.take_rest())
+        end = self._length - self._long.tell()
+        self._long.write(memoryview(data)[:end])
+        if end <= len(data):
+            self._arguments.append(self._long.getvalue())
+            self._long, self._length, self._to_skip = None, -1, 2
+        return data[end:]
 
     # Each step returns how many bytes it has used: 0 if there are too few, or after an error.
 

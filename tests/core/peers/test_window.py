@@ -67,6 +67,24 @@ def test_a_small_write_that_has_waited_while_a_huge_one_was_made_passes_it() -> 
     assert heard.outcomes[0][0] == "stored" and not node.peers.congested()
 
 
+def test_a_huge_write_goes_to_one_peer_first_and_to_the_other_even_if_that_one_hangs() -> None:
+    cluster, heard = Cluster(), Heard()
+    node, first, second = cluster.nodes[0], *sorted(cluster.nodes[1:], key=lambda each: each.id)
+    node.put(b"huge", bytes(HUGE_BYTES), QUORUM, heard, 0)
+
+    def has_it(other):
+        return sum(map(len, cluster.links[node.id, other.id].wire)) > HUGE_BYTES
+
+    sent = []
+    for ms in (0, 10, 10, 10, 500):
+        cluster.now_ms += ms
+        cluster.step(node)
+        node.tick()
+        node.end_turn()
+        sent.append((has_it(first), has_it(second)))
+    assert sent[-2:] == [(True, False), (True, True)]
+
+
 def test_b1_a_small_write_waits_behind_a_large_one_of_the_same_key() -> None:
     cluster, heard = Cluster(config=CONFIG), Heard()
     node = burst(cluster, heard, 9)

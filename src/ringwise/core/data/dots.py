@@ -33,6 +33,7 @@ from ringwise.core.data.record import (
     DOT_AT,
     ENTRY_BYTES,
     FORM_AT,
+    LONG_BYTES,
     OTHERS_AT,
     PLAIN,
     PLAIN_ACTORS_MAX,
@@ -98,6 +99,9 @@ class DotSource:
 
     def put(self, old: bytes, value: bytes, stamp: int, expiry_ms: int = 0) -> bytes:
         """The record after a plain value has replaced everything in `old`. HOT."""
+        if len(value) >= LONG_BYTES:
+            old = records.without_long_values(old) if len(old) >= LONG_BYTES else old
+            return records.with_long_value(self.put(old, records.STAND_IN, stamp, expiry_ms), value)
         if expiry_ms:
             return self._put_expiring(old, value, stamp, expiry_ms)
         if not old:

@@ -52,6 +52,8 @@ def lifetime(record: bytes) -> Lifetime:
     if form == REGISTER:
         ordinary = records.state_in_register(record)
         return lifetime(ordinary) if ordinary else Lifetime(0, 0)
+    if len(record) >= records.LONG_BYTES:
+        record = records.without_long_values(record)
     indexed = as_indexed(record) if form != GENERAL else None
     if indexed is not None and indexed.is_pure:
         if indexed.world or is_session(max(indexed.progress.vector, default=b"")) or not _has_members(indexed):

@@ -34,7 +34,7 @@ from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta, structs
-from xxhash import xxh3_64_digest, xxh3_64_intdigest
+from xxhash import xxh3_64, xxh3_64_digest, xxh3_64_intdigest
 
 from ringwise.core.data.pages import hash_of
 from ringwise.core.errors import RecordDamaged
@@ -94,6 +94,10 @@ Actor = Annotated[bytes, Meta(min_length=ACTOR_BYTES, max_length=ACTOR_BYTES)]
 Counter = Annotated[int, Meta(ge=1, le=COUNTER_MAX)]
 Natural = Annotated[int, Meta(ge=0)]
 Dot = tuple[Actor, Counter]
+
+
+LONG_BYTES = 256 * 1024  # of a value, from which each copy counts
+STAND_IN = b"<a long value>"
 
 
 class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -252,6 +256,40 @@ def with_checksum(body: bytes) -> bytes:
     return xxh3_64_digest(body) + body
 
 
+def bytes_header(value: bytes) -> bytes:
+    """What msgpack puts before a value of 64 KiB or more."""
+    return b"\xc6" + len(value).to_bytes(4, "big")
+
+
+def with_long_value(record: bytes, value: bytes) -> bytes:
+    """A record whose only value is STAND_IN, with this one in its place. It is copied only once."""
+    head, _, tail = record[CHECKSUM_BYTES:].rpartition(STAND_IN)
+    parts = (head, value, tail) if record[FORM_AT] == PLAIN else (head[:-2], bytes_header(value), value, tail)
+    checksum = xxh3_64()
+    for part in parts:
+        checksum.update(part)
+    return b"".join((checksum.digest(), *parts))
+
+
+class _Viewed(msgspec.Struct, array_like=True):
+    """A Record whose values are not copied."""
+
+    vector: list[Dot]
+    cloud: list[Dot]
+    siblings: list[tuple[bytes, int, int, int, int, str, bool, memoryview]]
+    world: int = 0
+    partial: int = 0
+
+
+def without_long_values(record: bytes) -> bytes:
+    """For all that needs only the versions of a long record, and should not copy a string. Its checksum is no longer right."""
+    if record[FORM_AT] != GENERAL:
+        return record[: LONG_BYTES // 2] if record[FORM_AT] == PLAIN else record
+    state = msgspec.msgpack.decode(memoryview(record)[COUNT_AT:], type=_Viewed)
+    short = [each if each[5] or len(each[7]) < LONG_BYTES // 2 else (*each[:7], b"") for each in state.siblings]
+    return record[:COUNT_AT] + pack((state.vector, state.cloud, short, state.world, state.partial))
+
+
 def head_hash(vector: list[Dot], cloud: list[Dot], world: int, partial: int) -> int:
     """The part of a rows checksum that is not about siblings."""
     return xxh3_64_intdigest(pack((vector, cloud, world, partial)))
@@ -388,7 +426,10 @@ def unpack(record: bytes) -> Record:
         return state
     form = record[FORM_AT]
     if form in (PLAIN, GENERAL):
-        state = _unpack_plain(record) if form == PLAIN else _decoder.decode(record[COUNT_AT:])
+        if form == PLAIN:
+            state = _unpack_plain(record)
+        else:
+            state = _decoder.decode(record[COUNT_AT:] if len(record) < LONG_BYTES else memoryview(record)[COUNT_AT:])
         _last = record, state
         return state
     if isinstance(record, Indexed):

@@ -634,8 +634,10 @@ def max_stamp(record: bytes) -> int:
         return 0
     if record[FORM_AT] == PLAIN:
         return int.from_bytes(record[STAMP_AT:DOT_AT], "big")
-    if record[FORM_AT] == GENERAL and len(siblings := records.unpack(record).siblings) == 1:
-        return siblings[0].stamp
+    if record[FORM_AT] == GENERAL:
+        record = record if len(record) < records.LONG_BYTES else records.without_long_values(record)
+        if len(siblings := records.unpack(record).siblings) == 1:
+            return siblings[0].stamp
     if is_register(record):
         return max_stamp(records.state_in_register(record))
     indexed = as_indexed(record)

@@ -19,10 +19,10 @@ from typing import Any, NamedTuple, TypeAlias
 import msgspec
 
 from ringwise.core.cluster.paxos_messages import PaxosMessage
-from ringwise.core.data.record import encoded
+from ringwise.core.data.record import bytes_header, encoded
 from ringwise.core.data.register import NO_BALLOT
 from ringwise.core.data.versions import Write as WriteSpec
-from ringwise.wire.frame import frame
+from ringwise.wire.frame import LargeFrame, frame
 
 NodeId: TypeAlias = bytes
 DIGEST_BYTES = 8  # the digest of a state is the checksum of its record
@@ -624,6 +624,12 @@ _message_encoder = msgspec.msgpack.Encoder(enc_hook=encoded)
 _message_decoder: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(ANY_MESSAGE)
 _encode = _message_encoder.encode
 decode = _message_decoder.decode  # for the body of a frame
+
+
+def encode_large(write: Write) -> LargeFrame:
+    """As `encode`, but it does not copy the chunk."""
+    body, tail = _encode(msgspec.structs.replace(write, chunk=b"")), _encode(write.owner)
+    return LargeFrame(body[: -len(tail) - len(_encode(b""))], bytes_header(write.chunk), write.chunk, tail)
 
 
 def encode(message: Message) -> bytes:

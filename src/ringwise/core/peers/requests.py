@@ -14,8 +14,9 @@ from math import inf
 from ringwise.core.config import NodeConfig
 from ringwise.core.peers.link import Link, Receiver, Request
 from ringwise.core.peers.messages import Answer, Message, NodeId, encode
-from ringwise.core.peers.window import HUGE_BYTES, Window
+from ringwise.core.peers.window import HUGE_BYTES, WAIT_SHARE, Window
 from ringwise.core.turn_clock import TurnClock
+from ringwise.wire.frame import Frame
 
 SLOW_ANSWER_MS = 2.0  # from here on an answer is remembered, for the slow log
 
@@ -44,6 +45,7 @@ class Peers:
         self._unsent: list[Link] = []  # links with frames of this turn
         self.last_id = 0  # the greatest request id so far
         self._ticked_ms = 0.0
+        self._huge = me, 0  # the peer that has got the last huge request, and its id
         self._heard_ms: dict[NodeId, float] = {}  # when each peer has last answered
         self.now = TurnClock(config.max_clock_offset_ms // 2)  # all protocols share it
         # When the last of them were asked for, and when they came.
@@ -78,18 +80,18 @@ class Peers:
                 self.post(link, encode(message))
                 return
 
-    def ask(self, peer: NodeId, request: Request, frame: bytes) -> bool:
+    def ask(self, peer: NodeId, request: Request, frame: Frame) -> bool:
         """Sends a request, now or when the peer has room for it (B3). False if it cannot be sent: there will be no answer. HOT"""
         link = self.links.get(peer)
         if link is None:
             return False
-        if len(frame) >= self._large or self._queues or not link.ready():
+        if type(frame) is not bytes or len(frame) >= self._large or self._queues or not link.ready():
             return link.connected() and self._ask_in_order(link, request, frame)
         self.post(link, frame)
         self._outstanding[peer][request.id] = request
         return True
 
-    def _ask_in_order(self, link: Link, request: Request, frame: bytes) -> bool:
+    def _ask_in_order(self, link: Link, request: Request, frame: Frame) -> bool:
         peer = link.peer
         window = self._windows[peer][request.nested]
         self._with_windows.add(peer)
@@ -107,10 +109,10 @@ class Peers:
         self._queues.add(peer)
         return True
 
-    def _send(self, link: Link, window: Window | None, request: Request, frame: bytes) -> None:
+    def _send(self, link: Link, window: Window | None, request: Request, frame: Frame) -> None:
         if window is not None:
             window.add_sent(request, len(frame), max(request.started_ms, self._ticked_ms))
-        self.post(link, frame)
+        self.post(link, bytes(frame))
         self._outstanding[link.peer][request.id] = request
 
     def congested(self) -> bool:
@@ -137,13 +139,23 @@ class Peers:
         for peer in sorted(self._queues) if self._queues else ():
             link = self.links[peer]
             for window in self._windows[peer]:
-                while window and window.has_room() and link.ready():
+                while window and window.has_room() and link.ready() and self._has_turn(peer, *window.first):
                     self._send(link, window, *window.dequeue())
             if not any(self._windows[peer]):
                 self._queues.discard(peer)
         links, self._unsent = self._unsent, []
         for link in links:
             link.flush()
+
+    def _has_turn(self, peer: NodeId, request: Request, frame: Frame) -> bool:
+        """One peer nearby at a time gets a huge request."""
+        if len(frame) < HUGE_BYTES or peer in self._distant:
+            return True
+        (other, request_id), waited_ms = self._huge, self.now.now_ms - request.started_ms
+        if request_id in self._outstanding.get(other, ()) and waited_ms < WAIT_SHARE * self._config.request_timeout_ms:
+            return False
+        self._huge = peer, request.id
+        return True
 
     def ask_in_background(self, link: Link, request_id: int, receiver: Receiver, frame: bytes) -> None:
         """Sends a request without a deadline, because the peer may have to read its disk first. So the peer is never late for it,

@@ -7,7 +7,8 @@ The window counts unanswered requests, so it covers the buffers on the way and t
 keep their order (B1): a small request waits behind a large one for the same key.
 
 A *huge* request waits in the queue even if there is room. This node has just worked on it for tens of milliseconds, and the peer
-is about to. So the small requests that have come meanwhile go first, or they would wait for both.
+is about to. So the small requests that have come meanwhile go first, or they would wait for both. And one peer at a time
+gets a huge request, while the others answer the small ones.
 """
 
 from __future__ import annotations
@@ -15,8 +16,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ringwise.core.peers.link import Request
+from ringwise.wire.frame import Frame
 
 HUGE_BYTES = 8 * 1024 * 1024
+WAIT_SHARE = 0.5  # of a request timeout. An older one waits for no other peer
 PAUSE_TICKS = 2  # the first one is overdue by then, and comes before any client is read
 
 
@@ -27,7 +30,7 @@ class Window:
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
-        self._queue: dict[int, tuple[Request, bytes]] = {}  # by request id, in order
+        self._queue: dict[int, tuple[Request, Frame]] = {}  # by request id, in order
         self._keys: dict[bytes, int] = {}  # for each key in the queue, its last request
         self._sent: dict[int, tuple[int, float]] = {}  # by request id: its size, and when it was sent
         self._pause_ticks = 0
@@ -41,6 +44,11 @@ class Window:
     def has_room(self) -> bool:
         """Whether one more request may be sent. Its size does not matter, because even the largest has to pass."""
         return self.sent_bytes < self._bytes_max and not self._pause_ticks
+
+    @property
+    def first(self) -> tuple[Request, Frame]:
+        """The oldest request that waits, and its frame."""
+        return next(iter(self._queue.values()))
 
     def pause(self) -> None:
         """It has no room for the next ticks."""
@@ -62,14 +70,13 @@ class Window:
         """Whether a request with an id up to this one waits."""
         return any(request.origin_id <= last_id for request, _ in self._queue.values())
 
-    def enqueue(self, request: Request, frame: bytes) -> None:
+    def enqueue(self, request: Request, frame: Frame) -> None:
         self._queue[request.id] = request, frame
         self._keys.update(dict.fromkeys(request.rkeys, request.id))
         self.queued_bytes += len(frame)
 
-    def dequeue(self) -> tuple[Request, bytes]:
-        """The oldest request that waits, and its frame."""
-        return self._remove(next(iter(self._queue)))
+    def dequeue(self) -> tuple[Request, Frame]:
+        return self._remove(self.first[0].id)
 
     def add_sent(self, request: Request, size: int, now_ms: float) -> None:
         """Counts a request until it ends."""
@@ -90,7 +97,7 @@ class Window:
         """Empties the queue, and returns its requests."""
         return [self.dequeue()[0] for _ in range(len(self._queue))]
 
-    def _remove(self, request_id: int) -> tuple[Request, bytes]:
+    def _remove(self, request_id: int) -> tuple[Request, Frame]:
         request, frame = self._queue.pop(request_id)
         for rkey in request.rkeys:
             if self._keys.get(rkey) == request_id:

@@ -34,6 +34,7 @@ from ringwise.core.peers.messages import NodeId, WriteReply, encode
 from ringwise.core.peers.topology_sync import sync_topology
 from ringwise.core.replica.large_writes import LARGE_BYTES
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.wire.frame import Frame
 
 
 class WriteQuorum(NodeProtocol):
@@ -97,7 +98,8 @@ class WriteQuorum(NodeProtocol):
             by_owner = {owner: all_ for owner, all_ in by_owner.items() if owner not in batch.replicas.distant}
         if self._topology.spans_datacenters and not (is_fallback or batch.in_pages):
             self._send_to_relays(batch, by_owner)
-        ask, frame, is_shared = self._peers.ask, b"", not (batch.is_mixed or batch.has_collections)
+        ask, is_shared = self._peers.ask, not (batch.is_mixed or batch.has_collections)
+        frame: Frame = b""
         for owner, positions in by_owner.items():
             request = WriteRequest(batch, owner, positions, batch.id, batch.started_ms)
             frame = (is_shared and frame) or self._frame(request)
@@ -150,10 +152,11 @@ class WriteQuorum(NodeProtocol):
     def _ask(self, request: WriteRequest) -> bool:
         return self._peers.ask(request.peer, request, self._frame(request))
 
-    def _frame(self, request: WriteRequest) -> bytes:
+    def _frame(self, request: WriteRequest) -> Frame:
         """HOT"""
         chunk = self._chunk(request)
-        return encode(messages.Write(request.id, request.batch.epoch, self._clock.last, chunk, request.stands_for))
+        write = messages.Write(request.id, request.batch.epoch, self._clock.last, chunk, request.stands_for)
+        return encode(write) if len(chunk) < LARGE_BYTES else messages.encode_large(write)
 
     def _chunk(self, request: WriteRequest) -> bytes:
         """HOT"""
