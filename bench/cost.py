@@ -309,6 +309,8 @@ def cases(only: Collection[str] = ()) -> dict[str, Case]:
         "XADD": Case("log", lambda key, _: encoded("XADD", key[:-1], "*", "f", value)),
         "LPOP": Case("queue", command("LPOP"), before=command("RPUSH", *[value] * 6)),
         "script": Case("limit", limit("EVALSHA", digest_of(LIMITER)), before=limit("EVAL", LIMITER)),
+        "INCR, hash tag": Case("tagged", lambda key, _: encoded("INCR", f"{{{key}}}n")),
+        "MGET, hash tag": Case("tagged", lambda key, _: encoded("MGET", f"{{{key}}}n", f"{{{key}}}m")),
         "SETBIT": set_bit("bits", 100),
         "SETBIT, 1 MB": set_bit("bitmap", 1_000_000),
         "SET, 12 nodes": Case("key", put, nodes=LARGE),

@@ -272,3 +272,11 @@ def test_no_command_leaves_its_connection_waiting():
 def test_after_watch_a_grouped_bucket_is_advised_only_for_keys_of_different_groups(lines, reason):
     reply = Grouped("tagged", 3).client()(lines)
     assert (reason_in(reply.encode()), "--grouped" in reply) == (reason, reason == "across_keys")
+
+
+@pytest.mark.parametrize(("before", "writes"), [("", 1), ("PING; ", 2)])
+def test_the_replies_to_a_whole_transaction_are_one_write_and_no_other_waits_for_it(cluster, before, writes):
+    client, written = cluster.client(), []
+    client.session._write = lambda data, write=client.session._write: (written.append(data), write(data))
+    assert client(f"{before}MULTI; INCR {{k}}a; INCR {{k}}b; EXEC") == [1, 1]
+    assert len(written) == writes

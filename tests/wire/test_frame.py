@@ -7,7 +7,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ringwise.core.peers.messages import ForwardReply, Hello, Message, Outcome, Read, Write, decode, encode
+from ringwise.core.peers.messages import (
+    ForwardReply,
+    Hello,
+    Message,
+    Outcome,
+    Read,
+    Write,
+    decode,
+    encode,
+    encode_large,
+)
 from ringwise.wire.frame import FrameDamaged, FrameReader, frame
 
 MESSAGES: list[Message] = [
@@ -47,6 +57,13 @@ def test_garbage_is_damage_or_an_unfinished_frame(garbage: bytes) -> None:
 def test_a_frame_that_claims_too_much_is_refused_before_it_is_read() -> None:
     with pytest.raises(FrameDamaged, match="the limit is 100"):
         FrameReader(decode, frame_bytes_max=100).feed(struct.pack(">II", 101, 0))
+
+
+@pytest.mark.parametrize("owner", [b"", b"owner!"])
+def test_a_large_write_has_the_same_frame_without_its_copies(owner: bytes) -> None:
+    write = Write(1 << 40, 2, 3, bytes(range(256)) * 2_048, owner)
+    large = encode_large(write)
+    assert (len(large), bytes(large)) == (len(encode(write)), encode(write))
 
 
 def test_a_frame_without_a_message_is_damage() -> None:

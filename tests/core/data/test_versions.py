@@ -18,7 +18,19 @@ from ringwise.core.data import versions
 from ringwise.core.data.causal_context import TOKEN_BYTES_MAX, Context, DotSet
 from ringwise.core.data.counter import session_actor
 from ringwise.core.data.dots import DotSource
-from ringwise.core.data.record import COUNTER_MAX, FORM_AT, PLAIN, Record, Sibling, alarms, decode, encode
+from ringwise.core.data.lifetime import lifetime
+from ringwise.core.data.record import (
+    COUNTER_MAX,
+    FORM_AT,
+    LONG_BYTES,
+    PLAIN,
+    STAND_IN,
+    Record,
+    Sibling,
+    alarms,
+    decode,
+    encode,
+)
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import BadContext, RecordDamaged
 
@@ -52,6 +64,19 @@ def test_put_gives_what_a_general_write_gives(old: bytes, value: bytes, stamp: i
     assert versions.max_stamp(new) >= max(stamp, versions.max_stamp(old) + 1 if old else 0)
     assert new == encode(decode(new))
     assert versions.merge(old, new) == versions.merge(new, old) == new
+
+
+@pytest.mark.parametrize("sizes", [(3, LONG_BYTES, LONG_BYTES + 1, 3), (LONG_BYTES, LONG_BYTES - 1, LONG_BYTES)])
+@pytest.mark.parametrize("expiries", list(product((0, NOW_MS + 5), repeat=2)))
+def test_put_gives_the_same_for_long_values(sizes, expiries) -> None:
+    hot, general, old = DotSource(NODE, INCARNATION), DotSource(NODE, INCARNATION), b""
+    for stamp, size in enumerate(sizes, 1):
+        value, expiry_ms = (STAND_IN * size)[:size], expiries[stamp % 2]
+        new = hot.put(old, value, stamp, expiry_ms)
+        assert new == general.write(old, Write(value, expiry_ms=expiry_ms), stamp) == encode(decode(new))
+        assert versions.max_stamp(new) == decode(new).siblings[0].stamp
+        assert lifetime(new) == lifetime(DotSource(NODE, INCARNATION).put(b"", b"v", stamp, expiry_ms))
+        old = new
 
 
 @pytest.mark.parametrize("retired", [False, True])

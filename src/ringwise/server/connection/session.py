@@ -24,9 +24,9 @@ from ringwise.server.connection.reply_batch import Pushes, ReplyBatch, Unheard
 from ringwise.server.errors import printable
 from ringwise.server.execute.call import Command, CommandTable
 from ringwise.server.execute.group_read import read_as_step, reads_here
-from ringwise.server.execute.transaction import queue_up
+from ringwise.server.execute.transaction import QUEUED, queue_up
 from ringwise.server.node_interface import Node
-from ringwise.wire.replies import error
+from ringwise.wire.replies import OK, error
 from ringwise.wire.resp import NOT_HTTP, NOT_TLS, Request, RequestParser, limits_for
 
 # Unanswered operations of a connection: as many as keep a pipeline busy, but few until its replies have proved small,
@@ -91,8 +91,8 @@ class Session(Client):
     # What each request uses. Python finds attributes more slowly if more than 30 of them are not in slots.
     __slots__ = (
         "_backlog", "_batches", "_client_is_slow", "_close", "_deferred", "_key_max", "_large", "_open", "_parser",
-        "_reading", "_table", "_updating", "_value_max", "_window", "_write", "blocked", "clients", "closing", "gone",
-        "is_dirty", "is_listening", "last_active_ms", "last_argument", "last_command", "level", "node", "now", "null",
+        "_reading", "_table", "_updating", "_value_max", "_window", "_withheld", "_write", "blocked", "clients", "closing",
+        "gone", "is_dirty", "is_listening", "last_active_ms", "last_argument", "last_command", "level", "node", "now", "null",
         "order", "protocol", "queue", "topics", "unanswered", "written",
     )  # fmt: skip
 
@@ -125,6 +125,7 @@ class Session(Client):
         self._pause_reading = pause_reading
         self._resume_reading = resume_reading
         self._batches: deque[ReplyBatch] = deque()
+        self._withheld = b""  # replies that go out with the next ones
         self._open = 0  # slots in batches
         self._reading, self._updating = self.order.reading, self.order.updating
         self._backlog: deque[Request] = deque()
@@ -245,13 +246,23 @@ class Session(Client):
             data = self._ready_prefix()
             if self._deferred or self._large:
                 self.in_next_turn(self._run_deferred)
+            elif data.endswith(QUEUED) and self._awaits_only_exec(data):
+                self._withheld, data = data, b""
         if data:
+            if self._withheld:
+                self._withheld, data = b"", self._withheld + data
             self._write(data)
         if self._backlog:
             self._widen(len(data))
             self._resume_later()
         elif self.closing and not batches:
             self._close()
+
+    def _awaits_only_exec(self, ready: bytes) -> bool:
+        """Whether the client has sent a whole transaction at once, and nothing else. Its replies are then one write."""
+        if len(self._batches) != 1 or self._backlog or self._withheld or self.queue is not None:
+            return False
+        return ready == OK + QUEUED * (len(self._batches[0].replies) - 1)
 
     def _note_if_slow(self, batch: ReplyBatch) -> None:
         """Of a pipeline, the first command without a written reply is the one that the others have waited for."""

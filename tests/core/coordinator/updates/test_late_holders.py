@@ -18,6 +18,7 @@ from ringwise.core.replica.replica import Replica
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.step_acceptor import StepAcceptor
 from ringwise.core.replica.step_rows import STEPS
+from ringwise.server.execute.group_read import _Reader
 
 
 def ignore_pending(self, promise, promised=GroupHold.promised):
@@ -58,6 +59,7 @@ PLANTED = {
         ShadowedWrites._write_again,
     ),
     "a look ignores an open step": ("steps/look_meets_an_open_step", StepAcceptor, "_look", calm_look),
+    "a read sees a later expiry": ("steps/key_expires_during_a_read", _Reader, "_has_just_expired", lambda *_: False),
     "no agreement": ("steps/next_holder_finishes", GroupHold, "_needs_promise", lambda *_, **__: False),
     "pending changes are ignored": ("steps/next_holder_finishes", GroupHold, "promised", ignore_pending),
     "a reader has no doubt": (
