@@ -6,8 +6,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from ringwise.core.consistency import Level
-from ringwise.core.data.record import head_of
-from ringwise.core.data.versions import has_no_expiry, visible_version
+from ringwise.core.data.lifetime import lifetime
 from ringwise.core.errors import Busy, Failure
 from ringwise.core.operations.table import READ
 from ringwise.core.sink import Sink
@@ -42,15 +41,14 @@ class _Reader(Struct, Sink, eq=False):
 
     def updated(self, index: int, before: bytes, after: bytes) -> None:
         """HOT"""
-        if has_no_expiry(after) or not self._has_just_expired(head_of(after)):
+        if not self._has_just_expired(after):
             self.sink.found(index, after)
         else:  # a later step may have extended it in time
             read_as_step(self.node, self.key, self.level, self.sink, index, self.may_repeat)
 
-    def _has_just_expired(self, head: bytes) -> bool:
+    def _has_just_expired(self, record: bytes) -> bool:
         wall_ms = self.node.now.wall_ms
-        is_gone = wall_ms != self.began_ms and visible_version(head, wall_ms) is None
-        return is_gone and visible_version(head, self.began_ms) is not None
+        return wall_ms > self.began_ms and self.began_ms < lifetime(record).ends_ms <= wall_ms
 
     def failed(self, index: int, error: Failure) -> None:
         """An unknown outcome is that of the writes which have shared its reservation."""

@@ -14,6 +14,7 @@ from ringwise.core.coordinator.updates.updates import Updates
 from ringwise.core.coordinator.writes.shadowed import ShadowedWrites
 from ringwise.core.data.keys import HINTS
 from ringwise.core.data.register import NO_BALLOT
+from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.replica.replica import Replica
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.step_acceptor import StepAcceptor
@@ -142,6 +143,20 @@ def test_a_blocked_pop_of_one_key_delivers_later_only_if_no_other_update_has_com
     assert scene.command("cut", "c") == []
     assert scene.command("a>", meanwhile) == ["a< x"]
     assert scene.command("heal") + scene.command("tick", "500") == [f"c< {reply}"]
+
+
+def test_a_set_that_waits_for_an_update_still_passes_an_earlier_one_that_only_one_owner_has():
+    scene = Scene(3, FAST)
+    scene.command("a>", "SET k zero")
+    scene.command("drop", "b>ac", "Write")
+    scene.node("b").clock.follow(stamp_at(scene.wall_ms + 200), scene.wall_ms)
+    assert scene.command("b>", "RW.AT one SET k earlier") == ["b< OK"]
+    scene.command("hold", "a>c")
+    scene.command("c>", "EXPIRE k 1000 XX")
+    scene.command("c>", "RW.AT all SET k later")
+    assert scene.command("deliver") == ["c< 0", "c< OK"]
+    scene.command("heal")
+    assert scene.command("b>", "RW.AT all GET k") == ["b< later"]
 
 
 def test_a_grouped_bucket_is_read_while_all_logs_have_failed():

@@ -120,9 +120,11 @@ class _Round(Poll):
         self.note(owner, not vote.refused)
 
     def tick(self, is_slow: bool, is_late: bool) -> None:
-        if self.is_open and self._agreement.has_moved(self.question.epoch):
+        """A slow look gives way to a reservation, which learns to avoid the slow owner."""
+        agreement = self._agreement
+        if self.is_open and (agreement.has_moved(self.question.epoch) or (is_slow and agreement.hold.only_looks)):
             self.close()
-            self._agreement.moved(self)
+            agreement.moved(self)
         elif self.frame or is_late:  # else it waits for this node's own log
             super().tick(is_slow, is_late)
 

@@ -25,6 +25,7 @@ from ringwise.core.data import collection_sync, versions
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.large_string import LargeString
+from ringwise.core.data.lifetime import lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, head_of, size_of
 from ringwise.core.data.register import is_register
 from ringwise.core.errors import Busy, Failure, Flushed, Refused, UnknownOutcome, as_unknown
@@ -332,13 +333,19 @@ class GroupHold(Drafts):
             self._agreement.prepare(rkeys, checksums, not writes)
 
     def _may_look(self, used: list[UsedKey]) -> bool:
-        """Whether a look could be enough for steps that have changed nothing."""
-        hold, acceptor = self._hold, self._held.acceptor
-        if hold.needs == PROMISE or self._wants_list or self._ends_other_lane or acceptor.is_open(hold.rkey):
+        """Whether a look could be enough for steps that have changed nothing. It is not for an expired key: a late holder may
+        have extended it in time, and only a ballot keeps that from taking effect."""
+        if self._wants_list or self._ends_other_lane or not self._held.may_look(self._hold):
             return False
-        if used and self._held.is_on_too_few(used[0]):
-            return False
-        return all(each.local is not None and not (each.others or each.may_be_evicted) for each in used)
+        for held in used:
+            if (
+                held.local is None
+                or held.others
+                or held.may_be_evicted
+                or 0 < lifetime(held.record).ends_ms <= self.wall_ms
+            ):
+                return False
+        return True
 
     def promised(self, promise: Promise) -> None:
         unread, self._is_confirmed = promise.unread, True

@@ -9,7 +9,7 @@ from msgspec import structs
 from ringwise.core.consistency import level_named
 from ringwise.core.coordinator.keyspace.scan import ScanCoordinator
 from ringwise.core.coordinator.reads.read import ReadCoordinator
-from ringwise.core.coordinator.updates.hold import SECOND_READ, HeldKey, Hold
+from ringwise.core.coordinator.updates.hold import PROMISE, SECOND_READ, HeldKey, Hold
 from ringwise.core.coordinator.updates.poll import Polls
 from ringwise.core.coordinator.updates.roll_call import RollCalls
 from ringwise.core.coordinator.updates.step_pause import StepPause
@@ -65,6 +65,14 @@ class HeldKeys(NodeProtocol):
     def is_stale(self, hold: Hold) -> bool:
         """Whether it was reserved at other owners than the present ones, or its bucket was emptied."""
         return self._topology.changed[hold.slot] > hold.epoch or hold.rkey[:BUCKET_BYTES] not in self._live
+
+    def may_look(self, hold: Hold) -> bool:
+        """R12: whether the owners of the hold are enough for its level, and this node knows of no open step."""
+        replicas = self._topology.in_scope(self._topology.owner_set[hold.slot], hold.level.read_scope)
+        are_enough = len(hold.owners) >= replicas.needed(hold.level.r) and not (
+            replicas.moves or self.is_on_too_few(hold)
+        )
+        return are_enough and hold.needs != PROMISE and not self.acceptor.is_open(hold.rkey)
 
     def share_used(self, hold: Hold) -> float:
         """Of the time for which its reservation lasts."""

@@ -161,9 +161,7 @@ class Updates(NodeProtocol):
         """At the end of the turn, when it is known whether all of its steps only read."""
 
         def go_on() -> None:
-            is_calm = (
-                hold.is_exact and is_read and not (self._keys.acceptor.is_open(hold.rkey) or self._keys.is_stale(hold))
-            )
+            is_calm = is_read and not (self._keys.acceptor.is_open(hold.rkey) or self._keys.is_stale(hold))
             if is_calm and hold.waiting and all(each.step.only_reads for each in hold.waiting):
                 hold.held()
             else:
@@ -171,8 +169,11 @@ class Updates(NodeProtocol):
                 self.begin(hold)
 
         self.reserving.reserve(hold, hold.waiting[0].level, only_chooses=True)
-        is_read, hold.told, hold.request = not hold.told, (None,), None
-        self._keys.acceptor.after_log(go_on)
+        is_read, hold.told, hold.request = hold.is_exact and not hold.told, (None,), None
+        if is_read:
+            self._keys.acceptor.after_log(go_on)
+        else:
+            go_on()
 
     def run_anew(self, waiting: Waiting, bucket: Bucket, in_register: bool) -> None:
         self.run(

@@ -95,7 +95,8 @@ class WriteBatch(QuorumBatch[WriteRequest]):
     apart: int = field(init=False, default=_NO_CODE)  # the code of the last batch of this kind with such an owner
     sent_again: frozenset[int] = field(init=False, default=frozenset())  # positions that later batches have (T4)
     greater_stamps: dict[int, int] = field(init=False, default_factory=dict)  # that owners know, by position (V5)
-    is_contested: bool = field(init=False, default=False)  # an update may have met one of these writes
+    contested: frozenset[int] = field(init=False, default=frozenset())  # positions that an update may have met
+    shadowed: frozenset[int] = field(init=False, default=frozenset())  # where such a stamp is of a stored version
     # Acknowledgements with such stamps that do not count yet, each with the positions of these writes.
     objections: tuple[tuple[WriteRequest, WriteReply, list[int]], ...] = field(init=False, default=())
     # Set when the batch is sent:

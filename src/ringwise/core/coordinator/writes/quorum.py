@@ -250,10 +250,7 @@ class WriteQuorum(NodeProtocol):
                 sinks[i].acknowledged(owner, batch_id, term)
         if not batch.tally.open:
             return
-        if reply.contested and batch.blind and not batch.below_majority:
-            batch.is_contested = True
-            self._count_with_objections(request, structs.replace(reply, higher=reply.higher + reply.contested), fresh)
-        elif reply.higher or batch.objections:
+        if reply.higher or batch.objections or (reply.contested and batch.blind):
             self._count_with_objections(request, reply, fresh)
         else:
             self._count(batch, request.stands_for or request.peer, fresh)
@@ -262,6 +259,10 @@ class WriteQuorum(NodeProtocol):
         """V5: an acknowledgement that tells of a greater stamp counts last. If the others are enough, the SET need not be written
         again, and must not: an update may have found its value there."""
         batch = request.batch
+        batch.shadowed = batch.shadowed.union([request.positions[at] for at, _ in reply.higher])
+        if reply.contested and batch.blind and not batch.below_majority:
+            batch.contested = batch.contested.union([request.positions[at] for at, _ in reply.contested])
+            reply = structs.replace(reply, higher=reply.higher + reply.contested)
         shadowed = {request.positions[at] for at, _ in reply.higher}
         if shadowed:
             batch.objections += ((request, reply, [i for i in fresh if i in shadowed]),)

@@ -57,7 +57,7 @@ class ShadowedWrites(NodeProtocol):
             return reached
         # Of two SETs of a key, the later one first, so that the earlier one finds it raised.
         for i in reversed(shadowed):
-            if (batch.is_contested or self.is_held(batch.rkeys[i])) and not batch.below_majority:
+            if (i in batch.contested or self.is_held(batch.rkeys[i])) and not batch.below_majority:
                 self._wait_for_updates(batch, i)
             else:
                 self._write_again(batch, i)
@@ -75,10 +75,11 @@ class ShadowedWrites(NodeProtocol):
         writes = dict(batch.writes_at(position, self._dots.prefix))
 
         def go_on(state: bytes) -> None:
-            """A majority has that state, so each later update finds it, too."""
+            """A majority has that state, so each later update finds it, too. But it may lack what one owner has told."""
             for write_id in writes:
                 self._waiting.pop(write_id, None)
-            if not state or versions.is_replaced(record, state) or versions.shadowing_stamp(state, record):
+            is_sure = state and position not in batch.shadowed
+            if not is_sure or versions.is_replaced(record, state) or versions.shadowing_stamp(state, record):
                 self._loaded(batch, position)
             else:
                 self._loading -= 1
