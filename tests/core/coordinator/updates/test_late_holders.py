@@ -2,6 +2,7 @@
 
 import pytest
 from msgspec import structs
+from tests.core.rebalancing.moves import SLOT
 from tests.core.replacing import FAST, LIVE
 from tests.core.transcript import Scene, plays_as_written
 
@@ -15,6 +16,7 @@ from ringwise.core.coordinator.writes.shadowed import ShadowedWrites
 from ringwise.core.data.keys import HINTS
 from ringwise.core.data.register import NO_BALLOT
 from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.peers.messages import Reserve
 from ringwise.core.replica.replica import Replica
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.step_acceptor import StepAcceptor
@@ -157,6 +159,14 @@ def test_a_set_that_waits_for_an_update_still_passes_an_earlier_one_that_only_on
     assert scene.command("deliver") == ["c< 0", "c< OK"]
     scene.command("heal")
     assert scene.command("b>", "RW.AT all GET k") == ["b< later"]
+
+
+def test_a_grant_from_before_a_restart_is_not_renewed_by_the_node_that_waits_for_it():
+    scene = Scene(3, FAST)
+    a, c = scene.node("a"), scene.node("c")
+    a.receive(scene.back[c.id, a.id], Reserve(1_000_000, a.topology.epoch, {LIVE.row_key(b"k"): SLOT}, {}))
+    assert scene.command("c>", "INCR k") == []
+    assert scene.command("tick", "1100") == ["c< 1"]
 
 
 def test_a_grouped_bucket_is_read_while_all_logs_have_failed():

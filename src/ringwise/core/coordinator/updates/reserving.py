@@ -283,12 +283,13 @@ class Reserving(NodeProtocol):
             self._begin_again(late)
 
     def _ask_again(self, claim: Claim) -> None:
-        """It keeps its grants and its place in the queue. The grant that it waits for may have been lost."""
+        """It keeps its grants and its place in the queue. The grant that it waits for may have been lost. That owner gets no
+        renewal, because it may have a grant of this node's last run, which has to end."""
+        claim.asked -= claim.request is not None
         self.renew(claim)
         claim.began_ms = self._now.now_ms
         self._claims[claim.rkey] = self._claims.pop(claim.rkey)
         if claim.request is not None:
-            claim.asked -= 1
             self.go_on(claim)
 
     def _silent_ms(self, request: _Request) -> float:

@@ -74,7 +74,7 @@ class RollCalls(NodeProtocol):
         return self.open
 
     def send(self, call: Roll) -> None:
-        """The open one, at the end of the turn."""
+        """The open one, behind the writes of the turn, so that no owner objects to these."""
         self.open, call.stamp, call_id = None, self._clock.issue(), self._peers.next_id()
         self._sent[call_id] = call
         frame = encode(RollCall(call_id, call.stamp + ROOM, sorted(call.slots)))
@@ -126,7 +126,7 @@ class RollCalls(NodeProtocol):
 
     def receive(self, link: Link, message: RollCall) -> None:
         self._clock.follow(message.stamp, self._now.wall_ms)
-        self._raise_floors(message.slots, self._clock.last)
+        self._raise_floors(message.slots, message.stamp)
         self.questions.append(_Question(link, message, self._now.now_ms))
 
     def answer(self) -> None:

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from ringwise.core.consistency import LOCAL, LOCAL_STRONG, STRONG
+from ringwise.core.consistency import LOCAL, LOCAL_QUORUM, LOCAL_STRONG, QUORUM, STRONG
 from ringwise.core.coordinator.routes import Run
 from ringwise.core.coordinator.writes.batch import IssuedWrite, WriteBatch, WriteBatches, WriteId
 from ringwise.core.data import versions
@@ -29,6 +29,9 @@ from ringwise.core.hybrid_clock import stamp_above
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import Then
+
+# By whether the SET is local, and sloppy.
+_LEVELS = {(False, False): STRONG, (False, True): QUORUM, (True, False): LOCAL_STRONG, (True, True): LOCAL_QUORUM}
 
 
 class ShadowedWrites(NodeProtocol):
@@ -64,31 +67,30 @@ class ShadowedWrites(NodeProtocol):
         return [i for i in reached if i not in batch.greater_stamps]
 
     def _wait_for_updates(self, batch: WriteBatch, position: int) -> None:
-        """Without a majority for the step, no update is exact, and the SET is written again."""
         rkey, record = batch.rkeys[position], batch.records[position]
         bucket = self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big"))
         is_owner = self._peers.me in self._topology.serving[batch.slots[position]]
-        if bucket is None or not is_owner or rkey[:BUCKET_BYTES] not in self._live:
+        if bucket is None or rkey[:BUCKET_BYTES] not in self._live or (not is_owner and position in batch.shadowed):
             self._write_again(batch, position)
             return
-
         writes = dict(batch.writes_at(position, self._dots.prefix))
 
-        def go_on(state: bytes) -> None:
-            """A majority has that state, so each later update finds it, too. But it may lack what one owner has told."""
+        def go_on(found: bytes | Failure) -> None:
+            """What one owner has stored may be missing in what a majority has."""
+            self._loading -= 1
             for write_id in writes:
                 self._waiting.pop(write_id, None)
-            is_sure = state and position not in batch.shadowed
-            if not is_sure or versions.is_replaced(record, state) or versions.shadowing_stamp(state, record):
-                self._loaded(batch, position)
+            if isinstance(found, Failure):
+                self._fail(batch, position, found)
+            elif position in batch.shadowed or _is_overtaken(record, found, batch.greater_stamps[position]):
+                self._write_again(batch, position)
             else:
-                self._loading -= 1
                 batch.sinks[position].stored(batch.indexes[position], record)
 
         self._loading += 1
         self._waiting |= writes
-        level = LOCAL_STRONG if batch.replicas.scope == LOCAL else STRONG
-        self.run(key_of(rkey), Step(READ_LATEST), level, Then(go_on, lambda _error: go_on(b"")), 0, bucket)
+        level = _LEVELS[batch.replicas.scope == LOCAL, batch.sloppy]
+        self.run(key_of(rkey), Step(READ_LATEST), level, Then(go_on, go_on), 0, bucket)
 
     def _write_again(self, batch: WriteBatch, position: int) -> None:
         slot, rkey, record = batch.slots[position], batch.rkeys[position], batch.records[position]
@@ -166,6 +168,15 @@ class ShadowedWrites(NodeProtocol):
         if self._now.now_ms >= self._next_generation_ms:
             self._ended_before, self._ended = self._ended, {}
             self._next_generation_ms = self._now.now_ms + 2 * self._timeout_ms
+
+
+def _is_overtaken(record: bytes, state: bytes, floor: int) -> bool:
+    """Whether a SET, or what has replaced it, may be hidden by the update of a roll call (R11). What is above its floor came
+    later, and an expiry counts as set for this value."""
+    if versions.is_replaced(record, state):
+        return bool(state)
+    stamp = versions.shadowing_stamp(state, record)
+    return 0 < stamp <= floor and all(each.stamp != stamp for each in versions.registers(state))
 
 
 def find_replacement(
