@@ -262,6 +262,8 @@ class WriteQuorum(NodeProtocol):
         batch.shadowed = batch.shadowed.union([request.positions[at] for at, _ in reply.higher])
         if reply.contested and batch.blind and not batch.below_majority:
             batch.contested = batch.contested.union([request.positions[at] for at, _ in reply.contested])
+            floors = set(reply.contested).difference(reply.higher)
+            batch.below_floor = batch.below_floor.union([request.positions[at] for at, _ in floors])
             reply = structs.replace(reply, higher=reply.higher + reply.contested)
         shadowed = {request.positions[at] for at, _ in reply.higher}
         if shadowed:

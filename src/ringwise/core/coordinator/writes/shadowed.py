@@ -73,7 +73,9 @@ class ShadowedWrites(NodeProtocol):
         if bucket is None or rkey[:BUCKET_BYTES] not in self._live or (not is_owner and position in batch.shadowed):
             self._write_again(batch, position)
             return
-        writes = dict(batch.writes_at(position, self._dots.prefix))
+        writes, age_ms = dict(batch.writes_at(position, self._dots.prefix)), self._now.now_ms - batch.started_ms
+        # R11: only then can an update that has missed the SET have a greater stamp.
+        is_late = age_ms >= (self._hedge_ms(()) if position in batch.below_floor else self._config.update_lag_ms)
 
         def go_on(found: bytes | Failure) -> None:
             """What one owner has stored may be missing in what a majority has."""
@@ -82,6 +84,8 @@ class ShadowedWrites(NodeProtocol):
                 self._waiting.pop(write_id, None)
             if isinstance(found, Failure):
                 self._fail(batch, position, found)
+            elif is_late and versions.is_replaced(record, found):
+                self._fail(batch, position, Failure("it was late, and an update may have replaced it unseen"))
             elif position in batch.shadowed or _is_overtaken(record, found, batch.greater_stamps[position]):
                 self._write_again(batch, position)
             else:
