@@ -89,6 +89,8 @@ class PeerLink(asyncio.Protocol):
             if len(frames) > 1 and len(frames[-1]) >= HUGE_BYTES:  # it comes last, and is not worth a copy
                 self._write(transport, b"".join(frames[:-1]))
                 del frames[:-1]
+                if transport.is_closing():
+                    return False
             self._write(transport, b"".join(frames))
         return True
 
