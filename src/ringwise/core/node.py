@@ -181,7 +181,6 @@ class Node:
         held = HeldKeys(shared, reads, self.writes, self.scans, self.eviction, step_acceptor)
         self._roll_calls = held.roll_calls
         self.updates = Updates(shared, forming, forwarding, registers, held, reservations)
-        self.writes.quorum.shadowed.run, self.writes.quorum.shadowed.is_held = self.updates.run, reservations.is_held
         self._settling = settling = Settling(shared, step_acceptor, reservations, held.pause, self.updates.finish)
         self.step_pause = held.pause
         self.reserving = self.updates.reserving

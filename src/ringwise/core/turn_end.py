@@ -87,6 +87,8 @@ class TurnEnd(NodeProtocol):
         if self._unsynced:
             self._release_synced()
         registers, acceptor, roll_calls = self._registers, self._acceptor, self._roll_calls
+        if roll_calls.open:
+            roll_calls.send(roll_calls.open)
         if acceptor.unsynced:
             acceptor.tell_synced()
         if registers.is_open():
@@ -106,8 +108,6 @@ class TurnEnd(NodeProtocol):
                 writes.repair(*record)
         if writes.open or reads.open:
             writes.seal()
-        if roll_calls.open:
-            roll_calls.send(roll_calls.open)
         if roll_calls.questions:
             roll_calls.answer()
         if self._reserving.open:  # behind the writes, so that the checksums of the owners include them

@@ -90,7 +90,7 @@ class WriteReply(Answer, frozen=True, tag=3):
     higher: list[tuple[int, int]]
     refused: list[tuple[int, int]]
     term: int = 0  # as in Granted, when it stored them; 0 if nothing was reserved there
-    contested: list[tuple[int, int]] = []  # as `higher`, if an update may have met the write, or be about to hide it
+    contested: list[int] = []  # positions of `higher` whose key is reserved there, or whose write is replaced
 
 
 class RelayWrite(Write, frozen=True, tag=28):

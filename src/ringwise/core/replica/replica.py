@@ -11,7 +11,7 @@ Everything else in the frame is answered at the end of the turn.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from operator import itemgetter
 from typing import Any, Protocol
@@ -61,7 +61,7 @@ class Replica(NodeProtocol):
         self._reservations, self._reserved = acceptor.reservations, acceptor.reservations.names
         self._catch_up = catch_up
         self._hints = hints
-        self._large, self._floors = LargeWrites(shared), shared.floors
+        self._large = LargeWrites(shared)
         self._gap_limit = KeyRateLimit()
         # The node sends these when this turn's chunks are logged, and in sync mode `batch` synced.
         self.replies: list[tuple[Link, WriteReply | ReadReply]] = []
@@ -92,24 +92,14 @@ class Replica(NodeProtocol):
         is_cache_hint = self._eviction.has_buckets and UNKNOWN in chunk.bases and is_memory_row(rkeys[0])
         if message.epoch >= self._topology.changed_max and not is_cache_hint:
             others = self._journal.store_chunk(chunk, message.chunk)
+            if not others:
+                self.replies.append(
+                    (link, WriteReply(message.id, [], [], [], self._reservations.term if self._reserved else 0))
+                )
+                return
         else:
             others = list(range(len(slots)))
-        term = self._reservations.term if self._reserved else 0
-        contested = self._below_floors(chunk, range(len(slots))) if self._floors else []
-        reply = WriteReply(message.id, [], [], [], term, contested)
-        if others:
-            self._write_each(link, message, chunk, others, reply)
-        else:
-            self.replies.append((link, reply))
-
-    def _below_floors(self, chunk: Chunk, positions: Iterable[int]) -> list[tuple[int, int]]:
-        """R11: of these records, the whole ones that an update may hide, although it has read too early to see them."""
-        found = []
-        for at in positions:
-            is_whole = (floor := self._floors.get(chunk.slots[at], 0)) and len(chunk.bases[at]) <= messages.DIGEST_BYTES
-            if is_whole and 0 < versions.max_stamp(chunk.records[at]) <= floor:
-                found.append((at, floor))
-        return found
+        self._write_each(link, message, chunk, others)
 
     def _keep_hints(self, message: Write, chunk: Chunk) -> int:
         """R2: keeps a hint for each key as a fallback node. Returns 0, or the reason for a refusal."""
@@ -126,8 +116,9 @@ class Replica(NodeProtocol):
         self._hints.keep(owner, rkeys, True)
         return 0
 
-    def _write_each(self, link: Link, message: Write, chunk: Chunk, positions: list[int], reply: WriteReply) -> None:
+    def _write_each(self, link: Link, message: Write, chunk: Chunk, positions: list[int]) -> None:
         """Writes the records at these positions one by one. The others of the frame are in the memtable already."""
+        reply = WriteReply(message.id, [], [], [], self._reservations.term if self._reserved else 0)
         unanswered = {at for at in positions if not self._write_one(link, message, chunk, at, reply)}
         reply.positions.extend(at for at in range(len(chunk.slots)) if unanswered and at not in unanswered)
         if reply.positions or reply.refused or not unanswered:
@@ -259,7 +250,7 @@ class Replica(NodeProtocol):
         if stamp:
             reply.higher.append((position, stamp))
             if self._reservations.is_held(rkey) or versions.is_replaced(record, state):
-                reply.contested.append((position, stamp))
+                reply.contested.append(position)
         if isinstance(state, rows.IndexedCollection) and len(state.cloud) + len(state.progress.missing) > GAP_DOTS:
             self._fill_gap(link, slot, rkey)
 
@@ -278,9 +269,7 @@ class Replica(NodeProtocol):
         self, link: Link, message: Write, chunk: Chunk, position: int, fetches: int = PATCH_FETCHES
     ) -> None:
         """The old record is in memory now. Meanwhile, the log may have failed, or the slot or the bucket may have changed."""
-        reply = self._late_write(link, message.id)
-        reply.contested.extend(self._below_floors(chunk, [position]))
-        if self._write_one(link, message, chunk, position, reply, fetches):
+        if self._write_one(link, message, chunk, position, self._late_write(link, message.id), fetches):
             self._written(link, message.id, position)
 
     def _refusal(self, message: Write) -> int:

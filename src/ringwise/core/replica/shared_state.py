@@ -57,7 +57,6 @@ class SharedState:
         self.has_key_events = False  # R13: then the first live owner of a key coordinates all its changes
         # Meanwhile: (row key, record) of the keys that this node has evicted, or found expired as their proposer.
         self.vanished: list[tuple[bytes, bytes]] = []
-        self.floors: dict[int, int] = {}  # R11: by slot, a stamp that an update may have had, by a recent roll call
         self.keeps_records = False  # S8: a backup waits for this node's snapshot, so no record is deleted
 
 

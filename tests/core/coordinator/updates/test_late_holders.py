@@ -12,12 +12,10 @@ from ringwise.core.coordinator.updates.group_hold import GroupHold
 from ringwise.core.coordinator.updates.roll_call import RollCalls
 from ringwise.core.coordinator.updates.settling import Settling
 from ringwise.core.coordinator.updates.updates import Updates
-from ringwise.core.coordinator.writes.shadowed import ShadowedWrites
+from ringwise.core.coordinator.writes.quorum import WriteQuorum
 from ringwise.core.data.keys import HINTS
 from ringwise.core.data.register import NO_BALLOT
-from ringwise.core.hybrid_clock import stamp_at
 from ringwise.core.peers.messages import Reserve
-from ringwise.core.replica.replica import Replica
 from ringwise.core.replica.reservations import Reservations
 from ringwise.core.replica.step_acceptor import StepAcceptor
 from ringwise.core.replica.step_rows import STEPS
@@ -54,12 +52,11 @@ PLANTED = {
     "no roll call": ("reservations/update_after_a_distant_write", RollCalls, "join", lambda *_: None),
     "an owner is present at once": ("reservations/roll_call_waits_for_a_set", RollCalls, "_end_if_over", end_at_once),
     "a forwarded SET keeps its stamp": ("reservations/forwarded_set_after_a_roll_call", RollCalls, "receive", no_floor),
-    "nobody objects for a roll call": ("reservations/set_of_a_silent_owner", Replica, "_below_floors", lambda *_: []),
-    "a SET is written again at once": (
+    "a SET waits for no slow owner": (
         "reservations/shadowed_set_at_a_granter",
-        ShadowedWrites,
-        "_wait_for_updates",
-        ShadowedWrites._write_again,
+        WriteQuorum,
+        "_contested",
+        lambda *_: (),
     ),
     "a look ignores an open step": ("steps/look_meets_an_open_step", StepAcceptor, "_look", calm_look),
     "a read sees a later expiry": ("steps/key_expires_during_a_read", _Reader, "_has_just_expired", lambda *_: False),
@@ -145,20 +142,6 @@ def test_a_blocked_pop_of_one_key_delivers_later_only_if_no_other_update_has_com
     assert scene.command("cut", "c") == []
     assert scene.command("a>", meanwhile) == ["a< x"]
     assert scene.command("heal") + scene.command("tick", "500") == [f"c< {reply}"]
-
-
-def test_a_set_that_waits_for_an_update_still_passes_an_earlier_one_that_only_one_owner_has():
-    scene = Scene(3, FAST)
-    scene.command("a>", "SET k zero")
-    scene.command("drop", "b>ac", "Write")
-    scene.node("b").clock.follow(stamp_at(scene.wall_ms + 200), scene.wall_ms)
-    assert scene.command("b>", "RW.AT one SET k earlier") == ["b< OK"]
-    scene.command("hold", "a>c")
-    scene.command("c>", "EXPIRE k 1000 XX")
-    scene.command("c>", "RW.AT all SET k later")
-    assert scene.command("deliver") == ["c< 0", "c< OK"]
-    scene.command("heal")
-    assert scene.command("b>", "RW.AT all GET k") == ["b< later"]
 
 
 def test_a_grant_from_before_a_restart_is_not_renewed_by_the_node_that_waits_for_it():

@@ -45,7 +45,7 @@ class Registers(NodeProtocol):
         self._forming = forming
         self._forwarding = forwarding
         self._agreed_reads = AgreedReads(shared, acceptor)
-        self.proposer = RegisterProposer(shared, acceptor)
+        self.proposer, self.reservations = RegisterProposer(shared, acceptor), acceptor.reservations
         self.run, self.settle = self.proposer.run, self.proposer.settle
 
     def update(self, key: bytes, step: Step, sink: Sink, index: int, bucket: Bucket, ordered: bool = True) -> None:

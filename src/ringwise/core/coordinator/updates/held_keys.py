@@ -41,7 +41,7 @@ class HeldKeys(NodeProtocol):
         super().__init__(shared)
         self._reads, self.writes, self.scan, self._eviction = reads, writes, scans.scan, eviction
         self.acceptor, self.polls = acceptor, Polls(shared)
-        self.roll_calls = RollCalls(shared)
+        self.roll_calls = RollCalls(shared, writes.floors)
         self.pause = StepPause(shared.long_steps)
         self._lag = stamp_at(self._config.update_lag_ms)
         self.holding: set[object] = set()  # holds that keep records of other owners

@@ -6,13 +6,12 @@ ended, an old stamp does both. But a write may have ended out of its sight: in a
     this node, at stamp t ─ RollCall ─▶ an owner: from now on, its writes in these slots get stamps above t
                           ◀─ Present ── when this node has acknowledged the earlier ones
 
-and the update gets the stamp t. The call travels beside the reservation, and all steps of a turn share it. It does not wait for
-a silent owner: those that have heard it object to each SET below t, which is then written again (V5).
+and the update gets the stamp t. The call travels beside the reservation, and all steps of a turn share it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
 
@@ -24,7 +23,6 @@ from ringwise.core.peers.messages import NodeId, Present, RollCall, encode
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 
 ROOM = 1024  # stamps above t, for the further writes of the steps that share a reservation
-FLOOR_TIMEOUTS = 4  # after the last call. By then its updates are stored, and owners object because of these
 
 
 @dataclass(eq=False, slots=True)
@@ -49,11 +47,11 @@ class _Question:
 
 
 class RollCalls(NodeProtocol):
-    """Both sides of the roll calls of a node."""
+    """Both sides of the roll calls of a node. `floors`: by slot, a stamp that the forwarded writes have to pass."""
 
-    def __init__(self, shared: SharedState) -> None:
+    def __init__(self, shared: SharedState, floors: dict[int, int]) -> None:
         super().__init__(shared)
-        self._floors, self._called_ms = shared.floors, -inf
+        self._floors = floors
         self.is_on = False  # whether writes may end out of sight
         self._doubted_ms = -inf  # when a member was last down
         self.open: Roll | None = None
@@ -74,7 +72,7 @@ class RollCalls(NodeProtocol):
         return self.open
 
     def send(self, call: Roll) -> None:
-        """The open one, behind the writes of the turn, so that no owner objects to these."""
+        """The open one, at the end of the turn."""
         self.open, call.stamp, call_id = None, self._clock.issue(), self._peers.next_id()
         self._sent[call_id] = call
         frame = encode(RollCall(call_id, call.stamp + ROOM, sorted(call.slots)))
@@ -91,20 +89,15 @@ class RollCalls(NodeProtocol):
             self._end_if_over(message.id)
 
     def _end_if_over(self, call_id: int) -> None:
+        """A silent owner is not waited for. Its writes and the update then have the order of their stamps (V5)."""
         call, now_ms = self._sent[call_id], self._now.now_ms
         for owner in call.missing:
             if now_ms - self._silent_ms.get(owner, call.started_ms) < self._hedge_ms([owner]):
                 return
         del self._sent[call_id]
-        self._raise_floors(call.slots, call.stamp + ROOM)  # only now, since the SETs that it has waited for are seen
         call.is_over = True
         for then in call.waiting:
             then()
-
-    def _raise_floors(self, slots: Iterable[int], stamp: int) -> None:
-        self._called_ms = self._now.now_ms
-        for slot in slots:
-            self._floors[slot] = max(stamp, self._floors.get(slot, 0))
 
     def link_down(self, peer: NodeId) -> None:
         self._silent_ms.pop(peer, None)
@@ -117,8 +110,6 @@ class RollCalls(NodeProtocol):
             self._doubted_ms = now_ms
         is_recent = now_ms - self._doubted_ms <= self._config.update_lag_ms
         self.is_on = topology.is_upgraded and (topology.spans_datacenters or is_recent)
-        if self._floors and now_ms - self._called_ms > FLOOR_TIMEOUTS * self._timeout_ms:
-            self._floors.clear()
         for call_id in list(self._sent):
             self._end_if_over(call_id)
 
@@ -126,7 +117,7 @@ class RollCalls(NodeProtocol):
 
     def receive(self, link: Link, message: RollCall) -> None:
         self._clock.follow(message.stamp, self._now.wall_ms)
-        self._raise_floors(message.slots, message.stamp)
+        self._floors.update(dict.fromkeys(message.slots, self._clock.last))
         self.questions.append(_Question(link, message, self._now.now_ms))
 
     def answer(self) -> None:

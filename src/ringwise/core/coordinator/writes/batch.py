@@ -95,10 +95,6 @@ class WriteBatch(QuorumBatch[WriteRequest]):
     apart: int = field(init=False, default=_NO_CODE)  # the code of the last batch of this kind with such an owner
     sent_again: frozenset[int] = field(init=False, default=frozenset())  # positions that later batches have (T4)
     greater_stamps: dict[int, int] = field(init=False, default_factory=dict)  # that owners know, by position (V5)
-    # Their positions by the reason. That of a stored version; an update may have met the write; that of a roll call (R11).
-    shadowed: frozenset[int] = field(init=False, default=frozenset())
-    contested: frozenset[int] = field(init=False, default=frozenset())
-    below_floor: frozenset[int] = field(init=False, default=frozenset())
     # Acknowledgements with such stamps that do not count yet, each with the positions of these writes.
     objections: tuple[tuple[WriteRequest, WriteReply, list[int]], ...] = field(init=False, default=())
     # Set when the batch is sent:

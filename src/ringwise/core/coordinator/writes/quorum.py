@@ -9,10 +9,8 @@ Invariant: nothing is sent, and no own acknowledgement counts, before the batch 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from itertools import takewhile
-
-from msgspec import structs
 
 from ringwise.core.cluster.quorum import LOST, Replicas
 from ringwise.core.coordinator.linearizable.registers import Registers
@@ -52,10 +50,10 @@ class WriteQuorum(NodeProtocol):
         self._me = self._peers.me
         self._batches = batches
         self._sent = batches.sent
-        self._registers = registers
+        self._registers, self._is_held = registers, registers.reservations.is_held
         self._hints = hints
         self._fallbacks = fallbacks
-        self.shadowed = ShadowedWrites(shared, batches)
+        self._shadowed_writes = ShadowedWrites(shared, batches)
         self.relays = RelaySender(shared, self)
         self.unlogged: list[WriteBatch] = []  # the end of the turn takes them, and calls `count_logged` when it is time
         # Requests that an owner has refused because it has a newer topology. It gets the writes again under that topology.
@@ -250,7 +248,7 @@ class WriteQuorum(NodeProtocol):
                 sinks[i].acknowledged(owner, batch_id, term)
         if not batch.tally.open:
             return
-        if reply.higher or batch.objections or (reply.contested and batch.blind):
+        if reply.higher or batch.objections:
             self._count_with_objections(request, reply, fresh)
         else:
             self._count(batch, request.stands_for or request.peer, fresh)
@@ -259,12 +257,6 @@ class WriteQuorum(NodeProtocol):
         """V5: an acknowledgement that tells of a greater stamp counts last. If the others are enough, the SET need not be written
         again, and must not: an update may have found its value there."""
         batch = request.batch
-        batch.shadowed = batch.shadowed.union([request.positions[at] for at, _ in reply.higher])
-        if reply.contested and batch.blind and not batch.below_majority:
-            batch.contested = batch.contested.union([request.positions[at] for at, _ in reply.contested])
-            floors = set(reply.contested).difference(reply.higher)
-            batch.below_floor = batch.below_floor.union([request.positions[at] for at, _ in floors])
-            reply = structs.replace(reply, higher=reply.higher + reply.contested)
         shadowed = {request.positions[at] for at, _ in reply.higher}
         if shadowed:
             batch.objections += ((request, reply, [i for i in fresh if i in shadowed]),)
@@ -272,17 +264,30 @@ class WriteQuorum(NodeProtocol):
         if not (batch.blind and batch.is_healthy and {each.peer for each in batch.pending} - self._topology.distant):
             self._count_objections(batch)
 
-    def _count_objections(self, batch: WriteBatch) -> None:
-        objections, batch.objections = batch.objections, ()
-        for request, reply, _ in objections:
-            self._note_stamps(request, reply)
+    def _count_objections(self, batch: WriteBatch, spared: Container[int] = ()) -> None:
+        """Those at the `spared` positions go on waiting."""
+        objections, batch.objections, stamps = batch.objections, (), batch.greater_stamps
+        for request, reply, positions in objections:
+            for at, stamp in reply.higher:
+                if (position := request.positions[at]) not in spared:
+                    stamps[position] = max(stamp, stamps.get(position, 0))
+            if left := [i for i in positions if i in spared]:
+                batch.objections += ((request, reply, left),)
         for request, _, positions in objections:
-            self._count(batch, request.owner, positions)
+            self._count(batch, request.owner, [i for i in positions if i not in spared])
 
-    def _note_stamps(self, request: WriteRequest, reply: WriteReply) -> None:
-        stamps = request.batch.greater_stamps
-        for at, stamp in reply.higher:
-            stamps[request.positions[at]] = max(stamp, stamps.get(request.positions[at], 0))
+    def _contested(self, batch: WriteBatch) -> set[int]:
+        """V5: the SETs that an update may have found at a slow owner. They wait for it, or until they are replaced here."""
+        found = set()
+        for request, reply, _ in batch.objections:
+            for at, _ in reply.higher:
+                i = request.positions[at]
+                if at not in reply.contested and self._is_held(batch.rkeys[i]):
+                    reply.contested.append(at)  # the write of that update may come later than its release
+                local = self._store.find(batch.slots[i], batch.rkeys[i]) if at in reply.contested else None
+                if local and not versions.is_replaced(batch.records[i], local):
+                    found.add(i)
+        return found
 
     def refused(self, request: WriteRequest, link: Link, message: WriteReply) -> None:
         """A node has refused some writes of a request, or all."""
@@ -345,7 +350,7 @@ class WriteQuorum(NodeProtocol):
             self._fallbacks.counted(batch.rkeys[i], reading=False)
             sinks[i].fallback_counted(indexes[i])
         if batch.below_majority or batch.greater_stamps:
-            reached = self.shadowed.complete(batch, reached)
+            reached = self._shadowed_writes.complete(batch, reached)
         for i in reached:
             sinks[i].stored(indexes[i], records[i])
 
@@ -381,7 +386,7 @@ class WriteQuorum(NodeProtocol):
     def _fail(self, batch: WriteBatch, position: int, detail: str = "") -> None:
         tally = batch.tally
         if tally.close(position):
-            self.shadowed.remember(batch, [position])
+            self._shadowed_writes.remember(batch, [position])
             error = UnknownOutcome(needed=tally.need, acknowledged=tally.acknowledged(position), detail=detail)
             batch.sinks[position].failed(batch.indexes[position], error)
 
@@ -402,14 +407,14 @@ class WriteQuorum(NodeProtocol):
 
     def tick(self) -> None:
         """Fails the writes that are past their deadline."""
-        self.shadowed.tick()
+        self._shadowed_writes.tick()
         self.relays.tick()
         for batch in [each for each in self._sent.values() if each.has_collections] if self._long_steps.busy_ms else ():
             if len(batch.chunk) >= LARGE_BYTES and self._long_steps.since_ms(batch.slots[0], 0) > batch.started_ms:
                 self._renew(batch)
         slow_ms = self._now.now_ms - self._hedge_ms(())
         for batch in [each for each in self._sent.values() if each.objections and each.started_ms <= slow_ms]:
-            self._count_objections(batch)
+            self._count_objections(batch, self._contested(batch))
         late_ms = self._now.now_ms - self._timeout_ms
         for batch in list(takewhile(lambda batch: batch.started_ms <= late_ms, self._sent.values())):
             self._sent.pop(batch.id, None)

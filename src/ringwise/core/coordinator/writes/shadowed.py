@@ -6,9 +6,6 @@ If the coordinator has replaced the SET meanwhile, the replacement keeps its pla
 that stamp can hide it. Other replacements must stay as they are, because a later write may be above them already. So the
 coordinator remembers the writes that a greater stamp can hide: those that are under way, and for a while those that ended before
 more than half of the owners had answered.
-
-An update that has found the value must not find it again. So if one may have met the SET, the coordinator first reads the key in
-a step, behind that update.
 """
 
 from __future__ import annotations
@@ -16,36 +13,24 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from ringwise.core.consistency import LOCAL, LOCAL_QUORUM, LOCAL_STRONG, QUORUM, STRONG
-from ringwise.core.coordinator.routes import Run
 from ringwise.core.coordinator.writes.batch import IssuedWrite, WriteBatch, WriteBatches, WriteId
 from ringwise.core.data import versions
-from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
+from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import Dot, Sibling
 from ringwise.core.data.register import is_register
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, Flushed, UnknownOutcome
 from ringwise.core.hybrid_clock import stamp_above
-from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
-from ringwise.core.sink import Then
-
-# By whether the SET is local, and sloppy.
-_LEVELS = {(False, False): STRONG, (False, True): QUORUM, (True, False): LOCAL_STRONG, (True, True): LOCAL_QUORUM}
 
 
 class ShadowedWrites(NodeProtocol):
     """Writes again what an earlier write would hide."""
 
-    # Updates are built on writes, so the node sets these later.
-    run: Run
-    is_held: Callable[[bytes], bool]
-
     def __init__(self, shared: SharedState, batches: WriteBatches) -> None:
         super().__init__(shared)
         self._batches = batches
-        self._loading = 0  # SETs that wait for their record, or for an update
-        self._waiting: dict[WriteId, IssuedWrite] = {}  # the latter
+        self._loading = 0  # SETs that wait for their record
         # Ended writes that a greater stamp can hide, in two generations.
         self._ended: dict[WriteId, IssuedWrite] = {}
         self._ended_before: dict[WriteId, IssuedWrite] = {}
@@ -60,41 +45,8 @@ class ShadowedWrites(NodeProtocol):
             return reached
         # Of two SETs of a key, the later one first, so that the earlier one finds it raised.
         for i in reversed(shadowed):
-            if (i in batch.contested or self.is_held(batch.rkeys[i])) and not batch.below_majority:
-                self._wait_for_updates(batch, i)
-            else:
-                self._write_again(batch, i)
+            self._write_again(batch, i)
         return [i for i in reached if i not in batch.greater_stamps]
-
-    def _wait_for_updates(self, batch: WriteBatch, position: int) -> None:
-        rkey, record = batch.rkeys[position], batch.records[position]
-        bucket = self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big"))
-        is_owner = self._peers.me in self._topology.serving[batch.slots[position]]
-        if bucket is None or rkey[:BUCKET_BYTES] not in self._live or (not is_owner and position in batch.shadowed):
-            self._write_again(batch, position)
-            return
-        writes, age_ms = dict(batch.writes_at(position, self._dots.prefix)), self._now.now_ms - batch.started_ms
-        # R11: only then can an update that has missed the SET have a greater stamp.
-        is_late = age_ms >= (self._hedge_ms(()) if position in batch.below_floor else self._config.update_lag_ms)
-
-        def go_on(found: bytes | Failure) -> None:
-            """What one owner has stored may be missing in what a majority has."""
-            self._loading -= 1
-            for write_id in writes:
-                self._waiting.pop(write_id, None)
-            if isinstance(found, Failure):
-                self._fail(batch, position, found)
-            elif is_late and versions.is_replaced(record, found):
-                self._fail(batch, position, Failure("it was late, and an update may have replaced it unseen"))
-            elif position in batch.shadowed or _is_overtaken(record, found, batch.greater_stamps[position]):
-                self._write_again(batch, position)
-            else:
-                batch.sinks[position].stored(batch.indexes[position], record)
-
-        self._loading += 1
-        self._waiting |= writes
-        level = _LEVELS[batch.replicas.scope == LOCAL, batch.sloppy]
-        self.run(key_of(rkey), Step(READ_LATEST), level, Then(go_on, go_on), 0, bucket)
 
     def _write_again(self, batch: WriteBatch, position: int) -> None:
         slot, rkey, record = batch.slots[position], batch.rkeys[position], batch.records[position]
@@ -152,8 +104,7 @@ class ShadowedWrites(NodeProtocol):
 
     def _find_write(self, rkey: bytes, dot: Dot) -> IssuedWrite | None:
         write_id = rkey, dot
-        under_way = self._batches.find_write(rkey, dot) or self._waiting.get(write_id)
-        return under_way or self._ended.get(write_id) or self._ended_before.get(write_id)
+        return self._batches.find_write(rkey, dot) or self._ended.get(write_id) or self._ended_before.get(write_id)
 
     def remember(self, batch: WriteBatch, positions: Sequence[int]) -> None:
         """These writes have ended, and a greater stamp can hide them. That matters for the SETs under way that they replaced."""
@@ -172,15 +123,6 @@ class ShadowedWrites(NodeProtocol):
         if self._now.now_ms >= self._next_generation_ms:
             self._ended_before, self._ended = self._ended, {}
             self._next_generation_ms = self._now.now_ms + 2 * self._timeout_ms
-
-
-def _is_overtaken(record: bytes, state: bytes, floor: int) -> bool:
-    """Whether a SET, or what has replaced it, may be hidden by the update of a roll call (R11). What is above its floor came
-    later, and an expiry counts as set for this value."""
-    if versions.is_replaced(record, state):
-        return bool(state)
-    stamp = versions.shadowing_stamp(state, record)
-    return 0 < stamp <= floor and all(each.stamp != stamp for each in versions.registers(state))
 
 
 def find_replacement(

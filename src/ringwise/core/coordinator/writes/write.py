@@ -89,7 +89,7 @@ class WriteCoordinator(NodeProtocol):
         self._groups = reads.groups
         self._stage = self._journal.stage_value
         self._home = self._buckets.home
-        self._floors = shared.floors
+        self.floors: dict[int, int] = {}  # R11: by slot, a stamp that an update may have had
 
     # -- writes of clients
 
@@ -132,7 +132,7 @@ class WriteCoordinator(NodeProtocol):
             base = old[CHECKSUM]
             if self._proposed and rkey in self._proposed:  # it comes after that step, if the step takes effect
                 old = versions.merge(old, self._proposed[rkey])
-            if not stamp or stamp <= versions.max_stamp(old) or stamp <= self._floors.get(slot, 0):
+            if not stamp or stamp <= versions.max_stamp(old) or stamp <= self.floors.get(slot, 0):
                 stamp = self._clock.issue()
             record = self._dots.put(old, value, stamp, expiry_ms)
             self._stage(slot, rkey, base, record)
@@ -196,7 +196,7 @@ class WriteCoordinator(NodeProtocol):
             return
         if write.derived:  # V6: its stamp is just above its context, so that writes which came meanwhile are newer
             stamp = 0
-        elif stamp <= greatest or (not exact and stamp <= self._floors.get(slot, 0)):
+        elif stamp <= greatest or (not exact and stamp <= self.floors.get(slot, 0)):
             stamp = self._clock.issue()
         self.batches.avoid_proposed(rkey)
         record = self._dots.write(local_record, write, stamp)
