@@ -16,7 +16,7 @@ _MACHINE_BYTES = PAGE_BYTES * os.sysconf("SC_PHYS_PAGES")
 _PEAK_UNIT = 1 if sys.platform == "darwin" else 1024  # of ru_maxrss
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8  # of glibc's mallopt
 _HEAP_BLOCK_BYTES = 32 * 1024 * 1024, 80 * 1024 * 1024  # an old glibc refuses the second. RocksDB doubles its buffers
-LARGE_TURN_BYTES = 4 * 1024 * 1024  # in the log. With fewer, it is not worth the memory
+LARGE_TURN_BYTES = 4 * 1024 * 1024  # after a turn that has logged so much, the node calls `reuse_large_blocks`
 _KEPT_BYTES = 128 * 1024 * 1024  # free, at the end of the heap
 
 

@@ -42,7 +42,7 @@ SLICE_MS_MIN = 1.0
 SLICE_MS_MAX = 10.0  # requests that arrive meanwhile wait for so long
 MEASUREMENTS_MAX = 64  # at once, because unanswered commands must not make each turn slower
 SHARE_MIN = 0.5
-# After a longer turn, the next slice waits so long if records are large. It may be as long, and nobody should wait for both.
+# If records are large, a slice can take as long as such a turn. So it waits for this time, and no request waits for both.
 LONG_TURN_MS = 40.0
 # Below this pressure there is time: slices are short, and the pauses let waiting requests finish.
 CALM_PRESSURE = 0.15

@@ -96,8 +96,8 @@ Natural = Annotated[int, Meta(ge=0)]
 Dot = tuple[Actor, Counter]
 
 
-LONG_BYTES = 256 * 1024  # of a value, from which each copy counts
-STAND_IN = b"<a long value>"
+LONG_BYTES = 256 * 1024  # a value of this size is copied as seldom as possible
+STAND_IN = b"<a long value>"  # takes its place while the record is made
 
 
 class Sibling(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -262,7 +262,8 @@ def bytes_header(value: bytes) -> bytes:
 
 
 def with_long_value(record: bytes, value: bytes) -> bytes:
-    """A record whose only value is STAND_IN, with this one in its place. It is copied only once."""
+    """A record whose only value is STAND_IN, with this one in its place. It is copied only once. In msgpack, STAND_IN has a
+    header of two bytes."""
     head, _, tail = record[CHECKSUM_BYTES:].rpartition(STAND_IN)
     parts = (head, value, tail) if record[FORM_AT] == PLAIN else (head[:-2], bytes_header(value), value, tail)
     checksum = xxh3_64()
@@ -282,7 +283,7 @@ class _Viewed(msgspec.Struct, array_like=True):
 
 
 def without_long_values(record: bytes) -> bytes:
-    """For all that needs only the versions of a long record, and should not copy a string. Its checksum is no longer right."""
+    """The record with its long strings cut, for callers that need only its versions. Its checksum is no longer right."""
     if record[FORM_AT] != GENERAL:
         return record[: LONG_BYTES // 2] if record[FORM_AT] == PLAIN else record
     state = msgspec.msgpack.decode(memoryview(record)[COUNT_AT:], type=_Viewed)

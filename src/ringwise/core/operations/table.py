@@ -95,7 +95,8 @@ class Step(Struct, eq=False):
     _arguments: Arguments = ()
 
     is_several: ClassVar[bool] = False  # it names several keys (group.py), so it cannot run in a register
-    only_reads: ClassVar[bool] = False  # and tells no time. So on a group, it may do without a reservation (R12)
+    # It changes nothing, and does not ask for TIME. So on a group, it may do without a reservation (R12).
+    only_reads: ClassVar[bool] = False
     kind: ClassVar[str] = (
         ""  # of its change, if the operation alone does not tell its key events (core/events/kinds.py)
     )

@@ -104,9 +104,8 @@ class StepAcceptor(NodeProtocol):
         # Those whose row has changes, pending or settled, and when it was logged. The oldest come first.
         self.logged_ms: dict[bytes, float] = {}
         self._open: set[bytes] = set()  # the names of those with an open lane
-        self.looking: set[bytes] = (
-            set()
-        )  # the names of groups at which this node looks. It forgets none of them meanwhile
+        # The names of the groups at which this node looks. It forgets none of them meanwhile.
+        self.looking: set[bytes] = set()
         reservations.open_groups = _AllNames()  # until the rows are loaded
         self.to_check: deque[GroupVotes] = (
             deque()
@@ -199,7 +198,7 @@ class StepAcceptor(NodeProtocol):
                 return StepVote(message.id, messages.OUTBID, promised)
         if ballot < promised:
             return StepVote(message.id, messages.OUTBID, promised)
-        has_doubt = ballot != group.asked > group.settled
+        has_doubt = group.is_open and group.asked != ballot
         # Of more than three owners, one could compare its records before this step, and another one when it has forgotten it.
         if not (group.must_tell or (isinstance(message, PrepareStep) and message.only_reads)):
             group.must_tell = len(topology.in_scope(topology.owner_set[message.slot], message.scope).owners) > 3

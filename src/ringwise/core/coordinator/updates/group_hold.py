@@ -506,9 +506,7 @@ class GroupHold(Drafts):
             return
         present = {held: find(held.slot, held.rkey) for held, after in afters if after is not held.record}
         others = {held: record for held, record in present.items() if record is not held.local or record is None}
-        if cold := others and [
-            held for held, record in others.items() if record is None
-        ]:  # a pin does not keep "absent"
+        if cold := [held for held, record in others.items() if record is None]:  # a pin does not keep "absent"
             self._shared.loader.load(hold.slot, cold[0].rkey, again, self.failed)
             return
         if others and any(map(is_register, filter(None, others.values()))):

@@ -92,7 +92,7 @@ class Hold(Claim, HeldKey):
     agree: bool  # the grants have told the checksum of this node's record
     is_remnant: bool  # after a second read: a later write than its record may have been evicted (S7)
     stored_ms: float  # since when it is FENCING or KEPT
-    needs: int  # of NOTHING, GRANT and PROMISE: the least with which its steps may get by, if they only read
+    needs: int  # for steps that only read: NOTHING at first, a GRANT after a look has failed, and then a PROMISE
     undecided: dict[bytes, bytes] | None  # with `failure`: the records of steps that may still be dropped, by row key
 
     __slots__ = (

@@ -27,7 +27,7 @@ from ringwise.core.replica.step_acceptor import GroupVotes, StepAcceptor, lane_o
 
 CHECKED_MAX = 400  # groups in a tick: about a millisecond
 BLOCKED_MAX = 20  # of these that have to wait for an owner
-# Of a request timeout. Most groups are forgotten before their row has to shrink.
+# Shares of a request timeout, until an idle group is forgotten, and until its row drops settled changes. So most need one write.
 FORGET_SHARE, SHRINK_SHARE = 0.5, 0.75
 _LEVELS = {LOCAL: LOCAL_STRONG, EACH: EACH_QUORUM}
 

@@ -92,7 +92,7 @@ class WriteBatch(QuorumBatch[WriteRequest]):
         init=False, default=frozenset()
     )  # rows that stay in the frame of the one before (R12)
     stored_at: NodeId = field(init=False, default=b"")  # an owner that has acknowledged all rows already (R12)
-    apart: int = field(init=False, default=_NO_CODE)  # the code of the last batch of this kind with such an owner
+    apart: int = field(init=False, default=_NO_CODE)  # the code of the batch that `open_apart` has made of it
     sent_again: frozenset[int] = field(init=False, default=frozenset())  # positions that later batches have (T4)
     greater_stamps: dict[int, int] = field(init=False, default_factory=dict)  # that owners know, by position (V5)
     # Acknowledgements with such stamps that do not count yet, each with the positions of these writes.
