@@ -11,12 +11,10 @@ from tests.server.fake import Connection, FakeNode
 from tests.server.race_cases import CASES
 from tests.server.racing import Racing, encoded, says
 
-from ringwise.core.cluster.ring import slot_of_row
 from ringwise.core.operations.group import NeedsMore
 from ringwise.core.slices import Later
 from ringwise.server.commands.table import TABLE
 from ringwise.server.execute.function import Function
-from ringwise.server.execute.plan import split
 from ringwise.server.execute.shapes import ReadFunction
 
 ROWS = {
@@ -130,7 +128,7 @@ def test_a_wrong_time_does_not_reach_the_register():
 EVICTING, MANY = "ENGINE memory MAX_MB 64 EVICTION lru", " ".join(map(str, range(3000)))
 
 
-def in_bucket(rules, nodes=3):
+def in_bucket(rules, nodes):
     cluster = Racing(nodes)
     clients = [cluster.client(cluster.nodes[0]) for _ in range(2)]
     clients[0](f"RW.BUCKET CREATE b {rules}")
@@ -138,28 +136,17 @@ def in_bucket(rules, nodes=3):
     return cluster, *clients
 
 
-@pytest.mark.parametrize(("add", "pop", "count"), [("RPUSH", "LPOP", "LLEN"), ("SADD", "SPOP", "SCARD")])
-def test_s7_a_key_that_is_emptied_between_two_parts_keeps_the_later_ones(add, pop, count):
-    cluster, writer, consumer = in_bucket(EVICTING)
-    taken = []
+@pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.parametrize(("add", "count"), [("RPUSH", "LLEN"), ("SADD", "SCARD")])
+def test_s7_a_cache_never_has_a_part_of_a_long_command(add, count, nodes):
+    """An owner could evict that part, and the later ones would look like the whole."""
+    cluster, writer, reader = in_bucket(EVICTING, nodes)
 
-    def take_once():
-        while not taken:
-            taken.extend((yield f"{pop} q 900") or ())
+    def watch(key, counts):
+        while 3000 not in counts:
+            counts.add((yield f"{count} {key}"))
 
-    cluster.finish([writer.start(says(f"{add} q {MANY}")), consumer.start(take_once())])
-    assert len(taken) == 500 and writer(f"{count} q") == 2500
-
-
-def test_s7_a_key_that_is_evicted_between_two_parts_is_gone_as_a_whole(monkeypatch):
-    cluster, writer, _ = in_bucket(EVICTING, nodes=1)
-    store, rkey = cluster.stores[0], writer.session.node.bucket.row_key(b"q")
-
-    def evict_after_the_first(*arguments):
-        for part in split(*arguments):
-            yield part
-            if not part.start:
-                store.put(slot_of_row(rkey), rkey, store.records[rkey][:8], b"")
-
-    monkeypatch.setattr("ringwise.server.execute.shapes.split", evict_after_the_first)
-    assert writer(f"SADD q {MANY}") == 3000 and writer("SCARD q") == 0
+    for key in "abcd":  # of five nodes, the first one does not own them all
+        counts = set()
+        cluster.finish([writer.start(says(f"{add} {key} {MANY}")), reader.start(watch(key, counts))])
+        assert counts <= {0, 3000}

@@ -28,7 +28,6 @@ from ringwise.server.execute.function import Function, When, never
 from ringwise.server.execute.gather import Gather, Outlines
 from ringwise.server.execute.group_call import as_one_step, keys_of_step, run_group
 from ringwise.server.execute.group_read import read_as_step, reads_here
-from ringwise.server.execute.group_step import ABSENT
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, BYTES_MAX, KeyStep
 from ringwise.server.execute.plan import ANSWERED, PlanView, after_writes, finished, split
 from ringwise.server.execute.view import NO_RECORDS, Ending, Plan, View
@@ -129,7 +128,10 @@ class StepFunction(Function):
             view.run(_read(self, view, values))
         elif len(line) > MEMBERS_AT_ONCE and self.splits and self._goes_in_parts(self.splits, call, view, values):
             view = PlanView.of(call)
-            view.run(self._in_parts(self.splits, view, self.splits.first(view, *values)))
+            if view.bucket.rules.evicts:  # S7: after an eviction, the last parts would look like the whole collection
+                view.run(_as_long_step(view))
+            else:
+                view.run(self._in_parts(self.splits, view, self.splits.first(view, *values)))
         else:
             level = self.level_for(view, call.level, values) if self.chooses_level else call.level
             call.begin_step(line[1], KeyStep(COMMANDS, line, view, self, values), level, call)
@@ -147,27 +149,23 @@ class StepFunction(Function):
     def _in_parts(self, members: Members, view: PlanView, first: int) -> Plan[Value]:
         """A hundred thousand members in one step would hold the event loop for a second. Each part has a deadline of its own, and
         other clients may see the first members before the last ones are there."""
-        line, width, total, was_evicted = view.arguments, members.width, 0, False
+        line, width, total = view.arguments, members.width, 0
         key, count = line[1], (len(line) - first) // width
         for part in split(view, count, MEMBERS_AT_ONCE):
             shorter = line[:first] + line[first + part.start * width : first + part.stop * width]
             with after_writes(part.start, f"of {count} members were written"):
-                replies: list[bytes] = []
-                if part.start and view.bucket.rules.evicts:  # a key that clients have emptied still has a record
-                    fingerprints, replies, _ = yield from run_group(view, [key], [shorter], watched={key: b""})
-                    was_evicted |= fingerprints[key].startswith(ABSENT)
-                if replies:  # T6: release 0.3.0 tells only the fingerprint
-                    (reply,) = replies
-                else:
-                    sent = View(view.node, shorter, view.protocol, view.bucket, view.wall_ms, view.now_ms, NO_RECORDS)
-                    reply = yield view.step(key, KeyStep(COMMANDS, shorter, sent, self, None))
+                sent = View(view.node, shorter, view.protocol, view.bucket, view.wall_ms, view.now_ms, NO_RECORDS)
+                reply = yield view.step(key, KeyStep(COMMANDS, shorter, sent, self, None))
                 if reply[:1] == b"-":
                     raise CommandError(reply[1:-2].decode())
             total += int(reply[1:]) if reply[:1] == b":" else 0
-        if was_evicted:  # S7: the last parts would look like the whole collection
-            with after_writes(count, f"of {count} members were written"):
-                yield from view.delete([key])
         return total if members.adds_up and reply[:1] == b":" else Encoded(reply)
+
+
+def _as_long_step(view: PlanView) -> Plan[Value]:
+    """B6: it pauses for other clients."""
+    result = yield from run_group(view, [view.arguments[1]], [view.arguments])
+    return Encoded(result.replies[0])
 
 
 # -- plans
