@@ -90,6 +90,16 @@ def test_a_later_expire_of_the_register_applies_to_the_late_value():
     assert (shown.value, shown.expiry_ms) == (b"b", expiry_ms)
 
 
+@pytest.mark.parametrize("written", [b"4", b"text", None])
+def test_agreed_increments_count_as_earlier_than_a_late_set_or_del(written):
+    scene = Scene()
+    scene.run_at(scene.owners[0], QUORUM, "increment", b"1")
+    near, far = scene.cut_off_owner()
+    scene.set(far, written) if written else scene.run_at(far, ONE, "delete")
+    scene.run_at(near, LINEARIZABLE, "increment", b"16")
+    assert scene.value() == written
+
+
 @pytest.mark.parametrize("restarts", [False, True])
 def test_the_only_copy_survives_an_accept(restarts):
     scene = Scene(3, NodeConfig(hints_max=0, repair_interval_ms=0))

@@ -1,6 +1,6 @@
 """What an ordinary state does to a register that it reaches late (V10).
 
-    SET, DEL              takes effect if its stamp is above the last write of the register; else it was overwritten
+    SET, DEL              takes effect unless the register has a later value, deletion or member. Increments count as earlier
     EXPIRE, PERSIST       applies only to the value for which it was set
     members, increments   merge as in V9
 
@@ -32,12 +32,8 @@ def with_late(state: bytes, late: bytes) -> bytes:
     value = newest_of(kept)
     if value is not None:
         kept = [each for each in kept if each == value or _is_after(each, value)]
-        last = _last_write(agreed.siblings)
-        if value in new and last is not None and last.stamp >= value.stamp:
-            if last.content_type != CONTRIBUTION:  # later members stay, and the earlier ones are gone
-                kept.remove(value)
-            elif last.stamp >= versions.max_stamp(late):
-                return state
+        if value in new and any(each.stamp >= value.stamp for each in agreed.siblings if _replaces(each)):
+            kept.remove(value)  # later members stay, and the earlier ones are gone
     kept = _of_last_type(kept)
     if not {each for each in kept if _type_of(each)}.intersection(ordinary.siblings):
         kept = [each for each in kept if each.content_type != EXPIRY or each not in new]
@@ -53,8 +49,9 @@ def _is_after(version: Sibling, value: Sibling) -> bool:
     return not is_value(version) and version.stamp >= value.stamp
 
 
-def _last_write(siblings: list[Sibling]) -> Sibling | None:
-    return max((each for each in siblings if each.content_type != EXPIRY), key=age_key, default=None)
+def _replaces(version: Sibling) -> bool:
+    """Whether it takes the place of an earlier value."""
+    return version.content_type not in (EXPIRY, CONTRIBUTION)
 
 
 def _type_of(version: Sibling) -> str:
