@@ -168,7 +168,7 @@ class Scene(Moves):
         return moved
 
     def _receive(self, sender, receiver, way_back, message):
-        kind, kinds = type(message).__name__, self.dropped.get((sender, receiver))
+        kind, kinds = type(message).__name__.replace("Sets", "Write"), self.dropped.get((sender, receiver))
         is_dropped = kinds is not None and (not kinds or kind in kinds)
         if kind in self.traced:
             self.output.append(f"{self.names[sender]}>{self.names[receiver]} {kind}" + " dropped" * is_dropped)

@@ -254,6 +254,7 @@ class Node:
         previous = PreviousRelease(peers, topology, self.key_counts, self.ready_probes, self._receive_probe)
         self._receivers: dict[type, Callable[[Link, Any], None]] = {
             messages.Write: self.replica.write,
+            messages.Sets: self.replica.write,
             messages.RelayWrite: self._relay.receive,
             messages.Read: self.replica.read,
             messages.Reserve: reservations.receive,

@@ -42,6 +42,11 @@ class Sink:
         This comes before or after the outcome."""
         return
 
+    def hides(self, record: bytes) -> None:
+        """An owner got this plain SET while the key was reserved, and the write has a greater stamp (R11). This comes before or
+        after the outcome."""
+        return
+
     def stored(self, index: int, record: bytes) -> None:
         """A write has reached its level. `record` is the state that its coordinator has made."""
         raise AssertionError("nothing was written for this sink")

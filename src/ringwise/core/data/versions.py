@@ -88,6 +88,12 @@ class Write(msgspec.Struct, frozen=True, omit_defaults=True):
     if_current: bool = False  # refused if the context was overtaken
 
 
+def repetition_of(version: Sibling, context: Context, derived: bool = False) -> Write:
+    """Writes a value or a tombstone again, under a new dot."""
+    head = version.value, version.content_type, version.flags, version.expiry_ms, version.tombstone
+    return Write(*head, context, derived)
+
+
 def seen_dots(record: bytes) -> DotSet:
     return DotSet(as_indexed(record) or records.unpack(head_of(record)))
 
@@ -408,6 +414,13 @@ def is_replaced(record: bytes, state: bytes) -> bool:
     """Whether the newest value of `record` is gone from a state that has it merged in."""
     written = newest(head_of(record))
     return written is not None and version_at(head_of(state), written.actor, written.counter) is None
+
+
+def is_hidden(record: bytes, state: bytes) -> bool:
+    """Whether the newest value of `record` lives in an ordinary state, behind a greater stamp."""
+    if not state or state[FORM_AT] == REGISTER:
+        return False
+    return not is_replaced(record, state) and shadowing_stamp(state, record) > 0
 
 
 def siblings(record: bytes, wall_ms: int) -> list[Sibling]:

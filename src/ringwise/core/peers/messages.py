@@ -80,6 +80,10 @@ class Write(_Request, frozen=True, tag=2):
     owner: NodeId = b""  # the receiver is a fallback for this owner, and keeps a hint with each key (R2)
 
 
+class Sets(Write, frozen=True, tag=113):
+    """Plain SETs that wait for a majority."""
+
+
 class WriteReply(Answer, frozen=True, tag=3):
     """The positions that the replica has merged and logged, and synced if the sync mode says so.
 
@@ -91,6 +95,7 @@ class WriteReply(Answer, frozen=True, tag=3):
     refused: list[tuple[int, int]]
     term: int = 0  # as in Granted, when it stored them; 0 if nothing was reserved there
     contested: list[int] = []  # positions of `higher` whose key is reserved there, or whose write is replaced
+    hidden: list[tuple[int, bytes]] = []  # (position, a SET that came while its key was reserved, and does not show)
 
 
 class RelayWrite(Write, frozen=True, tag=28):

@@ -89,6 +89,8 @@ class Replica(NodeProtocol):
         if refusal:
             self.replies.append((link, WriteReply(message.id, [], [], [(i, refusal) for i in range(len(slots))])))
             return
+        if self._reserved and type(message) is messages.Sets and link.peer not in self._topology.distant:
+            self._reservations.note_sets(rkeys, chunk.records)
         is_cache_hint = self._eviction.has_buckets and UNKNOWN in chunk.bases and is_memory_row(rkeys[0])
         if message.epoch >= self._topology.changed_max and not is_cache_hint:
             others = self._journal.store_chunk(chunk, message.chunk)
@@ -168,6 +170,9 @@ class Replica(NodeProtocol):
             is_repair = not local and is_memory_row(rkey) and chunk.bases[position] == UNKNOWN
             if not (is_repair and self._eviction.may_be_overwritten(slot, record)):
                 self._merge(link, slot, rkey, local, record, position, reply)
+            overlapping = type(message) is not messages.Sets and self._reservations.sets.get(rkey)
+            if overlapping and versions.is_hidden(overlapping, self._store.find(slot, rkey) or b""):
+                reply.hidden.append((position, overlapping))
             return True
         return False
 

@@ -11,7 +11,7 @@ Invariant: a queue has at most one entry for each node, because a node takes one
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass
 from itertools import takewhile
 from typing import Protocol
@@ -74,12 +74,16 @@ class Reservations(NodeProtocol):
         self._doubted: dict[bytes, float] = {}
         self._between: dict[bytes, list[Callable[[], None]]] = {}
         self._kept: dict[int, Callable[[], None]] = {}  # by slot
+        self.sets: dict[bytes, bytes] = {}  # by row key: the last plain SET that came while it was reserved
         self.ended_early = 0
         self.open_groups: Container[bytes] = ()  # their names (step_acceptor.py)
 
     def is_held(self, rkey: bytes) -> bool:
         """Whether the key, or its group, is reserved."""
         return bool(self._holders) and group_row(rkey) in self._holders
+
+    def note_sets(self, rkeys: Sequence[bytes], records: Sequence[bytes]) -> None:
+        self.sets.update(each for each in zip(rkeys, records, strict=True) if self.is_held(each[0]))
 
     def is_held_by_other(self, peer: NodeId, name: bytes) -> bool:
         return name in self._holders and self._holders[name][0].peer != peer
@@ -242,6 +246,8 @@ class Reservations(NodeProtocol):
             self._end_early([item for item in old if self._long_steps.since_ms(*item[1][1:]) <= late_ms])
         for rkey, _ in list(takewhile(lambda item: item[1] <= late_ms, self._doubted.items())):
             del self._doubted[rkey]
+        if self.sets:
+            self.sets = {rkey: record for rkey, record in self.sets.items() if self.is_held(rkey)}
 
     def _end_early(self, held: list[tuple[bytes, tuple[Asker, int, float]]]) -> None:
         for rkey, holder in held:

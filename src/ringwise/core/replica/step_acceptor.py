@@ -97,7 +97,7 @@ class StepAcceptor(NodeProtocol):
 
     def __init__(self, shared: SharedState, reservations: Reservations, replica: Replica) -> None:
         super().__init__(shared)
-        self._reservations, self._replica = reservations, replica
+        self.reservations, self._replica = reservations, replica
         self._slot = slot_of(STEPS)  # of the rows
         self.groups: dict[bytes, GroupVotes] = {}  # by lane
         self.pending: dict[bytes, GroupVotes] = {}  # those of them with changes
@@ -132,7 +132,7 @@ class StepAcceptor(NodeProtocol):
             self.load()
 
     def is_open(self, name: bytes) -> bool:
-        return name in self._reservations.open_groups
+        return name in self.reservations.open_groups
 
     def lanes(self, name: bytes) -> list[GroupVotes]:
         return [self.groups[lane] for lane in (name, name + LOCAL_LANE) if lane in self.groups]
@@ -168,7 +168,7 @@ class StepAcceptor(NodeProtocol):
             if message.is_chosen and not vote.refused:
                 self._replica.write(link, Write(message.id, message.epoch, message.stamp, message.changes))
         if message.keeps:
-            self._reservations.when_wanted(
+            self.reservations.when_wanted(
                 link.peer, message.slot, message.name, partial(self._want, link, message.name)
             )
         self.tell(vote, lambda told: self._peers.post(link, encode(told)), only_reads)
@@ -194,7 +194,7 @@ class StepAcceptor(NodeProtocol):
             if is_near and (other := self.groups.get(name + LOCAL_LANE if group.lane == name else name)):
                 promised, crossing = max(promised, other.near), self._crossing(other)
             # R11: the holder of a grant that has told of no open step may update the key with this name, and will not prepare.
-            if name in message.rkeys and self._reservations.is_held_by_other(holder, name):
+            if name in message.rkeys and self.reservations.is_held_by_other(holder, name):
                 return StepVote(message.id, messages.OUTBID, promised)
         if ballot < promised:
             return StepVote(message.id, messages.OUTBID, promised)
@@ -407,7 +407,7 @@ class StepAcceptor(NodeProtocol):
             if group.is_row_open:  # the ballot may have been any below the ceiling
                 group.asked = group.near = max(group.asked, self._floor)
         self._open.update(group.name for group in self.groups.values() if group.is_open)
-        self._reservations.open_groups = self._open
+        self.reservations.open_groups = self._open
         early, self._early = self._early or [], None
         for then in early:
             then()

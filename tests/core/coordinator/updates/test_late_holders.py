@@ -9,6 +9,7 @@ from tests.core.transcript import Scene, plays_as_written
 from ringwise.core.config import NodeConfig
 from ringwise.core.coordinator.updates.agreement import Agreement
 from ringwise.core.coordinator.updates.group_hold import GroupHold
+from ringwise.core.coordinator.updates.held_keys import HeldKeys
 from ringwise.core.coordinator.updates.roll_call import RollCalls
 from ringwise.core.coordinator.updates.settling import Settling
 from ringwise.core.coordinator.updates.updates import Updates
@@ -52,6 +53,12 @@ PLANTED = {
     "no roll call": ("reservations/update_after_a_distant_write", RollCalls, "join", lambda *_: None),
     "an owner is present at once": ("reservations/roll_call_waits_for_a_set", RollCalls, "_end_if_over", end_at_once),
     "a forwarded SET keeps its stamp": ("reservations/forwarded_set_after_a_roll_call", RollCalls, "receive", no_floor),
+    "no SET is raised": (
+        "reservations/set_of_an_owner_that_misses_the_roll_call",
+        HeldKeys,
+        "raise_set",
+        lambda *_: None,
+    ),
     "a SET waits for no slow owner": (
         "reservations/shadowed_set_at_a_granter",
         WriteQuorum,
@@ -79,6 +86,9 @@ PLANTED = {
 @pytest.mark.parametrize("fault", PLANTED)
 def test_a_planted_fault_is_found(fault, monkeypatch):
     transcript, *patch = PLANTED[fault]
+    if not fault.endswith("raised"):  # that would mend some faults, by a second write
+        monkeypatch.setattr(HeldKeys, "raise_set", lambda *_: None)
+        assert plays_as_written(transcript)
     monkeypatch.setattr(*patch, raising=fault != "a reader has no doubt")
     assert not plays_as_written(transcript)
 

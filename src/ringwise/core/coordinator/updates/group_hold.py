@@ -19,7 +19,7 @@ from ringwise.core.consistency import LOCAL, LOCAL_STRONG, STRONG, without_fallb
 from ringwise.core.coordinator.keyspace.scan import Page
 from ringwise.core.coordinator.updates.agreement import Agreement, Promise, merge_pending
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
-from ringwise.core.coordinator.updates.hold import GRANT, HELD, PROMISE, WRITING, Hold, Holds, Waiting
+from ringwise.core.coordinator.updates.hold import GRANT, HELD, PROMISE, WRITING, HeldKey, Hold, Holds, Waiting
 from ringwise.core.coordinator.updates.used_key import Afters, Sharing, UsedKey
 from ringwise.core.data import collection_sync, versions
 from ringwise.core.data.indexed_collection import IndexedCollection
@@ -81,7 +81,7 @@ class GroupHold(Drafts):
             held = self._keys[key] = UsedKey(self, hold, key, hold.slot, rkey, bucket, hold.level, is_read)
         if (draft := self._drafts.get(key)) is None:
             local = held.local = self._shared.store.find(held.slot, held.rkey)
-            record = held.record = versions.merge(local or b"", held.others) if held.others else local or b""
+            record = versions.merge(local or b"", held.others) if held.others else local or b""
             if held.has_votes or (record and record[FORM_AT] == REGISTER):
                 raise NeedsMore(key, in_register=True)
             draft = self._drafts[key] = self._held.draft_of(held, record, held.others != b"", hold)
@@ -536,10 +536,16 @@ class GroupHold(Drafts):
                 keys.writes.confirm(held.key, after, held.level, held, 0, held.bucket)
         if batch is not None:
             batch.joined = batch.joined.union(range(first + 1, len(batch.rows)))
+        for held in others:
+            if overlapping := keys.acceptor.reservations.sets.get(held.rkey):
+                keys.raise_set(held, overlapping)
         if end < len(self._afters):
             self._in_next_tick(partial(self._store, b"", end))
         else:
             self.ended()
+
+    def raise_set(self, held: HeldKey, record: bytes) -> None:
+        self._held.raise_set(held, record)
 
     def failed(self, error: Failure) -> None:
         self._hold.failure = as_unknown(error) if self._has_changes else error

@@ -11,7 +11,7 @@ from ringwise.core.coordinator.keyspace.scan import ScanCoordinator
 from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.coordinator.updates.hold import PROMISE, SECOND_READ, HeldKey, Hold
 from ringwise.core.coordinator.updates.poll import Polls
-from ringwise.core.coordinator.updates.roll_call import RollCalls
+from ringwise.core.coordinator.updates.roll_call import ROOM, RollCalls
 from ringwise.core.coordinator.updates.step_pause import StepPause
 from ringwise.core.coordinator.writes.batch import WriteBatch
 from ringwise.core.coordinator.writes.write import WriteCoordinator
@@ -24,6 +24,7 @@ from ringwise.core.operations.strings import DELETE_KEY
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.replica.step_acceptor import StepAcceptor
+from ringwise.core.sink import NULL_SINK
 
 
 class HeldKeys(NodeProtocol):
@@ -93,7 +94,19 @@ class HeldKeys(NodeProtocol):
             stamp = self._clock.issue() - self._lag
             if hold.stamp > stamp:
                 stamp = hold.stamp
+        held.record, held.floor = record, stamp  # type: ignore[misc]
         return Draft(record, wall_ms, wall_ms, self._dots, self._clock, held.bucket, evicted_stamp, True, stamp)
+
+    def raise_set(self, held: HeldKey, record: bytes) -> None:
+        """R11: the steps have not seen this SET, so it comes after them. But its node was late, and its stamp is below theirs.
+        So it is written again just above them, unless a later write has come."""
+        version, local = versions.newest(record), self._store.find(held.slot, held.rkey)
+        if version is None or not local or not versions.max_stamp(held.record) < version.stamp <= held.floor:
+            return
+        state = versions.merge(local, record)
+        if versions.is_hidden(record, state) and versions.max_stamp(state) <= held.floor + ROOM:
+            write = versions.repetition_of(version, versions.context_of(state), derived=True)
+            self.writes.write(held.key, write, held.level, NULL_SINK, 0, held.bucket)
 
     def with_tombstone(self, draft: Draft) -> bytes:
         """The record of the draft. S7: a tombstone replaces the copy that another owner may have of an evicted key, but no newer

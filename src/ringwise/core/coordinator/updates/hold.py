@@ -61,6 +61,7 @@ class Holds(Protocol):
     def apply(self, hold: Hold, found: bytes) -> None: ...
     def run_anew(self, waiting: Waiting, bucket: Bucket, in_register: bool) -> None: ...
     def release_when_wanted(self, hold: Hold) -> None: ...
+    def raise_set(self, held: HeldKey, record: bytes) -> None: ...
     def fence(self, hold: Hold) -> None: ...
     def end(self, hold: Hold) -> None: ...
 
@@ -77,6 +78,8 @@ class HeldKey(Sink):
     level: Level
     differs: bool  # fewer than R owners have all of the record
     all_answered: bool | None  # in the second read, if there was one (S7)
+    record: bytes  # with which the last run of the steps began
+    floor: int  # the least stamp of their writes; 0: they have that of the clock
 
     def names(self) -> Names:
         """The members that the steps are about; None: all."""
@@ -96,8 +99,8 @@ class Hold(Claim, HeldKey):
     undecided: dict[bytes, bytes] | None  # with `failure`: the records of steps that may still be dropped, by row key
 
     __slots__ = (
-        "_updates", "agree", "all_answered", "bucket", "differs", "failure", "is_remnant", "is_wide", "keeps", "key", "needs",
-        "running", "stamp", "state", "stored_ms", "undecided", "vouched", "waiting", "writes", "written",
+        "_updates", "agree", "all_answered", "bucket", "differs", "failure", "floor", "is_remnant", "is_wide", "keeps", "key",
+        "needs", "record", "running", "stamp", "state", "stored_ms", "undecided", "vouched", "waiting", "writes", "written",
     )  # fmt: skip
 
     def __init__(
@@ -199,6 +202,9 @@ class Hold(Claim, HeldKey):
             self._updates.end(self)
         else:
             self._updates.fence(self)
+
+    def hides(self, record: bytes) -> None:
+        self._updates.raise_set(self, record)
 
     def acknowledged(self, owner: bytes, batch_id: int, term: int) -> None:
         """HOT"""

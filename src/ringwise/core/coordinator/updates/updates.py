@@ -94,7 +94,7 @@ class Updates(NodeProtocol):
         self._forwarding = forwarding
         self._registers = registers
         self._keys, self._writes, self._roll_calls = keys, keys.writes, keys.roll_calls
-        self._reservations = reservations
+        self._reservations, self.raise_set = reservations, keys.raise_set
         self.reserving = Reserving(shared, reservations)
         self._holds: dict[bytes, Hold] = {}  # by the row key of their name
         self._busy: list[Callable[[], None]] = []  # each ends, in the next tick, that a slot counts as busy (B6)

@@ -20,6 +20,7 @@ class Group(Protocol):
 
     def note_fallback(self) -> None: ...
     def found(self, held: UsedKey, record: bytes, is_second: bool) -> None: ...
+    def raise_set(self, held: HeldKey, record: bytes) -> None: ...
     def failed(self, error: Failure) -> None: ...
     def ended(self) -> None: ...
 
@@ -42,7 +43,8 @@ class UsedKey(Struct, HeldKey, eq=False):
     is_target: bool = False  # of an operation that may change it
     others: bytes = b""  # what other owners have added
     local: bytes | None = None  # as the last run has found it; None: on disk
-    record: bytes = b""  # with which that run began
+    record: bytes = b""
+    floor: int = 0
 
     @property
     def may_be_evicted(self) -> bool:
@@ -70,6 +72,9 @@ class UsedKey(Struct, HeldKey, eq=False):
     def acknowledged(self, owner: bytes, batch_id: int, term: int) -> None:
         if self.key == self._hold.key:
             self._hold.acknowledged(owner, batch_id, term)
+
+    def hides(self, record: bytes) -> None:
+        self._group.raise_set(self, record)
 
     def stored(self, index: int, record: bytes) -> None:
         self._group.ended()

@@ -152,8 +152,9 @@ class WriteQuorum(NodeProtocol):
 
     def _frame(self, request: WriteRequest) -> Frame:
         """HOT"""
-        chunk = self._chunk(request)
-        write = messages.Write(request.id, request.batch.epoch, self._clock.last, chunk, request.stands_for)
+        chunk, batch = self._chunk(request), request.batch
+        kind = messages.Sets if batch.blind and batch.need > 1 and self._topology.is_upgraded else messages.Write
+        write = kind(request.id, batch.epoch, self._clock.last, chunk, request.stands_for)
         return encode(write) if len(chunk) < LARGE_BYTES else messages.encode_large(write)
 
     def _chunk(self, request: WriteRequest) -> bytes:
@@ -240,6 +241,8 @@ class WriteQuorum(NodeProtocol):
         hint is handed over. HOT"""
         batch = request.batch
         fresh = request.count_answer(self._peers, reply.positions and request.in_batch(reply.positions))
+        for at, record in reply.hidden:
+            batch.sinks[request.positions[at]].hides(record)
         if request.stands_for:
             batch.by_fallback = batch.by_fallback.union(fresh)
         elif reply.term and not (batch.blind or batch.is_repair):

@@ -18,7 +18,6 @@ from ringwise.core.data import versions
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import Dot, Sibling
 from ringwise.core.data.register import is_register
-from ringwise.core.data.versions import Write
 from ringwise.core.errors import Failure, Flushed, UnknownOutcome
 from ringwise.core.hybrid_clock import stamp_above
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
@@ -80,15 +79,7 @@ class ShadowedWrites(NodeProtocol):
         if local_record:
             version, contributions = versions.with_contributions(version, local_record)
             context = versions.context_with_versions(context, contributions)
-        write = Write(
-            value=version.value,
-            content_type=version.content_type,
-            flags=version.flags,
-            expiry_ms=version.expiry_ms,
-            tombstone=version.tombstone,
-            context=context,
-        )
-        stamp = self._clock.issue()
+        write, stamp = versions.repetition_of(version, context), self._clock.issue()
         again = self._batches.open_internal(slot, rkey, batch.need, True, batch)
         self._batches.avoid_proposed(rkey)
         record = self._dots.write(local_record, write, stamp_above(greater_stamp, stamp))
