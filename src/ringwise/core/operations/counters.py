@@ -32,7 +32,7 @@ from ringwise.core.hybrid_clock import stamp_above
 from ringwise.core.operations.draft import Draft
 
 SESSIONS_MAX = 1000  # of one key, because the context of the key keeps twenty bytes for each
-_FROM_ZERO = re.compile(NO_CUT + rb"([1-9][0-9]{0,17})").fullmatch
+_FROM_ZERO = re.compile(NO_CUT + rb"(-?[1-9][0-9]{0,17}|0)").fullmatch
 
 
 class _Sum(Struct, gc=False):
@@ -72,7 +72,7 @@ def increment(draft: Draft, amount: bytes, is_decimal: bool = False) -> Number:
 
 
 def _begun_at_zero(record: bytes, wall_ms: int, amount: Number) -> _Sum | None:
-    """Most counters have only been counted up, and have not expired. Their `number` is that before `amount`. HOT"""
+    """Most counters have never been set, and have not expired. Their `number` is that before `amount`. HOT"""
     number, counted, actor = 0, [], b""
     if record and record[FORM_AT] != GENERAL:
         return None

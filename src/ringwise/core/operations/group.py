@@ -68,8 +68,9 @@ class Drafts:
         raise no_step(self.bucket, "a script cannot list keys that are spread over the cluster")
 
     def draft(self, key: bytes, changes: bool = False) -> Draft:
+        """HOT"""
         draft = self.open(key, changes)
-        self._uses[-1].setdefault(key, (draft, draft.record))
+        self._uses[-1].setdefault(key, (draft, draft.whole()))
         return draft
 
     def mark(self) -> int:
@@ -86,7 +87,7 @@ class Drafts:
     def used(self, mark: int) -> dict[bytes, tuple[bytes, bytes]]:
         """The keys that were used since the mark, with their records then and now. Raises Later."""
         since = reversed(self._uses[mark:])
-        return {key: (record, draft.record) for uses in since for key, (draft, record) in paced_if_many(uses.items())}
+        return {key: (record, draft.whole()) for uses in since for key, (draft, record) in paced_if_many(uses.items())}
 
 
 class _OneDraft(Drafts):

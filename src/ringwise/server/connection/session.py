@@ -71,6 +71,11 @@ def _expiring_set(arguments: Request, wall_ms: int) -> tuple[bytes, bytes, bytes
     return name, key, value, -1
 
 
+def _awaits_only_exec(replies: list[bytes | None]) -> bool:
+    """Whether the client has sent a whole transaction at once, and nothing else. Its replies are then one write."""
+    return len(replies) > 2 and replies[1] is QUEUED and replies == [OK, *[QUEUED] * (len(replies) - 2), None]
+
+
 def _not_while_listening(command: Command, arguments: Request) -> bytes:
     name = (
         f"{command.name}|{printable(arguments[1].lower())}" if command.subcommands and arguments[1:] else command.name
@@ -91,7 +96,7 @@ class Session(Client):
     # What each request uses. Python finds attributes more slowly if more than 30 of them are not in slots.
     __slots__ = (
         "_backlog", "_batches", "_client_is_slow", "_close", "_deferred", "_key_max", "_large", "_open", "_parser",
-        "_reading", "_table", "_updating", "_value_max", "_window", "_withheld", "_write", "blocked", "clients", "closing",
+        "_reading", "_table", "_updating", "_value_max", "_window", "_write", "blocked", "clients", "closing",
         "gone", "is_dirty", "is_listening", "last_active_ms", "last_argument", "last_command", "level", "node", "now", "null",
         "order", "protocol", "queue", "topics", "unanswered", "written",
     )  # fmt: skip
@@ -125,7 +130,6 @@ class Session(Client):
         self._pause_reading = pause_reading
         self._resume_reading = resume_reading
         self._batches: deque[ReplyBatch] = deque()
-        self._withheld = b""  # replies that go out with the next ones
         self._open = 0  # slots in batches
         self._reading, self._updating = self.order.reading, self.order.updating
         self._backlog: deque[Request] = deque()
@@ -242,27 +246,19 @@ class Session(Client):
             self._reading.clear()
             self._open = 0
             data = b"".join(batch.replies)  # type: ignore[arg-type]
+        elif len(batches) == 1 and not self._backlog and _awaits_only_exec(batches[0].replies):
+            return
         else:
             data = self._ready_prefix()
             if self._deferred or self._large:
                 self.in_next_turn(self._run_deferred)
-            elif data.endswith(QUEUED) and self._awaits_only_exec(data):
-                self._withheld, data = data, b""
         if data:
-            if self._withheld:
-                self._withheld, data = b"", self._withheld + data
             self._write(data)
         if self._backlog:
             self._widen(len(data))
             self._resume_later()
         elif self.closing and not batches:
             self._close()
-
-    def _awaits_only_exec(self, ready: bytes) -> bool:
-        """Whether the client has sent a whole transaction at once, and nothing else. Its replies are then one write."""
-        if len(self._batches) != 1 or self._backlog or self._withheld or self.queue is not None:
-            return False
-        return ready == OK + QUEUED * (len(self._batches[0].replies) - 1)
 
     def _note_if_slow(self, batch: ReplyBatch) -> None:
         """Of a pipeline, the first command without a written reply is the one that the others have waited for."""
@@ -396,6 +392,9 @@ class Session(Client):
                 index = len(batch.replies)
                 break
             index += 1
+            if self.queue is not None:
+                self._run_queued(self.queue, requests, batch, index)
+                return
         self.clients.commands_total += index
         self.last_active_ms, self.last_command, self.last_argument = self.now.wall_ms, name, key
 
@@ -421,7 +420,6 @@ class Session(Client):
             or self.closing
             or self.unanswered
             or not self.authenticated
-            or self.queue is not None
             or (self.topics and (self.is_listening or self._batches[-1] is not batch))  # it has got its own message
         ):
             return self._put_back(requests, batch, index + 1)
@@ -457,21 +455,24 @@ class Session(Client):
                 break
         self.last_active_ms = self.node.now.wall_ms
 
-    def _run_queued(self, queue: CommandQueue, requests: list[Request], batch: ReplyBatch) -> None:
-        """Between MULTI and EXEC."""
-        follows_others = not self._is_answered_before(requests, batch, 0)
-        for index, arguments in enumerate(requests):
-            if follows_others and runs_alone(self._table.innermost(arguments)[0]):
+    def _run_queued(self, queue: CommandQueue, requests: list[Request], batch: ReplyBatch, start: int = 0) -> None:
+        """Between MULTI and EXEC. The requests before `start` have begun."""
+        table, follows_others = self._table, None in batch.replies[:start]
+        follows_others |= len(self._batches) > 1 and not self._is_answered_before(requests, batch, 0)
+        for index, arguments in enumerate(requests[start:], start):
+            if follows_others and runs_alone(table.innermost(arguments)[0]):
                 self._put_back(requests, batch, index)
                 break
-            self.clients.commands_total += 1
-            self.last_command = arguments[0]
-            self.last_argument = b"".join(arguments[1:2])[:ARGUMENT_SHOWN]
-            if not queue_up(self, self._table, queue, arguments, batch, index):
-                self._table.run(self, arguments, self.level, batch, index, self.order)
-                if self.queue is not queue or self.closing:
+            if not queue_up(self, table, queue, arguments, batch, index):
+                self.last_command = arguments[0]
+                table.run(self, arguments, self.level, batch, index, self.order)
+                if (self.queue is not queue or self.closing) and index + 1 < len(requests):
                     self._put_back(requests, batch, index + 1)
                     break
+        if count := len(batch.replies):
+            last = requests[count - 1]
+            self.clients.commands_total += count
+            self.last_command, self.last_argument = last[0], last[1][:ARGUMENT_SHOWN] if len(last) > 1 else b""
         self.last_active_ms = self.node.now.wall_ms
 
     def _put_back(self, requests: list[Request], batch: ReplyBatch, index: int) -> bool:

@@ -21,6 +21,7 @@ from ringwise.server.execute.call import Call
 from ringwise.server.execute.function import Function
 from ringwise.server.execute.one_step import CHANGE_THE_MEANING, Known, OneStep
 from ringwise.server.execute.plan import ANSWERED, PlanView
+from ringwise.server.execute.short_step import begin_short_step
 from ringwise.server.execute.view import Plan
 from ringwise.wire.replies import Value, error
 from ringwise.wire.resp import Request
@@ -97,16 +98,25 @@ class Batch(ReplyBatch):
         super().__init__(call.client, len(commands), commands)
         self._call = call
         self._commands = commands
+
+    def begin(self, watch: Watch | None = None) -> None:
+        """Runs the commands as one step, if they are one. Otherwise, those of each group."""
+        if watch is not None or not begin_short_step(self._call, self._commands, self):
+            self.begin_at_length(watch)
+
+    def answer_all(self, replies: list[bytes]) -> None:
+        for at, reply in enumerate(replies):
+            self.keep(at, reply)
+        self._end()
+
+    def begin_at_length(self, watch: Watch | None = None) -> None:
         self._next = self._under_way = 0
         self._order = TransactionOrder()
-        self._stage = _Stage(len(commands))
+        self._stage = _Stage(len(self._commands))
         self._running = False
         self._resumes = False  # in a coming turn
         self._known: Known = {}
         self._linearizable: Collection[bytes] = ()
-
-    def begin(self, watch: Watch | None = None) -> None:
-        """Runs the commands as one step, if they are one. Otherwise, those of each group."""
         view = PlanView.of(self._call)
         view.run(self._begin(view, watch))
 

@@ -121,6 +121,7 @@ class Command:
         self.is_script = (
             self.group == "scripting"
         )  # or about scripts. One may publish, and use keys that it does not name
+        self.is_on_keys = bool(self.keys[0]) and not self.subcommands
         self.least, self.most = abs(self.arity), self.arity if self.arity > 0 else 2**29  # arguments
         self.by_name = {each.name.encode(): each for each in self.subcommands}
         self.start = self.handler.__call__  # type: ignore[operator]  # for an object, this is cheaper than its call

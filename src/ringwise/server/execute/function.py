@@ -40,6 +40,7 @@ class Function:
         parser = Parser(self.body, self.prepare)
         self.parse, self.members = parser.parse, parser.members
         self.chooses_level = self.conditional_if is not never or self.needs_level is not None
+        self.is_ordinary = self.resolve is None and self.needs_level is None  # in a transaction (short_step.py)
 
     def __call__(self, call: Call) -> None:
         """Begins the command for a connection. Raises a Failure."""

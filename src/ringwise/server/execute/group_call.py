@@ -37,6 +37,7 @@ from ringwise.server.execute.group_step import (
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, BYTES_MAX
 from ringwise.server.execute.plan import PlanView, wait
 from ringwise.server.execute.view import Plan
+from ringwise.server.node_interface import Node
 from ringwise.wire.replies import Encoded, Value
 from ringwise.wire.resp import Request
 
@@ -119,9 +120,11 @@ def run_group(
                 continue
             if leave is not None:
                 leave(())
-            if failure.code == NoStep.code and (is_optional or has_other_way):
-                return NOT_ONE
-            if is_optional and level.sloppy and _is_cut_off(view, key, failure):
+            if (
+                may_run_apart(node, key, level, failure)
+                if is_optional
+                else has_other_way and failure.code == NoStep.code
+            ):
                 return NOT_ONE
             raise (failure if writes or is_refusal(failure) else Busy(NOT_READ)) from None
         if not outcome.startswith((NEEDS_EXCLUSION, HAS_LINEARIZABLE)):
@@ -142,11 +145,11 @@ def run_group(
     return result
 
 
-def _is_cut_off(view: PlanView, key: bytes, failure: Failure) -> bool:
-    """R2: if no owner can be reached, fallback nodes may still serve single keys."""
-    node = view.node
+def may_run_apart(node: Node, key: bytes, level: Level, failure: Failure) -> bool:
+    """Of the lines of a step that has failed. R2: if no owner can be reached, fallback nodes may still serve single keys."""
     owners = node.topology.serving[node.bucket.slot_of(key)]
-    return node.id not in owners and not any(map(node.is_up, owners)) and isinstance(failure, QuorumNotReached)
+    is_cut_off = node.id not in owners and not any(map(node.is_up, owners)) and isinstance(failure, QuorumNotReached)
+    return failure.code == NoStep.code or (level.sloppy and is_cut_off)
 
 
 def exclusion_for(call: Call, level: Level, needed: int = AMONG_LOCAL) -> int:

@@ -127,7 +127,9 @@ class GroupView(View):
         """HOT"""
         draft = self.drafts.draft(key, True)
         before = draft.written
-        result = draft.apply(operation, *given, **named)
+        result = (
+            draft.apply(operation, *given, **named) if self.bucket.rules.ttl_s else operation(draft, *given, **named)
+        )
         if draft.sum is not None:
             self.pending_bytes += sum(map(len, self.arguments))
         elif (after := draft.written) is not before:

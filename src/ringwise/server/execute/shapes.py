@@ -188,6 +188,10 @@ class PlanFunction(Function):
     )
     waits_for: Callable[..., Wait | None] | None = None  # it blocks while it finds nothing (R14)
 
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        self.is_ordinary &= self.apart_if is never
+
     def __call__(self, call: Call) -> None:
         view = PlanView.of(call)
         values = self.parse(view)

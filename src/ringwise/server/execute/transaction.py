@@ -44,7 +44,8 @@ def queue_up(
     if command is not None and command.name in IMMEDIATE:
         return False
     try:
-        _check(client, table, arguments)
+        if command is None or not (command.is_on_keys and command.least <= len(arguments) <= command.most):
+            _check(client, table, arguments)
         queue.add(arguments)
     except Failure as failure:
         queue.failed = True
