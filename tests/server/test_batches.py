@@ -8,6 +8,7 @@ from ringwise.core.coordinator.updates import group_hold, updates
 from ringwise.core.data.register import decode
 from ringwise.core.data.versions import value_of
 from ringwise.core.errors import QuorumNotReached
+from ringwise.server.execute import short_step
 
 
 def seen_by_readers(cluster, transaction, read):
@@ -105,6 +106,19 @@ def test_the_replies_are_those_of_the_commands_in_their_order(seed):
         lines.append(pick([f"INCR {a}", f"GET {a}", f"SET {a} {number}", f"DEL {a}", "PING", pick(rare)]))
     expected = parsed(alone.send(encoded(";".join(lines))))
     assert cluster.client()(f"MULTI; {';'.join(lines)}; EXEC") == expected
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_short_transaction_gives_the_replies_of_a_long_one(seed, monkeypatch):
+    cluster = Racing(5, seed)
+    pick = cluster.rng.choice
+    lines = ["INCR {0}a", "DECR {0}b", "GET {0}a", "SET {0}a x", "SET {0}b 1 NX", "SET {0}a 1 EX", "DEL {0}a {0}b"]
+    lines += ["RPUSH {0}b 1", "BLPOP {0}b 0", "RENAME {0}a {0}b", "MGET {0}a {0}b", "COPY {0}a {0}b", "ECHO 1"]
+    transactions = [f"MULTI; {';'.join(pick(lines) for _ in range(pick([2, 3])))}; EXEC" for _ in range(60)]
+    short = [cluster.client()(each.format("{short}")) for each in transactions]
+    monkeypatch.setattr(short_step, "COMMANDS_MAX", 0)
+    long = [cluster.client()(each.format("{long}")) for each in transactions]
+    assert str(short).replace("{short}", "{long}") == str(long)
 
 
 def test_if_the_step_of_a_group_fails_each_of_its_commands_says_so():
