@@ -14,10 +14,7 @@ from ringwise.server.connection.clients import Usage
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 _MACHINE_BYTES = PAGE_BYTES * os.sysconf("SC_PHYS_PAGES")
 _PEAK_UNIT = 1 if sys.platform == "darwin" else 1024  # of ru_maxrss
-_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8  # of glibc's mallopt
-_HEAP_BLOCK_BYTES = 32 * 1024 * 1024, 80 * 1024 * 1024  # an old glibc refuses the second. RocksDB doubles its buffers
-LARGE_TURN_BYTES = 4 * 1024 * 1024  # after a turn that has logged so much, the node calls `reuse_large_blocks`
-_KEPT_BYTES = 128 * 1024 * 1024  # free, at the end of the heap
+_M_ARENA_MAX = -8  # of glibc's mallopt
 
 
 def resident_bytes() -> int:
@@ -41,15 +38,6 @@ def share_one_heap() -> None:
     blocks into RocksDB's cache, so together they would hold several times its size."""
     if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
         mallopt(_M_ARENA_MAX, 1)
-
-
-def reuse_large_blocks() -> None:
-    """From now on, the copies of a large value use the same memory each time. glibc would ask the system for new pages, and to
-    touch these can take ten times as long as the copy."""
-    if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
-        for size in _HEAP_BLOCK_BYTES:
-            mallopt(_M_MMAP_THRESHOLD, size)
-        mallopt(_M_TRIM_THRESHOLD, _KEPT_BYTES)
 
 
 def tune_garbage_collector() -> None:

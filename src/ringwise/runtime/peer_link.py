@@ -146,6 +146,7 @@ class PeerLink(asyncio.Protocol):
             data = self._authenticate(self._authenticator, data)
             if not data:
                 return
+        self._peers.turn.enter()
         try:
             messages = self._frames.feed(data)
         except FrameDamaged as damage:
@@ -154,7 +155,6 @@ class PeerLink(asyncio.Protocol):
                 "it wants proof of a password: give this node its --password-file" if wants_proof else str(damage)
             )
             return
-        self._peers.turn.enter()
         node = self._peers.node
         try:
             for message in messages:

@@ -52,7 +52,8 @@ from ringwise.runtime.gossip import GossipSocket
 from ringwise.runtime.http import LIMITS, HttpServer
 from ringwise.runtime.hugepages import HugePages
 from ringwise.runtime.jobs import NodeJobs
-from ringwise.runtime.memory import LARGE_TURN_BYTES, reuse_large_blocks, share_one_heap, tune_garbage_collector, usage
+from ringwise.runtime.large_values import LARGE_BYTES, HeapReserve, Pace
+from ringwise.runtime.memory import share_one_heap, tune_garbage_collector, usage
 from ringwise.runtime.merging import Merger
 from ringwise.runtime.metrics import NodeMetrics
 from ringwise.runtime.overview import Gather, Overview
@@ -265,7 +266,7 @@ class Process:
             first_id=first_id_of(node.id),
         )
         node.member_clients.serve(partial(answer_member, clients))
-        self._server = server = ClientServer(loop, turn, node, clients, self._is_congested, tls)
+        self._server = server = ClientServer(loop, turn, node, clients, self._holds_back, tls)
         registry = CollectorRegistry()
         limits = replace(LIMITS, connections_max=file_limits.http)
         overview = Overview(loop, node, settings.tls_ca, gather) if gather is not None else None
@@ -275,7 +276,7 @@ class Process:
             loop, turn, node, registry, limits, passwords, tls, self._is_congested, overview, sites
         )
         registry.register(NodeMetrics(node, store, engine, turn, server, http, settings.data_dir))
-        self._logged: int | None = store.position  # by the last turn, until the node has met large values
+        self._heap, self._pace, self._logged = HeapReserve(), Pace(), store.position
         self._huge_pages = HugePages(lambda: store.has_large_records)
 
     async def start(self) -> None:
@@ -411,8 +412,9 @@ class Process:
         self._condition_log.update()
         self._server.resume_suspended()
         self._server.clients.slow_log.next_turn(self._node.now.now_ms)
-        if self._logged is not None:
-            self._watch_for_large_values(self._logged)
+        logged, self._logged = self._logged, self._store.position
+        if self._logged - logged + self._server.unfinished_bytes >= LARGE_BYTES or self._pace.is_timing:
+            self._watch_large_values(self._logged - logged)
         topology, moves = self._node.topology, self._node.liveness.moves
         if topology.document is None or (topology.saved_epoch == self._epoch and moves == self._moves):
             return
@@ -423,11 +425,16 @@ class Process:
             self._epoch = topology.saved_epoch
             self._apply_topology(topology.document)
 
-    def _watch_for_large_values(self, logged: int) -> None:
-        self._logged = position = self._store.position
-        if position - logged >= LARGE_TURN_BYTES:
-            self._logged = None
-            reuse_large_blocks()
+    def _watch_large_values(self, logged_bytes: int) -> None:
+        if logged_bytes + self._server.unfinished_bytes >= LARGE_BYTES:
+            self._server.unfinished_bytes = 0
+            self._heap.want()
+        if logged_bytes >= LARGE_BYTES:
+            self._pace.note_write(self._node.now.now_ms)
+        self._holds_back()
+
+    def _holds_back(self) -> bool:
+        return self._pace.holds_back(self._is_congested(), elapsed_ms())
 
     def _apply_topology(self, document: Document) -> None:
         node = self._node

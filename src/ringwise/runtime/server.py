@@ -346,6 +346,7 @@ class ClientServer:
         self._to_resume: deque[tuple[Connection, Callable[[], None]]] = deque()
         self._resumes = False  # in a coming round of the loop
         self._served = 0  # grows, for `last_served`
+        self.unfinished_bytes = 0  # read from clients that send much, since one of their requests was complete
         self._is_behind = False  # the last turn has read all that it may
         self.handshakes: dict[_Handshake, None] = {}  # the oldest first
         self.handshake_steps = 0  # left in this event
@@ -469,8 +470,9 @@ class ClientServer:
             before = clients.commands_total
             budget_bytes -= (size := connection.on_readable())
             clients.received_bytes += size
+            self.unfinished_bytes += size
             if clients.commands_total != before:
-                self._served += 1
+                self._served, self.unfinished_bytes = self._served + 1, 0
                 connection.last_served = self._served
                 self.node.cut_turn()
             if budget_bytes <= 0:
