@@ -254,8 +254,11 @@ class Replica(NodeProtocol):
                 self._acceptor.note_merged(rkey)
         if stamp:
             reply.higher.append((position, stamp))
-            if self._reservations.is_held(rkey) or versions.is_replaced(record, state):
+            holder, is_replaced = self._reservations.holder_of(rkey), versions.is_replaced(record, state)
+            if holder or is_replaced:
                 reply.contested.append(position)
+            if is_replaced or holder not in (b"", link.peer, self._peers.me):
+                reply.taken.append(position)
         if isinstance(state, rows.IndexedCollection) and len(state.cloud) + len(state.progress.missing) > GAP_DOTS:
             self._fill_gap(link, slot, rkey)
 

@@ -82,6 +82,11 @@ class Reservations(NodeProtocol):
         """Whether the key, or its group, is reserved."""
         return bool(self._holders) and group_row(rkey) in self._holders
 
+    def holder_of(self, rkey: bytes) -> NodeId:
+        """Of the key, or of its group; b"" if it is free."""
+        holder = self._holders.get(group_row(rkey))
+        return holder[0].peer if holder else b""
+
     def note_sets(self, rkeys: Sequence[bytes], records: Sequence[bytes]) -> None:
         self.sets.update(each for each in zip(rkeys, records, strict=True) if self.is_held(each[0]))
 

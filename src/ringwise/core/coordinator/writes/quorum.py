@@ -50,7 +50,7 @@ class WriteQuorum(NodeProtocol):
         self._me = self._peers.me
         self._batches = batches
         self._sent = batches.sent
-        self._registers, self._is_held = registers, registers.reservations.is_held
+        self._registers, self._holder_of = registers, registers.reservations.holder_of
         self._hints = hints
         self._fallbacks = fallbacks
         self._shadowed_writes = ShadowedWrites(shared, batches)
@@ -265,7 +265,7 @@ class WriteQuorum(NodeProtocol):
             batch.objections += ((request, reply, [i for i in fresh if i in shadowed]),)
         self._count(batch, request.owner, [i for i in fresh if i not in shadowed])
         if not (batch.blind and batch.is_healthy and {each.peer for each in batch.pending} - self._topology.distant):
-            self._count_objections(batch)
+            self._count_objections(batch, () if batch.is_healthy else self._contested(batch, only_taken=True))
 
     def _count_objections(self, batch: WriteBatch, spared: Container[int] = ()) -> None:
         """Those at the `spared` positions go on waiting."""
@@ -279,15 +279,19 @@ class WriteQuorum(NodeProtocol):
         for request, _, positions in objections:
             self._count(batch, request.owner, [i for i in positions if i not in spared])
 
-    def _contested(self, batch: WriteBatch) -> set[int]:
-        """V5: the SETs that an update may have found at a slow owner. They wait for it, or until they are replaced here."""
-        found = set()
-        for request, reply, _ in batch.objections:
+    def _contested(self, batch: WriteBatch, only_taken: bool = False) -> set[int]:
+        """V5: the SETs that an update may have found at a slow owner. They wait for it, or until they are replaced here.
+        `only_taken`: that owner seems to be down, so it takes a sign that it runs an update."""
+        found, heard = set(), {b"", self._me, *(request.peer for request, _, _ in batch.objections)}
+        for request, reply, _ in batch.objections if batch.blind else ():
             for at, _ in reply.higher:
-                i = request.positions[at]
-                if at not in reply.contested and self._is_held(batch.rkeys[i]):
+                holder = self._holder_of(batch.rkeys[i := request.positions[at]])
+                if holder and at not in reply.contested:
                     reply.contested.append(at)  # the write of that update may come later than its release
-                local = self._store.find(batch.slots[i], batch.rkeys[i]) if at in reply.contested else None
+                if holder not in heard and at not in reply.taken:
+                    reply.taken.append(at)
+                is_doubtful = at in (reply.taken if only_taken else reply.contested)
+                local = self._store.find(batch.slots[i], batch.rkeys[i]) if is_doubtful else None
                 if local and not versions.is_replaced(batch.records[i], local):
                     found.add(i)
         return found
@@ -368,7 +372,8 @@ class WriteQuorum(NodeProtocol):
 
     def fail_hopeless(self, batch: WriteBatch) -> None:
         """Fails the writes that too few owners can still acknowledge. They may be stored somewhere, so the outcome is unknown."""
-        self._count_objections(batch)
+        waiting_sets = self._contested(batch, only_taken=True) if batch.objections else ()
+        self._count_objections(batch, waiting_sets)
         tally = batch.tally
         own = {batch.place} if batch.state is AWAITS_LOG else set()
         unreached = tally.unreached()
@@ -376,7 +381,7 @@ class WriteQuorum(NodeProtocol):
             waiting = own.union([request.owner for request in batch.pending])
             if tally.open and batch.replicas.outcome(tally.answered(0), waiting, tally.need) is not LOST:
                 return  # mostly, so that no single write has to be looked at
-        awaited = {i: set(own) for i in unreached}
+        awaited = {i: set(own) for i in unreached if i not in waiting_sets}
         for request in batch.pending if unreached else ():
             for i in awaited.keys() & request.unanswered:
                 awaited[i].add(request.owner)
