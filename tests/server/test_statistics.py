@@ -123,6 +123,13 @@ def test_the_slow_log_names_this_node_if_its_turn_was_long(ask):
     assert ask("SLOWLOG GET 1")[0][3] == ["PING", "(late: n1 15 ms)"]
 
 
+def test_the_slow_log_names_the_exec_of_a_transaction(ask):
+    ask("CONFIG SET slowlog-log-slower-than 0")
+    ask.send("MULTI", "INCR k", "INCR k", "EXEC")
+    ask.cluster.run()
+    assert b"EXEC" in Connection(ask.node, ask.clients).run("SLOWLOG", "GET", "1")
+
+
 def test_the_slow_log_keeps_little_and_no_password(ask):
     assert "must be between" in ask("CONFIG SET slowlog-max-len x")
     ask("CONFIG SET slowlog-max-len 3 slowlog-log-slower-than 0")

@@ -170,7 +170,7 @@ class Replica(NodeProtocol):
             is_repair = not local and is_memory_row(rkey) and chunk.bases[position] == UNKNOWN
             if not (is_repair and self._eviction.may_be_overwritten(slot, record)):
                 self._merge(link, slot, rkey, local, record, position, reply)
-            overlapping = type(message) is not messages.Sets and self._reservations.sets.get(rkey)
+            overlapping = type(message) is not messages.Sets and self._reservations.overlapping_set(rkey)
             if overlapping and versions.is_hidden(overlapping, self._store.find(slot, rkey) or b""):
                 reply.hidden.append((position, overlapping))
             return True
@@ -257,8 +257,7 @@ class Replica(NodeProtocol):
             holder, is_replaced = self._reservations.holder_of(rkey), versions.is_replaced(record, state)
             if holder or is_replaced:
                 reply.contested.append(position)
-            if is_replaced or holder not in (b"", link.peer, self._peers.me):
-                reply.taken.append(position)
+                reply.holders.append(b"" if is_replaced else holder)
         if isinstance(state, rows.IndexedCollection) and len(state.cloud) + len(state.progress.missing) > GAP_DOTS:
             self._fill_gap(link, slot, rkey)
 

@@ -74,7 +74,8 @@ class Reservations(NodeProtocol):
         self._doubted: dict[bytes, float] = {}
         self._between: dict[bytes, list[Callable[[], None]]] = {}
         self._kept: dict[int, Callable[[], None]] = {}  # by slot
-        self.sets: dict[bytes, bytes] = {}  # by row key: the last plain SET that came while it was reserved
+        # By row key, the oldest first: the last plain SET that came while it was reserved, and when.
+        self._sets: dict[bytes, tuple[bytes, float]] = {}
         self.ended_early = 0
         self.open_groups: Container[bytes] = ()  # their names (step_acceptor.py)
 
@@ -88,7 +89,14 @@ class Reservations(NodeProtocol):
         return holder[0].peer if holder else b""
 
     def note_sets(self, rkeys: Sequence[bytes], records: Sequence[bytes]) -> None:
-        self.sets.update(each for each in zip(rkeys, records, strict=True) if self.is_held(each[0]))
+        for rkey, record in zip(rkeys, records, strict=True):
+            if self.is_held(rkey):
+                self._sets.pop(rkey, None)
+                self._sets[rkey] = record, self._now.now_ms
+
+    def overlapping_set(self, rkey: bytes) -> bytes:
+        """The record of such a SET, if there was one."""
+        return self._sets[rkey][0] if rkey in self._sets else b""
 
     def is_held_by_other(self, peer: NodeId, name: bytes) -> bool:
         return name in self._holders and self._holders[name][0].peer != peer
@@ -251,8 +259,8 @@ class Reservations(NodeProtocol):
             self._end_early([item for item in old if self._long_steps.since_ms(*item[1][1:]) <= late_ms])
         for rkey, _ in list(takewhile(lambda item: item[1] <= late_ms, self._doubted.items())):
             del self._doubted[rkey]
-        if self.sets:
-            self.sets = {rkey: record for rkey, record in self.sets.items() if self.is_held(rkey)}
+        for rkey, _ in list(takewhile(lambda item: item[1][1] <= late_ms, self._sets.items())) if self._sets else ():
+            del self._sets[rkey]
 
     def _end_early(self, held: list[tuple[bytes, tuple[Asker, int, float]]]) -> None:
         for rkey, holder in held:

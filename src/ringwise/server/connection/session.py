@@ -266,6 +266,8 @@ class Session(Client):
         if not log.is_slow(batch.began_ms) or not batch.requests:
             return
         index = next((at for at, reply in enumerate(batch.replies) if reply != b""), None)
+        if index is not None and batch.replies[index + 1 : index + 2] == [QUEUED]:  # they have waited for their EXEC
+            index = next((at for at in range(index + 1, len(batch.replies)) if batch.replies[at] != QUEUED), index)
         if index is None or batch.replies[index] is None:
             return
         arguments = batch.requests[index]

@@ -537,7 +537,7 @@ class GroupHold(Drafts):
         if batch is not None:
             batch.joined = batch.joined.union(range(first + 1, len(batch.rows)))
         for held in others:
-            if overlapping := keys.acceptor.reservations.sets.get(held.rkey):
+            if overlapping := keys.acceptor.reservations.overlapping_set(held.rkey):
                 keys.raise_set(held, overlapping)
         if end < len(self._afters):
             self._in_next_tick(partial(self._store, b"", end))

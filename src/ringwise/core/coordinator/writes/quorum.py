@@ -265,7 +265,7 @@ class WriteQuorum(NodeProtocol):
             batch.objections += ((request, reply, [i for i in fresh if i in shadowed]),)
         self._count(batch, request.owner, [i for i in fresh if i not in shadowed])
         if not (batch.blind and batch.is_healthy and {each.peer for each in batch.pending} - self._topology.distant):
-            self._count_objections(batch, () if batch.is_healthy else self._contested(batch, only_taken=True))
+            self._count_objections(batch, () if batch.is_healthy else self._contested(batch))
 
     def _count_objections(self, batch: WriteBatch, spared: Container[int] = ()) -> None:
         """Those at the `spared` positions go on waiting."""
@@ -279,18 +279,21 @@ class WriteQuorum(NodeProtocol):
         for request, _, positions in objections:
             self._count(batch, request.owner, [i for i in positions if i not in spared])
 
-    def _contested(self, batch: WriteBatch, only_taken: bool = False) -> set[int]:
-        """V5: the SETs that an update may have found at a slow owner. They wait for it, or until they are replaced here.
-        `only_taken`: that owner seems to be down, so it takes a sign that it runs an update."""
-        found, heard = set(), {b"", self._me, *(request.peer for request, _, _ in batch.objections)}
+    def _contested(self, batch: WriteBatch) -> set[int]:
+        """V5: the SETs that an update may have found at a slow owner. They wait for it, or until they are replaced here. For
+        an owner that seems to be down, they wait only if it holds the key, or an update has replaced them elsewhere."""
+        found, objectors = set(), {self._me, *(request.peer for request, _, _ in batch.objections)}
         for request, reply, _ in batch.objections if batch.blind else ():
             for at, _ in reply.higher:
-                holder = self._holder_of(batch.rkeys[i := request.positions[at]])
-                if holder and at not in reply.contested:
+                i = request.positions[at]
+                holders = {
+                    each for position, each in zip(reply.contested, reply.holders, strict=False) if position == at
+                }
+                if (own := self._holder_of(batch.rkeys[i])) and own not in holders:
                     reply.contested.append(at)  # the write of that update may come later than its release
-                if holder not in heard and at not in reply.taken:
-                    reply.taken.append(at)
-                is_doubtful = at in (reply.taken if only_taken else reply.contested)
+                    reply.holders.append(own)
+                    holders.add(own)
+                is_doubtful = holders if batch.is_healthy else holders - objectors - batch.tally.answered(i)
                 local = self._store.find(batch.slots[i], batch.rkeys[i]) if is_doubtful else None
                 if local and not versions.is_replaced(batch.records[i], local):
                     found.add(i)
@@ -372,7 +375,7 @@ class WriteQuorum(NodeProtocol):
 
     def fail_hopeless(self, batch: WriteBatch) -> None:
         """Fails the writes that too few owners can still acknowledge. They may be stored somewhere, so the outcome is unknown."""
-        waiting_sets = self._contested(batch, only_taken=True) if batch.objections else ()
+        waiting_sets = self._contested(batch) if batch.objections and not batch.is_healthy else ()
         self._count_objections(batch, waiting_sets)
         tally = batch.tally
         own = {batch.place} if batch.state is AWAITS_LOG else set()
