@@ -142,6 +142,16 @@ def test_a_list_is_explained_element_by_element_from_the_left() -> None:
     assert told["reads"]["all"] == ['["a","b","c","d"]']
 
 
+def test_a_large_stream_is_explained_by_its_entries_alone() -> None:
+    cluster = Racing()
+    cluster.client()(
+        "XGROUP CREATE k g 0 MKSTREAM" + "; XADD k * field value" * 600 + "; XREADGROUP GROUP g c STREAMS k >"
+    )
+    cluster.run()
+    told = cluster.client()("HELLO 3; RW.EXPLAIN k")
+    assert [each["versions"][0]["value"] for each in told["owners"]] == ["a stream of 600"] * 3
+
+
 def test_a_large_list_is_explained_by_its_length() -> None:
     cluster = Racing()
     cluster.client()("RPUSH k" + " element" * 500 + "; RPUSH k" + " element" * 500 + "; LPOP k")

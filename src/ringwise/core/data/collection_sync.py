@@ -24,7 +24,10 @@ from ringwise.core.data.collection_excerpts import excerpt, is_excerpt
 from ringwise.core.data.deltas import Revision
 from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed
 from ringwise.core.data.large_string import LargeString
+from ringwise.core.data.list_rows import ListRows, rank_of
+from ringwise.core.data.or_map import STREAM
 from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, FORM_AT, STUB, UNKNOWN, Dot, Record, Sibling
+from ringwise.core.data.stream_rows import ENTRIES, HEAD
 
 SENT_WHOLE_MAX = 32 * 1024  # bytes: to encode or merge a larger state would stop the event loop for milliseconds
 
@@ -142,7 +145,10 @@ def stub(state: IndexedCollection) -> bytes:
     revision = state.revisions.last
     last = revision.changes[-1] if revision is not None and revision.changes else state.any_row()[1][0].dot
     noun = state.kind.noun if state.kind is not None else "set"
-    text = f"a {noun} of {len(state.rows) - len(state.removed):,}".encode()
+    count = len(rows := state.rows) - len(state.removed)
+    if state.kind is STREAM and type(rows) is ListRows:  # its groups have rows, too
+        count = rank_of(rows.chunks, HEAD) - rank_of(rows.chunks, ENTRIES)
+    text = f"a {noun} of {count:,}".encode()
     content = _Stub(*state.progress.lists(), last, state.totals.stamp, text)
     return state[:CHECKSUM_BYTES] + bytes((STUB,)) + records.pack(content)
 

@@ -66,6 +66,12 @@ def locate_value(chunks: Sequence[Sequence[Sibling]], start: bytes) -> tuple[int
     return number, bisect_left(chunks[number], start, key=value_of)
 
 
+def rank_of(chunks: Sequence[Sequence[Sibling]], start: bytes) -> int:
+    """How many values are before these bytes."""
+    number, at = locate_value(chunks, start)
+    return at + sum(map(len, chunks[:number])) if number else at
+
+
 def _split(entries: Sequence[Sibling]) -> Chunks:
     """Into chunks of about equal size."""
     count = -(-len(entries) // CHUNK_MAX)

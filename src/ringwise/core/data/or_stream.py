@@ -22,7 +22,7 @@ from ringwise.core.data import stream_rows as rows
 from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.indexed_collection import as_indexed
-from ringwise.core.data.list_rows import Row, locate_value, value_of
+from ringwise.core.data.list_rows import Row, locate_value, rank_of, value_of
 from ringwise.core.data.or_list import Elements
 from ringwise.core.data.or_map import STREAM
 from ringwise.core.data.record import Sibling
@@ -65,8 +65,7 @@ class Stream(Elements):
 
     def rank(self, start: bytes) -> int:
         """How many rows are before these bytes."""
-        number, at = locate_value(self._chunks, start)
-        return at + sum(map(len, self._chunks[:number])) if number else at
+        return rank_of(self._chunks, start)
 
     def count(self, start: bytes) -> int:
         """How many rows begin with these bytes."""
