@@ -5,9 +5,11 @@ from __future__ import annotations
 from urllib.parse import quote
 
 import pytest
+from msgspec import msgpack
 from tests.server.key_events import Listener, rest, with_events
 from tests.server.racing import Racing, says
 
+from ringwise.core.cluster.restoring import SavedBuckets
 from ringwise.core.peers.messages import Write
 
 SETTING = "notify-keyspace-events"
@@ -120,6 +122,46 @@ def test_an_expiry_comes_before_the_write_that_finds_it(line, pause_ms):
     assert listener.events() == ["k new", "k expired", "k new"]
 
 
+@pytest.mark.parametrize("line", ["MULTI; GET k; SET k 2; EXEC", "MULTI; EXISTS k; HSET k f 1; EXEC"])
+def test_and_before_the_read_that_misses_it_in_a_step(line):
+    cluster = with_events("Kxnm")
+    client, listener = cluster.client(), Listener(cluster, cluster.nodes[0])
+    client("SET k 1 PX 10")
+    rest(cluster, 20)
+    client(line)
+    rest(cluster, 1300)
+    assert listener.events() == ["k new", "k expired", "k keymiss", "k new"]
+
+
+@pytest.mark.parametrize("ago_ms", [5, 100_000])
+@pytest.mark.parametrize("rules", ["", "GROUPED yes"])
+@pytest.mark.parametrize("line", ["SET k 2 PXAT %d", "SET k 2 GET PXAT %d", "MULTI; SET k 2 PXAT %d; GET k; EXEC"])
+def test_a_value_that_is_set_after_its_end_expires_at_once(line, rules, ago_ms):
+    cluster = with_events("KAn")
+    client, listener = cluster.client(), Listener(cluster, cluster.nodes[0])
+    assert not rules or isinstance(client(f"RW.BUCKET SET 1 {rules}"), list)
+    client("SELECT 1; SET k 1")
+    rest(cluster, 50)
+    listener.events()
+    line %= cluster.nodes[0].now.wall_ms - ago_ms
+    client(f"{line}; {line}; SET k 3 XX")
+    rest(cluster, 2200)
+    assert listener.events() == [
+        f"k {each}" for each in ["set", "expire", "expired", "new", "set", "expire", "expired"]
+    ]
+
+
+@pytest.mark.parametrize("line", ["PEXPIREAT k %d", "GETEX k PXAT %d"])
+def test_an_expiry_in_the_past_is_only_a_deletion(line):
+    cluster = with_events("KA")
+    client, listener = cluster.client(), Listener(cluster, cluster.nodes[0])
+    client("SET k 1")
+    rest(cluster, 50)
+    client(line % (cluster.nodes[0].now.wall_ms - 5))
+    rest(cluster, 2200)
+    assert listener.events() == ["k set", "k del"]
+
+
 def test_the_next_owner_tells_of_expiries_when_the_first_one_is_gone():
     cluster = with_events("Kx")
     first, second, _ = cluster.owners
@@ -128,6 +170,11 @@ def test_the_next_owner_tells_of_expiries_when_the_first_one_is_gone():
     cluster.die(cluster.nodes.index(first))
     rest(cluster, 1200)
     assert listener.events() == ["k expired"]
+
+
+def test_a_restore_refuses_a_setting_with_unknown_letters():
+    saved = msgpack.encode(SavedBuckets([], 0, [], key_events="?"))
+    assert "key events has unknown letters" in str(Racing().client()(f"RW.RESTORE BEGIN b {quote(saved)}"))
 
 
 def test_an_eviction_is_told_once():

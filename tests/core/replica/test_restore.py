@@ -128,6 +128,12 @@ def test_buckets_keep_their_numbers_and_get_an_n_that_fits() -> None:
         begin_restore(document, "c", SAVED, 1)
 
 
+def test_the_setting_of_key_events_is_taken_over() -> None:
+    with_events = NEW_CLUSTER.successor(key_events="xE")
+    assert begin_restore(NEW_CLUSTER, "b", SavedBuckets.of(with_events), 1).key_events == "xE"
+    assert begin_restore(with_events, "b", SAVED, 1).key_events == "xE"
+
+
 def test_libraries_are_taken_over_and_replace_none() -> None:
     saved = NEW_CLUSTER.successor(libraries=[Library(b"counters", b"code", [(b"add", b"", [b"no-writes"])])])
     sent = msgspec.msgpack.decode(msgspec.msgpack.encode(SavedBuckets.of(saved)), type=SavedBuckets)

@@ -24,10 +24,13 @@ class SavedBuckets(msgspec.Struct, frozen=True):
     named: int
     own_named: list[int]
     libraries: list[Library] = []
+    key_events: str = ""
 
     @staticmethod
     def of(document: Document) -> SavedBuckets:
-        return SavedBuckets(document.buckets, document.named, document.own_named, document.libraries)
+        return SavedBuckets(
+            document.buckets, document.named, document.own_named, document.libraries, document.key_events
+        )
 
 
 def begin_restore(document: Document, backup: str, saved: SavedBuckets, members_expected: int) -> Document | None:
@@ -55,6 +58,7 @@ def begin_restore(document: Document, backup: str, saved: SavedBuckets, members_
         named=saved.named,
         own_named=saved.own_named,
         libraries=saved.libraries,
+        key_events=saved.key_events or document.key_events,
         table=make_table(document.members, [()] * slots, [0] * slots),
     )
     return with_planned_table(unplanned, document.members)

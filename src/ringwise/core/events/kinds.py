@@ -67,6 +67,11 @@ class Kind(NamedTuple):
         shown = versions.visible_version(head_of(record), wall_ms)
         return None if shown is None else Look(self.measure(record, shown, wall_ms, line), shown.expiry_ms)
 
+    def look_after(self, before: bytes, record: bytes, wall_ms: int, line: Sequence[bytes] = ()) -> Look | None:
+        """`before`: the record before the change. A value that was set with an expiry in the past counts as present."""
+        look = self.look(record, wall_ms, line)
+        return self.look(record, 0, line) if look is None and self.sets_expiry and record is not before else look
+
     def events(self, before: Look | None, after: Look | None) -> list[Event]:
         if after is None:
             return [] if before is None else list(self.ends_with or (self.event, DEL))

@@ -17,7 +17,7 @@ from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
 from ringwise.core.data.lifetime import lifetime
 from ringwise.core.errors import Failure
 from ringwise.core.events.expiries import ToldExpiries
-from ringwise.core.events.kinds import EVICTED, EXPIRED, KEY_MISS, Event
+from ringwise.core.events.kinds import EVICTED, EXPIRED, KEY_MISS, Event, Look
 from ringwise.core.events.setting import BY_EVENT, BY_KEY, published_by
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.sink import NULL_SINK, Sink
@@ -48,6 +48,12 @@ class Announcement(Sink):
     def add(self, key: bytes, events: Iterable[Event]) -> None:
         self._found.add(key)
         self.events += [(key, event) for event in events]
+
+    def leaves(self, key: bytes, after: Look | None, wall_ms: int) -> None:
+        """Behind the events of a change. A value that is set with an expiry in the past expires at once."""
+        if after is not None and 0 < after.expiry_ms <= wall_ms:
+            self._publisher.is_news(self.bucket.row_key(key), after.expiry_ms)
+            self.add(key, [EXPIRED])
 
     def mark(self) -> None:
         self._mark = len(self.events)
@@ -176,10 +182,13 @@ class KeyEvents(NodeProtocol):
 
     def note_expiry(self, rkey: bytes, ends_ms: int) -> bool:
         """Every owner notes it, so that the next one does not tell it again. Returns whether it was news."""
-        is_news = self._told is not None and self._told.add(rkey, ends_ms)
-        if is_news:
+        if is_news := self.is_news(rkey, ends_ms):
             self._tell_if_first(rkey, EXPIRED)
         return is_news
+
+    def is_news(self, rkey: bytes, ends_ms: int) -> bool:
+        """Afterwards, this expiry counts as told."""
+        return self._told is not None and self._told.add(rkey, ends_ms)
 
     def _note_vanished(self) -> None:
         vanished, self._shared.vanished = self._shared.vanished, []

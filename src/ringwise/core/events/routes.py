@@ -37,10 +37,12 @@ class _AnnouncedOperation(Step, kw_only=True):
     def run(self, draft: Draft) -> bytes | None:
         kind, announcement = KINDS[self.kind], self.announcement
         announcement.begin()
-        if (before := kind.look(draft.record, draft.wall_ms)) is None:
-            announcement.finds_absent(self.key, draft.record)
+        if (before := kind.look(record := draft.record, draft.wall_ms)) is None:
+            announcement.finds_absent(self.key, record)
         outcome = super().run(draft)
-        announcement.add(self.key, kind.events(before, kind.look(draft.record, draft.wall_ms)))
+        after = kind.look_after(record, draft.record, draft.wall_ms)
+        announcement.add(self.key, kind.events(before, after))
+        announcement.leaves(self.key, after, draft.wall_ms)
         return outcome
 
 
@@ -126,7 +128,9 @@ class EventRoutes(NodeProtocol):
             announcement.begin()
             if (before := kind.look(record, wall_ms)) is None:
                 announcement.finds_absent(key, record)
-            announcement.add(key, kind.events(before, None if write.tombstone else Look(None, write.expiry_ms)))
+            after = None if write.tombstone else Look(None, write.expiry_ms)
+            announcement.add(key, kind.events(before, after))
+            announcement.leaves(key, after, wall_ms)
             self._writes.write(key, write, level, announcement, index, bucket, stamp=stamp, blind=blind)
         else:  # no owner is up
             self._writes.write(key, write, level, sink, index, bucket, stamp=stamp, blind=blind)

@@ -10,6 +10,7 @@ import msgspec
 from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore
 from ringwise.core.errors import Busy, Failure, Refused
+from ringwise.core.events.setting import normalized
 from ringwise.server.connection.clients import Jobs
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import integer_of
@@ -66,6 +67,8 @@ def rw_restore(call: Call, action: bytes, backup: bytes, *words: bytes) -> Plan[
                 saved = msgspec.msgpack.decode(buckets, type=SavedBuckets)
             except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
                 raise Refused("these are not the buckets of a backup; use 'ringwise restore'") from error
+            if normalized(saved.key_events) != saved.key_events:
+                raise Refused("the setting of key events has unknown letters, so it is not that of a backup")
             change = partial(begin_restore, backup=name, saved=saved, members_expected=node.config.members_expected)
         case b"LOAD" | b"VERIFY", _ if not (document.formed or document.restoring):
             raise Busy("this node has not heard of a restore yet")

@@ -119,15 +119,17 @@ def announce(announcement: Announcement, view: View, run: Callable[[], bytes]) -
     """Runs the command of a view in a step, and adds its events. Returns its reply."""
     line, wall_ms = view.arguments, view.wall_ms
     changes = [(key, KINDS[kind]) for key, kind in _changes_of(line) if can_be(view, key)]
-    looks = [kind.look(view.read(key), wall_ms, line) for key, kind in changes]
+    records = {key: view.read(key) for key, _ in changes}
+    looks = [kind.look(records[key], wall_ms, line) for key, kind in changes]
     for (key, _), before in zip(changes, looks, strict=True):
         if before is None:
-            announcement.finds_absent(key, view.read(key))
+            announcement.finds_absent(key, records[key])
     reply, first = run(), len(announcement.events)
     created: set[bytes] = set()
     for (key, kind), before in zip(changes, looks, strict=True) if reply[:1] != b"-" else ():
-        events = kind.events(before, kind.look(view.read(key), wall_ms, line))
-        announcement.add(key, [each for each in events if each != NEW or key not in created])
+        after = kind.look_after(records[key], view.read(key), wall_ms, line)
+        announcement.add(key, [each for each in kind.events(before, after) if each != NEW or key not in created])
+        announcement.leaves(key, after, wall_ms)
         created.add(key)
     if DECLARED.get(line[0].lower()) is _rename:  # Redis makes the new key first
         announcement.events[first:] = sorted(announcement.events[first:], key=lambda each: each[1] != NEW)
@@ -145,4 +147,5 @@ def announce_misses(announcement: Announcement, view: View, table: CommandTable)
     command, line = table.innermost(view.arguments)
     for key in command.keys_of(line) if command is not None and command.only_reads and not command.is_script else ():
         if view.visible(key) is None:
+            announcement.finds_absent(key, view.read(key))
             announcement.add(key, [KEY_MISS])
