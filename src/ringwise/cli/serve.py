@@ -310,7 +310,7 @@ PORT = click.IntRange(1, 65535)
     type=click.IntRange(1, 60 << 20),
     default=32 << 20,
     show_default=True,
-    help="Largest set, hash, list or sorted set.",
+    help="Largest set, hash, list, sorted set or stream.",
 )
 @click.option(
     "--script-ms-max",
