@@ -44,6 +44,7 @@ def test_nobody_sees_a_part_of_a_large_one(fill):
         "DEL k; SET other 1; MGET a b; PING; PUBLISH news x; HSET k f 1",
         "MGET k a; DEL k; HSET k f 1; EXISTS k a",
         "SELECT 0; DEL k; HSET k f 1; DBSIZE",
+        "DEL k; WAIT 0 0; SET other 1; HSET k f 1",
     ],
 )
 def test_nor_of_the_commands_of_a_group_beside_others(commands):
@@ -127,6 +128,25 @@ def test_if_the_step_of_a_group_fails_each_of_its_commands_says_so():
     first, other, second = parsed(connection.send(encoded("MULTI; INCR a; INCR b; INCR a; EXEC")))[-1]
     assert first == second and first.startswith("-NOQUORUM") and other == 1
     assert connection.send(request("PING")) == b"+PONG\r\n"
+
+
+@pytest.mark.parametrize(
+    ("bucket", "lines", "count"),
+    [
+        (1, "DEL h; DBSIZE; HSET h f 1; KEYS *; HSET h g 1", 1),
+        (1, "FLUSHDB; HSET h f 1", 1),
+        (1, "HSET h f 1; DBSIZE", 1),
+        (1, "DEL h; SELECT 1; HSET h f 1", 1),
+        (0, "DEL h; EVAL return%201 0; SET other 1; HSET h f 1", 1),
+        (0, "DEL h; WAIT 0 0; SET other 1; HSET h f 1", 0),
+        (0, "DEL h; HSET h f 1; SELECT 1; DEL h; HSET h f 1", 0),
+        (0, "DEL h; HSET h f 1; DBSIZE", 0),
+    ],
+)
+def test_a_group_that_a_command_without_keys_divides_is_counted(bucket, lines, count):
+    client = Racing(5).client()
+    client(f"RW.BUCKET SET 1 GROUPED yes; SELECT {bucket}; MULTI; {lines}; EXEC")
+    assert f"transactions_in_parts:{count}\r" in client("INFO ringwise")
 
 
 def test_a_group_with_a_linearizable_key_is_counted_and_logged():

@@ -418,6 +418,11 @@ class Clients:
     hot_keys: HotKeys = field(default_factory=HotKeys)
     sessions: dict[int, Client] = field(default_factory=dict)  # by connection number, in order of arrival
 
+    def note_parts(self, address: str, linearizable_keys: int = 0) -> None:
+        """The commands of one group in a MULTI are not one step."""
+        self.transactions_in_parts += 1
+        self.warn_of_parts(client=address, linearizable_keys=linearizable_keys)
+
     def map_of(self, node: Node) -> ClusterMap:
         """The present map for clients in cluster mode; raises NotReady."""
         if self.cluster_map is None or self.cluster_map.view != view_of(node):

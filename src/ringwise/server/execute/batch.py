@@ -46,6 +46,8 @@ class _Stage(NamedTuple):
     end: int
     groups: Mapping[int, list[int]] = {}  # of commands that share a step: at one of them all, and at the others none
     waiting: frozenset[int] = frozenset()  # they begin when all that began before has ended
+    used: frozenset[object] = frozenset()  # groups, each with its bucket
+    is_cut: bool = False  # its last command concerns all keys of a grouped bucket, and cannot be in their step
 
 
 def _stage_from(call: Call, commands: Sequence[Request], start: int, linearizable: Collection[bytes]) -> _Stage:
@@ -56,6 +58,7 @@ def _stage_from(call: Call, commands: Sequence[Request], start: int, linearizabl
     was_linearizable = False
     groups: dict[int, list[int]] = {}
     waiting: set[int] = set()
+    is_cut = False
     with slices:
         for at in range(start, len(commands)):
             slices.check()
@@ -82,11 +85,13 @@ def _stage_from(call: Call, commands: Sequence[Request], start: int, linearizabl
             elif (
                 command.is_script
                 or command.name in CHANGE_THE_MEANING
-                or (command.barrier and command.group != "pubsub")
+                or (command.barrier and command.group != "pubsub" and command.name != "wait")
             ):
                 waiting.update([at] if groups else ())
+                is_cut = bucket.grouped and command.name not in CHANGE_THE_MEANING
                 break
-    return _Stage(at + 1, groups, frozenset(waiting))
+    used = frozenset([(bucket.number, name) for name in open_.keys() | ({b""} if is_cut else set())])
+    return _Stage(at + 1, groups, frozenset(waiting), used, is_cut and bool(open_))
 
 
 class Batch(ReplyBatch):
@@ -117,6 +122,7 @@ class Batch(ReplyBatch):
         self._resumes = False  # in a coming turn
         self._known: Known = {}
         self._linearizable: Collection[bytes] = ()
+        self._used: set[object] | None = set()  # by the stages so far; None: they have divided a group
         view = PlanView.of(self._call)
         view.run(self._begin(view, watch))
 
@@ -163,6 +169,12 @@ class Batch(ReplyBatch):
         self._stage = yield from view.at_length(
             partial(_stage_from, self._call, self._commands, self._next, self._linearizable)
         )
+        if self._used is not None and not self._linearizable:
+            if self._stage.is_cut or not self._used.isdisjoint(self._stage.used):
+                self._used = None
+                self.client.clients.note_parts(self.client.address)
+            else:
+                self._used |= self._stage.used
         self._resume()
         return ANSWERED
 

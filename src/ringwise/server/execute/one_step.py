@@ -206,8 +206,7 @@ class OneStep:
 
     def _report_parts(self) -> None:
         client, self.apart = self._call.client, self._linearizable if len(self._keys) > 1 else ()
-        client.clients.transactions_in_parts += 1
-        client.clients.warn_of_parts(client=client.address, linearizable_keys=len(self.apart))
+        client.clients.note_parts(client.address, len(self.apart))
 
     def _count_calls(self) -> None:
         for name in self._names:
