@@ -94,6 +94,17 @@ def test_mset_is_seen_whole(cluster):
     assert all(first == second for first, second in read) and len(set(map(tuple, read))) > 1
 
 
+def test_a_plain_set_that_a_step_has_not_seen_comes_after_its_deletion():
+    cluster, unseen = Racing(3), 0
+    for key in (f"{{k}}{number}" for number in range(120)):
+        cluster.client()(f"RW.AT all SET {key} old")
+        programs = says(f"SET {key} new"), says(f"MULTI; GET {key}; DEL {key}; EXEC")
+        if cluster.race(programs, cluster.rng.sample(cluster.nodes, 2))[1].reply[0] == "old":
+            unseen += 1
+            assert cluster.client()(f"RW.AT all GET {key}") == "new"
+    assert unseen
+
+
 def test_one_msetnx_wins(cluster):
     lines = [f"MSETNX {{k}}{n} {n} {{k}}shared {n}" for n in range(8)]
     [winner] = [n for n, [reply] in enumerate(cluster.racing(lines, 1)) if reply == 1]

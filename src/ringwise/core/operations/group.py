@@ -70,6 +70,7 @@ class Drafts:
     def draft(self, key: bytes, changes: bool = False) -> Draft:
         """HOT"""
         draft = self.open(key, changes)
+        draft.is_unbounded = True
         self._uses[-1].setdefault(key, (draft, draft.whole()))
         return draft
 

@@ -43,6 +43,7 @@ from ringwise.core.slices import PACED_AT_ONCE, Later, Work, paced_if_many
 CHANGES_BYTES_MAX, SHARED_BYTES_MAX = 48 * 1024 * 1024, 4 * 1024 * 1024
 LISTED_MAX, PAGE_NAMES = 10_000, 250  # keys of a bucket that a step can list, deleted ones included
 ROUNDS_SHARE = 0.75  # of the time for which the reservation lasts. Afterwards, no further keys are read
+COMPARISONS_MAX = 8  # of all keys together
 NOT_FINISHED = "an earlier step on these keys could not be finished, nothing else was done; try again"
 NOT_STORED = "a key has changed its kind meanwhile; try again"
 LONG_RUNS_MAX = 10  # no deadline ends a long step, and plain SETs could make it begin again for ever
@@ -235,7 +236,7 @@ class GroupHold(Drafts):
                 writes = draft.whole() is not held.record or draft.evicted_stamp is not None
             if record is None or not held.is_read or (evicts and held.may_be_evicted):
                 unsure.append(held)
-            if not (held.is_compared or self._pending):
+            if held.compared is None and not self._pending:
                 uncompared.append(held)
             if may_share and not held.is_alike and self._is_to_share(held):
                 lone.append(held)
@@ -249,11 +250,22 @@ class GroupHold(Drafts):
             return self._begin_again
         if self._is_outdated or not (is_final or is_same):
             return self.run
+        if self._may_be_torn(used, bool(uncompared), is_read):
+            return partial(self._prepare, used, writes)
         if self._needs_promise(used, bool(uncompared), writes, is_read):
             return partial(self._prepare, uncompared, writes)
         if not is_read:
             return partial(self._read, unsure)
         return partial(self._share, lone) if lone else partial(self._write, used, writes)
+
+    def _may_be_torn(self, used: list[UsedKey], has_uncompared: bool, is_read: bool) -> bool:
+        """Whether the run may have seen a plain SET of one key, and missed an earlier one of another. It has not, if the owners
+        have compared all its records together. Keys that are set again and again would never be, so the tries are limited."""
+        if self._agreement is None or self.bucket.grouped or self._pending or not 1 < len(used) <= PACED_AT_ONCE:
+            return False
+        if self._rounds > COMPARISONS_MAX or self._held.share_used(self._hold) > ROUNDS_SHARE / 2:
+            return False
+        return has_uncompared or (is_read and any(held.record[:CHECKSUM_BYTES] != held.compared for held in used))
 
     def _still_counts(self, held: UsedKey, record: bytes | None) -> bool:
         """Whether the run stands, although this node has this record now. A SET that it has not seen is later (R11). So a step
@@ -350,7 +362,8 @@ class GroupHold(Drafts):
     def promised(self, promise: Promise) -> None:
         unread, self._is_confirmed = promise.unread, True
         for at, held in enumerate(self._compared):
-            held.is_compared, held.is_read = True, at not in unread and held.local is not None and not held.others
+            held.compared = held.record[:CHECKSUM_BYTES]
+            held.is_read = at not in unread and held.local is not None and not held.others
         self._compared = []
         if promise.pending and promise.pending != self._pending:
             self._pending, self._is_outdated = promise.pending, True

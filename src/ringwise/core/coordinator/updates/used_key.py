@@ -36,7 +36,7 @@ class UsedKey(Struct, HeldKey, eq=False):
     is_read: bool
     differs: bool = False
     all_answered: bool | None = None
-    is_compared: bool = False
+    compared: bytes | None = None  # the checksum that the owners were last asked about
     has_votes: bool = False
     is_alike: bool = True  # no read was needed
     shared: bytes | None = None  # the checksum of a record that was brought to W owners; b"" if that has failed
