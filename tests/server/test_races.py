@@ -9,6 +9,7 @@ from functools import partial
 
 import pytest
 from multidict import CIMultiDict
+from tests.server.key_events import rest
 from tests.server.race_cases import CASES, NO_UPDATES, PADDING, in_both_sizes
 from tests.server.racing import Racing, says
 from tests.server.serial_order import CLIENTS, Race
@@ -158,6 +159,27 @@ def test_a_condition_over_http_has_one_winner(nodes, method, header):
         [winner] = [number for number, each in enumerate(answers) if each.status not in (409, 412)]
         assert answers[winner].status in (200, 204)
         assert cluster.client()("GET k") == (f"{winner:02}" if method == "PUT" else None)
+
+
+def test_a_holder_that_is_paused_within_its_turn_hides_no_later_update():
+    cluster = Racing()
+    first, second, late = sorted(cluster.nodes, key=lambda each: each.id)
+    cluster.client(second)("RW.AT all SET k x")
+    client = cluster.client(late).start(says("APPEND k late"))
+    cluster.until(lambda: first.reservations.names)
+    cluster.frozen.add(late.id)
+    wall_ms, now_ms = cluster.wall_ms, cluster.now_ms
+    assert cluster.client(second)("RW.AT strong APPEND k y") == 2
+    rest(cluster, 1000)
+    late.begin(wall_ms, now_ms)
+    late.advance(cluster.now_ms - now_ms)  # as the request of any client does
+    back = cluster.back[late.id, first.id]
+    for message in cluster.readers[id(back)].feed(back.wire.pop(0)):
+        late.receive(cluster.links[late.id, first.id], message)
+    cluster.step(late)
+    cluster.frozen.clear()
+    assert cluster.finish([client])[0].reply.startswith("-UNKNOWN")
+    assert cluster.client()("RW.AT all GET k") == "xy"
 
 
 def _release_before_the_write(self, turn, *records, apply=Updates.apply):

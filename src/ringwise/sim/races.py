@@ -46,9 +46,10 @@ LIST = Game("LRANGE 0 -1", ("RPUSH {n} {n}b", "LPUSH {n}", "LPOP", "RPOP", "BLPO
 STREAM = Game(
     "XRANGE - +", ("XADD * n {n}", "XREADGROUP GROUP g c{n} COUNT 1 STREAMS @ >"), "XGROUP CREATE @ g 0 MKSTREAM"
 )
-# A late write of one key merges (R11). For these commands, that is the same as if they ran late.
+# A late write of one key merges (R11). For these commands, that is the same as if they ran late, or not at all.
 FENCED = (
     Game("GET", (*_SWAPS, "EVAL getset 1 @ {n}00", "SET {n}05", "GET")),
+    Game("GET", ("APPEND {n},", "EVAL extend 2 @ @ {n},", "GET"), "SET first,"),
     Game("GET", ("INCR", "INCR", "GET")),
     Game("LRANGE 0 -1", ("RPOP",), "RPUSH a b c d e f g h i"),
 )
@@ -62,6 +63,7 @@ ACCOUNTS = Game(
         "MULTI; GET @a; GET @b; GET @c; EXEC",
         "INCRBY {x} {n}",
         "SET @a {n}05",
+        "SET @b {n}05",
     ),
     "MULTI; SET @a 20; SET @b 30; SET @c 40; EXEC",
 )

@@ -24,12 +24,10 @@ What this check, and that of races (serial_order.py), let pass:
 * A key of a `memory` bucket may be absent, or lack all writes before some moment. Reason: it may have been evicted, and begun
   anew (S7).
 * A write that ends after a backup has begun may be in it or not. Reason: the snapshots are made one after another (S8).
-* Under faults, only `GETSET` and its kin, `SET`, `INCR` and `RPOP` race on a key outside a group. Reason: the write of a late
-  update merges (R11). Only for these is that the same as running late.
+* Under faults, the updates that race on a key outside a group all replace its value, or all count, or all pop. Reason: the
+  write of a late update merges (R11), and a value would replace increments that it has not seen.
 * Races avoid `memory` buckets, and use one data centre at the default level. `EXEC` after `WATCH` may always reply nil.
   Reason: updates are ordered only among the owners that their level counts, and while these keep the key (R11).
-* Plain `SET`s overlap steps on only one key of a group. Reason: a `SET` reserves nothing, so a step may see a later one of
-  another key, and miss this one.
 * A list may lack one element for each pop with an unknown outcome, but none behind a remaining element of the same push.
   Reason: the pop may have taken it, and its reply is lost.
 * Outside races, reads before the end are not checked. Reason: with fallback nodes or several data centres, they may be old

@@ -6,7 +6,6 @@ from tests.core.rebalancing.moves import SLOT
 from tests.core.replacing import FAST, LIVE
 from tests.core.transcript import Scene, plays_as_written
 
-from ringwise.core.config import NodeConfig
 from ringwise.core.coordinator.updates.agreement import Agreement
 from ringwise.core.coordinator.updates.group_hold import GroupHold
 from ringwise.core.coordinator.updates.held_keys import HeldKeys
@@ -49,7 +48,7 @@ def forget_at_once(_self, _name, group, _notices):
 PLANTED = {
     "no fence": ("reservations/holder_is_late", Updates, "fence", Updates.end),
     "every owner vouches": ("reservations/holder_is_late", Reservations, "vouch", lambda *_: True),
-    "updates have the time of the clock": ("reservations/set_overlaps_an_update", NodeConfig, "update_lag_ms", 0),
+    "updates have the time of the clock": ("reservations/set_overlaps_an_update", HeldKeys, "_stamp", lambda *_: 0),
     "no roll call": ("reservations/update_after_a_distant_write", RollCalls, "join", lambda *_: None),
     "an owner is present at once": ("reservations/roll_call_waits_for_a_set", RollCalls, "_end_if_over", end_at_once),
     "a forwarded SET keeps its stamp": ("reservations/forwarded_set_after_a_roll_call", RollCalls, "receive", no_floor),

@@ -88,14 +88,20 @@ class HeldKeys(NodeProtocol):
         if held.all_answered is False and not record:
             evicted_stamp = self._eviction.may_lack_upto(held.slot)
             self._clock.follow(evicted_stamp + 2, wall_ms)  # what the steps write is later than the tombstone
-        stamp = 0
         is_evicted = held.all_answered is not None and not record  # S7: then it has to be later than what was evicted
-        if hold.is_exact and not is_evicted and not held.bucket.grouped:
-            stamp = self._clock.issue() - self._lag
-            if hold.stamp > stamp:
-                stamp = hold.stamp
+        stamp = self._stamp(hold, record) if hold.is_exact and not (is_evicted or held.bucket.grouped) else 0
         held.record, held.floor = record, stamp  # type: ignore[misc]
         return Draft(record, wall_ms, wall_ms, self._dots, self._clock, held.bucket, evicted_stamp, True, stamp)
+
+    def _stamp(self, hold: Hold, record: bytes) -> int:
+        """R11: below the plain SETs that are under way, and above the write of a late holder that has read the same. HOT"""
+        now = self._clock.issue()
+        if now > (latest := hold.renewed_stamp + self._lag // 2):  # another node may hold the key by now
+            now = latest
+        stamp = now - self._lag if not hold.stamp else max(now - self._lag, min(hold.stamp, now))
+        if hold.is_doubted:
+            return max(stamp, now - self._lag // 2, min(versions.max_stamp(record), now) + ROOM)
+        return stamp
 
     def raise_set(self, held: HeldKey, record: bytes) -> None:
         """R11: the steps have not seen this SET, so it comes after them. But its node was late, and its stamp is below theirs.

@@ -93,14 +93,16 @@ class Hold(Claim, HeldKey):
     """The steps of this node on one key or group, and the sink of their read and their write."""
 
     agree: bool  # the grants have told the checksum of this node's record
+    is_doubted: bool  # a grant has told that the write of an earlier holder may still come
     is_remnant: bool  # after a second read: a later write than its record may have been evicted (S7)
     stored_ms: float  # since when it is FENCING or KEPT
     needs: int  # for steps that only read: NOTHING at first, a GRANT after a look has failed, and then a PROMISE
     undecided: dict[bytes, bytes] | None  # with `failure`: the records of steps that may still be dropped, by row key
 
     __slots__ = (
-        "_updates", "agree", "all_answered", "bucket", "differs", "failure", "floor", "is_remnant", "is_wide", "keeps", "key",
-        "needs", "record", "running", "stamp", "state", "stored_ms", "undecided", "vouched", "waiting", "writes", "written",
+        "_updates", "agree", "all_answered", "bucket", "differs", "failure", "floor", "is_doubted", "is_remnant", "is_wide",
+        "keeps", "key", "needs", "record", "running", "stamp", "state", "stored_ms", "undecided", "vouched", "waiting", "writes",
+        "written",
     )  # fmt: skip
 
     def __init__(
@@ -129,7 +131,7 @@ class Hold(Claim, HeldKey):
             self.running, self.waiting = waiting, self.running
         else:
             self._take_steps()
-        self.state, self.differs, self.all_answered = HELD, False, None
+        self.state, self.differs, self.all_answered, self.is_doubted = HELD, False, None, False
         self.stamp = 0  # that a roll call has given
         self.written, self.writes = b"", 0  # the checksum, and how many writes have still to end
         self.failure: Failure | None = None

@@ -28,8 +28,8 @@ class Claim:
     """The reservation of one key by this node. A subclass says what it is for."""
 
     __slots__ = (
-        "asked", "began_ms", "epoch", "grant", "has_lapsed", "is_exact", "level", "owners", "peer", "renewed_ms", "request",
-        "reserving", "rkey", "slot", "told", "tries",
+        "asked", "began_ms", "epoch", "grant", "has_lapsed", "is_exact", "level", "owners", "peer", "renewed_ms",
+        "renewed_stamp", "request", "reserving", "rkey", "slot", "told", "tries",
     )  # fmt: skip
 
     reserving: Reserving
@@ -42,6 +42,7 @@ class Claim:
     level: Level
     began_ms: float
     renewed_ms: float
+    renewed_stamp: int  # the same by the hybrid clock, which also tells of a pause within a turn
     is_exact: bool  # its level reads and writes a majority, and it must not run beside another holder
     has_lapsed: bool  # at this node
     grant: tuple[NodeId, int, int]  # the last one of another owner: with the id of the request, and its term
@@ -123,7 +124,7 @@ class Reserving(NodeProtocol):
             if unreserved == self.unreserved:
                 self._choices[number << 20 | level.code] = choice
         claim.owners, is_read, claim.is_exact = choice
-        claim.has_lapsed, claim.renewed_ms = False, now_ms
+        claim.has_lapsed, claim.renewed_ms, claim.renewed_stamp = False, now_ms, self._clock.last
         claim.level, claim.told = level, () if is_read else (None,)
         claim.epoch, claim.began_ms, claim.asked = topology.epoch, now_ms, 0
         if not only_chooses:
@@ -195,7 +196,7 @@ class Reserving(NodeProtocol):
 
     def renew(self, claim: Claim) -> None:
         """The time for which the owners keep a claim begins anew."""
-        claim.renewed_ms = self._now.now_ms
+        claim.renewed_ms, claim.renewed_stamp = self._now.now_ms, self._clock.last
         self._local.renew(self._me, claim.rkey)
         for owner in claim.owners[: claim.asked] if self._topology.is_upgraded else ():
             if (link := self._peers.links.get(owner)) is not None:

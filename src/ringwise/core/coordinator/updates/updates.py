@@ -200,6 +200,8 @@ class Updates(NodeProtocol):
         local, told = self._store.find(hold.slot, hold.rkey), hold.told
         checksum = self._reservations.checksum(hold.rkey, local)
         hold.agree = agree = told.count(checksum) == len(told) and checksum != UNKNOWN
+        if not agree:
+            hold.is_doubted |= checksum == UNKNOWN or UNKNOWN in told
         if not hold.running:  # they are past their deadline
             self.end(hold)
         elif agree and checksum not in _NO_RECORD and not hold.is_wide:
