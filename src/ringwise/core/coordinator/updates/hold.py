@@ -19,7 +19,7 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level
 from ringwise.core.coordinator.reads.batch import Names
 from ringwise.core.coordinator.updates.reserving import Claim, Reserving
-from ringwise.core.coordinator.updates.roll_call import Roll
+from ringwise.core.coordinator.updates.roll_call import Roll, RollCalls
 from ringwise.core.errors import Failure
 from ringwise.core.operations.group import Outcome, WideStep
 from ringwise.core.operations.table import Step
@@ -54,6 +54,7 @@ class Holds(Protocol):
     """Runs the holds (updates.py)."""
 
     reserving: Reserving
+    roll_calls: RollCalls
 
     def begin(self, hold: Hold) -> None: ...
     def begin_again(self, hold: Hold) -> None: ...
@@ -138,7 +139,10 @@ class Hold(Claim, HeldKey):
         self.keeps = False  # the reservation after these steps
         # Whether the acknowledgement of the write has shown that the other owner's grant stood; None until it comes.
         self.vouched: bool | None = None if len(self.owners) == 2 else False
-        if not self.running or (call := self.running[-1].call) is None:
+        call = self.running[-1].call if self.running else None
+        if call is not None and call.epoch != self.epoch:  # it may have asked other owners
+            call = self.running[-1].call = self._updates.roll_calls.join(self.slot, self.level, self.bucket)
+        if call is None:
             self._updates.read(self)
         elif call.is_over:
             self._called(call)
@@ -156,8 +160,7 @@ class Hold(Claim, HeldKey):
         self.running, self.waiting = waiting[:count], waiting[count:]
 
     def _called(self, call: Roll) -> None:
-        """It has not asked the owners of a later topology."""
-        self.stamp = call.stamp if call.epoch == self.epoch else 0
+        self.stamp = call.stamp
         self._updates.read(self)
 
     @property

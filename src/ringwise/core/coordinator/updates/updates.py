@@ -93,7 +93,7 @@ class Updates(NodeProtocol):
         self._forming = forming
         self._forwarding = forwarding
         self._registers = registers
-        self._keys, self._writes, self._roll_calls = keys, keys.writes, keys.roll_calls
+        self._keys, self._writes, self.roll_calls = keys, keys.writes, keys.roll_calls
         self._reservations, self.raise_set = reservations, keys.raise_set
         self.reserving = Reserving(shared, reservations)
         self._holds: dict[bytes, Hold] = {}  # by the row key of their name
@@ -120,7 +120,7 @@ class Updates(NodeProtocol):
         elif hold is not None and len(hold.waiting) >= WAITING_MAX:
             sink.failed(index, Overloaded("key", WAITING_MAX))
         else:
-            call = self._roll_calls.join(slot, level, bucket) if self._roll_calls.is_on else None
+            call = self.roll_calls.join(slot, level, bucket) if self.roll_calls.is_on else None
             waiting = Waiting(key, step, level, sink, index, self._now.now_ms, call)
             if hold is None:
                 hold = self._holds[reserved] = Hold(self, self._me, name, slot, reserved, bucket, waiting, is_wide)
@@ -412,7 +412,7 @@ class Updates(NodeProtocol):
     def tick(self) -> None:
         """Refuses the steps that have waited past their deadline."""
         self.reserving.tick()
-        self._roll_calls.tick()
+        self.roll_calls.tick()
         self._tick_held()
         self._wait_for_progress()
         late_ms = self._now.now_ms - DEADLINE_TIMEOUTS * self._config.request_timeout_ms
