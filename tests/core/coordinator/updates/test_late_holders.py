@@ -186,3 +186,16 @@ def test_a_chosen_step_is_stored_although_a_key_has_left_the_memory():
     assert scene.command("deliver") == []
     store.loaded()
     assert scene.command("tick", "10") == ["a< OK"]
+
+
+def test_an_owner_that_gives_up_its_place_stores_the_step_that_it_has_begun():
+    scene = Scene(4, FAST)
+    a, d = scene.node("a"), scene.node("d")
+    scene.command("move", "ab")
+    scene.command("settle")
+    scene.copy(scene.node("b"), d)
+    scene.command("disk", "a", "unlistable")  # so the move does not end
+    scene.command("drop", "a>*", "AcceptStep")
+    assert scene.command("a>", "MSET {k}a 1 {k}b 2") == []
+    scene.switch(d, a)
+    assert scene.command("heal") + scene.command("tick", "200") == ["a< OK"]

@@ -529,6 +529,10 @@ class GroupHold(Drafts):
             return
         if batch is not None and stored_at and batch.local and batch.need > 1:
             batch = keys.writes.batches.open_apart(batch, stored_at)
+        elif batch is not None and not batch.local and self._shared.topology.stores(hold.peer, hold.slot):
+            batch = keys.writes.batches.open_apart(
+                batch, b""
+            )  # T4: it has begun to give up its place, and still has a vote
         hold.state, self._has_changes = WRITING, self._has_changes or batch is not None
         first, batches = len(batch.rows) if batch else 0, keys.writes.batches
         self._open += len(present)

@@ -179,11 +179,11 @@ class WriteBatches(NodeProtocol):
             self._dots.retire(self.proposed[rkey])
 
     def open_apart(self, like: WriteBatch, stored_at: NodeId) -> WriteBatch:
-        """In the place of an open batch, for changes of groups that another owner has stored."""
+        """In the place of an open batch, for changes of groups that this node stores, and that `stored_at` has already."""
         batch = self.open.get(like.apart)
         if batch is None or batch.stored_at != stored_at:
             like.apart = -self._peers.next_id()
-            batch = self.open[like.apart] = WriteBatch(like.replicas, like.need, False, like.sloppy, like.local)
+            batch = self.open[like.apart] = WriteBatch(like.replicas, like.need, False, like.sloppy, True)
             batch.is_healthy, batch.stored_at = like.is_healthy, stored_at
         return batch
 
