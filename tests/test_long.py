@@ -30,7 +30,8 @@ def collect(*options):
 def test_ci_runs_each_test_of_real_processes_once():
     targets = re.findall(r"^make (test\S*)", (ROOT / ".ci/run").read_text(), re.MULTILINE)
     recipes = subprocess.check_output(["make", "--dry-run", *targets], cwd=ROOT, text=True)
-    runs = re.findall(r"pytest -n .*--max-worker-restart=0(.*)", recipes)
+    # With workers or, for the tests that need the machine alone, without. A run that only collects does not count.
+    runs = re.findall(r"/pytest(?! --collect-only)(?: -n .*--max-worker-restart=0)?(.*)", recipes)
     in_ci = [test for options in runs for test in collect(*shlex.split(options))]
     assert len(in_ci) == len(set(in_ci))
     assert not set(collect("--long", "-m", "cluster")) - set(in_ci)
