@@ -344,6 +344,8 @@ def cursor_one_too_far(patch: Patch) -> None:
 def few_positions(patch: Patch) -> None:
     """This is no fault: the keys of a slot share eight hashes, as two keys in 2^48 do."""
     patch.setattr(keys, "xxh3_64_digest", lambda key: bytes([key[-1] & 7]) * 8)
+    patch.setattr(keys, "xxh3_64_intdigest", lambda key: int.from_bytes(keys.xxh3_64_digest(key)))
+    assert len({keys.position_of(0, b"k%d" % number) for number in range(100)}) == 8
 
 
 def keys_of_one_position_on_two_pages(patch: Patch) -> None:
