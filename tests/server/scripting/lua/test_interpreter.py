@@ -1,5 +1,6 @@
 """A script is untrusted input: what it can reach, what it leaves, and its limits."""
 
+import random
 import time
 
 import pytest
@@ -113,6 +114,48 @@ def test_a_reply_of_a_command_may_be_what_fills_the_memory():
     with pytest.raises(ScriptLimit, match="memory"):
         run("local t = {} for i = 1, 9 do t[i] = redis.call('get', i) end", call=lambda *_: next(replies))
     assert interpreter().memory_bytes < 9_000_000
+
+
+def bulk(value):
+    return b"$%d\r\n%b\r\n" % (len(value), value)
+
+
+@pytest.mark.parametrize("mebibytes", [1, 3, 8, 16])
+@pytest.mark.parametrize(
+    ("text", "head"),
+    [
+        ("return {{{redis.call('get')}}}", b"*1\r\n" * 3),
+        ("return {cjson.encode(cjson.decode(redis.call('get')))}", b"*1\r\n"),
+        ("return cmsgpack.unpack(cmsgpack.pack({{redis.call('get')}}))", b"*1\r\n" * 2),
+        ("for _ = 1, 20 do redis.call('other') end return redis.call('get')", b""),
+    ],
+    ids=["nested", "cjson", "cmsgpack", "after others"],
+)
+def test_a_script_has_room_for_a_large_value(text, head, mebibytes):
+    rng, size = random.Random(1), mebibytes * 2**20
+    value = b'["%b"]' % rng.randbytes(size // 2 - 2).hex().encode()
+
+    def call(line, _protocol):
+        return bulk(value if line == [b"get"] else rng.randbytes(8) + value[8:])
+
+    is_right = Interpreter().run(text.encode(), (), 0, call, 2, 7, time_ms_max=60_000) == head + bulk(value)
+    assert is_right
+
+
+def test_the_garbage_of_a_growing_string_does_not_fill_the_memory():
+    text = b"local s, x = '', ('x'):rep(1e4) for _ = 1, 200 do s = s .. x end return #s"
+    assert Interpreter().run(text, (), 0, lambda *_: b"", 2, 7, time_ms_max=60_000) == b":2000000\r\n"
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_long_table_is_concatenated_in_order(seed):
+    rng = random.Random(seed)
+    sizes = [*rng.choices([0, 3, 200], k=rng.choice([1, 2000, 2001, 4500])), *rng.choices([99_999, 300_000], k=seed)]
+    parts, separator = [rng.randbytes(size) for size in rng.sample(sizes, len(sizes))], rng.choice([b"", b", "])
+    text = b"ARGV[#ARGV + 1] = 7 return table.concat(ARGV, KEYS[1])"
+    reply = Interpreter().run(text, [separator, *parts], 1, lambda *_: b"", 2, 7, time_ms_max=60_000)
+    is_right = reply == bulk(separator.join([*parts, b"7"]))
+    assert is_right
 
 
 @pytest.mark.parametrize("may_pause", [True, False])

@@ -5,7 +5,7 @@ local concat, insert, remove, sort, rep = table.concat, table.insert, table.remo
 local behind, integer = guard.behind, guard.integer
 local rawget, rawset, select, type, unpack = rawget, rawset, select, type, unpack
 
-local ELEMENTS_AT_ONCE = 2000
+local ELEMENTS_AT_ONCE, BYTES_AT_ONCE = 2000, 256 * 1024
 local SHIFT_MAX = 100000 -- a table with a few elements may have a length of billions
 local RESULTS_MAX = 8000 -- as in Lua
 local bounded = {}
@@ -25,17 +25,31 @@ function bounded.unpack(table, first, last)
   return unpack(table, first, last)
 end
 
+-- Lua's own function would hold three copies of the result.
+local function joined(runs, separator)
+  local bytes = #separator * (#runs - 1)
+  for _, run in ipairs(runs) do bytes = bytes + #run end
+  guard.make_room(2 * bytes)
+  if not host.has_room(bytes) then guard.stop("memory") end
+  for _, run in ipairs(runs) do host.take(run) end
+  return guard.received(host.joined(separator))
+end
+
 function bounded.concat(table, separator, first, last)
   local count = length(table, "concat")
   first, last = first == nil and 1 or integer(first, 3, "concat"), last == nil and count or integer(last, 4, "concat")
   if first > last then return "" end
   if not (first > -2 ^ 31 and last < 2 ^ 31) then error("invalid value (nil) in table for 'concat'") end
-  if last - first < ELEMENTS_AT_ONCE then return concat(table, separator, first, last) end
-  local parts = {}
-  for start = first, last, ELEMENTS_AT_ONCE do
-    parts[#parts + 1] = concat(table, separator, start, math.min(start + ELEMENTS_AT_ONCE - 1, last))
+  local runs, start, bytes = {}, first, 0
+  for at = first, last do
+    local element = rawget(table, at)
+    if type(element) == "string" then bytes = bytes + #element end
+    if at > start and (bytes > BYTES_AT_ONCE or at - start == ELEMENTS_AT_ONCE) then
+      runs[#runs + 1], start, bytes = concat(table, separator, start, at - 1), at, type(element) == "string" and #element or 0
+    end
   end
-  return concat(parts, separator)
+  runs[#runs + 1] = concat(table, separator, start, last)
+  return runs[2] and joined(runs, separator == nil and "" or separator .. "") or runs[1]
 end
 
 function bounded.insert(table, ...)

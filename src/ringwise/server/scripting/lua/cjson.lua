@@ -49,15 +49,20 @@ end
 local ESCAPES = {} -- by byte, for short strings, which are not worth a call of Python
 for code = 0, 127 do ESCAPES[string.char(code)] = escaped(string.char(code)) end
 
-local function encode_string(text)
-  if #text <= 64 then return '"' .. gsub(text, '[%c"\\/]', ESCAPES) .. '"' end
-  local pieces = '"'
-  for first = 1, #text, PIECE_BYTES do
-    local piece = escaped(sub(text, first, first + PIECE_BYTES - 1))
-    limit_memory()
-    pieces = pieces .. piece
+-- Adds the text of a string to the first `count` parts, and returns their new number.
+local function add_string(parts, count, text)
+  if #text <= 64 then
+    parts[count + 1] = '"' .. gsub(text, '[%c"\\/]', ESCAPES) .. '"'
+    return count + 1
   end
-  return pieces .. '"'
+  if #text > PIECE_BYTES then guard.make_room(3 * #text) end
+  parts[count + 1], count = '"', count + 2
+  for first = 1, #text, PIECE_BYTES do
+    parts[count], count = escaped(sub(text, first, first + PIECE_BYTES - 1)), count + 1
+    limit_memory()
+  end
+  parts[count] = '"'
+  return count
 end
 
 local function encode_number(number)
@@ -71,7 +76,9 @@ end
 local function encode_key(key)
   local kind = type(key)
   if kind ~= "string" and kind ~= "number" then error("Cannot serialise " .. kind .. ": table key must be a number or string") end
-  return encode_string(kind == "number" and encode_number(key) or key) .. ":"
+  local parts = {}
+  add_string(parts, 0, kind == "number" and encode_number(key) or key)
+  return concat(parts) .. ":"
 end
 
 -- 0 if it is to be an object.
@@ -98,7 +105,7 @@ local function add(parts, count, keys, value, depth)
   end
   local kind, last = type(value), nil
   if kind == "string" then
-    last = encode_string(value)
+    return add_string(parts, count, value)
   elseif kind == "number" then
     last = encode_number(value)
   elseif kind == "table" then

@@ -15,7 +15,8 @@ end
 local function pack(parts, value, depth)
   local kind = type(value)
   if kind == "string" then
-    parts[#parts + 1] = (#value >= 32 and #value < 256 and char(0xd9, #value) or header(#value, 0xa0, 32, 0xda)) .. value
+    parts[#parts + 1] = #value >= 32 and #value < 256 and char(0xd9, #value) or header(#value, 0xa0, 32, 0xda)
+    parts[#parts + 1] = value
   elseif kind == "number" then
     parts[#parts + 1] = value >= 0 and value < 128 and value % 1 == 0 and char(value) or guard.received(host.packed(value))
   elseif kind ~= "table" or depth == DEPTH_MAX then

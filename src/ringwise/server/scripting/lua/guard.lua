@@ -29,6 +29,13 @@ function guard.received(value)
   return value
 end
 
+-- Collects garbage until so many bytes are free, or none is left. Lua does not do that before it refuses an allocation.
+function guard.make_room(bytes)
+  for _ = 1, 2 do -- a cycle that is under way keeps what it has seen
+    repeat until host.has_room(bytes) or collectgarbage("step")
+  end
+end
+
 -- The line at which the script is. Lua does not know it after `return f()`.
 function guard.line()
   for level = 2, 40 do

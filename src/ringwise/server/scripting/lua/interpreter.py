@@ -32,7 +32,7 @@ TIME_MS_MAX = 100  # of the processor, for code that cannot pause. Steps have th
 MEMORY_BYTES_MAX = 16 * 1024 * 1024
 # What passes at once: the arguments of a script or of a command, or a reply. The largest value fits, with its key.
 PASSED_BYTES_MAX = 17 * 1024 * 1024
-COPIES = 5  # of the most that was passed, a script has room for so many: to read and return a value makes four
+COPIES = 6  # of the most that was passed, a script has room for so many: to decode, encode and return a value makes five
 REPLY_DEPTH_MAX = 128  # clients decode replies by recursion
 _KEPT_BYTES_MAX = 8 * 1024 * 1024  # between scripts: compiled ones, and garbage
 _SLICE = 64  # of arguments: Python must not push more strings than that without a look at the clock
@@ -153,7 +153,9 @@ class Interpreter:
         self._lua = lua
         host = {
             b"command": self._command,
-            b"begin_command": self._begin_command,
+            b"take": self._take,
+            b"joined": self._joined,
+            b"has_room": self._has_room,
             b"text": self._get_text,
             b"arguments": self._get_arguments,
             b"sha1": self._sha1,
@@ -180,7 +182,7 @@ class Interpreter:
         """It takes as long as to make the garbage did, so it pauses, too. The outcome of the script stays what it is."""
         raised = self._raised
         for _ in range(2):  # a cycle that is under way keeps what it has seen
-            while not self._lua.execute(b"return collectgarbage('step', 64)"):
+            while not self._lua.execute(b"return collectgarbage('step')"):
                 self._is_late()
         self._raised = raised
         if self._lua.get_memory_used() > _KEPT_BYTES_MAX // 2:
@@ -217,9 +219,17 @@ class Interpreter:
             return None
         return reply
 
-    def _begin_command(self, *parts: bytes) -> None:
-        """Takes a slice of a long line: the time that lupa needs grows with the square of the number of arguments."""
+    def _take(self, *parts: bytes) -> None:
+        """A slice for `_command` or `_joined`: the time that lupa needs grows with the square of the number of arguments."""
         self._line += parts
+
+    def _joined(self, separator: bytes) -> bytes:
+        self._lua.set_max_memory(0)
+        parts, self._line = self._line, []
+        return separator.join(parts)
+
+    def _has_room(self, size: int) -> bool:
+        return bool(self._lua.get_memory_used() + size <= self._bytes_max)
 
     def _get_text(self) -> bytes:
         self._lua.set_max_memory(0)

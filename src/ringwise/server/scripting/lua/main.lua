@@ -100,6 +100,10 @@ local enter = coroutine.wrap(function()
   end
 end)
 
+-- Garbage counts towards the memory of a script, and an allocation of any size leads to one step of the collector. With steps of
+-- the usual size, some dozen long strings would fill the memory before the first is freed. These take under a millisecond.
+collectgarbage("setstepmul", 20000)
+
 -- No script can reach these. They go all the same.
 python, io, os, dofile, loadfile, package.loadlib = nil
 

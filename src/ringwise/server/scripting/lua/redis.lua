@@ -39,7 +39,7 @@ local function run(...)
   if bytes > host.PASSED_BYTES_MAX then guard.stop("memory") end -- Python copies each of them
   local first = 1
   while count - first >= SLICE do
-    host.begin_command(unpack(line, first, first + SLICE - 1))
+    host.take(unpack(line, first, first + SLICE - 1))
     first = first + SLICE
   end
   local reply = command(protocol, unpack(line, first, count))

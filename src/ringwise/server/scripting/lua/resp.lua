@@ -6,6 +6,7 @@ local next, rawget, tonumber, type = next, rawget, tonumber, type
 local gsub = require("patterns").gsub
 
 local BULK, INTEGER, SIMPLE, ERROR, ARRAY, NULL, MAP, SET, DOUBLE, BOOLEAN, VERBATIM = byte("$:+-*_%~,#=", 1, -1)
+local LONG_BYTES = 256
 local resp = {}
 
 -- Returns the value that begins at a position, and the position after it.
@@ -86,36 +87,55 @@ local function single(table, is_resp3)
   end
 end
 
--- `protocol` is that of the client, and `own_protocol` that of `redis.setresp`.
-local function encode(value, protocol, own_protocol, depth)
-  local kind, is_resp3 = type(value), protocol == 3
+-- The reply for a value that is neither a collection nor a long string.
+local function scalar(value, is_resp3, own_protocol)
+  local kind = type(value)
   if kind == "number" then return format(":%d\r\n", value) end
-  if kind == "string" then return bulk(value) end
+  if kind == "string" then return #value < LONG_BYTES and bulk(value) end
+  if kind == "table" then return single(value, is_resp3) end
   if kind == "boolean" and own_protocol == 3 then
     return is_resp3 and (value and "#t\r\n" or "#f\r\n") or (value and ":1\r\n" or ":0\r\n")
   end
-  if kind ~= "table" then return value == true and ":1\r\n" or is_resp3 and "_\r\n" or "$-1\r\n" end
-  local reply = single(value, is_resp3)
-  if reply then return reply end
+  return value == true and ":1\r\n" or is_resp3 and "_\r\n" or "$-1\r\n"
+end
 
-  depth = (depth or 0) + 1
+-- Adds the reply for a value to the first `count` parts, and returns their new number. So a long string is copied once, however
+-- deep it lies. `protocol` is that of the client, and `own_protocol` that of `redis.setresp`.
+local function add(parts, count, value, protocol, own_protocol, depth)
+  local reply = scalar(value, protocol == 3, own_protocol)
+  if reply then
+    parts[count + 1] = reply
+    return count + 1
+  elseif type(value) == "string" then
+    parts[count + 1], parts[count + 2], parts[count + 3] = "$" .. #value .. "\r\n", value, "\r\n"
+    return count + 3
+  end
+
   if depth > host.REPLY_DEPTH_MAX then guard.stop("depth") end
-  local parts, count = { "" }, 0
   local map, set = field(value, "map", "table"), field(value, "set", "table")
+  local head, length = count + 1, 0
+  parts[head], count = "", head
   if map or set then
     for key, item in next, map or set do
-      count = count + 1
-      parts[count + 1] = encode(key, protocol, own_protocol, depth) .. (map and encode(item, protocol, own_protocol, depth) or "")
+      length, count = length + 1, add(parts, count, key, protocol, own_protocol, depth + 1)
+      if map then count = add(parts, count, item, protocol, own_protocol, depth + 1) end
     end
   else
     for index, item in ipairs(value) do
-      count, parts[index + 1] = index, encode(item, protocol, own_protocol, depth)
+      length, count = index, add(parts, count, item, protocol, own_protocol, depth + 1)
     end
   end
-  local mark = is_resp3 and (map and "%" or set and "~") or "*"
-  parts[1] = format("%s%d\r\n", mark, map and not is_resp3 and 2 * count or count)
+  local mark = protocol == 3 and (map and "%" or set and "~") or "*"
+  parts[head] = format("%s%d\r\n", mark, map and protocol ~= 3 and 2 * length or length)
+  return count
+end
+
+function resp.encode(value, protocol, own_protocol)
+  local reply = scalar(value, protocol == 3, own_protocol)
+  if reply then return reply end
+  local parts = {}
+  add(parts, 0, value, protocol, own_protocol, 1)
   return bounded.concat(parts)
 end
-resp.encode = encode
 
 return resp
