@@ -102,7 +102,7 @@ def test_a_counter_repeats_no_number_at_any_moment_of_a_move(seed):
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
-@pytest.mark.parametrize(("rounds", "tag"), [(3, ""), (3, "{k}"), long(100, ""), long(100, "{k}")])
+@pytest.mark.parametrize(("rounds", "tag"), [(3, ""), (3, "{k}"), long(100, ""), (100, "{k}")])
 def test_updates_run_one_after_another_while_a_condition_makes_their_key_linearizable(nodes, rounds, tag):
     cases = [
         ("PING", "SETNX $k 50", *["INCR $k"] * 11),

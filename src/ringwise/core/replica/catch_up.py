@@ -22,6 +22,7 @@ from ringwise.core.data.collection_supplement import supplement
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.large_string import LargeString, is_paged
 from ringwise.core.data.record import CHECKSUM_BYTES, encoded, is_intact, size_of
+from ringwise.core.data.register import NO_BALLOT, decode, is_register
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.link import Link, Request
@@ -177,6 +178,9 @@ class CatchUp(NodeProtocol):
             self.end(question, local)
         elif not is_intact(record):
             self.end(question, None)
+        elif is_register(record) and not question.callbacks and (register := decode(record)).accepted == NO_BALLOT:
+            # R11: only an ordinary write has asked. With the peer's promise, this node would refuse that of the key's holder.
+            self._merge(question, register.state)
         elif (
             deltas.is_delta(record)
             or isinstance(record, LargeString)
