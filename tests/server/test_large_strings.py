@@ -175,7 +175,12 @@ def change(model, rng):
     return line, [old, third, 0x3400 | third ^ 0xFF]
 
 
-@pytest.mark.parametrize("seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 60))])
+QUICK_SEEDS = 0, 1, 2, 3, 28  # in the last one, both other owners count as late when an update is fenced
+
+
+@pytest.mark.parametrize(
+    "seed", [seed if seed in QUICK_SEEDS else pytest.param(seed, marks=pytest.mark.long) for seed in range(60)]
+)
 def test_owners_end_as_a_bytearray_does_if_changes_are_lost_repeated_and_late(seed, monkeypatch):
     monkeypatch.setattr(large_string, "REVISIONS_BYTES_MAX", 2_000 if seed % 2 else 500_000)
     rng, cluster, model = random.Random(seed), Racing(3 + seed % 3, seed), bytearray(b"a" * 5_000)

@@ -31,7 +31,10 @@ class Fence(Poll):
         super().__init__(polls, claim)
         question = Vouch(self.id, claim.slot, claim.rkey, written)
         self.frame, self._then = encode(question), then
-        self.ask(claim.owners)
+        if self.replicas.is_majority([claim.peer, *self._peers.up(self.replicas.writers)]):
+            self.ask(claim.owners)
+        else:  # some that count as late have just acknowledged the write
+            self.ask(filter(self.replicas.has_vote, self.replicas.writers), even_late=True)
         self.note(claim.peer, local.vouch(claim.peer, question))
 
     def answer(self, link: Link, message: Answer) -> None:

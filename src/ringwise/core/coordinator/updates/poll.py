@@ -56,11 +56,11 @@ class Poll(Request):
         """Further answers are ignored."""
         del self._polls.open[self]
 
-    def ask(self, owners: Iterable[NodeId]) -> None:
+    def ask(self, owners: Iterable[NodeId], even_late: bool = False) -> None:
         peers = self._peers
         for owner in owners:
             is_new = not (owner in self.awaited or owner in self.answers or owner == peers.me)
-            if is_new and peers.is_up(owner) and peers.ask(owner, self, self.frame):
+            if is_new and (even_late or peers.is_up(owner)) and peers.ask(owner, self, self.frame):
                 self.awaited.add(owner)
 
     def _ask_all(self) -> None:
