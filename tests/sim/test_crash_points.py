@@ -3,8 +3,8 @@
 import pytest
 from tests.sim.planted import Patch
 
-from ringwise.core.repair.record_fetch import RecordFetch
 from ringwise.sim.crash_points import CHANGES, CrashPoint, crash_points, run_point
+from ringwise.storage.store import Store
 
 EVERY = 61  # `python -m ringwise.sim --crash-points` runs all
 EVERY_OF_REGROUP = 499  # eight machines have many steps
@@ -22,13 +22,8 @@ def test_a_change_ends_and_loses_nothing(change: str) -> None:
 
 @pytest.mark.long
 def test_a_new_owner_that_does_not_log_its_copies_is_found(monkeypatch: Patch) -> None:
-    end_step = RecordFetch._end_step
-
-    def forget(self: RecordFetch) -> None:
-        self._journal.entries[:] = [each for each in self._journal.entries if isinstance(each, bytes)]
-        end_step(self)
-
-    monkeypatch.setattr(RecordFetch, "_end_step", forget)
+    """Copies go past the log, so only a flush brings them to the disk. This owner does not wait for one."""
+    monkeypatch.setattr(Store, "flush_taken", lambda _: True)
     last = crash_points("join")[-1]
     assert last.machine == "n4"
     assert "moved" in {violation.partition(":")[0] for violation in run_point(last).violations}
