@@ -11,7 +11,14 @@ def twins_are_one_row(patch):
     patch.setattr(streams, "tag_of", lambda *_: b"the same")
 
 
+def busy_streams(patch):
+    """This is no fault: with so many commands, both sides of a short partition add entries and read them."""
+    patch.setattr("ringwise.sim.streams.COMMANDS", 240)
+
+
 def a_group_goes_on_behind_its_last_id(patch):
+    """It misses an entry that arrives after one with a greater id was delivered."""
+    busy_streams(patch)
     patch.setattr(or_stream.Stream, "undelivered", lambda self, group: self.after(group.last))
 
 
@@ -31,3 +38,11 @@ def test_random_seeds_find_a_planted_fault(fault, check, monkeypatch):
     fault(monkeypatch)
     seeds = (seed for seed in range(1, 300) if "streams" in MixedSimulation(seed).report().scenario)
     assert any(each.startswith(check) for seed in seeds for each in run_mixed(seed).violations)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [11, 65, 131])
+def test_a_group_delivers_entries_that_arrive_late(seed, monkeypatch):
+    """Histories that find `a_group_goes_on_behind_its_last_id` have no violation without it."""
+    busy_streams(monkeypatch)
+    assert run_mixed(seed).violations == []
