@@ -21,7 +21,7 @@ def test_a_change_ends_and_loses_nothing(change: str) -> None:
 
 
 @pytest.mark.long
-def test_a_new_owner_that_does_not_log_its_copies_is_found(monkeypatch: Patch) -> None:
+def test_a_new_owner_that_does_not_flush_its_copies_is_found(monkeypatch: Patch) -> None:
     """Copies go past the log, so only a flush brings them to the disk. This owner does not wait for one."""
     monkeypatch.setattr(Store, "flush_taken", lambda _: True)
     last = crash_points("join")[-1]

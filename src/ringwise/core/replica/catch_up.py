@@ -179,7 +179,7 @@ class CatchUp(NodeProtocol):
         elif not is_intact(record):
             self.end(question, None)
         elif is_register(record) and not question.callbacks and (register := decode(record)).accepted == NO_BALLOT:
-            # R11: only an ordinary write has asked. With the peer's promise, this node would refuse that of the key's holder.
+            # R11: only an ordinary write needs this. With the peer's promise, this node would refuse the holder's write.
             self._merge(question, register.state)
         elif (
             deltas.is_delta(record)

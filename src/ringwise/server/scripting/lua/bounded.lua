@@ -25,7 +25,7 @@ function bounded.unpack(table, first, last)
   return unpack(table, first, last)
 end
 
--- Lua's own function would hold three copies of the result.
+-- Python joins the strings, because Lua's `concat` would hold three copies of the result.
 local function joined(runs, separator)
   local bytes = #separator * (#runs - 1)
   for _, run in ipairs(runs) do bytes = bytes + #run end

@@ -32,7 +32,8 @@ TIME_MS_MAX = 100  # of the processor, for code that cannot pause. Steps have th
 MEMORY_BYTES_MAX = 16 * 1024 * 1024
 # What passes at once: the arguments of a script or of a command, or a reply. The largest value fits, with its key.
 PASSED_BYTES_MAX = 17 * 1024 * 1024
-COPIES = 6  # of the most that was passed, a script has room for so many: a value as JSON, there and back, makes five
+# A script has room for so many copies of the most that was passed. To decode, encode and return JSON takes up to five.
+COPIES = 6
 REPLY_DEPTH_MAX = 128  # clients decode replies by recursion
 _KEPT_BYTES_MAX = 8 * 1024 * 1024  # between scripts: compiled ones, and garbage
 _SLICE = 64  # of arguments: Python must not push more strings than that without a look at the clock

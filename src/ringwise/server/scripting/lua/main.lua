@@ -101,7 +101,7 @@ local enter = coroutine.wrap(function()
 end)
 
 -- Garbage counts towards the memory of a script, and an allocation of any size leads to one step of the collector. With steps of
--- the usual size, some dozen long strings would fill the memory before the first is freed. These take under a millisecond.
+-- the usual size, some dozen long strings would fill the memory before the first is freed.
 collectgarbage("setstepmul", 20000)
 
 -- No script can reach these. They go all the same.
