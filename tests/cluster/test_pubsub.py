@@ -55,6 +55,8 @@ def test_a_cluster_client_begins_at_the_standalone_port_and_uses_shard_channels(
 def test_a_subscriber_that_does_not_read_is_cut_off_and_one_that_lags_gets_all(port):
     payload = b"x" * 1_000_000
     with socket.create_connection(("127.0.0.1", port + 1), 30) as subscriber, redis.Redis(port=port) as publisher:
+        # Linux would let this buffer grow while it is read, up to as much as the node's limit.
+        subscriber.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 18)
         subscriber.sendall(request("SUBSCRIBE", "flood"))
         assert subscriber.recv(100).endswith(b":1\r\n")
         assert [publisher.publish("flood", payload) for _ in range(25)] == [1] * 25
