@@ -190,7 +190,7 @@ class Node:
         self._event_routes = EventRoutes(shared, self.events, forwarding, self.writes, self.updates, registers)
         self.routes = self._event_routes.routes
         steps = partial(commands, self)
-        self.forward_receiver = ForwardReceiver(shared, reads, self.writes, self.routes, steps)
+        self.forward_receiver = ForwardReceiver(shared, self.writes, self.routes, steps)
         self.merging = MergeFunctions(shared, self.reads, self.writes, merger or NoMerger())
         self.key_counts = KeyCounter(shared)
         self._explanations = Explanations(shared, self.hints, self.fallbacks)

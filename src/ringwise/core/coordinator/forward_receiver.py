@@ -1,7 +1,7 @@
 """Forwarded operations (R1): an owner coordinates them, and tells the sender their outcomes.
 
-Another owner may have coordinated an operation before it died. Such an operation comes with `again`, and this owner reads before
-it writes (writes/repeated.py). An owner that was paused, or gets a Forward late, refuses plain SETs and deletes, because the
+Another owner may have coordinated an operation before it died. Such an operation comes with `again`, and this owner runs it as an
+update (operations/repeated.py). An owner that was paused, or gets a Forward late, refuses plain SETs and deletes, because the
 sender may have given them to another owner. It refuses all operations that the sender no longer waits for.
 """
 
@@ -12,16 +12,14 @@ from dataclasses import dataclass, field
 from math import inf
 
 from ringwise.core.consistency import level_named
-from ringwise.core.coordinator.forwarding import SILENT_TIMEOUTS, is_repeatable
-from ringwise.core.coordinator.reads.read import ReadCoordinator
+from ringwise.core.coordinator.forwarding import SILENT_TIMEOUTS, Operation, is_repeatable
 from ringwise.core.coordinator.routes import Routes
-from ringwise.core.coordinator.writes.repeated import RepeatedWrite
 from ringwise.core.coordinator.writes.write import WriteCoordinator
 from ringwise.core.data import collection_sync
 from ringwise.core.data.record import size_of
 from ringwise.core.errors import Failure, NoSuchBucket, OwnersChanged, TooLate, UnknownOutcome
 from ringwise.core.hybrid_clock import stamp_at
-from ringwise.core.operations.strings import DELETE_KEY
+from ringwise.core.operations.strings import write_arguments
 from ringwise.core.operations.table import COMMANDS, Arguments, LabelledStep, Step, names_in
 from ringwise.core.peers import messages
 from ringwise.core.peers.link import Link
@@ -93,13 +91,18 @@ class _Outcomes(Sink):
         self._add(Outcome(index, b"", b"\x01" if unknown else b"", error.code, str(error)))
 
 
+def _repetition_of(operation: Operation) -> Step:
+    if isinstance(operation, ForwardedWrite):
+        return Step("put_again", (operation.stamp, *write_arguments(operation.write)))
+    return Step("delete_again", (operation.stamp,))
+
+
 class ForwardReceiver(NodeProtocol):
     """Coordinates forwarded operations, on an owner of their keys."""
 
     def __init__(
         self,
         shared: SharedState,
-        reads: ReadCoordinator,
         writes: WriteCoordinator,
         routes: Routes,
         commands: Callable[[Arguments], Step],
@@ -107,7 +110,6 @@ class ForwardReceiver(NodeProtocol):
         super().__init__(shared)
         self._age_max = stamp_at(self._config.update_lag_ms // 2)  # of the stamp of a write
         self._commands = commands
-        self._reads = reads
         self._writes = writes
         self._routes = routes
         self.replies: list[_Outcomes] = []  # for the end of the turn
@@ -153,11 +155,7 @@ class ForwardReceiver(NodeProtocol):
             elif is_given_up or (is_late and is_repeatable(operation) and not operation.again):
                 outcomes.failed(position, TooLate())
             elif operation.again and not level.linearizable:
-                write = operation.write if isinstance(operation, ForwardedWrite) else DELETE_KEY
-                repeated = RepeatedWrite(
-                    self._shared, self._writes, key, write, operation.stamp, level, outcomes, bucket
-                )
-                self._reads.get(key, level, repeated, position, bucket, ordered=False, raw=True)
+                self._routes.run_here(key, _repetition_of(operation), level, outcomes, position, bucket)
             elif isinstance(operation, ForwardedWrite):
                 write, stamp, blind = operation.write, operation.stamp, operation.blind
                 if stamp < self._clock.last - self._age_max:  # R11: an update that misses it has to be earlier

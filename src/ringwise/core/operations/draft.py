@@ -46,6 +46,7 @@ class Draft(Struct, eq=False):
     is_held: bool = False  # an ordinary key, which this node holds (updates.py). False: it is in a register
     # Of its writes, unless the record has a greater one. A SET that it has not seen is later (R11). 0: that of the clock.
     stamp: int = 0
+    late_stamp: int = 0  # the write of an earlier holder may still come, with up to this stamp (R11)
     is_unbounded: bool = False  # a script or transaction has run on it, so the size of the change has to be checked
     sum: Sum | None = None  # that is not in the record yet
 

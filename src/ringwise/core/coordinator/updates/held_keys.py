@@ -91,7 +91,8 @@ class HeldKeys(NodeProtocol):
         is_evicted = held.all_answered is not None and not record  # S7: then it has to be later than what was evicted
         stamp = self._stamp(hold, record) if hold.is_exact and not (is_evicted or held.bucket.grouped) else 0
         held.record, held.floor = record, stamp  # type: ignore[misc]
-        return Draft(record, wall_ms, wall_ms, self._dots, self._clock, held.bucket, evicted_stamp, True, stamp)
+        late = self._clock.last - self._lag // 2 if hold.is_doubted else 0
+        return Draft(record, wall_ms, wall_ms, self._dots, self._clock, held.bucket, evicted_stamp, True, stamp, late)
 
     def _stamp(self, hold: Hold, record: bytes) -> int:
         """R11: below the plain SETs that are under way, and above the write of a late holder that has read the same. HOT"""

@@ -40,7 +40,6 @@ from ringwise.core.errors import (
     QuorumNotReached,
     Replaced,
     SiblingsTooLarge,
-    UnknownOutcome,
     WritesStopped,
     as_unknown,
 )
@@ -149,11 +148,9 @@ class WriteCoordinator(NodeProtocol):
         *,
         stamp: int = 0,
         blind: bool = False,
-        exact: bool = False,
     ) -> None:
         """A write with a context or a content type. `stamp`: that of the node which has forwarded it.
 
-        `exact`: it must get this very stamp (R1). If the key has a greater one already, nobody can say which write came first.
         The context of a client may be from the future only if the key is, too (V7).
         """
         if level.linearizable:
@@ -163,11 +160,11 @@ class WriteCoordinator(NodeProtocol):
         slot = bucket.slot_of(key)
         rkey = bucket.row_key(key)
         blind = blind or (write.context is None and not write.tombstone)
-        again = partial(self.write, key, write, level, sink, index, bucket, stamp=stamp, blind=blind, exact=exact)
+        again = partial(self.write, key, write, level, sink, index, bucket, stamp=stamp, blind=blind)
         batch = self.batch_for(slot, rkey, level, blind, again, sink, index, bucket)
         if batch is None:
             return
-        if not batch.local and not exact:
+        if not batch.local:
             self._forward(key, slot, write, level, blind, sink, index, bucket)
             return
         local_record = self._local_record(slot, rkey, again, sink, index)
@@ -180,7 +177,7 @@ class WriteCoordinator(NodeProtocol):
         try:
             if stamp:
                 self._clock.observe(stamp, self._now.wall_ms)
-            if context is not None and (exact or write.derived or context.stamp <= versions.max_stamp(local_record)):
+            if context is not None and (write.derived or context.stamp <= versions.max_stamp(local_record)):
                 self._clock.follow(context.stamp, self._now.wall_ms)
             elif context is not None:
                 self._clock.observe(context.stamp, self._now.wall_ms)
@@ -190,13 +187,9 @@ class WriteCoordinator(NodeProtocol):
         greatest = max(versions.max_stamp(local_record), context.stamp if context is not None else 0)
         if context is not None and bucket.last_wins:  # V6: it replaces versions that its writer has not seen, too
             write = structs.replace(write, context=versions.context_with_record(context, local_record))
-        if exact and (stamp <= greatest or not batch.local):
-            detail = "another write of the key came at the same time, or since"
-            sink.failed(index, UnknownOutcome(needed=batch.need, acknowledged=0, detail=detail))
-            return
         if write.derived:  # V6: its stamp is just above its context, so that writes which came meanwhile are newer
             stamp = 0
-        elif stamp <= greatest or (not exact and stamp <= self.floors.get(slot, 0)):
+        elif stamp <= greatest or stamp <= self.floors.get(slot, 0):
             stamp = self._clock.issue()
         self.batches.avoid_proposed(rkey)
         record = self._dots.write(local_record, write, stamp)
