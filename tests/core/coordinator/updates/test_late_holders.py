@@ -3,7 +3,7 @@
 import pytest
 from msgspec import structs
 from tests.core.rebalancing.moves import SLOT
-from tests.core.replacing import FAST, LIVE
+from tests.core.replacing import FAST, LIVE, lose
 from tests.core.transcript import Scene, plays_as_written
 
 from ringwise.core.coordinator.updates.agreement import Agreement
@@ -199,3 +199,20 @@ def test_an_owner_that_gives_up_its_place_stores_the_step_that_it_has_begun():
     assert scene.command("a>", "MSET {k}a 1 {k}b 2") == []
     scene.switch(d, a)
     assert scene.command("heal") + scene.command("tick", "200") == ["a< OK"]
+
+
+@pytest.mark.parametrize("level", ["local_strong", "each_quorum"])
+@pytest.mark.parametrize(("holder", "shown"), [("b", "[1, 1]"), ("c", "[0, 0]")], ids=["pending", "promised"])
+def test_a_step_that_needs_a_lost_owner_ends_after_its_replacement(level, holder, shown):
+    scene = Scene(3, FAST, ("x", "y", "y"))
+    scene.command("b>", "MSET {k}a 0 {k}b 0")
+    scene.command("drop", "b>c" if holder == "b" else "c>*", "AcceptStep")
+    assert scene.command(f"{holder}>", f"RW.AT {level} MSET {{k}}a 1 {{k}}b 1") == []
+    scene.command("crash", "c")
+    lost = scene.crashed["c"].member
+    lose(scene, scene.node("a"), lost.name)
+    new = scene.start_empty(2, lost)
+    scene.names[new.id], new.store.sync_mode = "c", "off"
+    scene.ask_to_join(new, scene.node("a"))
+    scene.until(lambda: all(new.id in node.topology.serving[SLOT] for node in scene.nodes))
+    assert scene.command("b>", f"RW.AT {level} MGET {{k}}a {{k}}b") + scene.command("tick", "100") == [f"b< {shown}"]

@@ -155,7 +155,7 @@ class Settling(NodeProtocol):
         acceptor.load()
         if self._reservations.has_older():  # R11
             return True
-        if any(group.epoch < topology.changed[group.slot] for group in acceptor.pending.values()):
+        if any(each.epoch < topology.changed[each.slot] and self._can_end(each) for each in acceptor.pending.values()):
             return True
         if (acceptor.is_loaded and not acceptor.groups) or all(each.filling != peer for each in topology.sets):
             self._handovers.pop(peer, None)
@@ -165,13 +165,20 @@ class Settling(NodeProtocol):
         if self._handovers.get(peer, (0, {}))[0] != topology.changed_max:
             fills = topology.slots_where(lambda replicas: replicas.filling == peer)
             ballots = {
-                lane: max(each.asked, each.settled)
+                lane: max(each.asked, each.settled) if self._can_end(each) else each.settled
                 for lane, each in acceptor.groups.items()
                 if fills[each.slot] and not (each.scope == LOCAL and peer in topology.distant)
             }
             self._handovers[peer] = topology.changed_max, ballots
         self._hand_over(peer, self._handovers[peer][1])
         return bool(self._handovers[peer][1])
+
+    def _can_end(self, group: GroupVotes) -> bool:
+        """Not if too many of its owners are lost. Then a new one has to copy first. The first majority that it makes has all
+        survivors, so it finds what is open here."""
+        topology = self._topology
+        replicas = topology.in_scope(topology.owner_set[group.slot], group.scope)
+        return replicas.is_majority([each for each in replicas.writers if each not in topology.former])
 
     def _hand_over(self, peer: NodeId, ballots: dict[bytes, bytes]) -> None:
         notice = _Notice(self)
