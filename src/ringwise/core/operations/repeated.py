@@ -1,8 +1,8 @@
 """A SET or DEL that another owner may have applied before it died, with this stamp or a greater one (R1).
 
 Clients may have read it since, and overwritten it. If it were written again above their writes, one of them would be lost, or a
-deleted value would come back. So unless the record shows the write already, it is made with exactly its own stamp. That is older
-than the stamp of an update, which would hide it. So it is an update itself, and none runs beside it (R11).
+deleted value would come back. So unless the record shows the write already, it is made with exactly its own stamp. An update
+beside it could have a greater stamp, and hide it. So it is an update itself, and reserves its key (R11).
 """
 
 from __future__ import annotations
