@@ -42,9 +42,9 @@ class Sink:
         This comes before or after the outcome."""
         return
 
-    def hides(self, record: bytes) -> None:
-        """An owner got this plain SET while the key was reserved, and the write has a greater stamp (R11). This comes before or
-        after the outcome."""
+    def hides(self, record: bytes, written: bytes) -> None:
+        """An owner got this plain SET while the key was reserved, and the written record has a greater stamp (R11). This comes
+        before or after the outcome."""
         return
 
     def stored(self, index: int, record: bytes) -> None:

@@ -553,16 +553,16 @@ class GroupHold(Drafts):
                 keys.writes.confirm(held.key, after, held.level, held, 0, held.bucket)
         if batch is not None:
             batch.joined = batch.joined.union(range(first + 1, len(batch.rows)))
-        for held in others:
-            if overlapping := keys.acceptor.reservations.overlapping_set(held.rkey):
-                keys.raise_set(held, overlapping)
+        for held, after in afters if others else ():
+            if held in others and (overlapping := keys.acceptor.reservations.overlapping_set(held.rkey)):
+                keys.raise_set(held, overlapping, after)
         if end < len(self._afters):
             self._in_next_tick(partial(self._store, b"", end))
         else:
             self.ended()
 
-    def raise_set(self, held: HeldKey, record: bytes) -> None:
-        self._held.raise_set(held, record)
+    def raise_set(self, held: HeldKey, record: bytes, written: bytes) -> None:
+        self._held.raise_set(held, record, written)
 
     def failed(self, error: Failure) -> None:
         self._hold.failure = as_unknown(error) if self._has_changes else error

@@ -104,14 +104,19 @@ class HeldKeys(NodeProtocol):
             return max(stamp, now - self._lag // 2, min(versions.max_stamp(record), now) + ROOM)
         return stamp
 
-    def raise_set(self, held: HeldKey, record: bytes) -> None:
-        """R11: the steps have not seen this SET, so it comes after them. But its node was late, and its stamp is below theirs.
-        So it is written again just above them, unless a later write has come."""
+    def raise_set(self, held: HeldKey, record: bytes, written: bytes) -> None:
+        """R11: the steps have not seen this SET, so it comes after them. But its stamp is below theirs: its node was late, or
+        both have counted on from the stamp of a clock that is ahead. So it is written again just above them, unless a later
+        write has come."""
         version, local = versions.newest(record), self._store.find(held.slot, held.rkey)
-        if version is None or not local or not versions.max_stamp(held.record) < version.stamp <= held.floor:
+        read, last = versions.max_stamp(held.record), versions.max_stamp(written)
+        if version is None or not local or version.stamp <= read:
             return
-        state = versions.merge(local, record)
-        if versions.is_hidden(record, state) and versions.max_stamp(state) <= held.floor + ROOM:
+        if last > max(held.floor, read) + ROOM:  # it is that of the clock: a DEL counts by its time
+            return
+        state, seen = versions.merge(local, record), versions.seen_dots(written)
+        is_last = all(each.stamp <= version.stamp or seen.has(*each.dot) for each in versions.values(state))
+        if is_last and versions.is_hidden(record, state) and versions.max_stamp(state) <= last:
             write = versions.repetition_of(version, versions.context_of(state), derived=True)
             self.writes.write(held.key, write, held.level, NULL_SINK, 0, held.bucket)
 

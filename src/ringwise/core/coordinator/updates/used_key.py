@@ -20,7 +20,7 @@ class Group(Protocol):
 
     def note_fallback(self) -> None: ...
     def found(self, held: UsedKey, record: bytes, is_second: bool) -> None: ...
-    def raise_set(self, held: HeldKey, record: bytes) -> None: ...
+    def raise_set(self, held: HeldKey, record: bytes, written: bytes) -> None: ...
     def failed(self, error: Failure) -> None: ...
     def ended(self) -> None: ...
 
@@ -73,8 +73,8 @@ class UsedKey(Struct, HeldKey, eq=False):
         if self.key == self._hold.key:
             self._hold.acknowledged(owner, batch_id, term)
 
-    def hides(self, record: bytes) -> None:
-        self._group.raise_set(self, record)
+    def hides(self, record: bytes, written: bytes) -> None:
+        self._group.raise_set(self, record, written)
 
     def stored(self, index: int, record: bytes) -> None:
         self._group.ended()

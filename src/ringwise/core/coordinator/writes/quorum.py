@@ -242,7 +242,7 @@ class WriteQuorum(NodeProtocol):
         batch = request.batch
         fresh = request.count_answer(self._peers, reply.positions and request.in_batch(reply.positions))
         for at, record in reply.hidden:
-            batch.sinks[request.positions[at]].hides(record)
+            batch.sinks[request.positions[at]].hides(record, batch.records[request.positions[at]])
         if request.stands_for:
             batch.by_fallback = batch.by_fallback.union(fresh)
         elif reply.term and not (batch.blind or batch.is_repair):

@@ -87,6 +87,7 @@ class WriteCoordinator(NodeProtocol):
         self._owner_set = self._topology.owner_set
         self._groups = reads.groups
         self._stage = self._journal.stage_value
+        self._reserved, self._note_sets = registers.reservations.names, registers.reservations.note_sets
         self._home = self._buckets.home
         self.floors: dict[int, int] = {}  # R11: by slot, a stamp that an update may have had
 
@@ -136,6 +137,8 @@ class WriteCoordinator(NodeProtocol):
             record = self._dots.put(old, value, stamp, expiry_ms)
             self._stage(slot, rkey, base, record)
             batch.rows.append((slot, rkey, base, record, sink, index))
+            if self._reserved and batch.need > 1:
+                self._note_sets((rkey,), (record,))
 
     def write(
         self,
@@ -197,6 +200,8 @@ class WriteCoordinator(NodeProtocol):
             sink.failed(index, SiblingsTooLarge(len(record), limit))
             return
         self.batches.add(batch, slot, rkey, local_record, record, sink, index)
+        if blind and batch.need > 1:
+            self._note_sets((rkey,), (record,))
 
     # -- records that were read
 
