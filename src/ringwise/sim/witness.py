@@ -112,7 +112,8 @@ class Witness:
         self._collection = collection
         self.keys: defaultdict[bytes, KeyVersions] = defaultdict(KeyVersions)
         self.violations: list[Violation] = []
-        # By actor and counter. They count when their node stores a record that has seen them, which tells their key.
+        # By actor and counter. They count when a record that has seen them is stored, which tells their key. Their own node is
+        # not always the first: another owner may store a chosen step before it (R12).
         self._issued: defaultdict[bytes, dict[int, Version]] = defaultdict(dict)
         # By row key: the records that were stored.
         self._decoded: defaultdict[bytes, dict[bytes, Record]] = defaultdict(dict)
@@ -155,7 +156,7 @@ class Witness:
         """Look at a record that no node has stored before."""
         for actor, last in (*state.vector, *state.cloud):
             issued = self._issued.get(actor, {})
-            for counter in sorted(each for each in issued if each <= last and issued[each].node == node):
+            for counter in sorted(each for each in issued if each <= last):
                 self._add_version(key, issued.pop(counter))
         for sibling in state.siblings:
             if is_session(sibling.actor):
