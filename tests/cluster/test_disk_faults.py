@@ -188,7 +188,7 @@ def flush(engine: LsmEngine) -> FlushFailed | None:
     return None
 
 
-def flush_and_rest(engine: LsmEngine, times: int) -> None:
+def flush_and_wait(engine: LsmEngine, times: int) -> None:
     """A compaction that ends later would free room on a disk that was filled."""
     assert not any(flush(engine) for _ in range(times))
     busy = "rocksdb.compaction-pending", "rocksdb.num-running-compactions"
@@ -281,7 +281,7 @@ def test_flushall_makes_room_on_a_disk_that_the_node_has_filled(alone: Node, dis
 @long
 def test_rocksdb_goes_on_after_a_compaction_without_room(disk: FileSystem) -> None:
     with closing(LsmEngine(disk.path / "engine")) as engine:
-        flush_and_rest(engine, 4)
+        flush_and_wait(engine, 4)
         filler = disk.fill(leave_bytes=MEBIBYTE)
         with pytest.raises(FlushFailed, match="compaction"):
             engine.reclaim()
@@ -297,7 +297,7 @@ def test_rocksdb_frees_void_rows_after_it_has_found_no_room(tmp_path, room):
     with file_system(tmp_path) as disk:
         disk.format()
         with closing(LsmEngine(disk.path / "engine")) as engine:
-            flush_and_rest(engine, 12)
+            flush_and_wait(engine, 12)
             (disk.path / "reserve").write_bytes(bytes(4 * MEBIBYTE))
             disk.sync()
             disk.fill(leave_bytes=room)

@@ -31,7 +31,7 @@ def delete_again(draft: Draft, stamp: int) -> None:
 
 
 def _ordinary_record(draft: Draft) -> bytes:
-    """In a register, the first owner has given the write another stamp."""
+    """Raises UnknownOutcome for a linearizable key: a register gives a write a new stamp, so it cannot be recognised."""
     if not draft.is_held:
         raise UnknownOutcome(needed=1, acknowledged=0, detail="its coordinator died")
     return draft.record

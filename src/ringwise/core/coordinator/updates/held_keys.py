@@ -106,17 +106,18 @@ class HeldKeys(NodeProtocol):
 
     def raise_set(self, held: HeldKey, record: bytes, written: bytes) -> None:
         """R11: the steps have not seen this SET, so it comes after them. But its stamp is below theirs: its node was late, or
-        both have counted on from the stamp of a clock that is ahead. So it is written again just above them, unless a later
-        write has come."""
+        both nodes follow a clock that is ahead, so their stamps are only a few ticks apart. So the SET is written again just
+        above the steps, unless a later write has come. `written`: the record that the steps have left."""
         version, local = versions.newest(record), self._store.find(held.slot, held.rkey)
-        read, last = versions.max_stamp(held.record), versions.max_stamp(written)
-        if version is None or not local or version.stamp <= read:
+        read_stamp, written_stamp = versions.max_stamp(held.record), versions.max_stamp(written)
+        if version is None or not local or version.stamp <= read_stamp:
             return
-        if last > max(held.floor, read) + ROOM:  # it is that of the clock: a DEL counts by its time
+        # A DEL has the stamp of the clock, and may hide an earlier SET.
+        if written_stamp > max(held.floor, read_stamp) + ROOM:
             return
         state, seen = versions.merge(local, record), versions.seen_dots(written)
-        is_last = all(each.stamp <= version.stamp or seen.has(*each.dot) for each in versions.values(state))
-        if is_last and versions.is_hidden(record, state) and versions.max_stamp(state) <= last:
+        has_later = any(each.stamp > version.stamp and not seen.has(*each.dot) for each in versions.values(state))
+        if not has_later and versions.is_hidden(record, state) and versions.max_stamp(state) <= written_stamp:
             write = versions.repetition_of(version, versions.context_of(state), derived=True)
             self.writes.write(held.key, write, held.level, NULL_SINK, 0, held.bucket)
 

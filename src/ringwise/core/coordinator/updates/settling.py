@@ -174,8 +174,8 @@ class Settling(NodeProtocol):
         return bool(self._handovers[peer][1])
 
     def _can_end(self, group: GroupVotes) -> bool:
-        """Not if too many of its owners are lost. Then a new one has to copy first. The first majority that it makes has all
-        survivors, so it finds what is open here."""
+        """Whether the owners that are not lost are a majority, which an open step needs to end. If not, a new owner has to copy
+        first. The first majority with that owner includes all survivors, so it finds the step."""
         topology = self._topology
         replicas = topology.in_scope(topology.owner_set[group.slot], group.scope)
         return replicas.is_majority([each for each in replicas.writers if each not in topology.former])

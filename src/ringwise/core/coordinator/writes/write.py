@@ -137,7 +137,7 @@ class WriteCoordinator(NodeProtocol):
             record = self._dots.put(old, value, stamp, expiry_ms)
             self._stage(slot, rkey, base, record)
             batch.rows.append((slot, rkey, base, record, sink, index))
-            if self._reserved and batch.need > 1:
+            if self._reserved and batch.need > 1:  # R11: at once, because the holder's write may come in this turn
                 self._note_sets((rkey,), (record,))
 
     def write(
