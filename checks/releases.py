@@ -17,8 +17,9 @@ VERSIONS = {
     "0f4377a": "0.1.0",
     "10cd5ed": "0.2.0",
     "3cb55b3": "0.3.0",
+    "16d6f7f": "0.4.0",
 }  # as `ringwise status` shows them
-FIRST, SECOND, THIRD = RELEASES = tuple(VERSIONS)
+FIRST, SECOND, THIRD, FOURTH = RELEASES = tuple(VERSIONS)
 FAR = 4102444800  # the year 2100
 TIMEOUT_S = 30.0
 

@@ -20,15 +20,14 @@ from __future__ import annotations
 import argparse
 import random
 import shutil
-import socket
 import subprocess
 import sys
 import tempfile
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from functools import partial
 from itertools import permutations
 from pathlib import Path
@@ -47,7 +46,7 @@ from checks.exact_load import Bank
 from checks.releases import GROUPED_NUMBER, RELEASES, VERSIONS, changes, creations, differences, reads, run
 from ringwise import __version__
 from ringwise.cli.jobs import document_in
-from ringwise.core.cluster.document import FORMAT
+from ringwise.core.cluster.formats import FORMAT
 
 RELEASE = RELEASES[-1]  # the only one that runs beside this version
 NODES = 5
@@ -131,8 +130,7 @@ class Upgrade:
             report.say(f"upgrade {node.name}")
             self.story.add(self._loads.pop(node.name).stop())
             self._banks.leave(node.port)
-            with _unfinished_request(node):
-                node.stop()
+            node.stop()
             self._wait_for_clients()
             node.start()
             servers.until(node.takes_writes, f"{node.name} takes writes")
@@ -240,17 +238,6 @@ class Upgrade:
                 wrong += Ledger(counters=self.story.counters).lost(client).values()
             wrong += differences(node.port, expected)
         self.failures += wrong
-
-
-@contextmanager
-def _unfinished_request(node: Node) -> Iterator[None]:
-    """As docs/operate/upgrade.md says: release 0.3.0 waits for it, and meanwhile finishes what other nodes have forwarded."""
-    with socket.create_connection(("127.0.0.1", node.port + 1000), READABLE_S) as connection:
-        head = "PUT /api/v1/kv/wait HTTP/1.1", "Host: localhost", "Transfer-Encoding: chunked", "Expect: 100-continue"
-        connection.sendall("\r\n".join((*head, "", "")).encode())
-        if not (answer := connection.recv(1024)).startswith(b"HTTP/1.1 100"):
-            raise servers.BenchmarkError(f"{node.name} does not wait for the body: {answer!r}")
-        yield
 
 
 def _format(node: Node) -> int:

@@ -41,7 +41,7 @@ CORE = [
     "events",
 ]
 COORDINATOR = ["linearizable", "reads", "writes", "keyspace", "updates"]  # the same
-ABOVE_THE_PACKAGES = {"bucket_view", "node", "previous_release", "topology_requests", "turn_end"}
+ABOVE_THE_PACKAGES = {"bucket_view", "node", "topology_requests", "turn_end"}
 
 
 def statements(node: ast.AST) -> Iterator[ast.AST]:

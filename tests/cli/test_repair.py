@@ -176,7 +176,4 @@ def test_a_round_that_a_smaller_one_has_replaced_is_no_success(scene):
 def test_a_node_of_an_earlier_version_cannot_tell_all(scene):
     scene.hidden = (b"left_out", b"percent", b"asked_for")
     told = scene.repair()
-    assert told.exit_code == 0 and "earlier version" in told.stderr
-    scene.cluster.stores[0].tree.forget(7)
-    told = scene.repair()
-    assert told.exit_code == 1 and "left out: 1 slot without a Merkle tree" in told.stderr
+    assert told.exit_code == 1 and "older than 0.4.0" in told.stderr

@@ -78,7 +78,7 @@ def stack():
         yield stack
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", FORMS)
 def test_the_directories_of_a_version_before_open_whole(release, stack, tmp_path):
     answers = unpack(release, tmp_path)
     nodes = fixtures.nodes_in(stack, tmp_path, free_base(fixtures.NODES))
@@ -121,7 +121,7 @@ def test_a_backup_of_the_version_before_is_restored(release, backup, tmp_path):
         assert differences(cluster.port, saved) == []
 
 
-@pytest.mark.parametrize("release", RELEASES[1:])
+@pytest.mark.parametrize("release", [SECOND, THIRD])
 def test_an_export_of_the_version_before_is_imported(release, tmp_path):
     saved = unpack(release, tmp_path)["saved"]
     with running(tmp_path, 1) as cluster:
@@ -135,8 +135,9 @@ def test_an_export_of_the_version_before_is_imported(release, tmp_path):
 
 
 @pytest.mark.long
-def test_beside_10cd5ed_a_node_ends_and_the_way_through_the_last_release_loses_nothing(tmp_path):
-    old, last = (check_out(release, tmp_path / release) for release in (SECOND, THIRD))
+def test_beside_an_older_release_a_node_ends_and_the_way_through_the_last_release_loses_nothing(tmp_path):
+    older = RELEASES[-2]
+    old, last = (check_out(release, tmp_path / release) for release in RELEASES[-2:])
 
     def restart(node, version=()):
         node.stop()
@@ -148,8 +149,8 @@ def test_beside_10cd5ed_a_node_ends_and_the_way_through_the_last_release_loses_n
 
     with ExitStack() as stack:
         n1, n2, n3 = nodes = servers.serve(stack, tmp_path / "data", behind=old, count=3)
-        set_up(n1.port, SECOND)
-        run(n1.port, creations(SECOND, "k:"))
+        set_up(n1.port, older)
+        run(n1.port, creations(older, "k:"))
 
         for node in (n2, n1):  # with seeds, and without
             restart(node)
@@ -157,8 +158,8 @@ def test_beside_10cd5ed_a_node_ends_and_the_way_through_the_last_release_loses_n
             assert "older version" in node.log.read_text() and "upgrade.md" in node.log.read_text()
             restart(node, last)
             wait_for(node)
-        run(n3.port, changes(SECOND, "k:", 1))
-        expected = run(n3.port, reads(SECOND, "k:"))
+        run(n3.port, changes(older, "k:", 1))
+        expected = run(n3.port, reads(older, "k:"))
 
         for node, version in [(n3, last), *((node, ()) for node in nodes)]:
             restart(node, version)

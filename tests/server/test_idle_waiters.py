@@ -108,7 +108,7 @@ def test_a_line_whose_end_was_lost_does_not_keep_the_others_waiting():
     assert client.history[-1].reply == ["k", "x"]
 
 
-def test_owners_that_never_agree_are_told_each_second_as_those_of_the_previous_release():
+def test_owners_that_never_agree_are_told_each_second():
     cluster = Racing(4)
     [stranger] = [node for node in cluster.nodes if node not in cluster.owners]
     filter_messages(cluster, lambda _, message: not (type(message) is Awaiting and message.digest))

@@ -9,15 +9,12 @@ from urllib.parse import quote_from_bytes
 import pytest
 from tests.server.racing import Grouped, Racing, says
 
-from ringwise.core.cluster.document import FORMAT_BEFORE
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of
 from ringwise.core.data import large_string, versions
 from ringwise.core.data import record as records
-from ringwise.core.data.large_string import LargeString
 from ringwise.core.data.pages import Pages
 from ringwise.core.data.validation import check_record
 from ringwise.core.peers import messages
-from ringwise.core.peers.chunks import decode_chunk
 from ringwise.storage.replay import Replay
 
 MEGABYTE = 1_000_000
@@ -301,15 +298,3 @@ def test_the_merge_of_both_forms_is_that_of_the_states():
             merged = versions.merge(a, b)
             assert records.encoded(merged) == records.encoded(versions.merge(b, a))
             assert records.decode(merged) == versions.merge_states(records.decode(a), records.decode(b))
-
-
-def test_t6_nothing_is_paged_while_a_member_runs_the_release_before():
-    cluster = Racing()
-    older = cluster.nodes[0].topology.document.successor(format=FORMAT_BEFORE)
-    for node in cluster.nodes:
-        node.topology.install(older)
-        node.topology.formats[cluster.nodes[2].id] = FORMAT_BEFORE
-    assert cluster.client()("SETBIT k 80000 1;APPEND k a;SETRANGE k 5 b") == 10_002
-    logged = [each for store in cluster.stores for chunk in store.log for each in decode_chunk(chunk).records]
-    assert {each[records.FORM_AT] for each in logged} == {records.PLAIN}
-    assert not isinstance(stored(cluster.nodes[0]), LargeString)

@@ -7,7 +7,6 @@ from tests.core.nodes import Cluster, Heard
 from tests.core.rebalancing.moves import Moves
 from tests.server.fake import Connection, request
 
-from ringwise.core.cluster.document import FORMAT_BEFORE
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import QUORUM
 from ringwise.core.data import versions
@@ -69,27 +68,6 @@ def test_the_options_lower_the_limits():
     assert call("SET", "k" * 10, "v" * 20) == b"+OK\r\n"
     assert call("SET", "k" * 11, "v").startswith(b"-ERR the key has 11 bytes, the limit is 10")
     assert call("SET", "k", "v" * 21).startswith(b"-ERR the value has 21 bytes, the limit is 20")
-
-
-@pytest.mark.parametrize("database", ["0", "1"])
-def test_t6_the_limits_rise_when_the_upgrade_ends_also_for_open_connections(database):
-    cluster = Cluster()
-    node = cluster.nodes[0]
-    Caller(cluster, node)("SELECT", database)  # the node has a view of the bucket from now on
-    upgraded = node.topology.document
-    older = upgraded.successor(format=FORMAT_BEFORE)
-    for each in cluster.nodes:
-        each.topology.install(older)
-        each.topology.formats[cluster.nodes[2].id] = FORMAT_BEFORE
-    cluster.pass_time(1)
-    call = Caller(cluster, node)
-    call("SELECT", database)
-    assert call("SET", "k" * 257, "v").startswith(b"-ERR the key has 257 bytes, the limit is 256")
-    assert call("SET", "k", VALUE[:3_000_000]).startswith(b"-ERR the value has 3000000 bytes, the limit is 1048576")
-    for each in cluster.nodes:
-        each.topology.install(older.successor(format=upgraded.format))
-    cluster.pass_time(1)
-    assert call("SET", "k" * 257, VALUE[:3_000_000]) == b"+OK\r\n"
 
 
 def test_a_write_adds_no_sibling_beyond_the_limit_but_may_replace_or_delete():

@@ -3,10 +3,7 @@
 from urllib.parse import quote
 
 import pytest
-from msgspec import Struct, msgpack
 from tests.server.racing import Grouped, parsed, says
-
-from ringwise.server.execute import group_step
 
 
 def reply_to_late_step(cluster, key, line, before="PING"):
@@ -219,31 +216,6 @@ def test_a_step_that_fails_ends_its_exclusion():
     assert ask(f"WATCH k; MULTI; {outside}; PUBLISH news x; EXEC").startswith("-CROSSSLOT")
     assert ask(f"MULTI; {outside}; PUBLISH news x; EXEC")[1] == 0
     cluster.until(lambda: not any(node.exclusions.queues for node in cluster.nodes))
-
-
-class EarlierTask(Struct, array_like=True):
-    """As release 0.3.0 sends and reads it."""
-
-    key: bytes
-    is_several: bool
-    protocol: int
-    sent_ms: int
-    lines: list[list[bytes]]
-    watched: dict[bytes, bytes]
-    is_optional: bool
-
-
-def test_a_node_of_the_release_before_may_send_or_run_a_step_that_publishes(monkeypatch):
-    class Decoder:
-        def decode(self, data):
-            return msgpack.decode(msgpack.encode(msgpack.decode(data, type=EarlierTask)), type=group_step.Task)
-
-    monkeypatch.setattr(group_step, "_TASK", Decoder())
-    cluster = Grouped("tagged", 4)
-    subscriber, ask = Subscriber(cluster, cluster.owners[0]), cluster.client(cluster.others[0])
-    assert [ask(script(COUNTS, "k")), ask("MULTI; INCR k; PUBLISH news 2; EXEC")] == [1, [2, 1]]
-    cluster.until(lambda: len(subscriber) == 2)
-    assert subscriber == ["1", "2"]
 
 
 @pytest.mark.parametrize(

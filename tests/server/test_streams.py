@@ -313,18 +313,6 @@ def test_a_full_stream_takes_entries_that_replace_others_and_can_be_read():
     assert client("XADD k MAXLEN 33 40 f", value) == b"40-0"
 
 
-def test_no_stream_is_made_while_a_member_runs_the_previous_release():
-    connection = Connection(node := FakeNode())
-    node.topology.is_upgraded = False
-    for line in (
-        "XADD k * f v",
-        "XGROUP CREATE k g $ MKSTREAM",
-        "EVAL return(redis.pcall('xadd','k','*','f','v')) 1 k",
-    ):
-        assert b"finish the upgrade" in connection.run(*line.split())
-    assert not node.records
-
-
 def test_other_commands_and_http_know_a_stream():
     client = Racing().client()
     client(f"SET other 1; XADD k 1 f v; XGROUP CREATE k g 0; {READ}")

@@ -12,7 +12,7 @@ from typing import Any
 
 from ringwise.admin.node_client import NodeClient, NodeError, UnreachableError
 from ringwise.admin.sizes import size_text
-from ringwise.wire.refusals import ACROSS_KEYS, NOT_SERVED, REASONS, field_of
+from ringwise.wire.refusals import NOT_SERVED, REASONS, field_of
 
 NODE_ID_DIGITS = 12  # CLUSTER NODES fills them up to Redis's forty with zeros
 ASKED_AT_ONCE = 8  # members; a silent one costs its thread two seconds
@@ -255,10 +255,6 @@ def _refusals(info: dict[str, str]) -> dict[str, dict[str, int]]:
         for pair in filter(None, info.get(field_of(reason), "").split(",")):
             name, _, count = pair.partition("=")
             refusals.setdefault(reason, {})[name] = int(count)
-    if refusals and field_of(ACROSS_KEYS) not in info:
-        from ringwise.core.previous_release import sort_refusals  # it loads most of a node
-
-        sort_refusals(refusals)
     return refusals
 
 

@@ -18,6 +18,7 @@ from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
 from ringwise.cli.output import aligned, print_json, size_text
 from ringwise.core.cluster.document import Document, Member, NodeId
+from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.storage.backup import check_backups, slots_at_risk
 from ringwise.storage.backup_archive import end_archive
@@ -102,8 +103,9 @@ def _make_snapshots(
     name: str,
     *words: str,
 ) -> Results:
-    """Steps on groups are paused until each snapshot has its last write. Beside release 0.3.0, they have no agreement (R12)."""
-    pausing = {member: each for member, each in clients.items() if document.is_upgraded and member not in failures}
+    """Steps on groups are paused until each snapshot has its last write (R12)."""
+    can_pause = document.allows(Format.AGREED_STEPS)
+    pausing = {member: each for member, each in clients.items() if can_pause and member not in failures}
     too_late: dict[Member, str] = {}
     try:
         ask_all(pausing, failures, "RW.BACKUP", "PAUSE", name)

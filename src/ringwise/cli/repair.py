@@ -43,7 +43,7 @@ def repair(slot: int | None, watch: bool, node: NodeClient, as_json: bool) -> No
     # The node counts from its start; the difference is of this round.
     status |= {name: status[name] - before[name] for name in COUNTERS}
     print_result(as_json, status, _print if watch else "a round has begun; --watch waits for its end")
-    if watch and not _is_complete(status, before):
+    if watch and not _is_complete(status):
         sys.exit(1)
 
 
@@ -55,17 +55,11 @@ def _print(status: dict[str, Any]) -> None:
     )
 
 
-def _is_complete(status: dict[str, Any], before: dict[str, Any]) -> bool:
+def _is_complete(status: dict[str, Any]) -> bool:
     """Says on stderr what the round has left out."""
-    if "left_out" in status:
-        lines = [f"{counted(each['slots'], 'slot')} with {each['peer']}: {each['text']}" for each in status["left_out"]]
-    else:
-        from ringwise.core.previous_release import left_out_by_repair  # it loads most of a node
-
-        click.echo(
-            "warning: this node runs an earlier version, which may leave out slots and peers unnoticed", err=True
-        )
-        lines = left_out_by_repair(status, before, counted)
+    if "left_out" not in status:
+        raise click.ClickException("this node is older than 0.4.0, and does not tell what it has left out")
+    lines = [f"{counted(each['slots'], 'slot')} with {each['peer']}: {each['text']}" for each in status["left_out"]]
     for line in lines:
         click.echo(f"left out: {line}", err=True)
     return not lines

@@ -16,9 +16,6 @@ class NodeConfig:
     hedge_ms: int = 30  # then a read asks one more owner: well past the usual p99, far below the deadline
     key_bytes_max: int = 16 * 1024
     value_bytes_max: int = 16 * 1024 * 1024
-    # The same two while a member runs 0.3.0, whose clients could not read more (T6).
-    old_key_bytes_max: int = 256
-    old_value_bytes_max: int = 1024 * 1024
     siblings_bytes_max: int = (
         60 * 1024 * 1024
     )  # a write adds no sibling beyond it, because a record travels in one frame

@@ -15,7 +15,8 @@ from typing import Any, get_args
 
 from ringwise.core.bucket_view import BucketView, Flushable
 from ringwise.core.cluster.bucket_catalog import Bucket
-from ringwise.core.cluster.document import FORMAT, Former, Member
+from ringwise.core.cluster.document import Former, Member
+from ringwise.core.cluster.formats import FORMAT
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.cluster.paxos import Paxos
 from ringwise.core.cluster.paxos_messages import PaxosMessage
@@ -60,7 +61,6 @@ from ringwise.core.peers.messages import Hello, Message, NodeId
 from ringwise.core.peers.requests import Peers
 from ringwise.core.peers.scripts import Scripts
 from ringwise.core.peers.topology_votes import TopologyVotes
-from ringwise.core.previous_release import PreviousRelease, config_in_force
 from ringwise.core.pubsub.broker import Broker
 from ringwise.core.pubsub.publishing_order import PublishingOrder
 from ringwise.core.pubsub.sentinel import Sentinel
@@ -130,7 +130,7 @@ class Node:
         self.peers = peers = Peers(self.id, config, topology.distant)
         self.paxos = paxos = Paxos(self.id, topology, rng, saved_topology, peers.is_up)
         self.votes = TopologyVotes(paxos, topology, peers, self.conditions, save_topology, store.compute)
-        self.config = config_in_force(config, topology)
+        self.config = config
         self._epoch = topology.epoch  # of the document that the protocols know
         self._changed = topology.changed_max
         self.dirty: list[Flushable] = []  # sessions with replies; changed in place
@@ -251,7 +251,6 @@ class Node:
         self.compute = store.compute
         self.explain = self._explanations.explain
 
-        previous = PreviousRelease(peers, topology, self.key_counts, self.ready_probes, self._receive_probe)
         self._receivers: dict[type, Callable[[Link, Any], None]] = {
             messages.Write: self.replica.write,
             messages.Sets: self.replica.write,
@@ -269,7 +268,7 @@ class Node:
             messages.Awaiting: self.waiters.receive,
             messages.Wake: self.waiters.woken,
             messages.BusySlots: shared.long_steps.receive,
-            messages.KeyCounts: previous.receive_counts,
+            messages.KeyCounts: self.key_counts.receive,
             messages.Fetch: self.catch_up.serve,
             messages.AskRegisters: self.acceptor.answer,
             messages.AcceptStates: self.acceptor.accept_from,
@@ -285,7 +284,7 @@ class Node:
             messages.ShareScripts: self.scripts.receive,
             messages.AskClients: self.member_clients.receive,
             messages.FeedFrame: self.pubsub.receive,
-            messages.ReadyProbe: previous.receive_probe,
+            messages.ReadyProbe: self._receive_probe,
             messages.Gossip: self._receive_gossip,
             Hello: self._receive_hello,
             **dict.fromkeys(get_args(PaxosMessage), self._receive_vote),
@@ -513,9 +512,6 @@ class Node:
         if topology.epoch == self._epoch:
             return
         self._epoch = topology.epoch
-        self.config = config_in_force(self._shared.config, topology)
-        for view in self._views.values():
-            view.config = self.config
         ended, begun = buckets.apply_document()
         if ended or begun:
             self._views = {number: view for number, view in self._views.items() if not view.bucket.dropped}

@@ -11,8 +11,9 @@ from __future__ import annotations
 import asyncio
 import secrets
 
-from ringwise.core.cluster.document import FORMAT_BEFORE, Document
+from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import ChangeRefused, join
+from ringwise.core.cluster.formats import FORMAT_BEFORE, RELEASE_BEFORE
 from ringwise.core.cluster.paxos import ProposalFailed
 from ringwise.core.node import Node
 from ringwise.runtime import log, systemd
@@ -71,8 +72,8 @@ class Admission:
         while not self._stop.is_set() and topology.document is not None and topology.format < FORMAT_BEFORE:
             if older := topology.older_members(topology.document, FORMAT_BEFORE):
                 raise StartError(
-                    f"an older version than 0.3.0 runs on {', '.join(older)}: start this node with 0.3.0, "
-                    "or stop all nodes first (docs/operate/upgrade.md)"
+                    f"an older version than {RELEASE_BEFORE} runs on {', '.join(older)}: "
+                    "go through each release in turn, or stop all nodes first (docs/operate/upgrade.md)"
                 )
             await asyncio.sleep(POLL_S)
 

@@ -135,10 +135,6 @@ class Peers:
         """The members whose peer port is closed. Unlike silence, that tells a dead node from a partition (R16)."""
         return {node for node, dialer in self._dialers.items() if dialer.is_port_closed}
 
-    def has_dialled(self, peer: NodeId) -> bool:
-        """Whether this peer has a link for its own requests to this node."""
-        return any(link.is_incoming and link.peer == peer for link in self.links)
-
     def make_link(self, dialer: Dialer | None = None) -> PeerLink:
         """Without `dialer`, the peer has dialled."""
         return PeerLink(self, dialer.address if dialer is not None else None, partial(self._judge, dialer))

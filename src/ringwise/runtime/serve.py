@@ -493,8 +493,6 @@ def _node_config(settings: Settings) -> NodeConfig:
         repair_interval_ms=settings.repair_interval_s * 1000,
         key_bytes_max=settings.key_bytes_max or usual.key_bytes_max,
         value_bytes_max=settings.value_bytes_max or usual.value_bytes_max,
-        old_key_bytes_max=settings.key_bytes_max or usual.old_key_bytes_max,
-        old_value_bytes_max=settings.value_bytes_max or usual.old_value_bytes_max,
         collection_bytes_max=settings.collection_bytes_max,
         script_ms_max=settings.script_ms_max,
         memtable_bytes=settings.memtable_mb * MEBIBYTE,

@@ -7,15 +7,7 @@ import msgspec
 import pytest
 from tests.core.cluster.documents import CLUSTER, cluster, formed, joined, member
 
-from ringwise.core.cluster.document import (
-    FORMAT,
-    BucketRules,
-    Document,
-    Member,
-    TopologyDamaged,
-    TopologyTooNew,
-    epoch_of,
-)
+from ringwise.core.cluster.document import BucketRules, Document, Member, TopologyDamaged, TopologyTooNew, epoch_of
 from ringwise.core.cluster.document_changes import (
     VOTERS_MAX,
     ChangeRefused,
@@ -25,6 +17,7 @@ from ringwise.core.cluster.document_changes import (
     form,
     join,
 )
+from ringwise.core.cluster.formats import FORMAT
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.cluster.slot_moves import declare_lost
 from ringwise.core.cluster.topology import Topology

@@ -10,8 +10,9 @@ import msgspec
 import pytest
 from tests.core.nodes import Cluster, Heard
 
-from ringwise.core.cluster.document import FORMAT, FORMAT_BEFORE, Document
+from ringwise.core.cluster.document import Document
 from ringwise.core.cluster.document_changes import flush
+from ringwise.core.cluster.formats import FORMAT, FORMAT_BEFORE, Format
 from ringwise.core.cluster.paxos_messages import JoinRefused, Learn
 from ringwise.core.consistency import LINEARIZABLE, ONE, Level
 from ringwise.core.data.versions import Write
@@ -19,7 +20,7 @@ from ringwise.core.node import Node
 from ringwise.core.peers.messages import NodeId, decode, encode
 from ringwise.wire.frame import FrameReader
 
-OLDER = 10  # the format of release 10cd5ed, which does not run beside this version
+OLDER = FORMAT_BEFORE - 1  # of a release that does not run beside this version
 FIRST = 3  # that of the first release
 
 
@@ -67,7 +68,7 @@ def formats(cluster: Cluster) -> set[int]:
     return {document(node).format for node in cluster.nodes}
 
 
-@pytest.mark.parametrize("stored", [FIRST, 9, OLDER])
+@pytest.mark.parametrize("stored", [FIRST, 9, 10, OLDER])
 @pytest.mark.parametrize("level", [ONE, LINEARIZABLE])
 def test_t6_an_old_document_serves_after_a_full_stop_even_if_a_member_stays_down(stored: int, level: Level) -> None:
     cluster = older_cluster(its_format=stored)
@@ -85,7 +86,19 @@ def test_t6_the_format_rises_without_a_write() -> None:
         greet(cluster, node, FORMAT)
     for _ in range(10):
         cluster.pass_time(50)
-    assert all(node.topology.is_upgraded for node in cluster.nodes)
+    assert formats(cluster) == {FORMAT}
+
+
+@pytest.mark.parametrize("feature", Format)
+def test_t6_a_feature_is_allowed_when_the_last_member_knows_it(feature: Format) -> None:
+    cluster = older_cluster(its_format=feature - 1)
+    for known, is_allowed in ((feature - 1, False), (FORMAT, True)):
+        for node, its_format in zip(cluster.nodes, (FORMAT, FORMAT, known), strict=True):
+            greet(cluster, node, its_format)
+        for _ in range(10):
+            cluster.pass_time(50)
+        assert {node.topology.allows(feature) for node in cluster.nodes} == {is_allowed}
+        assert {document(node).allows(feature) for node in cluster.nodes} == {is_allowed}
 
 
 def test_t6_beside_an_old_member_nothing_is_written_and_the_document_stays_readable_for_it() -> None:

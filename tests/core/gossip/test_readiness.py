@@ -11,17 +11,10 @@ from ringwise.core.peers.messages import ReadyProbe, Standing
 from ringwise.sim.small_ring import small_ring
 
 
-def start(world, machine, stopped=()):
+def start(machine, stopped=()):
     """As the runtime does."""
     machine.start()
-
-    def has_dialled(peer):
-        return any(end.host is machine and link is end.other for end in world.network.ends for link in links_of(peer))
-
-    def links_of(peer):
-        return [link for node in world.cluster.nodes if node.id == peer for link in node.peers.links.values()]
-
-    machine.node.ready_probes.start(SimpleNamespace(stopped=lambda: set(stopped), has_dialled=has_dialled))
+    machine.node.ready_probes.start(SimpleNamespace(stopped=lambda: set(stopped)))
 
 
 @pytest.fixture
@@ -29,7 +22,7 @@ def world(request):
     with small_ring():
         world = World(**getattr(request, "param", {"nodes": 5}))
         for machine in world.machines:
-            start(world, machine)
+            start(machine)
         world.until(lambda: all(node.readiness.why_not() is None for node in world.cluster.nodes))
         world.run(1_000)
         yield world
@@ -96,7 +89,7 @@ def test_a_node_that_is_alone_is_ready_only_if_it_knows_that_the_others_have_sto
     split(world, [first], others)
     world.run(500)
     assert "cut off" in first.node.readiness.why_not()
-    start(world, first, stopped=[each.node.id for each in others])
+    start(first, stopped=[each.node.id for each in others])
     world.until(lambda: ready([first]) == [True])
 
 
@@ -110,17 +103,14 @@ def test_a_fault_counts_only_while_another_node_lacks_it(world):
     assert "its disk has failed" in last.node.readiness.why_no_quorum()
 
 
-@pytest.mark.parametrize("version", ["this", "0.3.0"])
 @pytest.mark.parametrize("direction", [1, -1])
 @pytest.mark.parametrize("world", [{"nodes": 3}], indirect=True)
-def test_a_node_that_starts_is_ready_when_it_has_all_links_in_both_directions(world, direction, version):
-    n1, n2, n3 = world.machines
-    if version == "0.3.0":
-        n2.node.readiness.report = n3.node.readiness.report = lambda: ReadyProbe(True)
+def test_a_node_that_starts_is_ready_when_it_has_all_links_in_both_directions(world, direction):
+    n1, n2, _ = world.machines
     n1.stop()
     world.until(lambda: not n1.up)
     end = refuse_dials(world, *(n1, n2)[::direction])
-    start(world, n1)
+    start(n1)
     stays(world, lambda: ready(world.machines) == [False, True, True], 3_000)
     end()
     world.until(lambda: all(ready(world.machines, SETTLED)))
@@ -130,13 +120,13 @@ def test_a_rollout_waits_while_slots_lack_a_majority_but_not_on_all_nodes(world)
     n1, n2, *survivors = world.machines
     for machine in (n1, n2, survivors[0]):
         machine.crash(False)
-    start(world, survivors[0])
+    start(survivors[0])
     world.until(lambda: all(ready(survivors)))
     world.run(500)
     stays(world, lambda: ready(survivors, SETTLED) == [False, True, True], 2_000)
     for machine in survivors[1:]:
         machine.crash(False)
-        start(world, machine)
+        start(machine)
     world.until(lambda: all(ready(survivors, SETTLED)))
 
 

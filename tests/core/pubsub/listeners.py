@@ -8,7 +8,7 @@ from itertools import count
 import hiredis
 from tests.server.fake import request
 
-from ringwise.core.cluster.document import FORMAT
+from ringwise.core.cluster.formats import FORMAT
 from ringwise.sim.nemesis import Nemesis
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import Simulation

@@ -4,10 +4,9 @@ from hashlib import sha1
 from urllib.parse import quote
 
 import pytest
-from tests.server.differential import ADD, RELEASE_LOCK, REPLACE
+from tests.server.differential import ADD, REPLACE
 from tests.server.racing import Racing, says
 
-from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import STRONG, Level, covering
 
 LATE_REPLACE = b"redis.call('ttl', KEYS[1]) " + REPLACE
@@ -96,39 +95,3 @@ def test_a_script_does_not_overtake_a_write_at_a_lower_level():
 def test_a_raised_level_asks_for_no_less(asked, raised):
     level = covering((Level.parse(asked.encode()), STRONG), 5, False)
     assert level.name == raised and level == Level.parse(raised.encode()) and not level.sloppy
-
-
-@pytest.fixture
-def mixed(monkeypatch):
-    """A cluster whose nodes believe that a member runs release 0.3.0."""
-    monkeypatch.setattr(Topology, "is_upgraded", property(lambda _: False, lambda *_: None), raising=False)
-    return Racing(5)
-
-
-@pytest.mark.parametrize(
-    ("before", "script", "arguments", "is_linearizable"),
-    [
-        ("SET k old", REPLACE, "k new old", True),
-        ("SET k 0 EX 300", ADD, "k 1", True),
-        ("INCR k; DEL k", ADD, "k 1", True),
-        ("SET {k}a old", REPLACE, "{k}a new old", False),
-        ("SET k old", RELEASE_LOCK, "k other", False),
-        (line(LIMIT, "1 k"), LIMIT, "k", False),
-    ],
-    ids=range(6),
-)
-def test_beside_the_previous_release_its_rule_holds_too(mixed, before, script, arguments, is_linearizable):
-    ask = mixed.client(mixed.owners[0])
-    ask(before)
-    assert not str(ask(line(script, f"1 {arguments}"))).startswith("-")
-    assert mixed.is_linearizable(arguments.split()[0]) is is_linearizable
-
-
-def test_beside_the_previous_release_a_minority_runs_scripts_that_do_not_write(mixed):
-    ask, read = mixed.client(mixed.owners[0]), b"return redis.call('mget', KEYS[1])"
-    ask("SET k 1; RW.CONSISTENCY one")
-    lose_two_owners(mixed)
-    for lines in (line(LIMIT, "1 k"), by_digest(LIMIT, "1 k")):
-        assert ask(lines).startswith(REFUSAL)
-    for lines in (line(read, "1 k"), by_digest(read, "1 k"), line(READ, "1 k", "EVAL_RO")):
-        assert ask(lines) in (["1"], "1")

@@ -25,14 +25,13 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ringwise.core.cluster.copies import Copies, copies_in
+from ringwise.core.cluster.formats import FORMAT, FORMAT_BEFORE, Format
 from ringwise.core.cluster.ring import ALL_SLOTS, OWN_SLOTS, SLOTS
 from ringwise.core.data.keys import FLUSHES_MASK, MEMORY, BucketIncarnation
 from ringwise.wire.frame import MALFORMED
 
 NodeId = bytes  # six random bytes: the identity of a data directory (T3)
 PreferenceList = tuple[NodeId, ...]  # the owners of a slot
-FORMAT_BEFORE = 11  # of the oldest version that runs beside this one. Stored documents may be older (T6)
-FORMAT = 12  # the newest that this version can read
 NODE_ID_BYTES = 6
 PLANNED, COPYING, SWITCHED = range(3)  # the phases of a move (slot_moves.py)
 REPLACED, REMOVED, LEFT = range(3)  # how a node has ceased to be a member
@@ -258,10 +257,9 @@ class Document(msgspec.Struct, array_like=True, frozen=True, dict=True):
         """Under an older format, a member may still run a version that would misread the records of this one (T6)."""
         return self.formed and self.format >= FORMAT_BEFORE
 
-    @property
-    def is_upgraded(self) -> bool:
-        """Whether all members run this version, so that nodes may send and store what the one before cannot read (T6)."""
-        return self.format >= FORMAT
+    def allows(self, feature: Format) -> bool:
+        """Whether all members know the feature, so that nodes may send and store what came with it (T6)."""
+        return self.format >= feature
 
     @property
     def replicas(self) -> Copies:

@@ -17,8 +17,6 @@ import msgspec
 
 from ringwise.core.cluster.copies import Copies, label_of
 from ringwise.core.cluster.document import (
-    FORMAT,
-    FORMAT_BEFORE,
     NODE_ID_BYTES,
     BucketRules,
     Document,
@@ -33,6 +31,7 @@ from ringwise.core.cluster.document import (
     indexes,
     pack_numbers,
 )
+from ringwise.core.cluster.formats import FORMAT, FORMAT_BEFORE
 from ringwise.core.cluster.placement import plan
 from ringwise.core.cluster.ring import OWN_SLOTS, SLOTS, own_range
 from ringwise.core.data.keys import FLUSHES_MASK
@@ -129,7 +128,7 @@ def raise_format(document: Document) -> Document | None:
     """
     if document.format < FORMAT_BEFORE:
         return document.successor()
-    return None if document.is_upgraded else document.successor(format=FORMAT)
+    return None if document.format >= FORMAT else document.successor(format=FORMAT)
 
 
 def form(document: Document) -> Document | None:

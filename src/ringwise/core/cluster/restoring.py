@@ -11,8 +11,9 @@ import msgspec
 from msgspec import structs
 
 from ringwise.core.cluster.bucket_rules import Settings, copies_decided_by, is_name, with_settings
-from ringwise.core.cluster.document import FORMAT, NUMBERED_BUCKETS, BucketRules, Document, Library
+from ringwise.core.cluster.document import NUMBERED_BUCKETS, BucketRules, Document, Library
 from ringwise.core.cluster.document_changes import ChangeRefused, check_libraries, make_table, with_planned_table
+from ringwise.core.cluster.formats import FORMAT
 from ringwise.core.cluster.ring import OWN_NUMBERS, OWN_NUMBERS_EACH, OWN_RANGES, OWN_SLOTS, SLOTS, own_range
 from ringwise.core.data.keys import ENGINES, first_incarnation
 

@@ -15,7 +15,6 @@ import msgspec
 
 from ringwise.core.cluster.document import (
     COPYING,
-    FORMAT_BEFORE,
     PLANNED,
     REPLACED,
     Changes,
@@ -26,6 +25,7 @@ from ringwise.core.cluster.document import (
     PreferenceList,
     Route,
 )
+from ringwise.core.cluster.formats import FORMAT_BEFORE, Format
 from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS
 from ringwise.core.consistency import EACH, EVERYWHERE, LOCAL
@@ -70,7 +70,6 @@ class Topology:
         self.saved_epoch = 0  # of the newest document that is on this node's disk
         self.document: Document | None = None
         self.format = 0  # of the document: all members know what came with it (T6)
-        self.is_upgraded = False  # as the document says
         self.formed = False
         self.owners = BySlot[PreferenceList](())  # by slot: its preference list
         self.serving = BySlot[PreferenceList](())  # those of them that have all data
@@ -179,6 +178,10 @@ class Topology:
         if former is not None:
             raise Replaced(former.story)
 
+    def allows(self, feature: Format) -> bool:
+        """Whether all members know the feature (T6). False without a document."""
+        return self.format >= feature
+
     def older_members(self, document: Document, needed: int) -> list[str]:
         """The names of the document's members that may be unable to read this format (T6).
 
@@ -196,7 +199,6 @@ class Topology:
         self.document = document
         self.epoch = document.epoch
         self.format = document.format
-        self.is_upgraded = document.is_upgraded
         self.formed = document.formed
         self.former = {former.id: former for former in document.former}
         self.members.clear()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from ringwise.core.cluster.document import Document
-from ringwise.core.cluster.document_changes import ChangeRefused
 
 BY_KEY, BY_EVENT = "K", "E"  # the channels `__keyspace@0__:key` and `__keyevent@0__:event`
 _ALL, _IN_ALL, _OTHERS = "A", "g$lshzxetd", "nKEm"
@@ -30,6 +29,4 @@ def with_key_events(document: Document, setting: str) -> Document | None:
     """The next document; None if this one has the setting."""
     if document.key_events == setting:
         return None
-    if not document.is_upgraded:
-        raise ChangeRefused("key events need version 0.4.0 on all members; finish the upgrade first")
     return document.successor(key_events=setting)

@@ -21,7 +21,6 @@ class Connections(Protocol):
     """What only the runtime knows (runtime/peers.py)."""
 
     def stopped(self) -> set[NodeId]: ...
-    def has_dialled(self, peer: NodeId) -> bool: ...
 
 
 class ReadyProbes:

@@ -70,7 +70,7 @@ def numbers_of(accesses: Iterable[Access]) -> list[int]:
     return [number for access in accesses for number in access]
 
 
-def change_bits(draft: Draft, bytes_max: int, *numbers: int, in_pages: bool = False) -> Sequence[int | None]:
+def change_bits(draft: Draft, bytes_max: int, *numbers: int) -> Sequence[int | None]:
     """Returns the result of each access. The string grows for each change, also for one that fails."""
     size = len(Access._fields)
     accesses = [Access(*numbers[at : at + size]) for at in range(0, len(numbers), size)]
@@ -92,5 +92,5 @@ def change_bits(draft: Draft, bytes_max: int, *numbers: int, in_pages: bool = Fa
             edits.append((start, bytes(field)))
             changed.update(enumerate(field, start))
     if edits:
-        edit(draft, old, text, edits, bytes_max, in_pages)
+        edit(draft, old, text, edits, bytes_max)
     return results

@@ -56,19 +56,19 @@ def text_of(record: bytes, wall_ms: int) -> Text | None:
     return versions.value_of(record, wall_ms)
 
 
-def append(draft: Draft, suffix: bytes, bytes_max: int, *, in_pages: bool = False) -> int:
-    """Returns the new length. `in_pages`: all members can read a paged record (T6)."""
+def append(draft: Draft, suffix: bytes, bytes_max: int) -> int:
+    """Returns the new length."""
     old, text = old_string(draft)
-    return edit(draft, old, text, [(len(text), suffix)], bytes_max, in_pages)
+    return edit(draft, old, text, [(len(text), suffix)], bytes_max)
 
 
-def set_range(draft: Draft, offset: int, part: bytes, bytes_max: int, *, in_pages: bool = False) -> int:
+def set_range(draft: Draft, offset: int, part: bytes, bytes_max: int) -> int:
     """Returns the new length. Zero bytes fill a gap. Without bytes, nothing changes."""
     if not part:
         return len(text_of(draft.record, draft.wall_ms) or b"")
     if offset + len(part) > bytes_max:
         raise ValueTooLong(offset + len(part), bytes_max)
-    return edit(draft, *old_string(draft), [(offset, part)], bytes_max, in_pages)
+    return edit(draft, *old_string(draft), [(offset, part)], bytes_max)
 
 
 def old_string(draft: Draft) -> tuple[Sibling | Write, bytes | Pages]:
@@ -82,14 +82,12 @@ def old_string(draft: Draft) -> tuple[Sibling | Write, bytes | Pages]:
     return old, old.value if large is None else large.pages
 
 
-def edit(
-    draft: Draft, old: Sibling | Write, text: bytes | Pages, edits: list[Edit], bytes_max: int, in_pages: bool
-) -> int:
+def edit(draft: Draft, old: Sibling | Write, text: bytes | Pages, edits: list[Edit], bytes_max: int) -> int:
     """Writes the result of `old_string` with these edits as a new version. Returns its length. HOT"""
     record, size = draft.record, max(len(text), *[offset + len(part) for offset, part in edits])
     if size > bytes_max:
         raise ValueTooLong(size, bytes_max)
-    may_be_paged = in_pages and (not record or record[FORM_AT] in (PLAIN, GENERAL, PAGED))
+    may_be_paged = not record or record[FORM_AT] in (PLAIN, GENERAL, PAGED)
     if isinstance(text, bytes) and not (may_be_paged and size >= large_string.PAGED_FROM_BYTES):
         value = bytearray(text.ljust(size, b"\0"))
         for offset, part in edits:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from ringwise.core.cluster.document import FORMAT, FORMAT_BEFORE, Member
+from ringwise.core.cluster.document import Member
+from ringwise.core.cluster.formats import FORMAT, FORMAT_BEFORE
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.cluster.paxos import Paxos
 from ringwise.core.cluster.topology import Topology

@@ -27,9 +27,9 @@ class MemberClients:
         self._peers.post(link, encode(ClientsReply(message.id, *self._answer(message.connections))))
 
     def ask(self, connections: Connections, done: Done) -> None:
-        """Asks the members that are up. Release 0.3.0 cannot answer (T6)."""
-        peers, document = self._peers, self._topology.document
-        members = peers.up(self._topology.members) if document is not None and document.is_upgraded else []
+        """Asks the members that are up."""
+        peers = self._peers
+        members = peers.up(self._topology.members)
         if not members:
             done([], False)
             return

@@ -237,7 +237,7 @@ class GetDigests(_Request, frozen=True, tag=12):
     caches: bool = False  # only the rows of `memory` buckets (S7)
     records: bool = False  # also the records, as far as they are small (T4)
     bytes_max: int = 0  # of these records; 0: as much as a frame has
-    roots: bool = False  # no rows, but the roots of the slots. Release 0.3.0 lists rows nevertheless
+    roots: bool = False  # no rows, but the roots of the slots
 
 
 class DigestsReply(Answer, frozen=True, tag=13):
@@ -353,7 +353,7 @@ class ReadyProbe(_Message, frozen=True, tag=51):
     """Asks whether clients should use the receiver. The answer has `ready` (R15, R16)."""
 
     ready: bool | None = None
-    standing: Standing | None = None  # in an answer (but see core/previous_release.py)
+    standing: Standing | None = None  # in an answer
 
 
 class CheckTombstones(_Request, frozen=True, tag=15):
@@ -608,9 +608,7 @@ class BusySlots(_Message, frozen=True, tag=110):
 class KeyCounts(_Message, frozen=True, tag=75):
     """Asks an owner to count its share of the keys, or answers (core/coordinator/keyspace/key_counts.py)."""
 
-    buckets: dict[int, tuple[int, int, int]] | None = (
-        None  # None in a question; it has content only for core/previous_release.py
-    )
+    buckets: dict[int, tuple[int, int, int]] | None = None  # None in a question, and empty in an answer
     id: int = 0
     epoch: int = 0
     down: list[bytes] = []  # owners that the asker cannot reach

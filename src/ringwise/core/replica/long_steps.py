@@ -59,13 +59,12 @@ class LongSteps:
 
     def tick(self) -> None:
         """Before the deadlines are checked."""
-        now_ms, document = self._now.now_ms, self._topology.document
+        now_ms = self._now.now_ms
         if self.busy_ms:
             old_ms = now_ms - KEEP_TIMEOUTS * self._timeout_ms
             self.busy_ms = {slot: at_ms for slot, at_ms in self.busy_ms.items() if at_ms > old_ms}
             self.busy_ms.update(dict.fromkeys(self._running, now_ms))
-        is_due = self._running and now_ms >= self._told_ms + TELL_TIMEOUTS * self._timeout_ms
-        if is_due and document is not None and document.is_upgraded:
+        if self._running and now_ms >= self._told_ms + TELL_TIMEOUTS * self._timeout_ms:
             self._told_ms = now_ms
             for peer in self._topology.members:
                 self._peers.post_over_any_link(peer, BusySlots(sorted(self._running)))

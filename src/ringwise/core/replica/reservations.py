@@ -127,7 +127,7 @@ class Reservations(NodeProtocol):
         """That of this node's record; UNKNOWN if it may lack the last update; None if it is not in memory."""
         if record and record[FORM_AT] == REGISTER:
             return IN_REGISTER
-        if rkey in self.open_groups and self._topology.is_upgraded:
+        if rkey in self.open_groups:
             return IN_GROUP
         if (
             not record

@@ -40,8 +40,7 @@ def setbit(view: View, key: Key, offset: _Offset, bit: _Bit) -> Value:
 
 
 def _change(view: View, key: bytes, accesses: Sequence[Access]) -> Sequence[int | None]:
-    limit, in_pages = view.node.config.value_bytes_max, view.node.topology.is_upgraded
-    return view.apply(key, bits.change_bits, limit, *bits.numbers_of(accesses), in_pages=in_pages)
+    return view.apply(key, bits.change_bits, view.node.config.value_bytes_max, *bits.numbers_of(accesses))
 
 
 def _accesses(view: View, words: Sequence[bytes]) -> list[Access]:

@@ -18,7 +18,7 @@ from ringwise.core.data.register import decode
 from ringwise.core.operations.streams import copied_rows, stream_load
 from ringwise.server.commands.key_info import type_of
 from ringwise.server.commands.lists import READ_AT_ONCE
-from ringwise.server.commands.stream_parts import check_upgraded, stream_of
+from ringwise.server.commands.stream_parts import stream_of
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.parser import Key
@@ -61,7 +61,6 @@ def rw_xdump(view: View, key: Key) -> Plan[Value]:
 
 @step
 def rw_xload(view: View, key: Key, *values: bytes) -> Value:
-    check_upgraded(view)
     if not all(map(stream_rows.is_valid, values)):
         raise CommandError("ERR an argument is no row of a stream, as RW.XDUMP returns them")
     view.apply(key, stream_load, view.node.config.collection_bytes_max, values)

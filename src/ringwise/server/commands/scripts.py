@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from functools import partial
 
 from ringwise.core.peers.scripts import digest_of
-from ringwise.core.previous_release import WatchedCalls, script_limit_ms
 from ringwise.server.connection.clients import Client
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call
@@ -50,21 +49,15 @@ def run_script(
         is_read_only = b"no-writes" in flags
     lua, mark = interpreter(), view.begin_script()
     calls, seed = ScriptCalls(view, not is_read_only, lua.hold), node.rng.getrandbits(31)
-    limit_ms, watched = node.config.script_ms_max, None
-    if not node.topology.is_upgraded:
-        limit_ms = script_limit_ms(limit_ms)
-        watched = None if is_read_only else WatchedCalls(view.drafts, view.table.find, calls.run)
-    run = (watched or calls).run
+    limit_ms = node.config.script_ms_max
     try:
-        reply = lua.run(text, arguments, key_count, run, protocol, seed, node.slices.check, function, limit_ms)
+        reply = lua.run(text, arguments, key_count, calls.run, protocol, seed, node.slices.check, function, limit_ms)
     except ScriptLimit:
         view.undo(mark)
         raise
     finally:
         view.arguments, view.protocol = line, protocol
     view.script_has_written |= calls.has_written
-    if watched is not None:
-        view.is_conditional |= watched.is_conditional
     return Encoded(reply)
 
 

@@ -12,7 +12,6 @@ from ringwise.server.commands.stream_parts import (
     EntryId,
     at_least,
     bound_in,
-    check_upgraded,
     entry_reply,
     existing,
     group_of,
@@ -58,7 +57,6 @@ class _CreateOptions(_GroupOptions):
 
 @_subcommand
 def create(view: View, _name: bytes, key: Key, group: Data, start: bytes, options: _CreateOptions) -> Value:
-    check_upgraded(view)
     stream = stream_of(view, key) if options.mkstream else existing(view, key, _NEEDS_KEY)
     if len(view.arguments) > 8:
         raise CommandError(wrong_options(view))

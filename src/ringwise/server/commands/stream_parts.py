@@ -35,7 +35,6 @@ from ringwise.wire.replies import NULL_ARRAY, Encoded, Value, encode
 
 BAD_ID = "ERR Invalid stream ID specified as stream command argument"
 NO_KEY = "ERR no such key"
-NOT_UPGRADED = "ERR streams can be used once all members run release 0.4.0 or later; finish the upgrade"
 
 _ID = re.compile(rb"\s*\+?(\d{1,100})(?:-\s*\+?(\d{1,100}))?")  # as C reads numbers
 _ENDS = {b"-": LEAST_ID, b"+": GREATEST_ID}
@@ -99,12 +98,6 @@ def existing(view: View, key: bytes, trouble: str = NO_KEY) -> Stream:
     if not (stream := stream_of(view, key)):
         raise CommandError(trouble)
     return stream
-
-
-def check_upgraded(view: View) -> None:
-    """T6: release 0.3.0 cannot read a stream."""
-    if not view.node.topology.is_upgraded:
-        raise CommandError(NOT_UPGRADED)
 
 
 def shown(name: bytes) -> str:

@@ -17,7 +17,6 @@ from ringwise.core.operations.stream_groups import NEW, group_read
 from ringwise.core.slices import pause
 from ringwise.server.commands.stream_parts import (
     Count,
-    check_upgraded,
     entries_reply,
     id_in,
     no_group,
@@ -132,7 +131,6 @@ def _read_in_group(view: View, options: _GroupOptions, reading: _Streams) -> Pla
     if options.group is _NO_GROUP:
         raise CommandError("ERR Missing GROUP option for XREADGROUP")
     keys, group, ids = reading.keys, options.group[0], [NEW]
-    check_upgraded(view)
     if reading.words != [b">"]:  # nothing is delivered unless all keys and ids are right
         yield from view.fetch(keys)
         ids = [_after_in_group(view, key, group, word) for key, word in zip(keys, reading.words, strict=True)]

@@ -14,7 +14,6 @@ from ringwise.server.commands.stream_parts import (
     Count,
     EntryId,
     at_least,
-    check_upgraded,
     end_in,
     entries_reply,
     existing,
@@ -83,7 +82,6 @@ def _added(
         raise CommandError(wrong_arity("xadd"))
     if ms == sequence == 0:
         raise CommandError("ERR The ID specified in XADD must be greater than 0-0")
-    check_upgraded(view)
     check_value(view, max(fields, key=len))
     payload = pack_fields(fields)
     return key, limit_for(view, (payload,), "stream"), not options.nomkstream, ms, sequence, payload, trim
@@ -100,10 +98,8 @@ def xadd(
     return Encoded(b"$%d\r\n%b\r\n" % (len(text), text))
 
 
-def _trimmed(view: View, key: Key, options: _TrimOptions) -> tuple[bytes, Trim | None]:
-    trim = options.trim(True)
-    check_upgraded(view)
-    return key, trim
+def _trimmed(_view: View, key: Key, options: _TrimOptions) -> tuple[bytes, Trim | None]:
+    return key, options.trim(True)
 
 
 @plan(prepare=_trimmed, long_if=always)

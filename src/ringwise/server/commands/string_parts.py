@@ -20,8 +20,7 @@ def text_at(view: View, key: bytes) -> string_parts.Text | None:
 
 @step
 def append(view: View, key: Key, suffix: Data) -> Value:
-    limit, in_pages = view.node.config.value_bytes_max, view.node.topology.is_upgraded
-    return view.apply(key, string_parts.append, suffix, limit, in_pages=in_pages)
+    return view.apply(key, string_parts.append, suffix, view.node.config.value_bytes_max)
 
 
 def _offset(_view: View, text: bytes) -> int:
@@ -32,8 +31,7 @@ def _offset(_view: View, text: bytes) -> int:
 
 @step
 def setrange(view: View, key: Key, offset: Annotated[int, _offset], part: Data) -> Value:
-    limit, in_pages = view.node.config.value_bytes_max, view.node.topology.is_upgraded
-    return view.apply(key, string_parts.set_range, offset, part, limit, in_pages=in_pages)
+    return view.apply(key, string_parts.set_range, offset, part, view.node.config.value_bytes_max)
 
 
 @read

@@ -54,7 +54,7 @@ class Task(Struct, array_like=True, gc=False):
     lines: list[Request]
     watched: dict[bytes, bytes]  # the lines run only if the keys have these fingerprints, or all are empty
     is_optional: bool  # the lines can also run one after another
-    exclusion: int = AMONG_ALL  # release 0.3.0 sends none, and does not know NEEDS_EXCLUSION (T6)
+    exclusion: int = AMONG_ALL
     publishes: bool = False  # the node of the client has messages of its own to send with it
     scripts_may_write: bool = True  # False: no majority of the owners has answered (scripting/majority.py)
     only_reads: bool = False  # as in `Step`
@@ -68,7 +68,6 @@ class Result(NamedTuple):
 
 _TASK, _RESULT = msgpack.Decoder(Task), msgpack.Decoder(Result)
 PACKED = msgpack.encode(Result({}, [], []))[0]  # the first byte of a result, and of no reply
-NO_REPLY = PACKED, NEEDS_EXCLUSION[0]  # the first bytes of other outcomes
 
 
 def result_of(outcome: bytes) -> Result:
@@ -245,10 +244,10 @@ class GroupStep(WideStep):
         return replies[0] if later == [[]] and not fingerprints else msgpack.encode((fingerprints, replies, later))
 
     def _name_linearizable(self, view: GroupView, mark: int, needs: NeedsMore) -> bytes:
-        """So that the node of the client can make a step of the other keys. Release 0.3.0 gets a refusal (T6)."""
+        """So that the node of the client can make a step of the other keys."""
         task, linearizable = self.task, {}
         is_transaction = task.is_optional and task.is_several and len(task.lines) > 1
-        if not (needs.in_register and is_transaction and self._node.topology.is_upgraded):
+        if not (needs.in_register and is_transaction):
             raise needs
         view.drafts.undo(mark)
         if self.announcement is not None:
@@ -265,7 +264,7 @@ class GroupStep(WideStep):
         """Only one key can be agreed on. Conditions on several are ordered, unless a single command can do without a step."""
         used = drafts.used(mark)
         if self.is_several or used.keys() != {self.key}:
-            if self.task.is_optional and (len(self.task.lines) == 1 or not self._node.topology.is_upgraded):
+            if self.task.is_optional and len(self.task.lines) == 1:
                 raise NeedsMore(b"", in_register=True)
         elif drafts.is_sloppy or not drafts.is_reserved or used[self.key][0] is not used[self.key][1]:
             raise NeedsMore(self.key, in_register=True)

@@ -137,7 +137,7 @@ class OneStep:
             return False
         needs, level, view = self._needs, self._needs.level, PlanView.of(call)
         if needs.is_conditional and not (watch and len(keys) > 1):  # only one key can be agreed on
-            is_like_a_script = len(keys) > 1 and len(lines) > 1 and node.topology.is_upgraded
+            is_like_a_script = len(keys) > 1 and len(lines) > 1
             level = level_to_write(node, keys[0], level) if is_like_a_script else node.bucket.conditional(level)
         needs_merge = node.bucket.merge and needs.reads and not watch  # a merge function runs outside the event loop
         was_absent = watch and any(each[:1] == ABSENT for each in watch.fingerprints.values())

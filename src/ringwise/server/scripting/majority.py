@@ -2,7 +2,7 @@
 
 A script may be a lock, a compare-and-set or a ticket, and its commands do not tell. That it writes is known only when it has
 run. So each one that may write asks for a majority. Without one, it runs again at the level of its client, and is refused if it
-writes. An owner of release 0.3.0 runs it by its own rule then (previous_release.py).
+writes.
 """
 
 from __future__ import annotations

@@ -22,7 +22,6 @@ from ringwise.server.execute.group_step import (
     AMONG_LOCAL,
     NEEDS_EXCLUSION,
     NO_EXCLUSION,
-    NO_REPLY,
     GroupStep,
     Result,
     Task,
@@ -86,7 +85,7 @@ class _Usual(Struct, Sink):
     level: Level
 
     def replied(self, index: int, reply: bytes) -> None:
-        if reply[0] not in NO_REPLY:
+        if reply[0] != NEEDS_EXCLUSION[0]:
             self.call.replied(index, reply)
         else:
             view = PlanView.of(self.call)
@@ -106,10 +105,7 @@ class _Usual(Struct, Sink):
 
     def _publish(self, view: PlanView, outcome: bytes) -> Plan[Value]:
         (line,) = self.task.lines
-        if outcome.startswith(NEEDS_EXCLUSION):
-            yield from _on_group(view, [self.task.key], line, outcome[1])
-        else:  # from an owner that asks for none (T6)
-            _answer(self.call, line, True, result_of(outcome))
+        yield from _on_group(view, [self.task.key], line, outcome[1])
         return ANSWERED
 
 

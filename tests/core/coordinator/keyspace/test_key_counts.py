@@ -10,7 +10,6 @@ from ringwise.core.cluster.ring import slot_of
 from ringwise.core.consistency import QUORUM
 from ringwise.core.coordinator.keyspace.key_counts import SILENT_MS, BucketKeys
 from ringwise.core.data.versions import Write
-from ringwise.core.peers.messages import KeyCounts
 from ringwise.server.commands import keyspace
 
 KEYS = 400
@@ -63,19 +62,15 @@ def test_other_owners_count_the_share_of_one_that_is_down_or_silent(is_known):
     assert [each.keys for each in told] == [300]
 
 
-@pytest.mark.parametrize("fault", ["a slot has no owner", "an owner is not ready", "an owner has release 0.3.0"])
+@pytest.mark.parametrize("fault", ["a slot has no owner", "an owner is not ready"])
 def test_no_count_is_given_for_a_part_and_info_estimates(fault):
     cluster = filled(5)
     node = cluster.nodes[0]
     for other, store in zip(cluster.nodes[1:], cluster.stores[1:], strict=True):
         if fault == "a slot has no owner":
             cluster.cut(node, other)
-        elif fault == "an owner is not ready":
-            store.tree.ready[:] = bytes(len(store.tree.ready))
         else:
-            other.key_counts._answer = lambda asker, _, other=other: other.peers.post_over_any_link(
-                asker, KeyCounts({})
-            )
+            store.tree.ready[:] = bytes(len(store.tree.ready))
     assert counted(cluster, node) == [None]
     node.key_counts.update(lambda: None)
     cluster.run()

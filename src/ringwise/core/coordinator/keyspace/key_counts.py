@@ -161,10 +161,6 @@ class KeyCounter(NodeProtocol):
                 del self._questions[number]
                 self._ask(question.buckets, question.down | silent, question.done)
 
-    def expect_no_share(self, member: NodeId) -> None:
-        for number in list(self._questions):
-            self._add(number, member, {})
-
     def receive(self, link: Link, message: KeyCounts) -> None:
         if message.buckets is not None:
             self._add(message.id, link.peer, {number: Counts(*each) for number, each in message.counts.items()})

@@ -137,7 +137,7 @@ class Reserving(NodeProtocol):
         need = replicas.needed(level.r)
         if need < replicas.needed(MAJORITY):
             return (), False, False
-        is_exact = self._topology.is_upgraded and level.write_scope in (level.read_scope, EACH)
+        is_exact = level.write_scope in (level.read_scope, EACH)
         is_exact &= replicas.needed(level.w) >= replicas.needed(MAJORITY)
         others = self._nearest(sorted(filter(replicas.has_vote, self._peers.up(replicas.writers))))
         chosen = [self._me]
@@ -198,7 +198,7 @@ class Reserving(NodeProtocol):
         """The time for which the owners keep a claim begins anew."""
         claim.renewed_ms, claim.renewed_stamp = self._now.now_ms, self._clock.last
         self._local.renew(self._me, claim.rkey)
-        for owner in claim.owners[: claim.asked] if self._topology.is_upgraded else ():
+        for owner in claim.owners[: claim.asked]:
             if (link := self._peers.links.get(owner)) is not None:
                 self._peers.post(link, encode(Vouch(0, claim.slot, claim.rkey, b"")))
 
@@ -274,7 +274,7 @@ class Reserving(NodeProtocol):
                 claim.tries += 1
             elif not is_old:
                 continue
-            elif self._topology.is_upgraded and not (claim.has_lapsed or (request and self._silent_ms(request))):
+            elif not (claim.has_lapsed or (request and self._silent_ms(request))):
                 queued.append(claim)
                 continue
             late.append(claim)

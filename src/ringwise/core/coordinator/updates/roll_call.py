@@ -101,7 +101,7 @@ class RollCalls(NodeProtocol):
 
     def link_down(self, peer: NodeId) -> None:
         self._silent_ms.pop(peer, None)
-        self._doubted_ms, self.is_on = self._now.now_ms, self._topology.is_upgraded
+        self._doubted_ms, self.is_on = self._now.now_ms, True
 
     def tick(self) -> None:
         """A write counts as out of sight for as long as an old stamp would lie below it."""
@@ -109,7 +109,7 @@ class RollCalls(NodeProtocol):
         if self._peers.doubtful(topology.members):
             self._doubted_ms = now_ms
         is_recent = now_ms - self._doubted_ms <= self._config.update_lag_ms
-        self.is_on = topology.is_upgraded and (topology.spans_datacenters or is_recent)
+        self.is_on = topology.spans_datacenters or is_recent
         for call_id in list(self._sent):
             self._end_if_over(call_id)
 

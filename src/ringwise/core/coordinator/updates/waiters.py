@@ -180,8 +180,7 @@ class Waiters(NodeProtocol):
         send_lines(self._peers, by_owner, Awaiting)
 
     def _compare(self) -> None:
-        """Tells all lines to the owners that have not agreed to the last digest, and sends the next one. Those of release 0.3.0
-        never agree (T6)."""
+        """Tells all lines to the owners that have not agreed to the last digest, and sends the next one."""
         self._digests = {owner: digest for owner, digest in self._digests.items() if digest}
         doubtful, self._asked = self._asked.keys() & self._digests, dict(self._digests)
         if lost := self._agreed & doubtful:

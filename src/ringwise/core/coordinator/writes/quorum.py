@@ -153,7 +153,7 @@ class WriteQuorum(NodeProtocol):
     def _frame(self, request: WriteRequest) -> Frame:
         """HOT"""
         chunk, batch = self._chunk(request), request.batch
-        kind = messages.Sets if batch.blind and batch.need > 1 and self._topology.is_upgraded else messages.Write
+        kind = messages.Sets if batch.blind and batch.need > 1 else messages.Write
         write = kind(request.id, batch.epoch, self._clock.last, chunk, request.stands_for)
         return encode(write) if len(chunk) < LARGE_BYTES else messages.encode_large(write)
 

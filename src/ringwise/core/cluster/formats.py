@@ -1,0 +1,21 @@
+"""The formats of a cluster, and the features that came with each (T6). The idea is that of Pebble's format major versions.
+
+The topology document has a format, which rises when all members can read a newer one. A node sends or stores something new only
+if `topology.allows` its feature. So the meaning of such a check stays the same when a later format comes.
+
+To add a feature, give it a line in `Format`. The features of one release share a number, one above that of the release before.
+After a release, raise `FORMAT_BEFORE` to its format. A node writes under no older one, so its checks of these features can go.
+"""
+
+from enum import IntEnum
+
+
+class Format(IntEnum):
+    """Each feature, with the format from which it may be used. A number never changes once it is released."""
+
+    AGREED_STEPS = 12  # 0.4.0: owners agree on a step of a group, and a backup pauses such steps (R12)
+
+
+FORMAT = max(Format).value  # the newest that this version can read
+FORMAT_BEFORE = 12  # that of the oldest release that runs beside this version. Stored documents may be older
+RELEASE_BEFORE = "0.4.0"
