@@ -80,6 +80,11 @@ CATCHERS = [
     "while true do xpcall(f, f) end",
     "while true do xpcall(error, f) end",
     "while true do coroutine.resume(coroutine.create(f)) end",
+    "coroutine.wrap(function() coroutine.wrap(f)() end)()",
+    "coroutine.wrap(function() coroutine.wrap(function() end)() collectgarbage() f() end)()",
+    "coroutine.wrap(function() coroutine.resume(coroutine.running()) coroutine.wrap(function() end)() f() end)()",
+    "local g = coroutine.wrap(function() coroutine.yield() coroutine.wrap(function() end)() f() end) "
+    "coroutine.wrap(function() g() end)() g()",
     "while true do pcall(load, f) end",
     "local function deep() while true do pcall(deep) pcall(f) end end deep()",
 ]
@@ -107,6 +112,26 @@ def test_nor_a_lack_of_memory_or_what_a_command_raises(catcher):
         run(f"local function f() redis.pcall('get', 'k') end {catcher}", call=call)
     with pytest.raises(ScriptLimit, match="memory"):
         run(f"local function f() local s = ('x'):rep(1e5) return s{'..s' * 180} end {catcher}")
+
+
+@pytest.mark.usefixtures("little_time")
+def test_a_script_is_stopped_among_coroutines_that_are_freed():
+    for _ in range(30):
+        with pytest.raises(ScriptLimit, match="ran for more than"):
+            run("local function f(n) if n > 0 then coroutine.wrap(f)(n - 1) end end while true do f(5) end")
+        assert run("collectgarbage() return coroutine.wrap(function() return 1 end)()") == b":1\r\n"
+
+
+def test_a_coroutine_is_about_as_fast_as_the_script():
+    def seconds(call):
+        began = time.thread_time()
+        assert (
+            run(f"local function f() local n = 0 for _ = 1, 5e5 do n = n + 1 end return n end return {call}")
+            == b":500000\r\n"
+        )
+        return time.thread_time() - began
+
+    assert min(seconds("coroutine.wrap(f)()") for _ in range(5)) < 5 * min(seconds("f()") for _ in range(5))
 
 
 def test_a_reply_of_a_command_may_be_what_fills_the_memory():

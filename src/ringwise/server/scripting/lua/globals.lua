@@ -1,7 +1,7 @@
 -- All that a script can reach. What is not named here does not exist for it.
 
 local guard, compile, bounded = require "guard", require "compile", require "bounded"
-local patterns, random = require "patterns", require "random"
+local interruptible, patterns, random = require "coroutines", require "patterns", require "random"
 local behind, caught, read_only = guard.behind, guard.caught, guard.read_only
 local next, pairs, pcall, rawget, rawset, setmetatable, type = next, pairs, pcall, rawget, rawset, setmetatable, type
 
@@ -99,22 +99,10 @@ function contents.load(read, name)
   return contents.loadstring(bounded.concat(pieces), name or "=(load)")
 end
 
--- The ticker knows only the main thread, so a coroutine looks at that one's hook before each instruction.
-local function follow_hook()
-  local _, events = debug.gethook(guard.thread)
-  if events ~= "" then guard.hook() end
-end
-
-local coroutines = library(coroutine, "status yield", {})
+local coroutines = library(coroutine, "status yield", { create = interruptible.create })
 contents.coroutine = read_only(coroutines)
 
-function coroutines.create(body)
-  local thread = coroutine.create(body)
-  debug.sethook(thread, follow_hook, "c", 1)
-  return thread
-end
-
-function coroutines.resume(...) return checked(coroutine.resume(...)) end
+function coroutines.resume(...) return checked(interruptible.resume(...)) end
 
 function coroutines.running()
   local thread = coroutine.running()

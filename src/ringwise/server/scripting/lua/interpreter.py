@@ -164,6 +164,8 @@ class Interpreter:
             b"limit_memory": self._limit_memory,
             b"lift_limit": self._lift_limit,
             b"is_late": self._is_late,
+            b"watch_coroutine": self.ticker.watch_coroutine,
+            b"forget_coroutines": self.ticker.forget_coroutines,
             **Values(self._lift_limit).functions(),
             b"MEMORY_BYTES_MAX": MEMORY_BYTES_MAX,
             b"PASSED_BYTES_MAX": PASSED_BYTES_MAX,

@@ -26,7 +26,8 @@ class Ticker:
 
     def __init__(self) -> None:
         self.running = False
-        self._thread = self._hook = 0  # addresses
+        self._threads: dict[int, int] = {}  # addresses, by depth (coroutines.lua)
+        self._hook = 0  # its address
         self._lock = threading.Lock()  # held while they are used, since Lua may be about to free them
         self._wanted = threading.Event()
         threading.Thread(target=self._tick, name="lua-ticker", daemon=True).start()
@@ -34,8 +35,17 @@ class Ticker:
     def watch(self, thread: int) -> None:
         """Takes the address of a Lua thread with a hook. The thread before may be freed afterwards."""
         with self._lock:
-            self._thread, self._hook = thread, _library.lua_gethook(thread)
+            self._threads, self._hook = {0: thread}, _library.lua_gethook(thread)
         self.turn_hook_off()
+
+    def watch_coroutine(self, depth: int, name: bytes) -> None:
+        """`name` is like `thread: 0x55d0`. The coroutine that had this depth may be freed afterwards."""
+        with self._lock:
+            self._threads[depth] = int(name.removeprefix(b"thread: "), 16)
+
+    def forget_coroutines(self) -> None:
+        with self._lock:
+            self._threads = {0: self._threads[0]}
 
     def start(self) -> None:
         """Until `running` is reset. HOT"""
@@ -44,7 +54,8 @@ class Ticker:
             self._wanted.set()
 
     def turn_hook_off(self) -> None:
-        _library.lua_sethook(self._thread, None, 0, 0)
+        for thread in self._threads.values():
+            _library.lua_sethook(thread, None, 0, 0)
 
     def _tick(self) -> None:
         while self._wanted.wait():
@@ -53,4 +64,5 @@ class Ticker:
             if self.running:
                 self._wanted.set()
                 with self._lock:
-                    _library.lua_sethook(self._thread, self._hook, _AT_CALLS_AND_INSTRUCTIONS, 1)
+                    for thread in self._threads.values():
+                        _library.lua_sethook(thread, self._hook, _AT_CALLS_AND_INSTRUCTIONS, 1)
