@@ -17,23 +17,23 @@ from typing import IO
 import click
 
 from ringwise.admin.node_client import NodeClient
-from ringwise.admin.transfer import json_lines
+from ringwise.admin.transfer import json_lines, libraries
 from ringwise.admin.transfer.cluster import Cluster, has_default_rules
-from ringwise.admin.transfer.entry import EXPIRY_TOLERANCE_MS, Rules, Source, TransferError, wall_ms
+from ringwise.admin.transfer.entry import EXPIRY_TOLERANCE_MS, Rules, TransferError, wall_ms
 from ringwise.admin.transfer.importer import Findings, Importer
 from ringwise.admin.transfer.journal import Journal
 from ringwise.admin.transfer.redis_layout import Primary
 from ringwise.admin.transfer.redis_server import SENTINEL_PASSWORD
 from ringwise.admin.transfer.redis_source import RedisSource, milliseconds_of
+from ringwise.cli.import_report import print_report
 from ringwise.cli.jobs import status_line
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import FILE, as_json
-from ringwise.cli.output import counted, escaped_json, print_json, printable, readable
+from ringwise.cli.output import counted, escaped_json, printable
 from ringwise.core.cluster.ring import slot_of
 from ringwise.runtime.sockets import address_text
 from ringwise.runtime.text_files import lines_of
 from ringwise.storage.disk import sync_descriptor
-from ringwise.wire.replies import json_value
 
 NEEDS_ATTENTION, KEYS_DIFFER = 3, 4  # exit codes
 LISTED_MAX = 10
@@ -48,13 +48,17 @@ _level = click.option("--level", default="strong", show_default=True, help="Cons
 @_level
 @at_node
 def export(file: str, only: tuple[str, ...], level: str, node: NodeClient) -> None:
-    """Write all buckets and keys as JSON Lines, to FILE or to stdout."""
+    """Write all buckets, keys and libraries of functions as JSON Lines, to FILE or to stdout."""
     cluster = Cluster(node, level, _warn)
     rules = cluster.buckets()
+    codes = libraries.ClusterLibraries(node).all()
     count = unagreed = 0
     with _output(file) as output, _progress() as progress:
         is_terminal = output.isatty()
         output.write(json_lines.BEGIN)
+        for name, code in codes:
+            line = json_lines.library_line(name, code)
+            output.write(escaped_json(line) if is_terminal else line)
         for bucket in dict.fromkeys(only or rules):
             with cluster.open(bucket, exports=True) as client:
                 if not bucket.isdigit() or not has_default_rules(rules[bucket]):
@@ -71,6 +75,8 @@ def export(file: str, only: tuple[str, ...], level: str, node: NodeClient) -> No
             f"no majority could agree on {counted(unagreed, 'linearizable key')}; the file has the state of one copy, "
             "which may be old, or a change that did not succeed"
         )
+    if codes:
+        click.echo(f"libraries exported: {len(codes):,}", err=True)
     click.echo(f"keys exported: {count:,}", err=True)
 
 
@@ -134,21 +140,23 @@ def import_(
     node: NodeClient,
     as_json: bool,
 ) -> int:
-    """Copy keys from a running Redis or from a file, and compare.
+    """Copy keys and functions from a running Redis or from a file, and compare.
 
     SOURCE is redis://[[USER]:PASSWORD@]HOST[:PORT][/DB], rediss://… for TLS, a file of `ringwise export`, or - for stdin.
     A file may be in UTF-8 or UTF-16, and compressed with gzip.
     A node of a Redis Cluster stands for the whole cluster, and a Sentinel for its master.
     The password of Redis may also be in REDISCLI_AUTH. Run the command again to catch up with Redis.
 
-    Exit code 0: all keys are equal. 3: some are left out, or there is a warning. 4: some differ.
+    Exit code 0: all keys and libraries are equal. 3: some are left out, or there is a warning. 4: some differ.
     """
+    if not origin:
+        raise click.UsageError("SOURCE is empty; name a URL, a file, or - for stdin")
     is_redis = "://" in origin
     if source_master is not None and not is_redis:
         raise click.UsageError("--source-master needs the URL of a Sentinel as SOURCE")
     cluster = Cluster(node, level, _warn)
     listed_max = None if list_all else LISTED_MAX
-    source: Source
+    source: RedisSource | json_lines.FileSource
     expired = Findings(listed_max)
     try:
         with ExitStack() as stack:
@@ -171,6 +179,7 @@ def import_(
                 warnings += file.warnings()
                 journal = stack.enter_context(closing(Journal()))
                 buckets = file.buckets()
+            of_libraries = _import_libraries(source.libraries(), node, journal, replace, compare_only)
             progress = stack.enter_context(_progress(source.count()))
             importer = Importer(source, journal, cluster.limits, progress, replace=replace, listed_max=listed_max)
             warnings += _run(importer, cluster, buckets, compare_only)
@@ -182,13 +191,29 @@ def import_(
         if is_redis:
             raise TransferError(f"--journal {journal_path}: {error}; only one import can use it at a time") from error
         raise TransferError(f"the temporary copy of the input: {error}; TMPDIR chooses its directory") from error
-    _report(importer, expired, warnings, as_json)
-    return KEYS_DIFFER if importer.differing.count else NEEDS_ATTENTION if importer.left_out.count or warnings else 0
+    print_report(importer, of_libraries, expired, warnings, as_json)
+    if importer.differing.count or of_libraries.differing.count:
+        return KEYS_DIFFER
+    return NEEDS_ATTENTION if importer.left_out.count or of_libraries.left_out.count or warnings else 0
+
+
+def _import_libraries(
+    codes: list[tuple[bytes, bytes]] | None, node: NodeClient, journal: Journal, replace: bool, compare_only: bool
+) -> Importer:
+    """Returns the finished run. It changes nothing if the source does not tell its libraries."""
+    source, target = libraries.LibrarySource(codes or ()), libraries.ClusterLibraries(node)
+    importer = Importer(source, journal, libraries.LIMITS, lambda *_: None, replace=replace, listed_max=None)
+    if codes is not None:
+        if not compare_only:
+            importer.copy(target)
+        importer.compare(target)
+    return importer
 
 
 def _redis_buckets(redis: RedisSource, journal: Journal, *, may_be_empty: bool) -> dict[str, Rules]:
     """The buckets of all databases that have keys, or had some at the last run."""
     earlier: dict[str, Rules] = {bucket: {} for bucket in journal.buckets() if redis.only_bucket in (None, bucket)}
+    earlier.pop(libraries.LABEL, None)
     present = redis.buckets()
     if earlier and not may_be_empty:
         emptied = [] if present else [redis.address]
@@ -236,35 +261,6 @@ def _run(importer: Importer, cluster: Cluster, buckets: dict[str, Rules], compar
         else:
             importer.compare_absent(bucket)
     return warnings
-
-
-def _report(importer: Importer, expired: Findings, warnings: list[str], as_json: bool) -> None:
-    groups = {
-        "different": importer.differing,
-        "left_out": importer.left_out,
-        "only_in_cluster": importer.only_in_cluster,
-    }
-    if expired.count:
-        groups["expired"] = expired
-    counts = {"written": importer.written, "deleted": importer.deleted, "equal": importer.equal}
-    counts |= {name: findings.count for name, findings in groups.items()}
-    if as_json:
-        keys = [
-            {"finding": name, "bucket": bucket, "key": json_value(key), "reason": reason}
-            for name, findings in groups.items()
-            for bucket, key, reason in findings.listed
-        ]
-        print_json({**counts, "keys": keys, "warnings": warnings})
-        return
-    for name, findings in groups.items():
-        title = name.replace("_", " ")
-        for bucket, key, reason in findings.listed:
-            click.echo(f"{title}: {readable(key)} (bucket {bucket}): {printable(reason)}")
-        if more := findings.count - len(findings.listed):
-            click.echo(f"{title}: {more:,} more; --list-all shows them")
-    for warning in warnings:
-        click.echo(f"warning: {printable(warning)}")
-    click.echo("keys: " + ", ".join(f"{count:,} {name.replace('_', ' ')}" for name, count in counts.items()))
 
 
 @contextmanager

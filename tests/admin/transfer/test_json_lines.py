@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import io
+import tarfile
 from contextlib import closing
 
 import pytest
@@ -11,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ringwise.admin.transfer.entry import Entry, TransferError, Version, score_text
-from ringwise.admin.transfer.json_lines import BEGIN, END, FileSource, key_line
+from ringwise.admin.transfer.json_lines import BEGIN, END, FileSource, key_line, library_line
 from ringwise.runtime.text_files import lines_of
 
 GOOD = b'{"key":"good","value":"v"}\n'
@@ -55,6 +56,8 @@ def test_any_entry_comes_back(key: bytes, kind: str, data: st.DataObject) -> Non
         (b'{"key":"k","value":[["a","nan"]],"type":"zset"}', "no zset"),
         (b'{"key":"k","value":"HYLL\\u0001","type":"hyperloglog"}', "no hyperloglog"),
         (b'{"export":"begin","format":2}', "format 2"),
+        (b'{"library":"a"}', "`code`"),
+        (b'{"library":"a","code":"#!lua name=ab\\n"}', "must begin with the line #!lua name=a"),
     ],
 )
 def test_bad_lines_are_named(line: bytes, reason: str) -> None:
@@ -114,3 +117,29 @@ def test_expired_keys_are_named_and_seconds_are_suspected() -> None:
         assert not source.warnings()
         source.load([b'{"key":"k","value":"v","expires_at_ms":4102444800.0}'])
         assert source.expired.count == 2 and "1 expired key looks like seconds" in source.warnings()[0]
+
+
+@pytest.mark.parametrize(
+    ("data", "kind"),
+    [
+        (b"key,value\na,1\n", "looks like CSV"),
+        (b'My keys\n\n"key";"value"\n"a";"1"\n', "looks like CSV"),
+        (b'{user}:1\t{"name":"ann"}\nb\t2\n', "looks like CSV or TSV"),
+        (b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$7\r\n" + b'{"a":1}\r\n', "has commands in the Redis protocol"),
+        (b"SET a 1\n", "is not in the format JSON Lines"),
+        (b"{'key': 'a', 'value': '1'}\n", "is not in the format JSON Lines"),
+        pytest.param(tarfile.TarInfo("backup/n1").tobuf(), "is a tar archive", id="tar"),
+    ],
+)
+def test_a_file_of_another_kind_is_named(data, kind):
+    with pytest.raises(TransferError, match=f"^nothing was imported: the input {kind}"):
+        entries(*lines_of(io.BytesIO(data)))
+
+
+def test_a_library_may_come_again_but_not_with_other_code():
+    code = b"#!lua name=a\r\n-- \xff"
+    with closing(FileSource()) as source:
+        source.load([BEGIN, library_line(b"a", code), END] * 2)
+        assert source.libraries() == [(b"a", code)]
+    with pytest.raises(TransferError, match="line 2: an earlier line has the same library"):
+        entries(library_line(b"a", code), library_line(b"a", code + b"!"))

@@ -127,6 +127,22 @@ class Source(Protocol):
         """Those of the keys that do not exist."""
 
 
+class Target(Protocol):
+    """A bucket of the cluster, or its libraries of functions."""
+
+    label: str
+    incarnation: str
+
+    def pages(self) -> Iterator[list[bytes]]:
+        """All keys that exist throughout the iteration, each once."""
+
+    def read(self, keys: list[bytes]) -> Iterator[Entry]:
+        """An entry for each key, in order."""
+
+    def write(self, changes: list[tuple[Entry, Entry]]) -> dict[bytes, str]:
+        """Takes pairs of a present and a wanted entry. Returns the reason for each key that the cluster refuses."""
+
+
 def members_of(kind: str, page: list[bytes], first: int = 0) -> Members:
     """The members in a reply of SSCAN, HSCAN or ZSCAN, of RW.XDUMP, or of LRANGE from the index `first`."""
     if kind == "stream":

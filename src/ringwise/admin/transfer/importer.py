@@ -17,8 +17,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import chain
 
-from ringwise.admin.transfer.cluster import BucketClient
-from ringwise.admin.transfer.entry import ABSENT, Entry, Fingerprint, Limits, Source
+from ringwise.admin.transfer.entry import ABSENT, Entry, Fingerprint, Limits, Source, Target
 from ringwise.admin.transfer.journal import RELEASED, WRITING, Claim, Journal
 
 BATCH_BYTES = 4 * 1024 * 1024  # of values that wait in memory, beside the last one
@@ -62,7 +61,7 @@ class Importer:
         self.differing = Findings(listed_max)
         self.only_in_cluster = Findings(listed_max)
 
-    def copy(self, target: BucketClient) -> None:
+    def copy(self, target: Target) -> None:
         """Brings one bucket up to date."""
         self._journal.select(target.label, target.incarnation)
         deleted = (self._source.missing(target.label, keys) for keys in self._journal.pages())
@@ -113,7 +112,7 @@ class Importer:
             self._journal.hand_over(key, present)
         return False, RELEASED if is_ours or holders else last
 
-    def compare(self, target: BucketClient) -> None:
+    def compare(self, target: Target) -> None:
         """Reads one bucket again on both sides, and notes each key that is not equal."""
         bucket = target.label
         self._journal.select(bucket, target.incarnation)
@@ -180,7 +179,7 @@ class Importer:
                     batch, size_bytes = [], 0
             yield batch
 
-    def _pairs(self, target: BucketClient, batch: list[Entry]) -> Iterator[tuple[Entry, Entry]]:
+    def _pairs(self, target: Target, batch: list[Entry]) -> Iterator[tuple[Entry, Entry]]:
         """(in the cluster, in the source) for each key that the cluster can have."""
         possible = [entry for entry in batch if 0 < len(entry.key) <= self._limits.key_bytes]
         return zip(target.read([entry.key for entry in possible]), possible, strict=True)

@@ -1,10 +1,12 @@
-"""The file of `ringwise export`: JSON Lines, a line for each bucket and for each key (docs/operate/moving-in.md#the-file)."""
+"""The file of `ringwise export`: JSON Lines, a line for each library, bucket and key (docs/operate/moving-in.md#the-file)."""
 
 from __future__ import annotations
 
+import re
 import sqlite3
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
+from itertools import chain, islice
 from math import isinf
 from typing import Annotated, Any, Literal, TypeAlias
 
@@ -70,6 +72,15 @@ class _BucketLine(_Object):
     rules: Rules
 
 
+class _LibraryLine(_Object):
+    library: Annotated[str, Meta(min_length=1)]
+    code: _Text
+
+
+def library_line(name: bytes, code: bytes) -> bytes:
+    return msgspec.json.encode({"library": name.decode(), "code": json_value(code)}) + b"\n"
+
+
 def bucket_line(bucket: str, rules: Rules) -> bytes:
     return msgspec.json.encode(_BucketLine(bucket, rules)) + b"\n"
 
@@ -110,6 +121,7 @@ class FileSource:
         self._database = sqlite3.connect("")
         self._database.execute("CREATE TABLE lines (bucket, key, line, PRIMARY KEY (bucket, key))")
         self._buckets: dict[str, Rules] = {}
+        self._libraries: dict[bytes, bytes] = {}  # codes, by name
         self._open_exports = 0
 
     def close(self) -> None:
@@ -131,15 +143,11 @@ class FileSource:
 
     def _load(self, lines: Iterable[bytes]) -> list[str]:
         problems: list[str] = []
-        number, is_empty = 0, True
-        for number, line in enumerate(lines, 1):
-            if not (line := line.strip()):
-                continue
-            if is_empty and line.startswith(b"["):
-                return ["the input is a JSON array, and not an object on each line; convert it: jq -c '.[]'"]
-            if is_empty and line == b"{":
-                return ["the input has objects of several lines, and not one on each line; convert it: jq -c ."]
-            is_empty = False
+        numbered = ((number, text) for number, line in enumerate(lines, 1) if (text := line.strip()))
+        head = list(islice(numbered, BAD_LINES_MAX))
+        if kind := _other_kind([line for _, line in head]):
+            return [f"the input {kind}"]
+        for number, line in chain(head, numbered):
             try:
                 self._add(line)
             except (ValueError, RecursionError, msgspec.DecodeError) as error:
@@ -148,9 +156,7 @@ class FileSource:
                     problems.append("the rest was not read")
                     break
         else:
-            if is_empty:  # as behind an export that could not begin
-                problems.append("the input is empty")
-            elif self._open_exports > 0:
+            if self._open_exports > 0:
                 problems.append(f"the export is cut off after line {number}: it lacks {END.decode().strip()}")
         return problems
 
@@ -162,6 +168,8 @@ class FileSource:
                 self._open_exports += 1
             case {"export": "end"}:
                 self._open_exports -= 1
+            case {"library": _}:
+                self._add_library(msgspec.convert(fields, _LibraryLine))
             case {"rules": _}:
                 bucket = msgspec.convert(fields, _BucketLine)
                 self._rules_of(bucket.bucket).update(bucket.rules)
@@ -178,6 +186,18 @@ class FileSource:
                         parsed.bucket, entry.key, f"its time was over on {moment:%Y-%m-%d at %H:%M:%S} UTC"
                     )
                     self._times_in_seconds += expiry_ms in _SECONDS
+
+    def _add_library(self, line: _LibraryLine) -> None:
+        """Exports of several buckets may have been joined, so a library may come again."""
+        name, code = line.library.encode(), _bytes_of(line.code)
+        if not re.match(rb"#!.* (?i:name)=%b\s" % re.escape(name), code):
+            raise ValueError(f"the code must begin with the line #!lua name={line.library}")
+        if self._libraries.setdefault(name, code) != code:
+            raise ValueError("an earlier line has the same library, with other code")
+
+    def libraries(self) -> list[tuple[bytes, bytes]]:
+        """Names and codes."""
+        return list(self._libraries.items())
 
     def _rules_of(self, bucket: str) -> Rules:
         if bucket not in _NUMBERED and not is_name(bucket):
@@ -205,6 +225,27 @@ class FileSource:
     def missing(self, bucket: str, keys: list[bytes]) -> list[bytes]:
         query = "SELECT 1 FROM lines WHERE bucket = ? AND key = ?"
         return [key for key in keys if not self._database.execute(query, (bucket, key)).fetchone()]
+
+
+def _other_kind(head: list[bytes]) -> str | None:
+    """What an input is, if its first lines are no JSON Lines. The text follows "the input"."""
+    if not head:  # as behind an export that could not begin
+        return "is empty"
+    if head[0][257:262] == b"ustar":
+        return "is a tar archive; if it is a backup, use 'ringwise restore'"
+    if head[0].startswith(b"["):
+        return "is a JSON array, and not an object on each line; convert it: jq -c '.[]'"
+    if head[0] == b"{":
+        return "has objects of several lines, and not one on each line; convert it: jq -c ."
+    if re.fullmatch(rb"\*\d+", head[0]):
+        return "has commands in the Redis protocol; send them with redis-cli --pipe"
+    if any(re.match(rb'\{\s*"', line) for line in head):
+        return None
+    wanted = 'each line must be a JSON object such as {"key":"k","value":"v"}'
+    rows = [line for line in head if re.search(rb"[,;|\t]", line) and not re.match(rb"\{.*\}$|.*\0", line)]
+    if 2 * len(rows) >= len(head):
+        return f"looks like CSV or TSV, but {wanted}; docs/operate/moving-in.md shows how to convert it"
+    return f"is not in the format JSON Lines: {wanted}"
 
 
 def _reason(error: Exception) -> str:

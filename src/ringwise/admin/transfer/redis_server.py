@@ -25,6 +25,10 @@ class Unavailable(TransferError):
     """A server cannot answer now. After a failover, another one may."""
 
 
+class CommandRefused(TransferError):
+    """A server has answered with an error that will not pass."""
+
+
 class Login(NamedTuple):
     username: str | None
     password: str | None
@@ -77,7 +81,7 @@ class RedisServer:
             return reply
         text = str(reply).rstrip(".")
         advice = _PASSWORD_ADVICE if text.startswith(("NOAUTH", "WRONGPASS")) else ""
-        kind = Unavailable if text.startswith(_TRANSIENT) else TransferError
+        kind = Unavailable if text.startswith(_TRANSIENT) else CommandRefused
         raise kind(f"Redis at {self.name} refuses {words[0].decode()}: {text}{advice}")
 
     def _log_in(self, login: Login) -> dict[str, str]:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from ringwise.admin.transfer import streams
+from ringwise.admin.transfer import libraries, streams
 from ringwise.admin.transfer.entry import (
     COLLECTIONS,
     PAGE_MEMBERS,
@@ -24,7 +24,7 @@ from ringwise.admin.transfer.entry import (
 )
 from ringwise.admin.transfer.redis_layout import Primary
 from ringwise.admin.transfer.redis_router import Answer, RedisRouter
-from ringwise.admin.transfer.redis_server import Login
+from ringwise.admin.transfer.redis_server import CommandRefused, Login
 from ringwise.client.access import Access
 from ringwise.core.cluster.document import NUMBERED_BUCKETS
 from ringwise.core.data.hyperloglog import as_redis_dense
@@ -60,6 +60,7 @@ class RedisSource:
         self.address = f"{host}:{port}"
         self.only_bucket = _bucket_of(parts.path[1:]) if parts.path[1:] else None
         self._limits = limits
+        self._libraries_refusal = ""
         login = Login(access.options.get("username"), access.options.get("password"), sentinel_password, access.tls)
         self.router = RedisRouter((host, port), login, master)
 
@@ -78,7 +79,18 @@ class RedisSource:
             warnings.append("some fields of hashes have a time to live of their own; they are copied without it")
         if self.router.may_have_missed_keys:
             warnings.append("slots of Redis kept moving or had no primary, so keys may be missing; import again")
+        if self._libraries_refusal and any(int(info.get("number_of_libraries", 0)) for info in infos):
+            warnings.append(f"the libraries of functions are not imported: {self._libraries_refusal}")
         return warnings
+
+    def libraries(self) -> list[tuple[bytes, bytes]] | None:
+        """The names and codes on all primaries. None if Redis is too old for functions, or the user may not list them."""
+        try:
+            replies = self.router.on_primaries(lambda primary: primary.server.call(*libraries.LIST))
+        except CommandRefused as error:
+            self._libraries_refusal = str(error)
+            return None
+        return [library for reply in replies for library in libraries.libraries_in(reply)]
 
     def close(self) -> None:
         self.router.close()
