@@ -3,6 +3,7 @@
 import click
 import pytest
 
+from ringwise.cli import COMMANDS, cli
 from ringwise.cli.serve import serve
 from ringwise.runtime import log
 from ringwise.runtime.settings import StartError, password_lines
@@ -49,8 +50,24 @@ def test_another_encoding_is_named(saved):
         ("join = [[1]]", "'join' takes a text"),
         ("data-dir = 2026-01-01", "no table, array or date"),
         ("port = 1.5", "'1.5' is not a valid integer"),
+        ('data-dir = ""', "the path is empty"),
+        ('data-dir = " "', "the path is empty"),
+        ('password-file = ""', "the path is empty"),
+        ('data-dir = "a\\u0000"', "NUL"),
     ],
 )
 def test_a_wrong_configuration_is_named(saved, text, cause):
     with pytest.raises(click.BadParameter, match=cause):
         serve.make_context("serve", ["--config", str(saved(text.encode()))])
+
+
+def test_no_command_takes_an_empty_path():
+    commands = [cli.get_command(None, name) for name in COMMANDS]
+    commands += [inner for each in commands for inner in getattr(each, "commands", {}).values()]
+    paths = [param for each in commands for param in each.params if isinstance(param.type, click.Path)]
+    assert {"data_dir", "directory", "source", "file", "tls_ca"} <= {param.name for param in paths}
+    for param in paths:
+        with pytest.raises(click.BadParameter, match="the path is empty"):
+            param.type.convert("", param, None)
+    with pytest.raises(click.UsageError, match="SOURCE is empty"):
+        cli.main(["import", ""], standalone_mode=False)

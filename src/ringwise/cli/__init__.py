@@ -19,6 +19,8 @@ from ringwise import __version__
 from ringwise.runtime.settings import StartError
 
 INTERRUPTED = 130  # the code that shells give to a program that Ctrl-C has ended
+# click 8.1 has no such error, and prints the help itself.
+_HELP_WITHOUT_ARGUMENTS = getattr(click.exceptions, "NoArgsIsHelpError", ())
 
 
 # By name: the module of the command. Only the one that runs is imported, so that a node starts sooner.
@@ -60,10 +62,10 @@ def main() -> None:
         sys.stdout.reconfigure(errors="backslashreplace")
     try:
         code = cli.main(standalone_mode=False)
-    except click.exceptions.NoArgsIsHelpError as error:
-        error.show()
-        sys.exit(error.exit_code)
     except click.UsageError as error:
+        if isinstance(error, _HELP_WITHOUT_ARGUMENTS):
+            error.show()
+            sys.exit(error.exit_code)
         _fail(_misuse(error), error.exit_code)
     except click.ClickException as error:
         _fail(error.format_message(), error.exit_code)

@@ -11,9 +11,10 @@ from tempfile import TemporaryDirectory
 import click
 
 from ringwise.cli.backup import STREAM
+from ringwise.cli.options import NonEmptyPath
 from ringwise.storage.backup_archive import unpack
 
-SOURCE = click.Path(exists=True, allow_dash=True, path_type=Path)
+SOURCE = NonEmptyPath(exists=True, allow_dash=True, path_type=Path)
 
 
 def is_archive(source: Path) -> bool:

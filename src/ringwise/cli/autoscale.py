@@ -17,7 +17,7 @@ from ringwise.admin.autoscaling.provider import Provider
 from ringwise.admin.node_client import NodeClient
 from ringwise.admin.supervision.dev_layout import DIRECTORY
 from ringwise.cli.node_options import at_node
-from ringwise.cli.options import F, as_json
+from ringwise.cli.options import FOLDER, F, as_json
 from ringwise.runtime.settings import StartError
 
 
@@ -38,7 +38,7 @@ def _number(name: str, default: float, text: str) -> Callable[[F], F]:
 @click.option("--provider", type=click.Choice(["local", "kubernetes"]), default="local", help="What runs the nodes.")
 @click.option(
     "--data-dir",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=FOLDER,
     default=DIRECTORY,
     help="For local: the directory of 'ringwise dev'.",
 )

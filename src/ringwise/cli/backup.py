@@ -15,7 +15,7 @@ from ringwise.admin.download import Download
 from ringwise.admin.node_client import CallError, NodeClient
 from ringwise.cli.jobs import TIMEOUT_S, ask_all, await_jobs, clients_of, document_in, failure_text, progress, run_jobs
 from ringwise.cli.node_options import at_node
-from ringwise.cli.options import as_json
+from ringwise.cli.options import NonEmptyPath, as_json
 from ringwise.cli.output import aligned, print_json, size_text
 from ringwise.core.cluster.document import Document, Member, NodeId
 from ringwise.core.cluster.formats import Format
@@ -32,7 +32,7 @@ Results = dict[Member, dict[str, Any]]
 
 @click.command()
 @click.argument(
-    "directory", metavar="DIR", type=click.Path(file_okay=False, readable=False, allow_dash=True, path_type=Path)
+    "directory", metavar="DIR", type=NonEmptyPath(file_okay=False, readable=False, allow_dash=True, path_type=Path)
 )
 @click.option("--download", is_flag=True, help="DIR is on this machine, and the nodes send their files to it.")
 @click.option("--partial", is_flag=True, help="Go on without members that are down or fail.")

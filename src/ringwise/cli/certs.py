@@ -8,6 +8,7 @@ from pathlib import Path
 
 import click
 
+from ringwise.cli.options import FOLDER
 from ringwise.runtime.settings import StartError
 from ringwise.runtime.text_files import NoText, text_of
 
@@ -23,7 +24,7 @@ def _file_name(text: str) -> str:
 
 
 @click.command()
-@click.argument("directory", type=click.Path(file_okay=False, path_type=Path))
+@click.argument("directory", type=FOLDER)
 @click.option("--host", "hosts", multiple=True, metavar="HOST", help="Address or name of the node; may be repeated.")
 @click.option(
     "--name", default="node", show_default=True, type=_file_name, metavar="NAME", help="Of the node's two files."

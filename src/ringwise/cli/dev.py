@@ -16,7 +16,7 @@ from ringwise.admin.supervision.dev_layout import DATACENTERS, DIRECTORY, HOST, 
 from ringwise.admin.supervision.dev_wan import Wan
 from ringwise.admin.supervision.supervisor import DevSupervisor, ask, data_dir_option, program, start_command
 from ringwise.cli.node_options import credentials
-from ringwise.cli.options import as_json, command_line
+from ringwise.cli.options import FOLDER, as_json, command_line
 from ringwise.cli.output import aligned, print_result
 from ringwise.cli.serve import serve
 from ringwise.runtime.peers import DIRECTIONS
@@ -24,7 +24,7 @@ from ringwise.runtime.settings import CLIENT_PORT
 
 _DIRECTORY = click.option(
     "--data-dir",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=FOLDER,
     help="Where the nodes keep everything.  [default: data]",
 )
 

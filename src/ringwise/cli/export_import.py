@@ -28,7 +28,7 @@ from ringwise.admin.transfer.redis_source import RedisSource, milliseconds_of
 from ringwise.cli.import_report import print_report
 from ringwise.cli.jobs import status_line
 from ringwise.cli.node_options import at_node
-from ringwise.cli.options import FILE, as_json
+from ringwise.cli.options import FILE, NonEmptyPath, as_json
 from ringwise.cli.output import counted, escaped_json, printable
 from ringwise.core.cluster.ring import slot_of
 from ringwise.runtime.sockets import address_text
@@ -43,7 +43,7 @@ _level = click.option("--level", default="strong", show_default=True, help="Cons
 
 
 @click.command()
-@click.argument("file", default="-", type=click.Path(dir_okay=False, allow_dash=True))
+@click.argument("file", default="-", type=NonEmptyPath(dir_okay=False, allow_dash=True))
 @click.option("--bucket", "only", multiple=True, metavar="BUCKET", help="Only this bucket; may be repeated.")
 @_level
 @at_node

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import click
 
@@ -30,7 +30,19 @@ class PortOption(click.Option):
         return None if value is not None and "://" in value else value
 
 
-FILE = click.Path(dir_okay=False, path_type=Path)
+class NonEmptyPath(click.Path):
+    """Python takes an empty path for the working directory. It mostly comes from a variable or a template that was not filled."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if isinstance(value, str) and not value.strip():
+            self.fail("the path is empty" + ('; the working directory is "."' if self.dir_okay else ""), param, ctx)
+        if "\0" in str(value):
+            self.fail("a path cannot have a NUL character", param, ctx)
+        return super().convert(value, param, ctx)
+
+
+FILE = NonEmptyPath(dir_okay=False, path_type=Path)
+FOLDER = NonEmptyPath(file_okay=False, path_type=Path)
 
 
 def command_line(options: Iterable[click.Parameter], values: Mapping[str, object]) -> list[str]:

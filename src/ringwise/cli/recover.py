@@ -17,7 +17,7 @@ import click
 from ringwise.admin.node_client import DECISION_TIMEOUT_S, CallError, NodeClient, UnreachableError
 from ringwise.cli.jobs import POLL_S, TIMEOUT_S, clients_of, document_in, patiently
 from ringwise.cli.node_options import at_node
-from ringwise.cli.options import as_json
+from ringwise.cli.options import NonEmptyPath, as_json
 from ringwise.cli.output import confirm, print_result
 from ringwise.core.cluster.document import Document, Member, TopologyDamaged, TopologyTooNew
 from ringwise.core.cluster.losses import Loss, losses, needs_recovery
@@ -38,7 +38,7 @@ UNDONE = "A key that was deleted meanwhile may come back, and a lock that is hel
 @click.command()
 @click.option(
     "--data-dir",
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    type=NonEmptyPath(exists=True, file_okay=False, path_type=Path),
     help="Instead: let the stopped node of this directory go on without its lost commit log.",
 )
 @click.option("--force", is_flag=True, help="With --data-dir: also if other members could fill the node.")

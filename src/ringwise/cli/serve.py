@@ -16,7 +16,7 @@ from typing import Any
 import click
 
 from ringwise.admin.supervision.processes import PROCESSES_MAX, ProcessSupervisor, check_single, usable_cores
-from ringwise.cli.options import PortOption, command_line, protecting
+from ringwise.cli.options import FILE, FOLDER, PortOption, command_line, protecting
 from ringwise.core.cluster.document_changes import WEIGHT_MAX
 from ringwise.runtime.settings import (
     CLIENT_PORT,
@@ -136,7 +136,7 @@ PORT = click.IntRange(1, 65535)
 @click.command(context_settings={"auto_envvar_prefix": VARIABLE_PREFIX})
 @click.option(
     "--config",
-    type=click.Path(dir_okay=False, path_type=Path),
+    type=FILE,
     is_eager=True,
     expose_value=False,
     callback=_read_config,
@@ -144,7 +144,7 @@ PORT = click.IntRange(1, 65535)
 )
 @click.option(
     "--data-dir",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=FOLDER,
     help="Where this node keeps everything.  [default: data/NAME, and data/n1 without --name]",
 )
 @click.option(
