@@ -9,8 +9,8 @@ from tests.server.racing import Racing, encoded, parsed
 
 
 class Listener(Connection):
-    def __init__(self, cluster, node, pattern="__keyspace@*", command="PSUBSCRIBE"):
-        super().__init__(node)
+    def __init__(self, cluster, node, pattern="__keyspace@*", command="PSUBSCRIBE", **session):
+        super().__init__(node, **session)
         self._later = cluster.due.setdefault(node.id, [])
         self._later.append(partial(self.session.receive, encoded(f"{command} {pattern}")))
         cluster.until(lambda: self.output)

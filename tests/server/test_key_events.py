@@ -10,7 +10,10 @@ from tests.server.key_events import Listener, rest, with_events
 from tests.server.racing import Racing, says
 
 from ringwise.core.cluster.restoring import SavedBuckets
+from ringwise.core.cluster.ring import slot_of
 from ringwise.core.peers.messages import Write
+from ringwise.server.connection.cluster_map import ClusterMap
+from ringwise.server.connection.cluster_session import ClusterSession
 
 SETTING = "notify-keyspace-events"
 
@@ -214,3 +217,36 @@ def test_the_channel_of_the_longest_key_can_be_subscribed_to():
     rest(cluster)
     assert listener.events() == [f"{key} set"]
     assert "a channel has at most 20480 bytes" in cluster.client()(f"SUBSCRIBE {key * 2}")
+
+
+@pytest.mark.parametrize("down", [0, 1])
+def test_on_cluster_ports_only_the_primary_of_its_slot_has_an_event_and_all_have_a_message(down):
+    cluster = with_events("K$x", 5)
+    if down:
+        cluster.die(0)
+    listeners = {node.id: Listener(cluster, node, kind=ClusterSession) for node in cluster.nodes}
+    keys, primary = [f"k{number}" for number in range(20)], ClusterMap(cluster.nodes[0]).primary
+    cluster.client()("".join(f"SET {key} 1 PX 50; " for key in keys) + "PUBLISH __keyspace@0__:own text")
+    rest(cluster, 1600)
+    for node, listener in listeners.items():
+        own = [
+            f"{key} {event}" for key in keys if primary(slot_of(key.encode())) == node for event in ("set", "expired")
+        ]
+        assert sorted(listener.events()) == sorted([*own, "own text"])
+
+
+@pytest.mark.parametrize("at", range(4))
+@pytest.mark.parametrize(("rules", "within_ms"), [("", 0), ("GROUPED yes", 600)])
+def test_move_tells_of_its_source_first_and_of_its_target_before_later_changes(at, rules, within_ms):
+    cluster = with_events("KAn")
+    client, listener = cluster.client(cluster.nodes[at]), Listener(cluster, cluster.nodes[0])
+    assert not rules or isinstance(client(f"RW.BUCKET SET 1 {rules}"), list)
+    client("RPUSH k x y")
+    waiters = cluster.start([says("SELECT 1; BLPOP k 0")])
+    rest(cluster, 20)
+    listener.events()
+    assert client("MOVE k 1") == 1
+    cluster.finish(waiters)
+    rest(cluster, within_ms)
+    expected = (1, "new"), (0, "move_from"), (1, "move_to"), (1, "lpop")
+    assert listener.messages() == [(f"__keyspace@{number}__:k", event) for number, event in expected]

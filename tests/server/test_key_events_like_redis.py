@@ -68,11 +68,11 @@ def test_random_commands(redis, kind, count):
                 lines = [[b"MULTI"], *(random_write(rng) for _ in range(3)), [b"EXEC"]]
             theirs.send(b"".join(request(*line) for line in lines), len(lines))
             rng.choice(clients)("; ".join(" ".join(map(quote_from_bytes, line)) for line in lines))
-            rest(cluster)
+            rest(cluster, 600 * any(line[0].upper() == b"MOVE" for line in lines))
             ours, expected = listener.messages(), messages_of(subscriber)
-            if kind != "grouped" or {b"MOVE", b"COPY"} & {
-                line[0].upper() for line in lines
-            }:  # only each key has an order
+            names = {line[0].upper() for line in lines}
+            has_one_order = names.isdisjoint((b"MOVE", b"COPY")) if kind == "grouped" else names == {b"MOVE"}
+            if not has_one_order:  # only each key has one
                 ours, expected = (sorted(each, key=lambda message: message[0]) for each in (ours, expected))
             assert ours == expected, lines
             compared += len(ours)

@@ -186,7 +186,7 @@ class Node:
         self.reserving = self.updates.reserving
         self.exclusions = Exclusions(self.id, self.reserving)
         self.pubsub = Broker(peers, topology, self.now, config, started_ms)
-        self.events = KeyEvents(shared, self.pubsub.publish)
+        self.events = KeyEvents(shared, self.pubsub, reads, started_ms)
         self._event_routes = EventRoutes(shared, self.events, forwarding, self.writes, self.updates, registers)
         self.routes = self._event_routes.routes
         steps = partial(commands, self)
@@ -340,6 +340,7 @@ class Node:
         if idle_ms > self.config.request_timeout_ms / 2:
             self.forward_receiver.paused()
             self.pubsub.paused()
+            self.events.note_away(self.id)
         self.clock.advance(now.wall_ms, int(past_ms * 65536))
 
     def advance(self, past_ms: float) -> None:
@@ -458,6 +459,7 @@ class Node:
             self.reserving.link_down(link.peer)
             self.reservations.link_down(link.peer)
             self._roll_calls.link_down(link.peer)
+            self.events.note_away(link.peer)
             self.linked_since.pop(link.peer, None)
             self.liveness.link_down(link.peer, self.now.now_ms)
         if self.peers.incoming.get(link.peer) is link:
@@ -470,6 +472,7 @@ class Node:
     def leave(self) -> None:
         """A clean stop begins: the others no longer rely on this node, but it still answers them."""
         self.tombstones.suspended = True
+        self.events.leave()
         self.liveness.leave(self.now.now_ms)
 
     def receive(self, link: Link, message: Message) -> None:

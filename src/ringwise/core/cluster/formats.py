@@ -14,6 +14,7 @@ class Format(IntEnum):
     """Each feature, with the format from which it may be used. A number never changes once it is released."""
 
     AGREED_STEPS = 12  # 0.4.0: owners agree on a step of a group, and a backup pauses such steps (R12)
+    REPEATED_EXPIRIES = 13  # 0.5.0: several owners may publish one expiry, because nodes drop repetitions (R13)
 
 
 FORMAT = max(Format).value  # the newest that this version can read

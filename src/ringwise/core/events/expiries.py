@@ -1,38 +1,156 @@
-"""The expiries that were told lately (R13).
+"""Which owner publishes the expiry of a key, and when (R13).
 
-A node learns of an expiry from its store, within a second, or earlier from a write that finds the key expired. The record may
-stay for long afterwards, and come up again. So an expiry is news once, and never after the store is well past its time.
+    every owner finds it ─┬▶ the first live owner publishes it at once
+                          └▶ the others keep it ─▶ that owner is away, or was lately ─▶ a read confirms it ─▶ they publish it, too
+
+An owner that stops may not have come to an expiry yet. One that is back may lack the key, or a later change of its time to live,
+so it confirms its own findings, too. The nodes of the subscribers drop repetitions (pubsub/delivered_expiries.py).
 """
 
 from __future__ import annotations
 
-from ringwise.core.data.lifetime import LINGER_MS, NEVER
+from collections import OrderedDict, defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import NamedTuple, TypeAlias
 
-LATE_MS = LINGER_MS + 5_000  # the index of deaths may have a key so long after its end
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.cluster.formats import Format
+from ringwise.core.cluster.ring import slot_of_row
+from ringwise.core.consistency import STRONG
+from ringwise.core.coordinator.reads.read import ReadCoordinator
+from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, is_memory_row, key_of
+from ringwise.core.data.lifetime import lifetime
+from ringwise.core.errors import Failure
+from ringwise.core.events.known_expiries import KnownExpiries
+from ringwise.core.peers.messages import NodeId
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.sink import Sink
+
+KEPT_MS = 15_000  # longer than it takes to notice that an owner is gone
+CATCH_UP_MS = 60_000  # an owner that is back has got its hints by then
+FOUND_WITHIN_MS = 2_000  # by an owner that runs
+# Before the read. The first owner has a head start, because only its message is in order with the other events of the key.
+OWN_DELAY_MS, DELAY_MS = 200, 400
+READS_MAX = 128  # under way; so many take a millisecond or two to begin
 
 
-class ToldExpiries:
-    def __init__(self) -> None:
-        self._old_ms = NEVER  # expiries up to this time are no news
-        # In two generations: when each key ended, by row key.
-        self._told: dict[bytes, int] = {}
-        self._told_before: dict[bytes, int] = {}
-        self._generation_ms = 0  # when the present one began
+class Expiry(NamedTuple):
+    rkey: bytes
+    ends_ms: int
 
-    def begin(self, wall_ms: int) -> None:
-        """Before this time, events were off, or this node did not run."""
-        if self._old_ms == NEVER:
-            self._old_ms = wall_ms - 1
 
-    def add(self, rkey: bytes, ends_ms: int) -> bool:
-        """Returns whether it is news."""
-        is_news = ends_ms > self._old_ms and ends_ms not in (self._told.get(rkey), self._told_before.get(rkey))
-        if is_news:
-            self._told[rkey] = ends_ms
-        return is_news
+Publish: TypeAlias = Callable[[Bucket, Expiry, bool], None]  # the flag says whether it was kept for a while
 
-    def forget(self, done_ms: int, wall_ms: int) -> None:
-        """The store has found all expiries up to `done_ms`."""
-        self._old_ms = max(self._old_ms, done_ms - LATE_MS)
-        if self._old_ms >= self._generation_ms:
-            self._told_before, self._told, self._generation_ms = self._told, {}, wall_ms
+
+def bucket_of(shared: SharedState, rkey: bytes) -> Bucket | None:
+    """None if it was flushed or dropped since."""
+    buckets = shared.buckets
+    return buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES])) if rkey[:BUCKET_BYTES] in buckets.live else None
+
+
+@dataclass(slots=True)
+class _Confirmation(Sink):
+    then: Callable[[bytes | None], None]  # gets the record; None if the read has failed
+
+    def found(self, index: int, record: bytes) -> None:
+        self.then(record)
+
+    def failed(self, index: int, error: Failure) -> None:
+        self.then(None)
+
+
+class ExpiryEvents(NodeProtocol):
+    """Exists while `expired` is published. `restarted_ms`: when this node started, if that was so before; else 0."""
+
+    def __init__(self, shared: SharedState, reads: ReadCoordinator, publish: Publish, restarted_ms: int) -> None:
+        super().__init__(shared)
+        self.known = KnownExpiries()
+        # When each member was last seen to be down, by the wall clock.
+        self.away_ms: dict[NodeId, int] = {self._peers.me: restarted_ms} if restarted_ms else {}
+        self._reads, self._publish, self._restarted_ms = reads, publish, restarted_ms
+        # By the owner that has to publish them, each with the monotonic time since when.
+        self._kept: defaultdict[NodeId, OrderedDict[Expiry, float]] = defaultdict(OrderedDict)
+        self._reading: dict[Expiry, float] = {}
+        if restarted_ms and self._may_repeat:  # it may be the only owner
+            self.known.begin(restarted_ms - KEPT_MS)
+
+    @property
+    def _may_repeat(self) -> bool:
+        return self._topology.allows(Format.REPEATED_EXPIRIES)
+
+    def tick(self) -> None:
+        for member in self._topology.members:
+            if not self._peers.is_up(member):
+                self.away_ms[member] = self._now.wall_ms
+        self.known.begin(self._now.certain_ms)
+        self._store.find_expired(self._now.certain_ms, self._note_all)
+        for expiry in self._take_due():
+            self._confirm(expiry)
+
+    def _was_away(self, member: NodeId) -> bool:
+        return member not in self._topology.members or self.away_ms.get(member, 0) > self._now.wall_ms - CATCH_UP_MS
+
+    # -- finding
+
+    def _note_all(self, expired: list[tuple[int, bytes]], done_ms: int) -> None:
+        for ends_ms, rkey in sorted(expired):
+            self.note(Expiry(rkey, ends_ms))
+        self.known.forget(done_ms, self._now.wall_ms)
+
+    def note(self, expiry: Expiry) -> None:
+        """This node's copy of the key has expired."""
+        me, owners = self._peers.me, self._topology.serving[slot_of_row(expiry.rkey)]
+        if not (bucket := bucket_of(self._shared, expiry.rkey)) or not self.known.add(*expiry) or me not in owners:
+            return
+        first = next(filter(self._peers.is_up, owners))
+        if first == me and not (self._was_away(me) and self._may_repeat):
+            self._publish(bucket, expiry, False)
+        elif self._may_repeat:
+            may_never_have_it = is_memory_row(expiry.rkey) and not bucket.rules.log and first in self.away_ms
+            self._kept[me if may_never_have_it else first][expiry] = self._now.now_ms
+
+    def note_before_change(self, expiry: Expiry) -> None:
+        """This node is about to replace the expired record. Afterwards no owner could find or confirm its expiry."""
+        if not self._may_repeat:
+            self.note(expiry)
+            return
+        # Other owners have found an older one, unless this node has missed a change that put it off.
+        if expiry.ends_ms > self._restarted_ms - FOUND_WITHIN_MS and (bucket := bucket_of(self._shared, expiry.rkey)):
+            was_kept = any(each.pop(expiry, None) is not None for each in (self._reading, *self._kept.values()))
+            if was_kept or self.known.add(*expiry):
+                self._publish(bucket, expiry, was_kept or expiry.ends_ms < self._restarted_ms)
+
+    # -- those that are kept
+
+    def _take_due(self) -> list[Expiry]:
+        """Forgets the old ones of owners that have stayed up."""
+        due: list[Expiry] = []
+        for owner, kept in self._kept.items():
+            is_own = owner == self._peers.me
+            is_needed = is_own or self._was_away(owner)
+            until_ms = self._now.now_ms - (OWN_DELAY_MS if is_own else DELAY_MS if is_needed else KEPT_MS)
+            while (
+                kept and next(iter(kept.values())) <= until_ms and not (is_needed and len(self._reading) >= READS_MAX)
+            ):
+                expiry, since_ms = kept.popitem(last=False)
+                if is_needed:
+                    self._reading[expiry] = since_ms
+                    due.append(expiry)
+        return due
+
+    def _confirm(self, expiry: Expiry) -> None:
+        if bucket := bucket_of(self._shared, expiry.rkey):
+            self._reads.get(key_of(expiry.rkey), STRONG, _Confirmation(partial(self._judge, expiry)), 0, bucket)
+        else:
+            self._reading.pop(expiry, None)
+
+    def _judge(self, expiry: Expiry, record: bytes | None) -> None:
+        """An empty record was collected or evicted. If a majority stays away, this node's copy is all that is known."""
+        if self._reading.pop(expiry, None) is None or not (bucket := bucket_of(self._shared, expiry.rkey)):
+            return
+        if record is None and self._now.wall_ms < max(expiry.ends_ms, self._restarted_ms) + KEPT_MS:
+            self._kept[self._peers.me][expiry] = self._now.now_ms
+        elif not record or lifetime(record).ends_ms == expiry.ends_ms:
+            self._publish(bucket, expiry, True)

@@ -18,6 +18,7 @@ Event: TypeAlias = tuple[str, bytes]  # the letter of its class, and its name
 
 NEW, DEL, EXPIRE, PERSIST = ("n", b"new"), ("g", b"del"), ("g", b"expire"), ("g", b"persist")
 EXPIRED, EVICTED, KEY_MISS = ("x", b"expired"), ("e", b"evicted"), ("m", b"keymiss")
+MOVE_FROM, MOVE_TO = ("g", b"move_from"), ("g", b"move_to")
 
 
 def written(record: bytes, *_: object) -> object:

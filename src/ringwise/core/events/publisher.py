@@ -4,23 +4,30 @@
                                                                    └▶ failed: dropped    unless an earlier one has one of its keys
 
 A step may run several times. Only its last run counts, and has the place in the queue.
+
+MOVE writes its target before it deletes its source, but Redis tells of the source first. So `move_to` waits for `move_from`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.first_live_owner import is_first
 from ringwise.core.cluster.ring import slot_of_row
-from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of
+from ringwise.core.coordinator.reads.read import ReadCoordinator
+from ringwise.core.data.keys import key_of
 from ringwise.core.data.lifetime import lifetime
 from ringwise.core.errors import Failure
-from ringwise.core.events.expiries import ToldExpiries
-from ringwise.core.events.kinds import EVICTED, EXPIRED, KEY_MISS, Event, Look
+from ringwise.core.events.expiries import Expiry, ExpiryEvents, bucket_of
+from ringwise.core.events.kinds import EVICTED, EXPIRED, KEY_MISS, MOVE_FROM, MOVE_TO, Event, Look
 from ringwise.core.events.setting import BY_EVENT, BY_KEY, published_by
+from ringwise.core.peers.messages import KeyEvent, NodeId
+from ringwise.core.pubsub.broker import Broker
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState, TopologyChange
 from ringwise.core.sink import NULL_SINK, Sink
+
+MOVE_TIMEOUTS = 0.5  # so long `move_to` waits: the deletion may fail, or another node may publish it
 
 
 class Announcement(Sink):
@@ -30,6 +37,8 @@ class Announcement(Sink):
         self._publisher, self.bucket, self._sink, self._is_write = publisher, bucket, sink, is_write
         self.events: list[tuple[bytes, Event]] = []  # with their keys
         self.is_acknowledged = False
+        self.expiries: dict[bytes, KeyEvent] = {}  # by key: what goes along with its `expired`
+        self.waits_until_ms = 0.0  # its last event, a `move_to`
         self._found: set[bytes] = set()  # keys
         self._mark = 0
 
@@ -41,8 +50,8 @@ class Announcement(Sink):
 
     def finds_absent(self, key: bytes, record: bytes) -> None:
         """Before a change. If the key has expired, that is told first."""
-        is_first_look = key not in self._found and record
-        if is_first_look and self._publisher.note_expiry(self.bucket.row_key(key), lifetime(record).ends_ms):
+        if record and key not in self._found and (expiries := self._publisher.expiries):
+            expiries.note_before_change(Expiry(self.bucket.row_key(key), lifetime(record).ends_ms))
             self._publisher.enqueue(self)
 
     def add(self, key: bytes, events: Iterable[Event]) -> None:
@@ -51,8 +60,9 @@ class Announcement(Sink):
 
     def leaves(self, key: bytes, after: Look | None, wall_ms: int) -> None:
         """Behind the events of a change. A value that is set with an expiry in the past expires at once."""
-        if after is not None and 0 < after.expiry_ms <= wall_ms:
-            self._publisher.is_news(self.bucket.row_key(key), after.expiry_ms)
+        if after is not None and 0 < after.expiry_ms <= wall_ms and (expiries := self._publisher.expiries):
+            expiries.known.add(self.bucket.row_key(key), after.expiry_ms)
+            self.expiries[key] = KeyEvent(self._publisher.primaries(self.bucket.slot_of(key)), after.expiry_ms)
             self.add(key, [EXPIRED])
 
     def mark(self) -> None:
@@ -100,26 +110,47 @@ class Announcement(Sink):
 class KeyEvents(NodeProtocol):
     """The node calls `tick` and `end_turn` only while `letters` has some."""
 
-    def __init__(self, shared: SharedState, publish: Callable[[bytes, bytes], object]) -> None:
+    def __init__(self, shared: SharedState, broker: Broker, reads: ReadCoordinator, started_ms: int) -> None:
         super().__init__(shared)
         self.letters: frozenset[str] = frozenset()  # of the setting
         self.tells_misses = False
-        self._publish = publish
+        self._publish, self._reads = broker.publish, reads
         self._queue: dict[Announcement, None] = {}
         self._is_due = False  # something in the queue may be ready
-        self._told: ToldExpiries | None = None  # while expiries are published
-        self.apply_topology(TopologyChange(frozenset(), False))
+        self._has_waiting_move = self._is_leaving = False
+        self.expiries: ExpiryEvents | None = None  # while they are published
+        self._apply_setting(started_ms)
 
     def apply_topology(self, change: TopologyChange) -> None:
+        self._apply_setting(0)
+
+    def _apply_setting(self, restarted_ms: int) -> None:
         letters = published_by(self._topology.document)
         if letters != self.letters:
             self.end_turn()
             self.letters, self.tells_misses = letters, KEY_MISS[0] in letters
             self._shared.has_key_events = bool(letters)
             self._store.watch_expiries(EXPIRED[0] in letters)
-            self._told = (self._told or ToldExpiries()) if EXPIRED[0] in letters else None
+            if EXPIRED[0] not in letters:
+                self.expiries = None
+            elif self.expiries is None:
+                self.expiries = ExpiryEvents(self._shared, self._reads, self._tell_expiry, restarted_ms)
         if not letters:
             self._queue.clear()
+
+    def tick(self) -> None:
+        self._is_due |= self._has_waiting_move
+        if self.expiries is not None and self._topology.formed and not self._is_leaving:
+            self.expiries.tick()
+
+    def note_away(self, member: NodeId) -> None:
+        """It was paused, or its link has broken. So its copies may be old."""
+        if self.expiries is not None:
+            self.expiries.away_ms[member] = self._now.wall_ms
+
+    def leave(self) -> None:
+        """A clean stop begins, so the other owners publish the expiries."""
+        self._is_leaving = True
 
     # -- the queue
 
@@ -134,6 +165,8 @@ class KeyEvents(NodeProtocol):
         announcement.is_acknowledged = self._is_due = True
         if announcement.events and self.letters:
             self._queue.setdefault(announcement)
+            if announcement.events[-1][1] == MOVE_TO:
+                announcement.waits_until_ms = self._now.now_ms + MOVE_TIMEOUTS * self._timeout_ms
 
     def drop(self, announcement: Announcement) -> None:
         self._queue.pop(announcement, None)
@@ -147,64 +180,71 @@ class KeyEvents(NodeProtocol):
 
     def end_turn(self) -> None:
         self._note_vanished()
-        if not self._is_due:
-            return
-        self._is_due, held_up = False, set[bytes]()
-        for announcement in list(self._queue):
-            keys = [key for key, _ in announcement.events]
-            if announcement.is_acknowledged and held_up.isdisjoint(keys):
-                del self._queue[announcement]
-                self._send(announcement)
-            else:
-                held_up.update(keys)
+        while self._is_due:
+            self._is_due = False
+            self._send_ready()
 
-    def _send(self, announcement: Announcement) -> None:
-        label, letters = announcement.bucket.label.encode(), self.letters
-        for key, (letter, name) in announcement.events:
-            if letter in letters and BY_KEY in letters:
-                self._publish(b"__keyspace@%b__:%b" % (label, key), name)
-            if letter in letters and BY_EVENT in letters:
-                self._publish(b"__keyevent@%b__:%b" % (label, name), key)
+    def _send_ready(self) -> None:
+        held_up: set[tuple[int, bytes]] = set()  # keys, with the numbers of their buckets
+        moves: dict[bytes, Announcement] = {}  # that wait, by key
+        for announcement in list(self._queue):
+            events = announcement.events
+            keys = [(announcement.bucket.number, key) for key, _ in events]
+            if not (announcement.is_acknowledged and held_up.isdisjoint(keys)):
+                held_up.update(keys)
+            elif self._now.now_ms < announcement.waits_until_ms:
+                self._send(announcement, events[:-1])
+                del events[:-1]
+                held_up.update(keys)
+                moves.setdefault(events[0][0], announcement)
+            else:
+                del self._queue[announcement]
+                self._send(announcement, events)
+                if events and events[-1][1] == MOVE_FROM and (move := moves.pop(events[-1][0], None)):
+                    del self._queue[move]
+                    self._send(move, move.events)
+                    self._is_due = True  # for those that it has held up
+        self._has_waiting_move = bool(moves)
+
+    def _send(self, announcement: Announcement, events: Iterable[tuple[bytes, Event]]) -> None:
+        bucket, letters = announcement.bucket, self.letters
+        label = bucket.label.encode()
+        for key, event in events:
+            letter, name = event
+            if letter not in letters:
+                continue
+            about = announcement.expiries[key] if event == EXPIRED else KeyEvent(self.primaries(bucket.slot_of(key)))
+            if BY_KEY in letters:
+                self._publish(b"__keyspace@%b__:%b" % (label, key), name, False, about)
+            if BY_EVENT in letters:
+                self._publish(b"__keyevent@%b__:%b" % (label, name), key, False, about)
+
+    def primaries(self, slot: int, absent: Container[NodeId] = ()) -> list[NodeId]:
+        """The node to which clients in cluster mode send this slot, in each data centre (server/connection/cluster_map.py).
+        `absent`: members that count as down."""
+        members, is_up = self._topology.members, self._peers.is_up
+        owners = [members[owner] for owner in self._topology.serving[slot] if owner in members]
+        owners.sort(key=lambda each: (not is_up(each.id), each.id in absent, not each.weight))
+        return list({each.dc: each.id for each in reversed(owners)}.values())
 
     # -- keys that no client has ended
 
-    def tick(self) -> None:
-        if self._told is not None and self._topology.formed:
-            self._told.begin(self._now.certain_ms)
-            self._store.find_expired(self._now.certain_ms, self._note_expiries)
-
-    def _note_expiries(self, expired: list[tuple[int, bytes]], done_ms: int) -> None:
-        self._note_vanished()
-        for ends_ms, rkey in sorted(expired):
-            self.note_expiry(rkey, ends_ms)
-        if self._told is not None:
-            self._told.forget(done_ms, self._now.wall_ms)
-
-    def note_expiry(self, rkey: bytes, ends_ms: int) -> bool:
-        """Every owner notes it, so that the next one does not tell it again. Returns whether it was news."""
-        if is_news := self.is_news(rkey, ends_ms):
-            self._tell_if_first(rkey, EXPIRED)
-        return is_news
-
-    def is_news(self, rkey: bytes, ends_ms: int) -> bool:
-        """Afterwards, this expiry counts as told."""
-        return self._told is not None and self._told.add(rkey, ends_ms)
+    def _tell_expiry(self, bucket: Bucket, expiry: Expiry, is_late: bool) -> None:
+        """A node that has come back since the expiry had no subscribers then, so it is not the primary for it."""
+        key, away_ms = key_of(expiry.rkey), self.expiries.away_ms if self.expiries else {}
+        absent = [member for member, at_ms in away_ms.items() if at_ms > expiry.ends_ms]
+        age_ms = max(0, self._now.certain_ms - expiry.ends_ms) if is_late else 0
+        announcement = Announcement(self, bucket, NULL_SINK)
+        announcement.add(key, [EXPIRED])
+        announcement.expiries[key] = KeyEvent(self.primaries(bucket.slot_of(key), absent), expiry.ends_ms, True, age_ms)
+        self.acknowledge(announcement)
 
     def _note_vanished(self) -> None:
         vanished, self._shared.vanished = self._shared.vanished, []
         for rkey, record in vanished:
-            ends_ms = lifetime(record).ends_ms
+            ends_ms, owners = lifetime(record).ends_ms, self._topology.serving[slot_of_row(rkey)]
             if ends_ms <= self._now.wall_ms:
-                self.note_expiry(rkey, ends_ms)
-            else:
-                self._tell_if_first(rkey, EVICTED)
-
-    def _tell_if_first(self, rkey: bytes, event: Event) -> None:
-        bucket = self._buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES]))
-        is_live = rkey[:BUCKET_BYTES] in self._live
-        if (
-            bucket
-            and is_live
-            and is_first(self._topology.serving[slot_of_row(rkey)], self._peers.me, self._peers.is_up)
-        ):
-            self.tell(bucket, key_of(rkey), event)
+                if self.expiries is not None:
+                    self.expiries.note_before_change(Expiry(rkey, ends_ms))
+            elif is_first(owners, self._peers.me, self._peers.is_up) and (bucket := bucket_of(self._shared, rkey)):
+                self.tell(bucket, key_of(rkey), EVICTED)

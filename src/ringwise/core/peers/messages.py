@@ -280,11 +280,21 @@ class Time(_Message, frozen=True, tag=23):
     slow_clocks: list[tuple[int, int]] = []  # as in `TurnClock`
 
 
+class KeyEvent(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Tells the node of a subscriber how to deliver a key event once (R13)."""
+
+    primaries: list[NodeId]  # only these deliver it on their cluster ports
+    expiry_ms: int = 0  # of an `expired`. With the key, it names the event
+    may_repeat: bool = False  # another owner may have published it before
+    age_ms: int = 0  # since the expiry, if it comes late
+
+
 class Published(msgspec.Struct, array_like=True, frozen=True, gc=False):
     channel: bytes
     payload: bytes
     sharded: bool
     at_ms: float  # the monotonic clock of the publisher's node
+    event: KeyEvent | None = None
 
 
 class FeedBatch(msgspec.Struct, array_like=True, frozen=True):

@@ -16,8 +16,9 @@ from typing import Protocol, TypeAlias
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.config import NodeConfig
 from ringwise.core.peers.link import Link
-from ringwise.core.peers.messages import FeedFrame, NodeId, Published, encode
+from ringwise.core.peers.messages import FeedFrame, KeyEvent, NodeId, Published, encode
 from ringwise.core.peers.requests import Peers
+from ringwise.core.pubsub.delivered_expiries import DeliveredExpiries
 from ringwise.core.pubsub.feed import Feed
 from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL, Subscriptions
 from ringwise.core.turn_clock import TurnClock
@@ -30,6 +31,7 @@ Channel: TypeAlias = tuple[bytes, bool]  # its name, and whether it is a shard c
 
 class Subscriber(Protocol):
     protocol: int
+    on_cluster_port: bool
 
     def push(self, message: bytes) -> None:
         """Takes an encoded message. Changes no subscription before it returns."""
@@ -51,6 +53,7 @@ class Broker:
         self._confirmations: deque[tuple[int, Callable[[None], None]]] = deque()  # by version
         self._publishers: list[Callable[[None], None]] = []  # that wait for congested feeds
         self._deliveries: list[tuple[dict[Feed, int], Callable[[], None]]] = []  # wait for so many messages of feeds
+        self._expiries = DeliveredExpiries()
 
     # -- subscribers
 
@@ -91,20 +94,22 @@ class Broker:
 
     # -- publishers
 
-    def publish(self, channel: bytes, message: bytes, sharded: bool = False) -> int:
+    def publish(self, channel: bytes, message: bytes, sharded: bool = False, event: KeyEvent | None = None) -> int:
         """Sends a message to its subscribers on all nodes. Returns how many are known."""
         if self._epoch != self._topology.epoch:
             self._update_feeds()
         counts, feeds, receivers = self.subscriptions.counts, self._unknown.copy(), 0
+        published, own_topics = Published(channel, message, sharded, self._now.now_ms, event), []
         for topic in self.subscriptions.matching(channel, sharded):
             receivers += self.total(counts[topic])
             for node in counts[topic]:
                 if node == self._peers.me:
-                    self.deliver(topic, channel, message)
+                    own_topics.append(topic)
                 else:
                     feeds[self._feeds[node]] = None
+        if own_topics:
+            self._deliver_all(own_topics, published, 0.0)
         if feeds:
-            published = Published(channel, message, sharded, self._now.now_ms)
             for feed in feeds:
                 feed.add(published)
                 if feed.is_congested:
@@ -157,12 +162,28 @@ class Broker:
         """Messages that were given up for a member that could not be reached, whether it had subscribers or not."""
         return sum(feed.dropped for feed in self._feeds.values())
 
-    def deliver(self, topic: bytes, channel: bytes, message: bytes, published_ms: float = inf) -> None:
-        """Hands a message to this node's subscribers of a topic, but not to those that came after `published_ms`."""
+    def _deliver_all(self, topics: Iterable[bytes], message: Published, waited_ms: float) -> None:
+        now_ms, event = self._now.now_ms, message.event
+        # The times are those of turns, and of two clocks. So the message may be younger than it seems.
+        published_ms = now_ms - waited_ms + self._config.request_timeout_ms
+        if event is not None and event.expiry_ms:
+            if not self._expiries.add(message.channel, message.payload, event.expiry_ms, now_ms) and event.may_repeat:
+                return
+            if event.age_ms:  # a subscriber that has come since may have got it at another node
+                published_ms = now_ms - waited_ms - event.age_ms
+        on_all_ports = event is None or self._peers.me in event.primaries
+        for topic in topics:
+            self.deliver(topic, message.channel, message.payload, published_ms, on_all_ports)
+
+    def deliver(
+        self, topic: bytes, channel: bytes, message: bytes, published_ms: float = inf, on_all_ports: bool = True
+    ) -> None:
+        """Hands a message to this node's subscribers of a topic, but not to those that came after `published_ms`.
+        `on_all_ports`: also to those on the cluster port."""
         parts = [_KINDS[topic[:1]], *([topic[1:]] if topic.startswith(PATTERN) else []), channel, message]
         encoded: dict[int, bytes] = {}
         for subscriber, since_ms in self._subscribers.get(topic, {}).items():
-            if since_ms <= published_ms:
+            if since_ms <= published_ms and (on_all_ports or not subscriber.on_cluster_port):
                 if subscriber.protocol not in encoded:
                     encoded[subscriber.protocol] = push(list(map(bulk, parts)), subscriber.protocol)
                 subscriber.push(encoded[subscriber.protocol])
@@ -179,11 +200,8 @@ class Broker:
             self._release()
 
     def _deliver_from_peer(self, message: Published, waited_ms: float) -> None:
-        # The times are those of turns, and of two clocks. So the message may be younger than it seems.
-        published_ms = self._now.now_ms - waited_ms + self._config.request_timeout_ms
-        for topic in self.subscriptions.matching(message.channel, message.sharded):
-            if topic in self._subscribers:
-                self.deliver(topic, message.channel, message.payload, published_ms)
+        topics = self.subscriptions.matching(message.channel, message.sharded)
+        self._deliver_all(filter(self.has_subscribers, topics), message, waited_ms)
 
     def paused(self) -> None:
         """This node has not run for a while."""
@@ -195,6 +213,7 @@ class Broker:
         if not self._feeds and not self._epoch:
             return
         self._update_feeds()
+        self._expiries.tick(self._now.now_ms)
         timeout_ms = self._config.request_timeout_ms * self._now.slowness
         for peer, feed in self._feeds.items():
             if feed.was_up != self._peers.is_up(peer):

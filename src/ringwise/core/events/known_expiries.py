@@ -1,0 +1,38 @@
+"""The expiries that this node has found lately (R13).
+
+A node learns of an expiry from its store, within a second, or earlier from a write that finds the key expired. The record may
+stay for long afterwards, and come up again. So an expiry is news once, and never after the store is well past its time.
+"""
+
+from __future__ import annotations
+
+from ringwise.core.data.lifetime import LINGER_MS, NEVER
+
+LATE_MS = LINGER_MS + 5_000  # the index of deaths may have a key so long after its end
+
+
+class KnownExpiries:
+    def __init__(self) -> None:
+        self._old_ms = NEVER  # expiries up to this time are no news
+        # In two generations: when each key ended, by row key.
+        self._known: dict[bytes, int] = {}
+        self._known_before: dict[bytes, int] = {}
+        self._generation_ms = 0  # when the present one began
+
+    def begin(self, wall_ms: int) -> None:
+        """Before this time, events were off, or this node did not run."""
+        if self._old_ms == NEVER:
+            self._old_ms = wall_ms - 1
+
+    def add(self, rkey: bytes, ends_ms: int) -> bool:
+        """Returns whether it is news."""
+        is_news = ends_ms > self._old_ms and ends_ms not in (self._known.get(rkey), self._known_before.get(rkey))
+        if is_news:
+            self._known[rkey] = ends_ms
+        return is_news
+
+    def forget(self, done_ms: int, wall_ms: int) -> None:
+        """The store has found all expiries up to `done_ms`."""
+        self._old_ms = max(self._old_ms, done_ms - LATE_MS)
+        if self._old_ms >= self._generation_ms:
+            self._known_before, self._known, self._generation_ms = self._known, {}, wall_ms

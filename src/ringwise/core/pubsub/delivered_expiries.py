@@ -1,0 +1,27 @@
+"""The `expired` events that this node has delivered lately. Several owners may publish the same one (R13)."""
+
+from __future__ import annotations
+
+from xxhash import xxh3_64_intdigest
+
+REMEMBERED_MS = 45_000  # longer than an owner keeps an expiry, tries to confirm it, and a feed keeps the message
+
+
+class DeliveredExpiries:
+    """They are grouped by their second, so that they are forgotten in small parts."""
+
+    def __init__(self) -> None:
+        self._seconds: dict[int, tuple[float, set[int]]] = {}  # the time of the last use, and hashes; in that order
+
+    def add(self, channel: bytes, payload: bytes, expiry_ms: int, now_ms: float) -> bool:
+        """Returns whether it is the first time."""
+        _, hashes = self._seconds.pop(expiry_ms // 1000, (now_ms, set[int]()))
+        self._seconds[expiry_ms // 1000] = now_ms, hashes
+        digest = xxh3_64_intdigest(payload, xxh3_64_intdigest(channel, expiry_ms))
+        is_first = digest not in hashes
+        hashes.add(digest)
+        return is_first
+
+    def tick(self, now_ms: float) -> None:
+        if self._seconds and self._seconds[oldest := next(iter(self._seconds))][0] < now_ms - REMEMBERED_MS:
+            del self._seconds[oldest]
