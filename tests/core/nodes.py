@@ -9,6 +9,7 @@ import random
 from collections.abc import Callable, Collection, Sequence
 from functools import cache, partial
 from itertools import islice
+from types import SimpleNamespace
 from typing import TypeVar
 
 import msgspec
@@ -233,6 +234,7 @@ class DictStore:
             then([each for each in ends if 0 < each[0] <= until_ms], until_ms)
 
     backlog = Backlog()
+    losses = SimpleNamespace(number=0, to_refill=(), is_salvaging=False, covers=lambda _slot, _rkey: False)
 
     def scrub(self, _wall_ms):
         return []

@@ -398,9 +398,9 @@ def test_a_directory_of_another_program_is_refused(tmp_path: Path) -> None:
 
 def test_a_newer_format_is_refused(tmp_path: Path) -> None:
     engine = LsmEngine(tmp_path)
-    engine._db[_META_KEY] = _meta.pack(2, 0, 0)
+    engine._db[_META_KEY] = _meta.pack(3, 0, 0)
     engine.close()
-    with pytest.raises(UnknownFormat, match="has format 2"):
+    with pytest.raises(UnknownFormat, match="has format 3"):
         LsmEngine(tmp_path)
 
 

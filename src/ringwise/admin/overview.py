@@ -36,7 +36,7 @@ COUNTERS = (
     "used_memory",
     "disk_bytes",
 )
-STOP_WRITES = {"log_failed", "restoring"}  # conditions of a member
+STOP_WRITES = {"log_failed", "memtable_full", "restoring"}  # conditions of a member
 
 
 def overview(document: Document, me: Member, password: str | None, tls_ca: Path | None, config: NodeConfig) -> bytes:

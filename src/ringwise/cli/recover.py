@@ -1,6 +1,7 @@
-"""`ringwise recover`: goes on without members that are lost for good, or without a node's commit log (T8).
+"""`ringwise recover`: goes on without members that are lost for good, or without a node's commit log (T8) or its
+lost records (S4).
 
-Both give data up. So the command says which, and asks.
+All of these give data up. So the command says which, and asks.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from ringwise.admin.node_client import DECISION_TIMEOUT_S, CallError, NodeClient
 from ringwise.cli.jobs import POLL_S, TIMEOUT_S, clients_of, document_in, patiently
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import NonEmptyPath, as_json
-from ringwise.cli.output import confirm, print_result
+from ringwise.cli.output import confirm, counted, print_result
 from ringwise.core.cluster.document import Document, Member, TopologyDamaged, TopologyTooNew
 from ringwise.core.cluster.losses import Loss, losses, needs_recovery
 from ringwise.core.cluster.paxos import PaxosStateDamaged, saved_document
@@ -26,10 +27,11 @@ from ringwise.runtime.disk_faults import check_engine_files, start_error
 from ringwise.runtime.files import raise_file_limit
 from ringwise.runtime.sockets import address_text
 from ringwise.storage.disk import OsDisk
-from ringwise.storage.engines import Engines
+from ringwise.storage.engines import LSM_DIRECTORY, Engines
 from ringwise.storage.errors import DirectoryInUse, StorageError
 from ringwise.storage.identity import TOPOLOGY_FILE, read_identity, summary_of
 from ringwise.storage.lost_log import find_lost_log, give_up_log
+from ringwise.storage.lsm import LsmEngine
 
 SETTLE_S = 30.0  # the command waits so long for the slots to settle; with much data, they go on after it
 UNDONE = "A key that was deleted meanwhile may come back, and a lock that is held may be given out again."
@@ -39,7 +41,7 @@ UNDONE = "A key that was deleted meanwhile may come back, and a lock that is hel
 @click.option(
     "--data-dir",
     type=NonEmptyPath(exists=True, file_okay=False, path_type=Path),
-    help="Instead: let the stopped node of this directory go on without its lost commit log.",
+    help="Instead: let the stopped node of this directory go on without its lost commit log or lost records.",
 )
 @click.option("--force", is_flag=True, help="With --data-dir: also if other members could fill the node.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
@@ -125,6 +127,11 @@ def _recover_node(directory: Path, node: NodeClient, force: bool, yes: bool) -> 
             document = saved_document(disk.read(TOPOLOGY_FILE)) if TOPOLOGY_FILE in disk.names() else None
             with closing(Engines(directory, read_only=True)) as engine:
                 lost = find_lost_log(disk, identity, engine)
+                slots = {slot for each in engine.damage.lost for slot in each.slots}
+                if lost is None and slots:
+                    if document is not None:
+                        _other_members(document, identity.node, node, force)
+                    return _give_up_records(directory, identity.name, len(slots), yes)
                 if lost is None:
                     return f"the commit log of {identity.name} is whole, so there is nothing to recover", {"lost": ""}
                 others = _other_members(document, identity.node, node, force) if document is not None else []
@@ -143,6 +150,15 @@ def _recover_node(directory: Path, node: NodeClient, force: bool, yes: bool) -> 
     if others:
         text += "\nif other members are lost for good, run 'ringwise recover' at it then"
     return text, {"lost": lost.reason, "node": identity.name, "newest_ms": lost.newest_ms}
+
+
+def _give_up_records(directory: Path, name: str, slots: int, yes: bool) -> tuple[str, dict[str, object]]:
+    reason = f"{name} has lost records in {counted(slots, 'slot')} with a damaged block"
+    lines = [reason, "", "Their keys will be absent, unless another member has them.", UNDONE]
+    _confirm(lines, f"Let {name} on {directory} go on without these records?", yes)
+    with closing(LsmEngine(directory / LSM_DIRECTORY)) as engine:
+        engine.give_up_lost()
+    return f"{name} can start on {directory} again", {"lost": reason, "node": name, "slots": slots}
 
 
 def _other_members(document: Document, me: bytes, node: NodeClient, force: bool) -> list[Member]:

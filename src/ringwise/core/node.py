@@ -69,6 +69,7 @@ from ringwise.core.rebalancing.scheduler import Rebalancing
 from ringwise.core.rebalancing.surplus_copies import SurplusCopies
 from ringwise.core.repair.anti_entropy import AntiEntropy
 from ringwise.core.repair.bootstrap import Bootstrap
+from ringwise.core.repair.refill import Refill
 from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.eviction import Eviction
 from ringwise.core.replica.register_acceptor import RegisterAcceptor
@@ -197,6 +198,7 @@ class Node:
 
         self.repair = AntiEntropy(shared, self.catch_up, self.eviction, settling.holds_up, registers.settle)
         self.bootstrap = Bootstrap(shared, self.repair.responder, self.catch_up)
+        self._refill = Refill(shared, self.repair.responder, step_acceptor)
         self.surplus_copies = SurplusCopies(shared, self.hints)
         self.given_up = GivenUpSlots(shared, self.hints, registers.settle)
         background: list[Background] = [self.writes.quorum, self.repair, self.hints, self.merging, self.catch_up]
@@ -423,6 +425,7 @@ class Node:
         self._apply_topology()
         self.repair.tick()
         self.bootstrap.tick()
+        self._refill.tick()
         self.given_up.tick()  # first, so that `is_done` is about the present topology
         self.rebalancing.tick()
         self.surplus_copies.tick()

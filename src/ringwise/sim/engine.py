@@ -8,9 +8,11 @@ from bisect import bisect_left
 from collections.abc import Collection, Iterable, Sequence
 
 from ringwise.core.cluster.ring import ALL_SLOTS
-from ringwise.core.data.keys import is_btree_row
+from ringwise.core.data.keys import POSITION_BITS, is_btree_row
+from ringwise.core.replica.lost_range import LostRange
 from ringwise.storage.engine import SUMMARY_KEYS
-from ringwise.storage.errors import FlushFailed, ReadFailed
+from ringwise.storage.errors import BlockDamaged, FlushFailed, ReadFailed
+from ringwise.storage.integrity.damage import Damage
 from ringwise.storage.record_page import RecordPage
 from ringwise.storage.walk import end_key, walk_engine
 
@@ -25,6 +27,8 @@ class Medium:
         self.position = 0
         self.stamp = 0
         self.flushes = 0
+        self.bad_blocks: list[LostRange] = []  # a read that needs one fails, and so does each flush (S4)
+        self.lost: tuple[LostRange, ...] = ()
 
     def sorted_keys(self) -> list[bytes]:
         if self._keys is None:
@@ -55,6 +59,8 @@ class ModelEngine:
         self._medium = medium
         self._is_cached = is_cached
         self._asked_now = 0
+        self.damage = Damage()
+        self.damage.add_lost(medium.lost)
         self.fail_reads = False
         self.fail_flushes = False
         self.behind = False  # with its own work: `busy` says so
@@ -76,15 +82,20 @@ class ModelEngine:
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes]:
         self._check_reads()
-        records = self._medium.records
-        return [records.get(key, b"") for key in keys]
+        for key in keys:
+            self.check_blocks(key, key + b"\0")
+        records = [self._medium.records.get(key, b"") for key in keys]
+        self.damage.check_records(keys, records)
+        return records
 
     def get_now(self, key: bytes) -> bytes | None:
         """Four times the page cache has the record, and then four times it has not."""
         if not (self._is_cached or is_btree_row(key[2:])):
             return None
         self._asked_now += 1
-        return None if self.fail_reads or self._asked_now & 4 else self._medium.records.get(key, b"")
+        if self.fail_reads or self._asked_now & 4 or self._medium.bad_blocks:
+            return None
+        return self._medium.records.get(key, self.damage.absent)
 
     def take_memory(self, spare_bytes: int) -> int:
         return 0
@@ -123,7 +134,10 @@ class ModelEngine:
         page: RecordPage | None = None,
     ) -> tuple[list[tuple[int, bytes]], int]:
         self._check_reads()
-        return walk_engine(_Iterator(self._medium, end_key(end)), live, start, end, limit, wanted, page)
+        rows, upto = walk_engine(_Iterator(self._medium, end_key(end)), live, start, end, limit, wanted, page)
+        self.check_blocks((start >> POSITION_BITS).to_bytes(2), end_key(upto))
+        self.damage.check_walk(live, start, upto, wanted)
+        return rows, upto
 
     def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:
         keys = self._medium.sorted_keys()
@@ -135,8 +149,22 @@ class ModelEngine:
     def reclaim(self, first: int = 0, end: int = ALL_SLOTS) -> None:
         """There is nothing to do: `drop` has given the space back."""
 
+    def salvage(self) -> None:
+        medium = self._medium
+        rows = [*medium.records, *medium.summaries]
+        medium.write((key, b"") for key in rows if any(block.covers(key) for block in medium.bad_blocks))
+        self.damage.add_lost(medium.bad_blocks)
+        medium.bad_blocks, medium.lost, self.damage.tables = [], self.damage.lost, frozenset()
+
+    def check_blocks(self, start: bytes, end: bytes, error: type[Exception] = BlockDamaged) -> None:
+        """Raises the error if a bad block has keys with start <= key < end."""
+        for number, block in enumerate(self._medium.bad_blocks):
+            if start < block.end and block.start < end:
+                self.damage.tables |= {number}
+                raise error("Corruption: a block of the model engine is damaged")
+
     def empty(self) -> bool:
-        return not self._medium.records
+        return not (self._medium.records or self.damage.lost)
 
     def close(self) -> None:
         """There is nothing to release: the medium keeps the records."""
@@ -189,8 +217,10 @@ class ModelWriter:
     def finish(self, position: int, stamp: int) -> None:
         if self._engine.fail_flushes:
             raise FlushFailed("no space left on device")
+        self._engine.check_blocks(b"", b"\xff", FlushFailed)
         medium = self._medium
         medium.write(self._records)
+        medium.lost = self._engine.damage.lost
         medium.position, medium.stamp = position, stamp
         medium.flushes += 1
 

@@ -37,6 +37,7 @@ from ringwise.storage.compression import Compressor, train
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engine import READ_BYTES, Pairs
 from ringwise.storage.errors import BlockDamaged, EngineDamaged, FlushFailed, ReadFailed, UnknownFormat
+from ringwise.storage.integrity.damage import Damage
 from ringwise.storage.page_cache import PageCacheWatch
 from ringwise.storage.record_page import RecordPage
 from ringwise.storage.walk import Rows, end_key, occupied_ranges, walk_engine
@@ -60,11 +61,16 @@ _CHECKED_AT = 8  # in a value
 _KEY_BYTES = 480  # of a long key, before its digest
 
 
+class _TreeDamaged(RecordDamaged):
+    """A key or a page is damaged. Unlike a damaged value, it stays when its record is written again."""
+
+
 class BtreeEngine:
     """An LMDB in a directory of its own. Methods with a name of `Engine` keep its contract."""
 
-    def __init__(self, path: Path, read_only: bool = False) -> None:
+    def __init__(self, path: Path, read_only: bool = False, damage: Damage | None = None) -> None:
         """Raises EngineDamaged and UnknownFormat."""
+        self._damage = damage or Damage()
         self._path = path
         self._compressors: defaultdict[bytes, Compressor] = defaultdict(Compressor)  # by the prefix of the bucket
         self.position = 0  # of the log, at the last complete flush
@@ -267,6 +273,8 @@ class BtreeEngine:
             with self._db.begin(buffers=True) as transaction:
                 yield _Entries(transaction.cursor(), end, self._record)
         except (lmdb.CorruptedError, lmdb.PageNotFoundError, RecordDamaged) as error:
+            if isinstance(error, lmdb.Error | _TreeDamaged):
+                self._damage.incurable = f"{self._path / DATA_FILE}: {error}"
             raise BlockDamaged(f"reading from {self._path} failed: {error}") from error
         except lmdb.Error as error:
             raise ReadFailed(f"reading from {self._path} failed: {error}") from error
@@ -315,7 +323,7 @@ class _Entries:
         if after != key:
             before = self._arrive(cursor.prev() if after else cursor.last())
             if (before and before >= key) or (after and after < key):
-                raise RecordDamaged("keys of the B-tree are out of order")
+                raise _TreeDamaged("keys of the B-tree are out of order")
             if after:
                 cursor.next() if before else cursor.first()
             self._key = after
@@ -339,14 +347,14 @@ class _Entries:
     def next(self) -> None:
         before = self._key
         if b"" < self._arrive(self._cursor.next()) <= before:
-            raise RecordDamaged("keys of the B-tree are out of order")
+            raise _TreeDamaged("keys of the B-tree are out of order")
 
     def _arrive(self, is_at_entry: bool) -> bytes:
         self._key = b""
         if is_at_entry:
             key, value = self._cursor.item()
             if len(value) < _head.size or _head.unpack_from(value)[0] != xxh32_intdigest(key):
-                raise RecordDamaged("a key of the B-tree does not match its checksum")
+                raise _TreeDamaged("a key of the B-tree does not match its checksum")
             self._key = bytes(key)
         return self._key
 

@@ -49,6 +49,10 @@ class RecordCache:
         shards = self._shards
         return [shards[slot % SHARDS].get(rkey) for slot, rkey in zip(slots, rkeys, strict=True)]
 
+    def row_keys(self, slot: int) -> list[bytes]:
+        """Those of a slot, among those of the other slots of its shard."""
+        return [*self._shards[slot % SHARDS], *self.pinned]
+
     def insert(self, slot: int, rkey: bytes, record: bytes) -> None:
         """The newest record always stays, whatever its size, because operations wait for it."""
         shard = self._shards[slot % SHARDS]

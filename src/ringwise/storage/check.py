@@ -19,11 +19,12 @@ from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines import Engines
 from ringwise.storage.errors import DataLost, LogUnreadable, StorageError, UnknownFormat
 from ringwise.storage.identity import TOPOLOGY_FILE, Identity, read_identity
-from ringwise.storage.verification import Verification
+from ringwise.storage.verification import Verification, count_summaries
 
 BACKUP_REMEDY = (
     "use another copy of the backup, or an earlier backup; or move a damaged snapshot away, and restore with --partial"
 )
+HEALS = "start the node, which gets damaged records from the other owners when a read or its scrub meets them"
 Progress = Callable[[int], None]  # gets the slot that is being read
 
 
@@ -107,7 +108,12 @@ def _check_node(disk: OsDisk, progress: Progress) -> list[Finding]:
                 progress(verification.slot)
             in_journal = sum(1 for _ in engine.unfinished())
             finding.text = f"{verification.records + in_journal:,} are intact"
-            findings += [Finding("records", damage, remedy) for damage in verification.damage]
+            of_records = remedy if engine.damage.incurable else f"{HEALS}; or {remedy}"
+            findings += [Finding("records", damage, of_records) for damage in verification.damage]
+
+        if engine is not None:
+            with _checking(findings, "summaries", "start the node, which makes them again from its records") as finding:
+                finding.text = f"{count_summaries(engine):,} rows are intact"
 
         with _checking(findings, "commit log", remedy if engine is None else _go_on(remedy, disk.path)) as finding:
             if engine is None:

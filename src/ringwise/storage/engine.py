@@ -14,6 +14,7 @@ from typing import Protocol, TypeVar
 
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.storage.errors import ReadFailed
+from ringwise.storage.integrity.damage import Damage
 from ringwise.storage.record_page import RecordPage
 
 T = TypeVar("T")
@@ -54,6 +55,16 @@ class Engine(Protocol):
     @property
     def table_bytes(self) -> int:
         """The size of its files."""
+
+    @property
+    def damage(self) -> Damage:
+        """What reads, flushes and compactions have met."""
+
+    def salvage(self) -> None:
+        """Removes the damaged files, and adds what cannot be read of them to the lost ranges, in one durable step.
+
+        Called in a worker, while no flush runs. Raises FlushFailed.
+        """
 
     def unfinished(self) -> Iterable[tuple[bytes, bytes]]:
         """After a start: rows of the last flush that are durable, but that reads may lack. They have to be flushed again."""

@@ -50,6 +50,7 @@ class Engines:
     ) -> None:
         """The limits are RocksDB's: LMDB has one file, and the system's page cache. Raises StorageError."""
         self.lsm = LsmEngine(path / LSM_DIRECTORY, cache_bytes, open_files_max, read_only, memtable_bytes)
+        self.damage = self.lsm.damage
         self.btree: BtreeEngine | None = None
         self._btree_path = path / BTREE_DIRECTORY
         self._has_journal: bool = self._journal(self.lsm.btree_position).exists()  # the B-tree may lack its rows
@@ -149,6 +150,9 @@ class Engines:
         if self.btree is not None and end >= ALL_SLOTS:
             self.btree.shrink()
 
+    def salvage(self) -> None:
+        self.lsm.salvage()
+
     def empty(self) -> bool:
         return all(engine.empty() for engine in self._all)
 
@@ -196,7 +200,7 @@ class Engines:
             return
         if not file.exists() or not file.stat().st_size:
             raise EngineDamaged(f"{file} is missing or empty, and had the buckets of the engine btree")
-        self.btree = BtreeEngine(self._btree_path, read_only)
+        self.btree = BtreeEngine(self._btree_path, read_only, self.damage)
         if self.btree.position > expected or (self.btree.position < expected and not self._has_journal):
             raise EngineDamaged(f"{file} is at log position {self.btree.position}, but should be at {expected}")
 
@@ -206,7 +210,7 @@ class Engines:
         BtreeEngine(self._btree_path).close()
         for path in (self._btree_path / DATA_FILE, self._btree_path.parent):
             sync_path(path)
-        return BtreeEngine(self._btree_path)
+        return BtreeEngine(self._btree_path, damage=self.damage)
 
     def _write_journal(self, runs: Collection[Pairs], position: int) -> None:
         temporary = self._btree_path / f"{_JOURNAL}new"

@@ -13,7 +13,8 @@ calls it, and only while that proves fast (page_cache.py). Otherwise the loop as
 What iterators and `ingest_external_file` read is brought into the page cache first (lsm_iterator.py).
 
 Once RocksDB has found the disk full, it waits for as much room as the input of a compaction takes, even if all of that is void.
-rocksdict has no `Resume`. So a purge that follows such an error first closes the database, and opens it again.
+rocksdict has no `Resume`. So a purge that follows such an error first closes the database, and opens it again. A
+compaction that meets a damaged block ends all writing, too, until the file is salvaged (integrity/salvage.py).
 """
 
 from __future__ import annotations
@@ -23,13 +24,14 @@ import json
 import os
 import re
 import shutil
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from struct import Struct
 from tempfile import TemporaryDirectory
 from time import perf_counter
 
+import msgspec
 from rocksdict import (
     AccessType,
     BlockBasedIndexType,
@@ -47,6 +49,7 @@ from rocksdict import (
 
 from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS
 from ringwise.core.errors import RecordDamaged
+from ringwise.core.replica.lost_range import LostRange
 from ringwise.storage.disk import sync_path
 from ringwise.storage.engine import READ_BYTES, SUMMARY_KEYS
 from ringwise.storage.errors import (
@@ -57,6 +60,9 @@ from ringwise.storage.errors import (
     ReadFailed,
     UnknownFormat,
 )
+from ringwise.storage.integrity.damage import Damage, damaged_tables, is_corruption
+from ringwise.storage.integrity.manifest import check_manifest
+from ringwise.storage.integrity.salvage import ALL_SUMMARIES, Salvage
 from ringwise.storage.lsm_iterator import LsmIterator, ReadAhead
 from ringwise.storage.page_cache import PageCacheWatch
 from ringwise.storage.record_page import RecordPage
@@ -65,11 +71,12 @@ from ringwise.storage.shared_lock import SharedLock
 from ringwise.storage.sstable import read_ends
 from ringwise.storage.walk import Rows, end_key, occupied_ranges, walk_engine
 
-FORMAT = 1
+FORMAT = 2  # only while ranges are lost, whose rows an older version would take for absent
+_WHOLE_FORMAT = 1
 _META_KEY = b"\xffringwise"  # behind all storage keys, which begin with a slot below 0x8000
+_LOST_KEY = _META_KEY + b"-lost"  # the lost ranges, in format 2
 _SIZES_KEY = _META_KEY + b"-sizes"  # record_sizes.py, for all engines; older versions do not look at it
 _meta = Struct(">HQQ")  # format, log position, greatest stamp; then `btree_position` as u64, if there is one
-_RECYCLED_TYPES = {5, 6, 7, 8, 11, 131}  # RocksDB's db/log_format.h
 _ERRORS = "rocksdb.background-errors"
 _STAGING = "staging"
 _CONFIG = "rocksdict-config.json"
@@ -84,6 +91,7 @@ _COMPACTION_BYTES_PER_S = 64 * 1024 * 1024  # leaves most of a cheap SSD to read
 _COMPACTION_FILES = 4  # in level 0, where a read has to ask the filter of each file
 _BUSY_FILES = 64  # with more files that are not compacted, reads are slow: flushes wait, then writers (S5)
 _REOPEN_BYTES = 1024 * 1024  # of free space, for the manifest and the options that RocksDB writes when it opens
+_SALVAGE_CACHE_BYTES, _SALVAGE_FILES_MAX = 8 * 1024 * 1024, 20  # for a second database, which is read once
 _BLOOM_BITS = 10  # for each key: 1% of the reads of absent keys read a block in vain
 _INDEX_SHARE = 100  # an index takes about a hundredth of its file
 
@@ -106,7 +114,7 @@ class LsmEngine:
         if not read_only:
             self._prepare_directory()
         for manifest in self._path.glob("MANIFEST-*"):
-            _check_manifest(manifest)
+            check_manifest(manifest)
         self._cache, self._cache_bytes_min = Cache(cache_bytes), cache_bytes
         self._options = _options(self._cache)
         self._limits = open_files_max, memtable_bytes
@@ -125,6 +133,8 @@ class LsmEngine:
         self._unlogged = WriteOptions()
         self._unlogged.disable_wal = True  # type: ignore[method-assign,assignment]  # the stubs call it a method
         self._is_damaged = False  # as far as reads have seen
+        self.damage = Damage()
+        self._dropped: list[tuple[bytes, bytes]] = []  # ranges that may be only in RocksDB's memtable
         self._compaction = CompactOptions()
         self._compaction.set_exclusive_manual_compaction(False)
         # `btree_position` is that of the last flush with rows for the B-tree (engines.py).
@@ -147,22 +157,24 @@ class LsmEngine:
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes]:
         with self._reading(), self._page_cache.in_worker(len(keys)):
-            return [record or b"" for record in self._db.get(list(keys)) or []]
+            records = [record or b"" for record in self._db.get(list(keys)) or []]
+        self.damage.check_records(keys, records)
+        return records
 
     def get_now(self, key: bytes) -> bytes | None:
         """HOT. It needs no lock, because no other thread runs Python during these calls, and a closed database raises."""
         try:
             if not self._page_cache.is_warm:
                 if not self._db.key_may_exist(key):  # with `fetch`, rocksdict leaks memory for each absent key
-                    return b""
+                    return self.damage.absent
                 may_exist, cached = self._db.key_may_exist(key, True)  # type: ignore[misc]  # a pair, with `fetch`
-                return (cached or None) if may_exist else b""
+                return (cached or None) if may_exist else self.damage.absent
             began_s = perf_counter()
-            record: bytes = self._db.get(key, b"")  # type: ignore[assignment]
+            record: bytes | None = self._db.get(key)
         except Exception:  # rocksdict raises bare Exception. `get_many` meets the error again, and reports it
             return None
         self._page_cache.read_on_loop(perf_counter() - began_s)
-        return record
+        return record or self.damage.absent
 
     def take_memory(self, spare_bytes: int) -> int:
         # Blocks of records pass through the same cache, and push out filters that have more than about half of it.
@@ -197,7 +209,9 @@ class LsmEngine:
         return self._number("rocksdb.block-cache-usage")
 
     def scan(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-        return self._pairs(start, min(end, SUMMARY_KEYS), limit)
+        pairs = self._pairs(start, min(end, SUMMARY_KEYS), limit)
+        self.damage.check_range(start, pairs[-1][0] if pairs and len(pairs) >= limit else end)
+        return pairs
 
     def summaries(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         return self._pairs(start, end, limit)
@@ -225,36 +239,74 @@ class LsmEngine:
         page: RecordPage | None = None,
     ) -> tuple[Rows, int]:
         with self._iterate(end_key(end), reads_much=page is not None and page.reads_much) as keys:
-            return walk_engine(keys, live, start, end, limit, wanted, page)
+            rows, upto = walk_engine(keys, live, start, end, limit, wanted, page)
+        self.damage.check_walk(live, start, upto, wanted)
+        return rows, upto
 
     def drop(self, void: Sequence[tuple[bytes, bytes]], first: int, end: int) -> int:
         if not first and (self._must_reopen or (self._number(_ERRORS) and not self._is_damaged)):
-            self._reopen()  # only before the first slot, because it forgets the ranges that are not flushed
+            # Compactions pause until `reclaim`: one that began before the void rows are dropped would fill the disk again.
+            self._reopen(pause=True)
         try:
             with self._iterate(end.to_bytes(2, "big")) as keys:
                 ranges = occupied_ranges(keys, void, first)
         except ReadFailed:  # rows that cannot be read can still be removed
             slots = [slot.to_bytes(2, "big") for slot in range(first, end)]
             ranges = [(slot + low, slot + high) for slot in slots for low, high in void]
-        with self._lock.shared():
+        with self._lock.shared(), self._noting_damage():
             for low, high in ranges:
                 self._db.delete_range(low, high, self._unlogged)
+            self._dropped += ranges
         return len(ranges) or self._is_paused  # the failed compaction may have left rows below flushed ranges
 
     def reclaim(self, first: int = 0, end: int = ALL_SLOTS) -> None:
-        with self._lock.shared():
+        with self._lock.shared(), self._noting_damage():
             try:
+                flushed = len(self._dropped)
                 self._db.flush()
                 # A compaction that meets damage would end all writing, so this space stays in use.
                 if not self._is_damaged:
+                    del self._dropped[:flushed]
                     errors = self._number(_ERRORS)  # `compact_range` reports none
                     self._db.compact_range(first.to_bytes(2, "big"), end.to_bytes(2, "big"), self._compaction)
                     if self._number(_ERRORS) > errors:
+                        with suppress(FlushFailed), _flushing(), self._noting_damage():
+                            self._db.flush()  # it repeats the error of the compaction
                         raise FlushFailed(f"a compaction has failed; {self._path / 'LOG'} has the reason")
             finally:
                 if self._is_paused:
                     self._db.set_options({"disable_auto_compactions": "false"})
                     self._is_paused = False
+
+    def salvage(self) -> None:
+        directory = self._staging / "salvage"
+        options = _options(Cache(_SALVAGE_CACHE_BYTES), _SALVAGE_FILES_MAX)
+        options.set_disable_auto_compactions(True)
+
+        def meta(lost: list[LostRange]) -> dict[bytes, bytes]:
+            return self.meta_rows(self._position, self._stamp, self.btree_position, lost)
+
+        def install() -> None:
+            self.damage.add_lost(salvage.lost)
+            salvage.install()
+
+        try:
+            with _flushing():
+                with self._lock.shared():
+                    salvage = Salvage(self._db, self._path, directory, options)
+                    salvage.prepare(self.damage.tables, meta)
+                self._reopen(self._is_paused, install)
+                self.damage.tables, self._is_damaged = frozenset(), False
+                with self._lock.shared():
+                    for low, high in self._dropped:
+                        self._db.delete_range(low, high, self._unlogged)
+        finally:
+            shutil.rmtree(directory, ignore_errors=True)  # else the next start removes it
+
+    def give_up_lost(self) -> None:
+        """From now on, the rows of the lost ranges are absent. The next start makes the summaries anew. Raises FlushFailed."""
+        self.damage.set_lost([ALL_SUMMARIES])
+        self.flush().finish(self._position, self._stamp)
 
     def empty(self) -> bool:
         try:
@@ -281,9 +333,22 @@ class LsmEngine:
 
     def ingest(self, files: Sequence[Path], position: int, stamp: int, btree_position: int) -> None:
         """Take in the files of a flush, all in one step."""
-        with self._lock.shared():
+        with self._lock.shared(), self._noting_damage():
             self._db.ingest_external_file([str(file) for file in files], self._ingest_options)
         self._position, self._stamp, self.btree_position = position, stamp, btree_position
+
+    def meta_rows(
+        self, position: int, stamp: int, btree_position: int, newly_lost: Sequence[LostRange] = ()
+    ) -> dict[bytes, bytes]:
+        """The last rows of a flush, in ascending order."""
+        lost = [*self.damage.lost, *newly_lost]
+        meta = _meta.pack(FORMAT if lost else _WHOLE_FORMAT, position, stamp) + btree_position.to_bytes(8, "big")
+        rows = {_META_KEY: meta}
+        if lost:
+            rows[_LOST_KEY] = msgspec.msgpack.encode(lost)
+        if sizes := self.sizes.encode():
+            rows[_SIZES_KEY] = sizes
+        return rows
 
     def _number(self, name: str) -> int:
         """The event loop asks, too. So it gets the last value while the database is closed, and does not wait."""
@@ -304,18 +369,16 @@ class LsmEngine:
         if not read_only:  # else the blocks of deleted SSTables would fill the cache
             self._db.set_options({"uncache_aggressiveness": "300"})
 
-    def _reopen(self) -> None:
-        """Compactions pause until `reclaim`: one that began before the void rows are dropped would fill the disk again.
-
-        If the database does not open, it serves reads until the next try.
-        """
+    def _reopen(self, pause: bool, while_closed: Callable[[], None] = lambda: None) -> None:
+        """It forgets dropped ranges that are not flushed. If the database does not open, it serves reads until the next try."""
         if shutil.disk_usage(self._path).free < _REOPEN_BYTES:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         with self._lock.exclusive():
-            self._is_open, self._must_reopen, self._is_paused = False, True, True
+            self._is_open, self._must_reopen, self._is_paused = False, True, pause
             with suppress(FlushFailed):  # it closes, and repeats the error that has stopped it
                 self.close()
             try:
+                while_closed()
                 self._remove_half_config()
                 self._open(read_only=False)
             except Exception:  # rocksdict raises bare Exception
@@ -324,16 +387,27 @@ class LsmEngine:
             self._must_reopen = False
 
     @contextmanager
+    def _noting_damage(self) -> Iterator[None]:
+        """After a compaction has met damage, each write repeats its error."""
+        try:
+            yield
+        except Exception as error:  # rocksdict raises bare Exception
+            if tables := damaged_tables(error):
+                self._is_damaged = True
+                self.damage.tables |= tables
+            raise
+
+    @contextmanager
     def _reading(self) -> Iterator[None]:
         """Raises ReadFailed if the engine cannot read."""
         try:
-            with self._lock.shared():
+            with self._lock.shared(), self._noting_damage():
                 yield
         except RecordDamaged as error:
             raise ReadFailed(f"a storage key is damaged: {error}") from error
         except Exception as error:  # rocksdict raises bare Exception
             self._is_damaged = True
-            kind = BlockDamaged if "Corruption" in str(error) else ReadFailed
+            kind = BlockDamaged if is_corruption(error) else ReadFailed
             raise kind(f"reading from {self._path} failed: {error}") from error
 
     @contextmanager
@@ -362,7 +436,10 @@ class LsmEngine:
     def _read_meta(self) -> tuple[int, int, int]:
         try:
             (meta,) = self.get_many([_META_KEY])
-        except ReadFailed as error:
+            if meta.startswith(FORMAT.to_bytes(2)):
+                (lost,) = self.get_many([_LOST_KEY])
+                self.damage.add_lost(msgspec.msgpack.decode(lost, type=list[LostRange]))
+        except (ReadFailed, msgspec.DecodeError) as error:
             raise EngineDamaged(f"the log position cannot be read: {error}") from error
         if not meta:
             if not self.empty():
@@ -404,9 +481,8 @@ class LsmWriter:
     def finish(self, position: int, stamp: int, btree_position: int = 0) -> None:
         btree_position = btree_position or self._engine.btree_position
         with _flushing():
-            self._writer[_META_KEY] = _meta.pack(FORMAT, position, stamp) + btree_position.to_bytes(8, "big")
-            if sizes := self._engine.sizes.encode():
-                self._writer[_SIZES_KEY] = sizes
+            for key, value in self._engine.meta_rows(position, stamp, btree_position).items():
+                self._writer[key] = value
             for file, writer in self._writers.items():
                 sync_path(file)
                 writer.finish()
@@ -451,20 +527,6 @@ def _links_to(path: Path) -> Iterator[str]:
             if file.name != _CONFIG:
                 Path(directory, file.name).symlink_to(file)
         yield directory
-
-
-def _check_manifest(file: Path) -> None:
-    """Raises EngineDamaged if a record has a type of recycled logs. One flipped bit can do that, and RocksDB then spins for ever.
-
-    A record is `checksum u32 | length u16 | type u8 | content`, inside a block of 32 KiB.
-    """
-    with file.open("rb") as stream:
-        while block := stream.read(32 * 1024):
-            at = 0
-            while at + 7 <= len(block):
-                if block[at + 6] in _RECYCLED_TYPES:
-                    raise EngineDamaged(f"{file} is damaged")
-                at += 7 + int.from_bytes(block[at + 4 : at + 6], "little")
 
 
 def _options(cache: Cache, open_files_max: int = 0, memtable_bytes: int = 0) -> Options:

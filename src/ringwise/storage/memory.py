@@ -77,6 +77,10 @@ class MemoryBucket:
             return self._record(entry)
         return None if self.has_other_rows[slot] or slot >= self.loaded_upto >> POSITION_BITS else b""
 
+    def row_keys(self, slot: int) -> list[bytes]:
+        """Those of a slot, among those of the other slots of its shard."""
+        return list(self._shards[slot % SHARDS])
+
     def use(self, slot: int, rkey: bytes) -> None:
         """Notes a read or a write of the key."""
         entry = self._shards[slot % SHARDS].get(rkey)

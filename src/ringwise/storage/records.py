@@ -14,7 +14,7 @@ Invariants
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import compress
 from math import inf
@@ -27,13 +27,14 @@ from ringwise.core.data.keys import BUCKET_BYTES, key_of, storage_key
 from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, Indexed, size_of
 from ringwise.core.data.register import is_register
 from ringwise.core.handoff.hints import BUCKET as HINTS
+from ringwise.core.replica.lost_range import LostRange
 from ringwise.core.replica.merkle_tree import MerkleTree
 from ringwise.core.replica.store_interface import (
     DigestsCallback,
     ExpiredCallback,
     NamesCallback,
 )
-from ringwise.storage.cache import RecordCache
+from ringwise.storage.cache import SHARDS, RecordCache
 from ringwise.storage.cold_reads import ColdReads
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.memory import MemoryEngine
@@ -48,6 +49,7 @@ from ringwise.storage.walk import Walks
 
 NEW_BUCKETS_MAX = 64  # whose complete slots are known: 20 KB each
 JUDGED_BYTES = 4 * 1024 * 1024  # that a page of a scan reads from the disk
+REWRITTEN_AT_ONCE = 512  # row keys that are looked at: about a millisecond
 _ONLY_BYTES = frozenset([bytes])
 _UNLISTED = b"?"  # in the place of a record that the memtable lacks; it fits no base
 
@@ -362,6 +364,26 @@ class Records:
         self._written_before += [b""] * (len(rkeys) - len(others))
         self._written_records += compress(records, is_put)
         return others
+
+    def _rewrite(self, slot: int, rkey: bytes) -> bool:
+        """Puts a record that the disk has lost into the memtable, if the cache has it. Returns whether it did."""
+        if rkey in self.tables[slot] or not (record := self._find_older(slot, rkey)):
+            return False
+        self.put(slot, rkey, None, record)
+        return True
+
+    def _rewrite_range(self, lost: LostRange) -> Iterator[None]:
+        """The same for a range, in steps."""
+        count = 0
+        for first in lost.slots[:SHARDS]:
+            of_buckets = [rkey for bucket in self._memory_buckets.values() for rkey in bucket.row_keys(first)]
+            for rkey in self._cache.row_keys(first) + of_buckets:
+                slot, is_live = slot_of_row(rkey), self._live is None or rkey[:BUCKET_BYTES] in self._live
+                if is_live and lost.covers(storage_key(slot, rkey)):
+                    self._rewrite(slot, rkey)
+                count += 1
+                if not count % REWRITTEN_AT_ONCE:
+                    yield
 
     def _peek(self, slot: int, rkey: bytes) -> bytes | None:
         """As `find`, for background work: it does not keep a key from being evicted."""

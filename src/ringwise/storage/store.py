@@ -30,6 +30,7 @@ from ringwise.storage.disk import Disk
 from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.errors import FlushFailed, WritingEnded
 from ringwise.storage.flush import Flush
+from ringwise.storage.integrity.healing import Healing
 from ringwise.storage.purge import Purge, VoidRows, void_test
 from ringwise.storage.reclaim import SpaceReclaimer
 from ringwise.storage.records import Records, empty_tables
@@ -53,6 +54,7 @@ STOP_RECORDS_MAX = 50_000  # with more in the log, a clean stop flushes them, so
 STOP_BYTES_MAX = 64 * MEBIBYTE
 CHECKPOINT_MS = 300_000.0  # with buckets of `btree` or `memory`, a write is flushed after so long at the latest
 UNDER_WAY_BYTES = 32 * MEBIBYTE  # that other nodes may still send to a store which is overloaded
+OVERLOADED_MS = 3_000.0  # a store that refuses writes for longer has more than a burst of them
 GIVE_UP_PRESSURE = 1.9  # a flush this late does not wait for the summaries of the replayed rows
 GIVE_UP_GROWTH = 0.4  # unless the replay itself has filled the memtable so much
 DEATH_BYTES = 150  # of memory, for an entry of the index of deaths
@@ -108,6 +110,7 @@ class Store(Records, StoreLog):
         self._flush: Flush | None = None
         self._flush_due = False  # so that the log can be cut, though the memtable has room
         self._flush_retry_ms = 0.0
+        self._overloaded_ms: float | None = None  # since when
         self._taken_slots: set[int] = set()  # in which the memtable has taken records
         self.is_in_haste = False  # no client waits for this node, and a move waits for its flushes
         self._checkpoints = Checkpoints(worker)
@@ -135,6 +138,16 @@ class Store(Records, StoreLog):
         self._catch_up = ReplayedRows(self._summaries, engine, worker, self.tables, replay.unfinished)
         self._give_up_pressure = max(GIVE_UP_PRESSURE, self.pressure + GIVE_UP_GROWTH)
         self._scrub = Scrub(self._summaries, self._listings, head, config.scrub_interval_ms, clock_ms)
+        self.losses = Healing(
+            engine,
+            worker,
+            self._summaries,
+            self._scrub,
+            self._checkpoints,
+            self.conditions,
+            clock_ms,
+            self._rewrite_range,
+        )
         self._share_cache()
         self._cache.resize(self._record_bytes_max)
 
@@ -174,8 +187,7 @@ class Store(Records, StoreLog):
             return []
         damaged, scrub.damaged = scrub.damaged, []
         for slot, rkey in damaged:
-            if rkey and rkey not in self.tables[slot] and (record := self._find_older(slot, rkey)):
-                self.put(slot, rkey, None, record)  # the cache has it, so the next flush can write it again
+            if rkey and self._rewrite(slot, rkey):
                 self._summaries.doubt(slot)
                 self._flush_due = True
         return damaged
@@ -280,9 +292,13 @@ class Store(Records, StoreLog):
         if not self._catch_up.is_done:
             self._catch_up.submit()
         if self._summaries.keep_up():
+            self.losses.step(self.is_flushing)
+            self._report_overload()
             self._cache.resize(self._record_bytes_max)
             if self._catch_up.is_done:
                 self._scrub.step()
+        if self.losses.holds_flushes:
+            return False
         flush = self._flush
         if flush is None:
             if self._purge is None:
@@ -324,7 +340,7 @@ class Store(Records, StoreLog):
     # -- private: flushes and purges
 
     def _is_flush_due(self) -> bool:
-        if self._checkpoints.running:
+        if self._checkpoints.running or self.losses.is_salvaging:
             return False
         if self._checkpoints.waiting:
             return True
@@ -396,14 +412,15 @@ class Store(Records, StoreLog):
         if error is not None:  # memory and log still have everything
             self._flush_retry_ms = self._clock_ms() + RETRY_MS
             self._checkpoints.fail(error)
-            self.conditions.set(
-                "flush_failed",
-                f"what is in memory cannot be flushed to disk: {error}",
-                "a file is damaged: run 'ringwise replace' for this node, before its memory is full and it refuses writes"
-                if isinstance(error, FlushFailed) and error.is_damage
-                else "free some space, mend the disk, or raise 'ulimit -n'; it is tried again. "
-                "Writes are refused once memory is full",
-            )
+            if not (isinstance(error, FlushFailed) and error.is_damage):
+                self.conditions.set(
+                    "flush_failed",
+                    f"what is in memory cannot be flushed to disk: {error}",
+                    "free some space, mend the disk, or raise 'ulimit -n'; it is tried again. "
+                    "Writes are refused once memory is full",
+                )
+            elif not self._engine.damage.tables:  # else a salvage comes before the next try
+                self._engine.damage.incurable = str(error)
             return
         self.conditions.clear("flush_failed")
         self._reads.flushes += 1
@@ -411,6 +428,22 @@ class Store(Records, StoreLog):
         self._log.cut(self._engine.position)
         self._checkpoints.end_flush()
         self._share_cache()
+
+    def _report_overload(self) -> None:
+        if not self.overloaded:
+            if self._overloaded_ms is not None:
+                self._overloaded_ms = None
+                self.conditions.clear("memtable_full")
+            return
+        if self._overloaded_ms is None:
+            self._overloaded_ms = self._clock_ms()
+        if self.flush_fails or self._clock_ms() - self._overloaded_ms >= OVERLOADED_MS:
+            self.conditions.set(
+                "memtable_full",
+                "this node refuses writes, because its memory is full of writes that are not flushed",
+                "mend its other conditions, or look for other load on its disk; it goes on by itself after the next flush",
+                severe=True,
+            )
 
     def _share_cache(self) -> None:
         """Filters and indexes come first: a few bytes of them save a read from the disk, and a record takes hundreds."""

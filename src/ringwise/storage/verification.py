@@ -14,7 +14,7 @@ from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of, s
 from ringwise.core.data.record import CHECKSUM_BYTES, is_intact
 from ringwise.core.errors import RecordDamaged
 from ringwise.core.replica.merkle_tree import term
-from ringwise.storage.engine import Engine
+from ringwise.storage.engine import SUMMARY_KEYS, Engine
 from ringwise.storage.errors import ReadFailed
 
 PAGE_ROWS_MAX = 256  # a millisecond, during which a thread may keep the interpreter lock from the event loop
@@ -84,3 +84,11 @@ class Verification:
     def _note(self, damage: str) -> None:
         if damage not in self.damage and len(self.damage) < DAMAGE_MAX:
             self.damage.append(damage)
+
+
+def count_summaries(engine: Engine) -> int:
+    """Reads all rows of the summaries (S9). Raises ReadFailed."""
+    count, start = 0, SUMMARY_KEYS
+    while page := engine.summaries(start, b"\xff", PAGE_ROWS_MAX):
+        count, start = count + len(page), page[-1][0] + b"\0"
+    return count

@@ -476,7 +476,7 @@ class HintedHandoff(NodeProtocol):
 
     def _skip_unreadable(self) -> None:
         """After some tries, the slots of a damaged range are listed one by one, and the unreadable ones are left out."""
-        self._load_tries += 1
+        self._load_tries += not self._store.losses.is_salvaging
         if self._load_tries >= LOAD_TRIES_MAX:
             self._load_tries = 0
             if self._load_step == 1:

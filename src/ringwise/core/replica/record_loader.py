@@ -17,6 +17,7 @@ from typing import TypeAlias
 
 from ringwise.core.config import NodeConfig
 from ringwise.core.data.dots import DotSource
+from ringwise.core.data.keys import is_btree_row
 from ringwise.core.errors import Failure, Overloaded
 from ringwise.core.replica.journal import Journal
 from ringwise.core.replica.store_interface import Store
@@ -66,7 +67,8 @@ class RecordLoader:
         self._journal = journal
         self._lost: dict[bytes, LostRecord] = {}
         self.to_fetch: list[LostRecord] = []  # from other owners (`ReadCoordinator.fetch_lost`)
-        self.damaged = 0  # records, in this run
+        self.damaged = 0  # records and lost ranges, in this run
+        self._loss = 0  # the number of the last loss of a range
         self.last_load = 0  # its number
         self._loading: dict[int, None] = {}  # numbers of the loads under way, the oldest first
 
@@ -106,6 +108,17 @@ class RecordLoader:
             if rkey:
                 self.load(slot, rkey, lambda: None, lambda _error: None)
 
+    def note_loss(self) -> None:
+        """The store has lost a range. All its records need only one new incarnation: each makes version vectors longer."""
+        if self._loss != self._store.losses.number:
+            self._loss = self._store.losses.number
+            self._note_damage()
+
+    def _note_damage(self) -> None:
+        self.damaged += 1
+        self._report_damage()
+        self._dots.renew(self._rng.randbytes(4))  # V2: before the node writes anything else
+
     def _report_damage(self) -> None:
         self._conditions.set(
             "records_damaged",
@@ -116,9 +129,11 @@ class RecordLoader:
     def _fetch(self, slot: int, rkey: bytes, operation: Operation) -> None:
         """The record is damaged: has it fetched from other owners."""
         if rkey not in self._lost:
-            self.damaged += 1
-            self._report_damage()
-            self._dots.renew(self._rng.randbytes(4))  # V2: before the node writes anything else
+            losses = self._store.losses
+            if losses.covers(slot, rkey) and not (losses.is_salvaging or is_btree_row(rkey)):
+                self.note_loss()
+            else:
+                self._note_damage()
             self._lost[rkey] = LostRecord(self, slot, rkey)
             self.to_fetch.append(self._lost[rkey])
         self._lost[rkey].waiting.append(operation)

@@ -367,6 +367,15 @@ class StepAcceptor(NodeProtocol):
             if group.changes:
                 self.logged_ms[lane] = self._now.now_ms
 
+    def log_lost_rows(self) -> None:
+        """S4: logs the votes again whose rows a damaged block may have had."""
+        for group in (self._ceiling, *self.groups.values()):
+            if (group.row or group is self._ceiling) and self._is_row_lost(group):
+                self._log(group)
+
+    def _is_row_lost(self, group: GroupVotes) -> bool:
+        return self._store.losses.covers(self._slot, HINTS.row_key(STEPS + group.lane))
+
     def load(self) -> None:
         """Begins to load the rows after a start, or tries again."""
         if self._early is not None and not self._loading:
@@ -379,7 +388,7 @@ class StepAcceptor(NodeProtocol):
 
     def _listed(self, names: list[tuple[int, bytes]] | None, upto: int) -> None:
         if names is None and (tries := self._load_tries) < LOAD_TRIES_MAX:  # then `hints_unreadable` reports the slot
-            self._loading, self._load_tries = self._loading - 1, tries + 1
+            self._loading, self._load_tries = self._loading - 1, tries + (not self._store.losses.is_salvaging)
             return
         keys = [key for _, key in names or () if key.startswith(STEPS)]
         self._restore(keys, upto if names is not None else self._slot + 1 << POSITION_BITS)
@@ -400,6 +409,9 @@ class StepAcceptor(NodeProtocol):
         if upto < self._slot + 1 << POSITION_BITS:
             self._list(upto)
             return
+        if not self._ceiling.row and self._is_row_lost(self._ceiling):  # ballots follow the clocks of their holders
+            latest = self._clock.last + stamp_at(self._config.max_clock_offset_ms) + CEILING_LEAD
+            self._ceiling.accepted = ballot_of(latest, self._dots.prefix)
         self._floor = self._ceiling.accepted
         self.note_ballot(self._floor)
         for group in self.groups.values():

@@ -9,7 +9,9 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import NamedTuple, Protocol, TypeAlias, TypeVar
 
 from ringwise.core.cluster.document import BucketRules
+from ringwise.core.data.record import CHECKSUM_BYTES
 from ringwise.core.replica.counts import Counts
+from ringwise.core.replica.lost_range import Losses
 from ringwise.core.replica.merkle_tree import MerkleTree
 
 T = TypeVar("T")
@@ -20,6 +22,9 @@ DigestsCallback: TypeAlias = Callable[[list[tuple[bytes, bytes]] | None, int], N
 DueCallback: TypeAlias = Callable[[list[tuple[bytes, bytes]], int, int], None]
 # (expiry, row key) of keys that have expired, and the time up to which all were told before.
 ExpiredCallback: TypeAlias = Callable[[list[tuple[int, bytes]], int], None]
+
+
+UNREADABLE = bytes(CHECKSUM_BYTES)  # the digest of a record that cannot be read: no other replica has it
 
 
 class DueQuestion(NamedTuple):
@@ -223,6 +228,9 @@ class Store(Protocol):
     def scrub(self, wall_ms: int) -> list[tuple[int, bytes]]:
         """Tells the scrub the time. Returns (slot, row key) of the records that it has found damaged since the last call, with
         an empty row key for a place that could not be listed."""
+
+    @property
+    def losses(self) -> Losses: ...
 
     @property
     def backlog(self) -> Backlog: ...

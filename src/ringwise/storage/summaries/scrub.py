@@ -55,6 +55,7 @@ class Scrub:
         self._page_keys = 1
         self._unreadable_upto = 0  # unknown slots before this one wait
         self._again_ms = 0.0  # until then
+        self._healings = 0  # a listing that began before the last one may have failed in vain
         self._damaged_slots: set[int] = set()  # that it has not read to their end
         self._unflushed = 0  # records of unknown slots
 
@@ -69,6 +70,10 @@ class Scrub:
     def set_time(self, wall_ms: int) -> None:
         self._is_wanted |= wall_ms < self._wall_ms - SET_BACK_MS
         self._wall_ms = wall_ms
+
+    def try_unreadable(self) -> None:
+        """The unknown slots that could not be read need not wait any longer."""
+        self._again_ms, self._healings = 0.0, self._healings + 1
 
     def freeze(self, position: int) -> Head:
         """The head for a flush up to this position of the log."""
@@ -92,14 +97,14 @@ class Scrub:
         end = min(ALL_SLOTS, slot + PAGE_SLOTS)
         if (other := unknown.find(1 - unknown[slot], slot, end)) >= 0:
             end = other
-        begun = summaries.scrubbed
+        begun, healings = summaries.scrubbed, self._healings
 
         def listed(entries: list[Entry] | None, upto: int) -> None:
             if begun is not summaries.scrubbed:  # the slot was doubted meanwhile
                 return
             if entries is not None:
                 self._add_page(now_ms, entries, upto)
-            elif listing.is_unreadable:
+            elif listing.is_unreadable and healings == self._healings:
                 self._skip(slot)
 
         listing = Listing(summaries.scrubbed_upto, end << POSITION_BITS, self._page_keys, b"", listed, counted=True)
