@@ -17,6 +17,9 @@ from ringwise.cli.repair import repair
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of, slot_of_row
 from ringwise.core.config import NodeConfig
 from ringwise.core.consistency import ALL
+from ringwise.core.peers.messages import LACKING, WriteReply
+from ringwise.core.repair.key_exchange import KeyExchange
+from ringwise.core.replica.store_interface import UNREADABLE
 
 CONFIG = NodeConfig(repair_interval_ms=0, repair_confirm_ms=100, repair_keys_per_s=1_000_000)
 KEYS = [b"k%d" % number for number in range(300)]
@@ -89,6 +92,56 @@ def test_one_slot_without_a_tree_is_not_called_equal(scene):
     scene.cluster.stores[1].tree.ready[:] = bytes(ALL_SLOTS)
     told = json.loads(scene.repair("--slot", str(slot_of(b"k7")), "--json").stdout)
     assert (told["equal"], told["sent"], len(scene.cluster.stores[1].records)) == (1, 1, 1)
+
+
+def test_keys_that_this_node_cannot_list_are_not_called_repaired(scene):
+    store = scene.cluster.stores[0]
+    store.tree.forget(slot_of(b"k7"))
+    store.digests = lambda start, _end, _limit, _wanted, then: then(None, start) or True
+    told = scene.repair()
+    assert told.exit_code == 1 and "could not read" in told.stderr
+
+
+@pytest.mark.parametrize("number", [0, 1], ids=["here", "there"])
+def test_a_record_that_only_the_cache_has_is_not_called_repaired(scene, number):
+    store = scene.cluster.stores[number]
+    store.tree.forget(slot_of(b"k7"))
+    digests = store.digests
+
+    def unreadable(start, end, limit, wanted, then):
+        return digests(start, end, limit, wanted, lambda page, upto: then([(row, UNREADABLE) for row, _ in page], upto))
+
+    store.digests = unreadable
+    told = scene.repair()
+    assert told.exit_code == 1 and "could not read" in told.stderr
+
+
+def test_a_record_that_the_peer_does_not_take_is_not_called_repaired(scene, monkeypatch):
+    scene.empty(1)
+    answer = KeyExchange.answer
+
+    def lacking(exchange, link, message):
+        if isinstance(message, WriteReply):
+            message.refused.append((0, LACKING))
+        answer(exchange, link, message)
+
+    monkeypatch.setattr(KeyExchange, "answer", lacking)
+    told = scene.repair()
+    assert told.exit_code == 1 and "still differ" in told.stderr
+
+
+def test_rounds_that_the_node_begins_by_itself_are_not_counted(scene):
+    call, own = scene._call, scene.cluster.nodes[0].repair
+
+    def after_a_comparison(words):
+        if not own.is_requested:
+            own._begin_round()
+            scene.cluster.pass_time(10)
+        return call(words)
+
+    scene._call = after_a_comparison
+    told = json.loads(scene.repair("--json").stdout)
+    assert (told["running"], told["comparisons"], told["equal"]) == (0, 2, 2) and own.tally.comparisons > 3
 
 
 def test_trees_that_are_dropped_during_the_round(scene):

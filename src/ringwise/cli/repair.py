@@ -27,7 +27,8 @@ COUNTERS = ("comparisons", "equal", "unanswered", "differing", "received", "sent
 def repair(slot: int | None, watch: bool, node: NodeClient, as_json: bool) -> None:
     """Compare a node's copies with those of all its peers, and bring both up to date.
 
-    With --watch, exit code 0 means that all slots were compared with all their owners. Else it says what was left out.
+    With --watch, exit code 0 means that all slots were compared with all their owners, and that no difference stays. Else it
+    says what was left out.
     """
     before = node.json("RW.REPAIR", "STATUS")
     node.call("RW.REPAIR", *(() if slot is None else ("SLOT", str(slot))))
@@ -40,8 +41,11 @@ def repair(slot: int | None, watch: bool, node: NodeClient, as_json: bool) -> No
             status = node.json("RW.REPAIR", "STATUS", timeout_s=TIMEOUT_S)
     if watch and status.get("asked_for", "all") not in ("all", str(slot)):
         raise click.ClickException("the node was restarted, or another repair took the place of this one; try again")
-    # The node counts from its start; the difference is of this round.
-    status |= {name: status[name] - before[name] for name in COUNTERS}
+    # A node also begins rounds by itself, so it counts this one apart. Release 0.4.0 counts only from its start.
+    status |= {name: status.get(f"round_{name}", status[name] - before[name]) for name in COUNTERS}
+    status = {name: value for name, value in status.items() if not name.startswith("round_")}
+    if watch:
+        status["running"] = 0
     print_result(as_json, status, _print if watch else "a round has begun; --watch waits for its end")
     if watch and not _is_complete(status):
         sys.exit(1)

@@ -27,6 +27,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from itertools import compress
 
 from ringwise.core.cluster.ring import ALL_SLOTS, POSITIONS_END
@@ -67,7 +68,7 @@ class PeerRepair(NodeProtocol):
         self._epoch = self._topology.epoch
         self._comparison = Comparison(shared, repair.responder, link.peer, self)
         self.exchange = KeyExchange(
-            shared, repair.catch_up, link.peer, repair.tally, self._go_on, self._unreadable, repair.settle_register
+            shared, repair.catch_up, link.peer, repair.tally, self._go_on, self._not_repaired, repair.settle_register
         )
         self._started = False
         self._folds = 0
@@ -96,8 +97,8 @@ class PeerRepair(NodeProtocol):
     def _asking(self) -> bool:
         return self._comparison.question is not None or self.exchange.busy
 
-    def _unreadable(self, slot: int) -> None:
-        self._leave_out(self.link.peer, Reason.UNREADABLE, [slot])
+    def _not_repaired(self, slot: int, reason: Reason) -> None:
+        self._leave_out(self.link.peer, reason, [slot])
 
     def _go_on(self, refusal: Reason | None = None) -> None:
         """The peer has answered, or has refused."""
@@ -194,6 +195,8 @@ class PeerRepair(NodeProtocol):
         return sum(map(bool, leaves_between)) <= GAP_KEYS
 
     def keys_compared(self, differing: list[DifferingKey], _listed: int, rest: tuple[int, int] | None) -> None:
+        if unlisted := self._comparison.unlisted_slots:
+            self._leave_out(self.link.peer, Reason.UNREADABLE, unlisted)
         for key in differing:
             self.exchange.add(key)
             if self._is_at_caches and not key.remote:
@@ -244,7 +247,7 @@ class AntiEntropy(NodeProtocol):
     def begin(self, slot: int | None = None) -> None:
         """Begins a round now, of all slots or of one. It takes the place of a round that is under way."""
         self.eviction.doubt()
-        self.report = RoundReport(slot)
+        self.report = RoundReport(slot, before=replace(self.tally))
         self._begin_round(slot)
 
     def _begin_round(self, slot: int | None = None) -> None:
@@ -366,8 +369,8 @@ class AntiEntropy(NodeProtocol):
     def _end_round(self) -> None:
         self._lacking.clear()
         self.tally.rounds += 1
-        if self.report is not None:
-            self.report.is_over = True
+        if self.report is not None and not self.report.is_over:
+            self.report.is_over, self.report.tally = True, self.tally.since(self.report.before)
         self._schedule()
 
 

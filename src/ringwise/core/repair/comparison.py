@@ -68,6 +68,7 @@ class Comparison(NodeProtocol):
         self._comparer = comparer
         self.question: GetHashes | GetDigests | None = None  # the one under way
         self.asked_ms = 0.0
+        self.unlisted_slots = range(0)  # those of the last page, if this node could not list its own keys
         self._local_page: Page | None = None
         self._remote_page: Page | None = None
 
@@ -129,6 +130,7 @@ class Comparison(NodeProtocol):
             return
         # What this node cannot list, it gets from the peer. Otherwise it would become an owner without these records (T4).
         self._local_page = ({}, question.end) if page is None else (dict(page), end)
+        self.unlisted_slots = range(*slots_of_range(question.start, question.end)) if page is None else range(0)
         self._compare_pages(question)
 
     def _compare_pages(self, question: GetDigests) -> None:

@@ -27,6 +27,7 @@ from ringwise.core.repair.report import Reason, reason_of
 from ringwise.core.repair.tally import RepairTally
 from ringwise.core.replica.catch_up import CatchUp
 from ringwise.core.replica.shared_state import SharedState
+from ringwise.core.replica.store_interface import UNREADABLE
 
 DIFFERING_MAX = 50_000  # keys that wait to be confirmed: those of two seconds at the greatest rate, 20 MB
 
@@ -41,15 +42,16 @@ class KeyExchange(RecordFetch):
         peer: NodeId,
         tally: RepairTally,
         then: Callable[[Reason | None], None],
-        unreadable: Callable[[int], None],
+        not_repaired: Callable[[int, Reason], None],
         settle_register: Callable[[bytes], None],
     ) -> None:
-        """`then` is called after each step, with a reason if the peer has refused it. `unreadable` gets the slot of a key that
-        could not be exchanged."""
+        """`then` is called after each step, with a reason if the peer has refused it. `not_repaired` gets the slot of a key
+        that still differs."""
         super().__init__(shared, catch_up, peer)
         self._tally = tally
         self._then = then
-        self._unreadable = unreadable
+        self._not_repaired = not_repaired
+        self._sent_slots: list[int] = []  # of the records in the last frame
         self._settle_register = settle_register
         self._outgoing: deque[Row] = deque()
         self._not_before_ms = 0.0
@@ -71,6 +73,8 @@ class KeyExchange(RecordFetch):
         if is_memory_row(key.rkey) and not (key.local and key.remote):
             return  # S7: owners evict different keys
         self._tally.differing += 1
+        if key.remote == UNREADABLE:  # the peer may answer from its cache, and leave its disk as it is
+            self.not_fetched(key)
         self._room_of_key = max(self._room_of_key if self.differing else 1, 1 + extra_room_of(key.rkey))
         self.differing.append(key)
 
@@ -100,6 +104,8 @@ class KeyExchange(RecordFetch):
 
     def _is_unchanged(self, key: DifferingKey) -> bool:
         record = self._store.find(key.slot, key.rkey)
+        if record is not None and key.local == UNREADABLE:  # it may be only in the cache
+            self.not_fetched(key)
         return record is None or record[:DIGEST_BYTES] == key.local
 
     def _chunk(self) -> bytes:
@@ -113,12 +119,16 @@ class KeyExchange(RecordFetch):
                 break
             rows.append(self._outgoing.popleft())
         self._tally.sent += len(rows)
+        self._sent_slots = [slot for slot, *_ in rows]
         return encode_offers(rows)
 
     def answer(self, link: Link, message: Answer) -> None:
         if isinstance(message, WriteReply):
             self.end_request()
             # A peer that lacks earlier changes of a collection gets them by itself.
+            for position, slot in enumerate(self._sent_slots):
+                if (position, messages.LACKING) in message.refused:
+                    self._not_repaired(slot, Reason.STILL_DIFFERS)
             refusals = [code for _, code in message.refused if code != messages.LACKING]
             self._then(reason_of(refusals[0]) if refusals else None)
         else:
@@ -132,11 +142,12 @@ class KeyExchange(RecordFetch):
         self._tally.received += changed
         if is_register(record) and decode(state).accepted < decode(record).accepted:
             self._settle_register(key.rkey)
+            self._not_repaired(key.slot, Reason.STILL_DIFFERS)
         elif state[:DIGEST_BYTES] != record[:DIGEST_BYTES]:
             self._outgoing.append((key.slot, key.rkey, record[:DIGEST_BYTES], state))
 
     def not_fetched(self, key: DifferingKey) -> None:
-        self._unreadable(key.slot)
+        self._not_repaired(key.slot, Reason.UNREADABLE)
 
     def refused(self) -> None:
         self._then(Reason.TOPOLOGY_CHANGED)

@@ -8,6 +8,7 @@ from enum import Enum
 
 from ringwise.core.peers import messages
 from ringwise.core.peers.messages import NodeId
+from ringwise.core.repair.tally import RepairTally
 
 
 class Reason(Enum):
@@ -19,6 +20,7 @@ class Reason(Enum):
     TOPOLOGY_CHANGED = "the topology has changed; try again"
     OVERLOADED = "one of the two is overloaded, or cannot write; see 'ringwise status', and try again"
     UNREADABLE = "one of the two could not read some records; see their logs, and try again"
+    STILL_DIFFERS = "some keys still differ, and are brought up to date in the background; try again"
 
 
 def reason_of(refusal: int) -> Reason:
@@ -34,6 +36,8 @@ class RoundReport:
 
     slot: int | None  # the only one that was asked for
     is_over: bool = False
+    before: RepairTally = field(default_factory=RepairTally)  # of the node, when the round began
+    tally: RepairTally = field(default_factory=RepairTally)  # of the round alone, when it is over
     left_out: dict[tuple[NodeId, Reason], set[int]] = field(default_factory=dict)  # slots that may still differ
 
     def leave_out(self, peer: NodeId, reason: Reason, slots: Iterable[int]) -> None:

@@ -21,6 +21,9 @@ class RepairTally:
     def as_dict(self) -> dict[str, int]:
         return asdict(self)
 
+    def since(self, before: RepairTally) -> RepairTally:
+        return RepairTally(**{name: count - getattr(before, name) for name, count in asdict(self).items()})
+
     @property
     def exchanged(self) -> int:
         """Keys that differed twice."""

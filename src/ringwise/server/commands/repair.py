@@ -41,4 +41,6 @@ def _status(repair: AntiEntropy, topology: Topology) -> Value:
         ],
     }
     status.update(repair.tally.as_dict())
+    if report is not None and report.is_over:
+        status.update({f"round_{name}": count for name, count in report.tally.as_dict().items()})
     return status

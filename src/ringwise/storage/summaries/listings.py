@@ -21,13 +21,12 @@ from ringwise.core.data.lifetime import NEVER, lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, UNDECODABLE, is_intact
 from ringwise.core.replica import counts
 from ringwise.core.replica.merkle_tree import LEAF_BITS, LEAF_SHIFT, LEAVES, leaf_of, term
-from ringwise.core.replica.store_interface import DigestsCallback, NamesCallback
+from ringwise.core.replica.store_interface import UNREADABLE, DigestsCallback, NamesCallback
 from ringwise.storage.engine import Engine, Worker, read_each
 from ringwise.storage.summaries.bucket import SlotSummary
 from ringwise.storage.summaries.summaries import Summaries, Tables
 
 LISTINGS_MAX = 100  # that wait; each takes some milliseconds
-UNREADABLE = bytes(CHECKSUM_BYTES)  # the digest of a record that cannot be read: no other replica has it
 TRIES_MAX = 8  # flushes are seconds apart
 
 ListRows: TypeAlias = Callable[[Collection[bytes], int, int, int, bytes, NamesCallback], bool]
