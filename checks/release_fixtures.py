@@ -7,7 +7,11 @@ Four nodes of the release get keys of every kind (releases.py). tests/cluster/re
     n1 to n4        their directories. n4 has stopped early, so the others have hints for it, and copies as fallback nodes.
                     The last writes are only in the logs. n1 has ended by SIGTERM, n2 and n3 by SIGKILL
     backups, backup.tar, export.jsonl   if the release can write them
-    answers.json    what the release answered at the end (`last`) and at the backup (`saved`), and the hints of each node
+    answers.json    what the release answered at the end (`last`) and at the backup (`saved`), the hints of each node, and
+                    what its pending step has to leave (`pending`)
+
+From 0.4.0 on, each disk engine also has a collection of each type with 1,200 members, flushed and with deltas in the logs.
+The last write is a step that the owners have chosen, and that none has stored yet: it is pending in their logs (R12).
 
 No file is changed. Only RocksDB's diary (`LOG`), which names paths of the machine, and the empty reserve stay out. The clocks of
 the nodes are set back, so that the stamps are in the past on any machine that runs the tests.
@@ -23,6 +27,7 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -32,12 +37,29 @@ from harness import servers
 from harness.servers import BenchmarkError, Node, until
 
 from checks import releases
-from checks.releases import ROOT, SECOND, THIRD, changes, creations, numbered, reads, run, since
+from checks.releases import FOURTH, ROOT, SECOND, THIRD, changes, creations, numbered, reads, run, since
 
 DIRECTORY = ROOT / "tests/cluster/releases"
 NODES = 4
 PORT = 8_600  # so that the addresses in the saved topology are below those of any test (ports.py)
 FLUSHED, LOGGED = "flushed:", "logged:"  # prefixes of keys
+LARGE, PENDING, SETTLED = "large:", "{pending}", "{settled}"
+DISK_BUCKETS = "0", "pages"  # one of each engine
+LARGE_MEMBERS = 1_200
+WIDE = "wide"  # with four owners, none stores a step before its holder says that it is chosen
+
+# Python runs this when a node of the release starts. No signal from outside could hit the moment.
+_CRASH_POINT = """
+import os, signal
+from ringwise.core.coordinator.updates.group_hold import GroupHold
+
+def chosen(self, stored_at, store=GroupHold.chosen):
+    if b"{pending}count" in self.used(0):
+        os.kill(os.getpid(), signal.SIGKILL)
+    store(self, stored_at)
+
+GroupHold.chosen = chosen
+"""
 
 
 def nodes_in(stack: ExitStack, directory: Path, first_port: int, *options: str) -> list[Node]:
@@ -83,6 +105,33 @@ def _flush(nodes: list[Node]) -> None:
     until(fill, "all nodes flush")
 
 
+def _large(release: str, commands: Callable[..., list[str]], *arguments: int) -> list[str]:
+    buckets = DISK_BUCKETS if since(FOURTH, release) else ()
+    return [command for bucket in buckets for command in commands(bucket, LARGE, *arguments)]
+
+
+def _step(tag: str) -> list[str]:
+    return [f"{WIDE} MULTI", *releases.large_changes(WIDE, tag, 1), f"{WIDE} INCR {tag}count", f"{WIDE} EXEC"]
+
+
+def _prepare_the_step() -> dict[str, Any]:
+    """Returns the answers that are due when the pending step is finished: those of the same step on other keys."""
+    for tag in (PENDING, SETTLED):
+        run(PORT, [*releases.large_creations(WIDE, tag, 200), f"{WIDE} SET {tag}count 41"])
+    run(PORT, _step(SETTLED))
+    answers = run(PORT, [*releases.large_reads(WIDE, SETTLED), f"{WIDE} GET {SETTLED}count"])
+    return {read.replace(SETTLED, PENDING): answer for read, answer in answers.items()}
+
+
+def _crash_amid_the_step(holder: Node) -> None:
+    try:
+        run(holder.port, _step(PENDING))
+    except BenchmarkError as error:
+        if not isinstance(error.__cause__, redis.ConnectionError):
+            raise
+    until(lambda: holder.ended() is not None, f"{holder.name} reaches its crash point")
+
+
 def write(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ...]) -> None:
     answers: dict[str, Any] = {}
     listings = [f"{bucket} KEYS *" for bucket in releases.buckets(release)] if since(THIRD, release) else []
@@ -91,6 +140,8 @@ def write(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ..
     until(nodes[0].takes_writes, "the cluster forms")
     releases.set_up(PORT, release)
     run(PORT, creations(release, FLUSHED) + changes(release, FLUSHED, 1))
+    run(PORT, _large(release, releases.large_creations, LARGE_MEMBERS) + _large(release, releases.large_changes, 1))
+    listings += _large(release, releases.large_reads)
     if since(SECOND, release):
         answers["saved"] = run(PORT, reads(release, FLUSHED) + listings)
         ringwise = [*behind, "LD_PRELOAD=", sys.executable, "-m", "ringwise.cli"]  # libfaketime breaks `time.sleep`
@@ -99,10 +150,12 @@ def write(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ..
         if since(THIRD, release):
             with (directory / "backup.tar").open("wb") as archive:
                 subprocess.run([*ringwise, "backup", "-", f"--port={PORT}"], stdout=archive, check=True)
+    if since(FOURTH, release):
+        answers["pending"] = _prepare_the_step()
     _flush(nodes)
     run(PORT + 3, changes(release, FLUSHED, 2))
     nodes.pop().stop()
-    run(PORT + 1, changes(release, FLUSHED, 3))
+    run(PORT + 1, changes(release, FLUSHED, 3) + _large(release, releases.large_changes, 2))
     _flush(nodes)
     run(PORT, ["15 FLUSHDB"])
     _kill(nodes)
@@ -115,7 +168,7 @@ def write(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ..
     for_n3 = f"hints_for_{str(servers.ask(PORT + 2, 'CLUSTER', 'MYID'))[:12]}"
     until(lambda: not any(info(node).get(for_n3) for node in nodes), "n3 has its hints")
     run(PORT + 2, changes(release, FLUSHED, 4) + creations(release, LOGGED))
-    run(PORT, changes(release, LOGGED, 1))
+    run(PORT, changes(release, LOGGED, 1) + _large(release, releases.large_changes, 3))
     with redis.Redis(port=PORT).pipeline(transaction=False) as pipeline:  # the changes of one turn are one delta
         for number in range(5):
             pipeline.hset(FLUSHED + "H", "m70", str(number)).srem(FLUSHED + "S", f"m7{number}")
@@ -127,6 +180,8 @@ def write(stack: ExitStack, release: str, directory: Path, behind: tuple[str, ..
     others = ["carts SMEMBERS uneven", "15 DBSIZE", *(f"0 SMEMBERS {key}" for key in huge)]
     answers["last"] = run(PORT, reads(release, FLUSHED) + reads(release, LOGGED) + others + listings)
     answers["hints"] = [info(node)["hints_waiting"] for node in nodes]
+    if since(FOURTH, release):
+        _crash_amid_the_step(nodes.pop())
     nodes[0].stop()
     _kill(nodes[1:])
     (directory / "answers.json").write_text(json.dumps(answers))
@@ -154,6 +209,8 @@ def work(release: str) -> None:
         behind = releases.check_out(release, directory / "source")
         behind += (f"LD_PRELOAD={library}", "FAKETIME=-1000d", "FAKETIME_DONT_FAKE_MONOTONIC=1")
         behind += ("FAKETIME_FORCE_MONOTONIC_FIX=0", "NO_FAKE_STAT=1")
+        if since(FOURTH, release):
+            (directory / "source/src/sitecustomize.py").write_text(_CRASH_POINT)
         (directory / "data").mkdir()
         write(stack, release, directory / "data", behind)
         pack(directory / "data", DIRECTORY / f"{release}.tar.xz")

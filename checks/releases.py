@@ -51,6 +51,7 @@ _MORE_READS = (
     *("ZRANGE Z 0 -1 WITHSCORES", "SMEMBERS reborn", "GET lock", "GET released", "HGETALL agreed"),
 )
 _LIST_READS = ("LRANGE list 0 -1", "LRANGE emptied 0 -1", "BITCOUNT bits", "GET added")
+_STREAM_READS = ("XRANGE {0} - +", "XPENDING {0} workers", "XINFO GROUPS @{0}", "XINFO STREAM @{0}")
 _STEP_READS = (
     "LRANGE {0}waiting 0 -1",
     "LRANGE {0}running 0 -1",
@@ -94,7 +95,7 @@ def numbered(pattern: str, count: int) -> str:
 
 
 def creations(release: str, prefix: str) -> list[str]:
-    """Commands that create keys of every kind. S, H, Z and L are so large that a change of them is logged as a delta."""
+    """Commands that create keys of every kind. S, H, Z, L, X and P are so large that the log gets only their changes."""
     in_each = [
         *("SET text hello", "SET deleted hello", "SET expired hello PX 1", f"SET session alice EXAT {FAR}"),
         *("INCRBY counter 41", "INCRBYFLOAT decimal 1.5", "HSET hash a 1 b 2", "SADD set m1 m2 m3 m4 m5"),
@@ -111,6 +112,9 @@ def creations(release: str, prefix: str) -> list[str]:
     if since(THIRD, release):
         in_each += ["RPUSH list a b c d e", "RPUSH emptied a", "SETBIT bits 100 1", "SET added first NX"]
         more += [f"RPUSH L {numbered('{}' + 'e' * 20, 300)}", f"EXPIREAT L {FAR}"]
+    if since(FOURTH, release):
+        in_each += _stream_creation("stream", 8)
+        more += [*_stream_creation("X", 100), "SETRANGE P 10000 end"]
     steps = [f"RPUSH {{0}}waiting {numbered('job{}', 50)}"]
     return _in_buckets(release, prefix, in_each, more) + _in_groups(release, prefix, steps)
 
@@ -133,6 +137,9 @@ def changes(release: str, prefix: str, n: int) -> list[str]:
         in_each += [f"RPUSH list r{n} s{n}", "LPOP list", f"LSET list 1 {n}", "RPOP emptied", f"SETBIT bits {n} 1"]
         more += [f"LPUSH L l{n}", f"RPUSH L r{n} s{n}", "RPOP L", f"LSET L 150 {n}", "LTRIM L 2 -1"]
         more += [f"LINSERT L BEFORE 200{'e' * 20} i{n}", f"LREM L 1 {100 + n}{'e' * 20}"]
+    if since(FOURTH, release):
+        in_each += _stream_changes("stream", n)
+        more += [*_stream_changes("X", n), f"APPEND P {n}", f"SETRANGE P {5000 + n} x"]
     steps = [
         "LMOVE {0}waiting {0}running RIGHT LEFT",
         "FCALL take 3 {0}waiting {0}taken {0}count",
@@ -150,15 +157,68 @@ def reads(release: str, prefix: str) -> list[str]:
         rules += [f"0 RW.BUCKET SHOW {GROUPED_NUMBER}", "0 FUNCTION LIST WITHCODE"]
         in_each += _LIST_READS
         more += ["LRANGE L 0 -1", "LINDEX L 150", "EXPIRETIME L"]
+    if since(FOURTH, release):
+        in_each += [each.format("stream") for each in _STREAM_READS]
+        more += [*(each.format("X") for each in _STREAM_READS), "GET P"]
     return rules + _in_buckets(release, prefix, in_each, more) + _in_groups(release, prefix, _STEP_READS)
+
+
+def large_creations(bucket: str, prefix: str, count: int) -> list[str]:
+    """Commands that create a collection of each type, with so many members. They need the fourth release."""
+    commands = [
+        *(f"SADD S {numbered('m{}', count)}", f"HSET H {numbered('m{0} {0}', count)}"),
+        *(f"ZADD Z {numbered('{0} m{0}', count)}", f"RPUSH L {numbered('element{}', count)}"),
+        *_stream_creation("X", count),
+    ]
+    return _in_bucket(bucket, prefix, commands)
+
+
+def large_changes(bucket: str, prefix: str, n: int) -> list[str]:
+    """The nth change of these collections, from 1 on."""
+    commands = [
+        *(f"SADD S x{n}", f"SREM S m{n}", f"HSET H x{n} {n} m50 {n}", f"HDEL H m{n}", "HINCRBY H m60 1"),
+        *(f"ZADD Z -{n} m50", f"ZREM Z m{n}", "ZINCRBY Z 0.25 m60", f"RPUSH L r{n}", "LPOP L", f"LSET L 50 {n}"),
+        *_stream_changes("X", n),
+    ]
+    return _in_bucket(bucket, prefix, commands)
+
+
+def large_reads(bucket: str, prefix: str) -> list[str]:
+    commands = ["SMEMBERS S", "HGETALL H", "ZRANGE Z 0 -1 WITHSCORES", "LRANGE L 0 -1"]
+    commands += ["SCARD S", "HLEN H", "HGET H m60", "ZRANK Z m60", "LINDEX L 50"]
+    return _in_bucket(bucket, prefix, [*commands, *(each.format("X") for each in _STREAM_READS)])
+
+
+def _stream_creation(key: str, count: int) -> list[str]:
+    """Half of the entries are pending in a consumer group."""
+    return [
+        *(f"XADD {key} {number}-1 job {number}" for number in range(count)),
+        f"XGROUP CREATE @{key} workers 0",
+        f"XREADGROUP GROUP workers alice COUNT {count // 2} STREAMS @{key} >",
+    ]
+
+
+def _stream_changes(key: str, n: int) -> list[str]:
+    return [
+        *(f"XADD {key} {FAR}-{n} job late{n}", f"XREADGROUP GROUP workers bob COUNT 1 STREAMS @{key} >"),
+        *(f"XACK {key} workers {n}-1", f"XCLAIM {key} workers carol 0 {n + 1}-1"),
+        *(f"XDEL {key} {n + 80}-1", f"XTRIM {key} MINID {n}"),
+    ]
+
+
+def _in_bucket(bucket: str, prefix: str, commands: Iterable[str]) -> list[str]:
+    """The key of a command is its second word, or the word that begins with @."""
+    marked = (command if "@" in command else command.replace(" ", " @", 1) for command in commands)
+    return [f"{bucket} {command.replace('@', prefix)}" for command in marked]
 
 
 def _in_buckets(release: str, prefix: str, in_each: Iterable[str], more: Iterable[str]) -> list[str]:
     """`more` are for one bucket of each engine, and a grouped one."""
+    with_more = "0", "pages", "cache", GROUPED_NUMBER
     return [
-        f"{bucket} {command.replace(' ', ' ' + prefix, 1)}"
+        command
         for bucket in buckets(release)
-        for command in (*in_each, *(more if bucket in ("0", "pages", "cache", GROUPED_NUMBER) else ()))
+        for command in _in_bucket(bucket, prefix, (*in_each, *(more if bucket in with_more else ())))
     ]
 
 

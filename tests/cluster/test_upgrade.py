@@ -10,12 +10,14 @@ import subprocess
 import sys
 import tarfile
 from contextlib import ExitStack, closing
+from itertools import product
 
 import pytest
 from checks import release_fixtures as fixtures
-from checks.release_fixtures import FLUSHED, info
+from checks.release_fixtures import DISK_BUCKETS, FLUSHED, LARGE, PENDING, info
 from checks.releases import (
     FIRST,
+    FOURTH,
     RELEASES,
     ROOT,
     SECOND,
@@ -24,6 +26,7 @@ from checks.releases import (
     check_out,
     creations,
     differences,
+    large_changes,
     reads,
     run,
     set_up,
@@ -33,7 +36,9 @@ from harness import servers
 from tests.cluster.backup_commands import ringwise, running
 
 from ringwise.core.data import record
+from ringwise.core.data.keys import KEY_AT, storage_key
 from ringwise.core.peers.chunks import decode_chunk
+from ringwise.core.replica.step_rows import STEPS, decode_row
 from ringwise.storage.commitlog import read_log, segments_of
 from ringwise.storage.disk import OsDisk
 from ringwise.storage.engines import Engines
@@ -47,7 +52,12 @@ NOT_BY_HINTS = re.compile(r"^(exact|cache) |^(?!(1|tasks|sessions) ).*(:(lock|re
 NOT_EXPORTED = re.compile(r" (RW\.|FUNCTION |FCALL_RO )")
 FIRST_FORMS = {record.PLAIN, record.GENERAL, record.ROWS, record.DELTA}
 LATER_FORMS = FIRST_FORMS | {record.SUPPLEMENT, record.REGISTER, record.REGISTER_CHANGE}
-FORMS = {FIRST: FIRST_FORMS, SECOND: LATER_FORMS, THIRD: LATER_FORMS}
+FORMS = {
+    FIRST: FIRST_FORMS,
+    SECOND: LATER_FORMS,
+    THIRD: LATER_FORMS,
+    FOURTH: LATER_FORMS | {record.PAGED, record.PATCH},
+}
 
 
 def unpack(release, directory):
@@ -58,12 +68,30 @@ def unpack(release, directory):
     return json.loads((directory / "answers.json").read_text())
 
 
-def unflushed_forms(directory):
+def unflushed(directory):
+    """The slot, the row key and the record of each write that is only in the log."""
     chunks = []
     with closing(OsDisk(directory, read_only=True)) as disk, closing(Engines(directory, read_only=True)) as engine:
         assert not engine.empty()
         read_log(disk, segments_of(disk), engine.position, chunks.append, repair=False)
-    return {each[record.FORM_AT] for chunk in chunks for each in decode_chunk(chunk).records if each}
+    rows = (zip(each.slots, each.rkeys, each.records, strict=True) for each in map(decode_chunk, chunks))
+    return [row for chunk in rows for row in chunk if row[2]]
+
+
+def test_16d6f7f_has_left_large_collections_with_deltas_and_a_step_that_no_owner_has_stored(tmp_path):
+    unpack(FOURTH, tmp_path)
+    large = set()
+    for name in ("n2", "n3"):  # n1 has flushed when it stopped
+        rows = unflushed(tmp_path / name)
+        steps = [decode_row(written) for _, rkey, written in rows if STEPS in rkey and rkey.endswith(b"pending")]
+        assert len(decode_chunk(steps[-1].changes).records) == 6
+        assert not any(rkey.startswith(PENDING.encode(), KEY_AT) for _, rkey, _ in rows)
+        with closing(Engines(tmp_path / name, read_only=True)) as engine:
+            for slot, rkey, written in rows:
+                if rkey.startswith(LARGE.encode(), KEY_AT) and written[record.FORM_AT] == record.DELTA:
+                    (flushed,) = engine.get_many([storage_key(slot, rkey)])
+                    large |= {rkey} if len(flushed) > 30_000 else set()
+    assert len(large) == 5 * len(DISK_BUCKETS)
 
 
 @pytest.fixture
@@ -78,17 +106,21 @@ def stack():
         yield stack
 
 
-@pytest.mark.parametrize("release", FORMS)
+@pytest.mark.parametrize("release", RELEASES)
 def test_the_directories_of_a_version_before_open_whole(release, stack, tmp_path):
     answers = unpack(release, tmp_path)
     nodes = fixtures.nodes_in(stack, tmp_path, free_base(fixtures.NODES))
-    assert {form for node in nodes for form in unflushed_forms(node.data)} == FORMS[release]
+    assert {written[record.FORM_AT] for node in nodes for *_, written in unflushed(node.data)} == FORMS[release]
     assert all(answers["hints"])
     for node in nodes:
         ringwise("check", node.data)
 
     fixtures.start(nodes[:3])
-    until(lambda: [info(node)["hints_waiting"] for node in nodes[:3]] == answers["hints"], "the hints to be loaded")
+    if pending := answers.get("pending"):
+        until(lambda: not differences(nodes[0].port, pending), "the owners to finish the pending step")
+        answers["last"] |= pending
+    hints = dict(zip(nodes[:3], answers["hints"], strict=True))  # that step adds some
+    until(lambda: all(info(node)["hints_waiting"] >= hints[node] for node in hints), "the hints to be loaded")
     assert differences(nodes[1].port, answers["last"]) == []
     fixtures.start(nodes, running=3)
     until(lambda: not any(info(node)["hints_waiting"] for node in nodes), "n4 to get its hints")
@@ -110,10 +142,22 @@ def test_the_directories_of_a_version_before_open_whole(release, stack, tmp_path
         for bucket in ("0", "pages", "1"):
             before = answers["last"][f"{bucket} LRANGE {FLUSHED}L 0 -1"]
             expected[f"{bucket} LRANGE {FLUSHED}L -3 -1"] = [*before[-2:], "r5"]
+    for bucket in DISK_BUCKETS if since(FOURTH, release) else ():
+        run(nodes[3].port, large_changes(bucket, LARGE, 4))
+        expected |= {
+            f"{bucket} SMISMEMBER {LARGE}S m4 m5 x3 x4": [0, 1, 1, 1],
+            f"{bucket} HMGET {LARGE}H m4 m50 m60": [None, "4", "64"],
+            f"{bucket} ZMSCORE {LARGE}Z m4 m50 m60": [None, -4, 61],
+            f"{bucket} LRANGE {LARGE}L -2 -1": ["r3", "r4"],
+            f"{bucket} XLEN {LARGE}X": fixtures.LARGE_MEMBERS - 4,
+            f"{bucket} SET {FLUSHED}lock other NX": None,
+        }
     assert differences(nodes[0].port, expected, "all") == []
 
 
-@pytest.mark.parametrize(("release", "backup"), [(SECOND, "backups"), (THIRD, "backups"), (THIRD, "backup.tar")])
+@pytest.mark.parametrize(
+    ("release", "backup"), [(SECOND, "backups"), *product(RELEASES[2:], ("backups", "backup.tar"))]
+)
 def test_a_backup_of_the_version_before_is_restored(release, backup, tmp_path):
     saved = unpack(release, tmp_path)["saved"]
     with running(tmp_path, 1) as cluster:
@@ -121,7 +165,7 @@ def test_a_backup_of_the_version_before_is_restored(release, backup, tmp_path):
         assert differences(cluster.port, saved) == []
 
 
-@pytest.mark.parametrize("release", [SECOND, THIRD])
+@pytest.mark.parametrize("release", RELEASES[1:])
 def test_an_export_of_the_version_before_is_imported(release, tmp_path):
     saved = unpack(release, tmp_path)["saved"]
     with running(tmp_path, 1) as cluster:
