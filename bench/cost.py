@@ -9,7 +9,8 @@ The cluster has three nodes, unless the row says 12. There, n1 owns the keys, un
 "on disk" are in an SSTable that the page cache has, and in no cache of records.
 
 `bench/cost.toml` has the figures to compare with, and the Python that they hold for. A commit that makes an operation more than
-3% dearer writes them anew (`--write`) and says what was bought with it.
+3% dearer writes them anew (`--write`) and says what was bought with it. The table also compares with the figures that
+this file had in the last release, so that many small steps do not go unnoticed.
 """
 
 from __future__ import annotations
@@ -59,6 +60,7 @@ from ringwise.wire.frame import FrameReader
 T = TypeVar("T")
 
 FIGURES = Path(__file__).with_name("cost.toml")
+RELEASE = "16d6f7f"  # the last one
 DEARER_MAX = 1.03
 PYTHON = "/usr/bin/python3"  # Debian's: optimised, and the same wherever it is installed
 WARM_UP, ROUNDS = 40, 60  # turns of the node that the clients are connected to
@@ -421,6 +423,14 @@ def python_version(python: str) -> str:
     return subprocess.run([python, "--version"], capture_output=True, text=True, check=True).stdout.split()[1]
 
 
+def released_figures(version: str) -> dict[str, int]:
+    """Those of the last release. Empty if they are of another Python, or if this clone lacks the release."""
+    command = ["git", "show", f"{RELEASE}:bench/{FIGURES.name}"]
+    shown = subprocess.run(command, cwd=FIGURES.parent, capture_output=True, text=True, check=False)
+    kept = tomllib.loads(shown.stdout)
+    return kept["instructions"] if kept.get("python") == version else {}
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("only", nargs="*", help="these operations alone")
@@ -439,12 +449,14 @@ def main() -> int:
     known = kept["instructions"] if kept["python"] == version else {}
     if not known:
         print(f"The figures to compare with are of Python {kept['python']}; this is {version}.")
+    released = released_figures(version)
     found = measure(options.only, options.python)
-    print(f"{'instructions':<16}{'now':>10}{'before':>10}")
+    print(f"{'instructions':<16}{'now':>10}{'before':>10}{'release':>18}")
     dearer = []
     for name, now in found.items():
         before = known.get(name, now)
-        print(f"{name:<16}{now:>10,}{before:>10,}{now / before - 1:>+8.1%}")
+        figures = [before, released[name]] if name in released else [before]
+        print(f"{name:<16}{now:>10,}" + "".join(f"{each:>10,}{now / each - 1:>+8.1%}" for each in figures))
         if now > before * DEARER_MAX:
             dearer.append(name)
     if options.write:
