@@ -5,6 +5,8 @@ PYTHON ?= python3
 VENV   := .venv
 BIN    := $(VENV)/bin
 SEEDS  ?= 200
+# The hash of a commit chooses the share of the long tests that `make test-slow` runs.
+ROTATION ?= $(shell git rev-parse --short=7 HEAD 2>/dev/null || echo 0)
 INSTALL := $(BIN)/python scripts/install.py
 # One worker runs a whole file, so that the file starts its cluster once. Tests of real nodes often wait, hence the extra worker.
 WORKERS ?= $(shell $(PYTHON) -c 'import os; print(min(os.cpu_count() + 1, 12))')
@@ -22,7 +24,7 @@ help:
 	@echo "make setup    only $(BIN)/ringwise"
 	@echo "make check    lint, strict types and the quick tests: before each commit"
 	@echo "make test     lint, strict types and the tests of every feature (under ten minutes on two cores)"
-	@echo "make test-slow  the tests of real processes that make test leaves out, and the seeds that once found a bug"
+	@echo "make test-slow  each test that make test leaves out; of many slow cases, a share that rotates with the commit"
 	@echo "make long     all tests, with the slow ones and more examples: after a change of a protocol (forty minutes)"
 	@echo "make bench    writes docs/reference/performance.md (eight minutes)      make sim SEEDS=200   the simulator"
 	@echo "make big      three nodes with 1 and 10 million keys, far more than their memory; needs root (hours)"
@@ -85,7 +87,7 @@ slow-programs: test-programs
 	  default-jdk-headless maven nodejs npm golang-go gcc libc6-dev
 
 test-slow: test-bytecode slow-programs
-	$(PYTEST) --left-out -m '(cluster or found_a_bug) and not alone'
+	$(PYTEST) --left-out --rotation $(ROTATION) -m 'not alone'
 	$(BIN)/pytest --left-out -m alone
 
 # Targets that run side by side must find everything installed: apt and pip take one caller at a time.

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from harness import ports
 from hypothesis import settings
+from tests.rotation import due_cases
 
 from ringwise.core.data.record import alarms
 
@@ -35,6 +36,11 @@ LONG = tomllib.loads(Path(__file__).with_name("long.toml").read_text())
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--long", action="store_true", help="also the long tests, all planted faults, and more examples")
     parser.addoption("--left-out", action="store_true", help="only the tests that do not run without --long")
+    parser.addoption(
+        "--rotation",
+        metavar="COMMIT",
+        help="with --left-out: only the cases that CI runs for the commit with this hash",
+    )
     parser.addoption("--rewrite", action="store_true", help="put the present output into the transcripts")
 
 
@@ -51,17 +57,35 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     cases: Counter[tuple[str, str]] = Counter()
     kept, left_out = [], []
     for item in items:
-        file, _, name = item.nodeid.partition("[")[0].partition("::")
+        file, _, name = function_of(item).partition("::")
         cases[file, name] += 1
         is_listed = name in listed.get(file, ()) and cases[file, name] > listed[file][name]
         (left_out if is_listed or item.get_closest_marker("long") else kept).append(item)
     if config.getoption("--left-out"):
-        kept, left_out = left_out, kept
+        commit = config.getoption("--rotation")
+        due = due_in_ci(kept, left_out, int(commit[:7], 16)) if commit else set(left_out)
+        kept, left_out = [item for item in items if item in due], [item for item in items if item not in due]
     config.hook.pytest_deselected(items=left_out)
     items[:] = kept
     if listed:
         for item in kept:
             limit_examples(item)
+
+
+def due_in_ci(quick: list[pytest.Item], long: list[pytest.Item], rotation: int) -> set[pytest.Item]:
+    """Tests of real processes and seeds that found a bug always run. The other long ones take turns."""
+    due = {item for item in long if any(map(item.get_closest_marker, ("cluster", "found_a_bug", "alone")))}
+    with_quick_case = set(map(function_of, quick))
+    by_function: dict[str, list[pytest.Item]] = {}
+    for item in long:
+        by_function.setdefault(function_of(item), []).append(item)
+    for function, cases in by_function.items():
+        due.update(due_cases(function, cases, function in with_quick_case, rotation))
+    return due
+
+
+def function_of(item: pytest.Item) -> str:
+    return item.nodeid.partition("[")[0]
 
 
 def limit_examples(item: pytest.Function) -> None:

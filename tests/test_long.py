@@ -5,9 +5,11 @@ import shlex
 import subprocess
 import sys
 import tomllib
+from math import ceil
 from pathlib import Path
 
 import pytest
+from tests.rotation import SHARES, due_cases
 
 LONG = tomllib.loads(Path(__file__).with_name("long.toml").read_text())
 ROOT = Path(__file__).parent.parent
@@ -21,19 +23,34 @@ def test_long_toml_names_only_tests_that_are_there():
     assert not missing
 
 
+@pytest.mark.parametrize("has_quick_case", [False, True])
+@pytest.mark.parametrize("count", [1, 3, SHARES, 54])
+def test_every_long_case_gets_its_turn_and_every_function_runs_each_time(count, has_quick_case):
+    for first in range(20):
+        runs = [due_cases("test_it", range(count), has_quick_case, first + turn) for turn in range(SHARES)]
+        assert set().union(*runs) == set(range(count))
+        assert has_quick_case or all(runs)
+        assert max(map(len, runs)) == ceil(count / SHARES)
+
+
+def functions(tests):
+    return {test.partition("[")[0] for test in tests}
+
+
 def collect(*options):
     command = [sys.executable, "-m", "pytest", "--collect-only", "-q", *options]
     return [line for line in subprocess.check_output(command, cwd=ROOT, text=True).splitlines() if "::" in line]
 
 
 @pytest.mark.long
-def test_ci_runs_each_test_of_real_processes_once():
+def test_ci_runs_every_test_function_and_each_test_of_real_processes_once():
     targets = re.findall(r"^make (test\S*)", (ROOT / ".ci/run").read_text(), re.MULTILINE)
     recipes = subprocess.check_output(["make", "--dry-run", *targets], cwd=ROOT, text=True)
     # With workers or, for the tests that need the machine alone, without. A run that only collects does not count.
     runs = re.findall(r"/pytest(?! --collect-only)(?: -n .*--max-worker-restart=0)?(.*)", recipes)
     in_ci = [test for options in runs for test in collect(*shlex.split(options))]
     assert len(in_ci) == len(set(in_ci))
-    assert not set(collect("--long", "-m", "cluster")) - set(in_ci)
+    assert not functions(collect("--long")) - functions(in_ci)
+    assert not set(collect("--long", "-m", "cluster or found_a_bug")) - set(in_ci)
     for name in ("first-hour.md", "recipes.md", "test_failover.py", "test_seeds_that_found_a_bug"):
         assert any(name in test for test in in_ci), name
