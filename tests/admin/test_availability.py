@@ -74,9 +74,10 @@ def test_the_words():
     assert said(three, 1)[:2] == said(three)[:2] and said(three, 1).details.endswith("at level all are refused.")
     assert said(three, 2)[:2] == ("bad", "Clients can read and write all keys, but only at level one.")
     assert said(three, 2, NodeConfig(default_level="one"))[:2] == said(three)[:2]
-    tone, text, details = said(five, 2)
+    assert said(five, 2)[:2] == said(three)[:2] and "Locks and level strong work for " in said(five, 2).details
+    tone, text, details = said(five, 3)
     assert tone == "warn" and re.fullmatch(r"Clients can read and update \d\d% of the keys, and SET all keys\.", text)
-    assert "At level one, they can read and write all keys. Locks and level strong work for " in details
+    assert "Locks and level strong work for " in details
     assert said(three, suspected=True)[:2] == said(three, 2)[:2]  # they hang, and their links are still open
     assert said(three, conditions={"log_failed": "full"}).text == "Clients can read all keys, but not write."
 

@@ -1,7 +1,7 @@
 """What clients can still do while members are down, in words: the first lines of the live page.
 
-It follows from the owners of each slot, and from how each level counts them (R2). A read or an update needs owners. At a sloppy
-level, fallback nodes can take a plain SET.
+It follows from the owners of each slot, and from how each level counts them (R2). At a sloppy level, fallback nodes make up the
+number. A read or an update still needs one owner.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from ringwise.core.cluster.bucket_rules import level_of
 from ringwise.core.cluster.document import Document, NodeId
+from ringwise.core.cluster.quorum import Replicas
 from ringwise.core.cluster.ring import SLOTS, is_grouped, slots_of_bucket
 from ringwise.core.cluster.topology import Topology
 from ringwise.core.consistency import ALL, LOCAL_QUORUM, ONE, QUORUM, STRONG, Level
@@ -62,16 +63,22 @@ class Availability:
             else topology.in_scope(number, scope)
             for scope in (level.read_scope, level.write_scope)
         )
-        reads = read.votes(self._up & {*read.serving}, reading=True) >= read.needed(level.r)
-        writes = write.votes(self._writers) >= write.needed(level.w)
-        near = [node for node in self._writers if write.datacenter in (None, topology.datacenter_of[node])]
-        fallbacks = sum(
-            node not in write.writers and node not in topology.bootstrapping and topology.members[node].weight > 0
+        readers, writers = read.votes(self._up & {*read.serving}, reading=True), write.votes(self._writers)
+        reads = readers > 0 and readers + self._fallbacks(level, read, self._up) >= read.needed(level.r)
+        sets = writers + self._fallbacks(level, write, self._writers) >= write.needed(level.w)
+        return reads, reads and sets and writers > 0, sets
+
+    def _fallbacks(self, level: Level, replicas: Replicas, nodes: Set[NodeId]) -> int:
+        """How many of these nodes can take the place of an owner."""
+        if not level.sloppy:
+            return 0
+        topology = self._topology
+        near = [node for node in nodes if replicas.datacenter in (None, topology.datacenter_of.get(node))]
+        return sum(
+            node not in replicas.writers and node not in topology.bootstrapping and topology.members[node].weight > 0
             for node in near
             if node in topology.members
         )
-        sets = level.sloppy and write.votes(self._writers) + fallbacks >= write.needed(level.w)
-        return reads, reads and writes, writes or sets
 
     def verdict(self, default: Level) -> Verdict:
         """`default` is the level of the node."""

@@ -82,6 +82,16 @@ class NoMajority(QuorumNotReached):
         )
 
 
+class ConditionNotChecked(QuorumNotReached):
+    """A fallback node has counted in the read of a condition, so the owners that were read may have missed a lock (R2)."""
+
+    def __init__(self) -> None:
+        super().__init__(needed=2, acknowledged=1)
+
+    def _text(self, needed: int, acknowledged: int) -> str:
+        return "too few owners answered, nothing was changed; try again: fallback nodes do not count for a condition"
+
+
 class FlushNotAgreed(QuorumNotReached):
     """Too few voters could be reached to decide a flush (T3). A flush has no consistency level."""
 

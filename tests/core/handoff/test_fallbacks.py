@@ -67,15 +67,20 @@ def test_a_fallback_node_is_read_if_owners_are_missing() -> None:
 
 
 def test_a_fallback_node_without_a_copy_does_not_count() -> None:
+    """Unless an owner answers, too (tests/server/test_lone_owner.py). Here the last one goes while it is asked."""
     cluster, heard = Cluster(5), Heard()
-    (a, b, c), _ = parts(cluster)
+    (a, b, c), (d, e) = parts(cluster)
     a.put(b"k", b"v", ALL, heard, 0)
     cluster.run()
     isolate(cluster, b)
     isolate(cluster, c)
-    a.get(b"k", QUORUM, heard, 1)
+    d.get(b"k", QUORUM, heard, 1)
+    cluster.step(d)
+    isolate(cluster, a)
+    e.get(b"k", QUORUM, heard, 2)
+    d.get(b"k", ONE, heard, 3)
     cluster.run()
-    assert isinstance(error(heard, 1), QuorumNotReached)
+    assert all(isinstance(error(heard, number), QuorumNotReached) for number in (1, 2, 3))
 
 
 @pytest.mark.parametrize(

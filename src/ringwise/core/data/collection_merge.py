@@ -35,7 +35,8 @@ def merge(a: bytes, b: bytes, generic: Join) -> bytes:
     """The join of two records, one of which is a delta, an excerpt or a collection. Raises RecordDamaged."""
     if type(a) is IndexedCollection and deltas.is_delta(b):  # as each write comes to the other owners
         return after_delta(a, deltas.decode_delta(b), generic, b)
-    if deltas.is_delta(a) or (is_excerpt(a) and not deltas.is_delta(b)):
+    # An excerpt comes second, also beside a delta. As a state, it would say that all other members were removed.
+    if is_excerpt(a) or (deltas.is_delta(a) and not is_excerpt(b)):
         a, b = b, a
     if deltas.is_delta(b):
         return merge_delta(a, b, generic)

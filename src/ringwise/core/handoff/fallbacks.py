@@ -4,8 +4,8 @@
             │  │  ╳ ───────▶ d keeps c's copy, with a hint for c, and hands it over when c is back (R4)
 
 The copy is an ordinary record of the fallback node, which deletes it when the owner has acknowledged it. A fallback node's
-acknowledgement counts towards W, and its copy towards R. If it has no copy, this does not count. So a write and a read may miss
-each other although both reach their level. Levels that promise more (`strong`, `all`, explicit numbers) count owners only.
+acknowledgement counts towards W, and its copy towards R. Without a copy, it counts only beside an owner. So a write and a read
+may miss each other although both reach their level. Levels that promise more (`strong`, `all`, numbers) count owners only.
 """
 
 from __future__ import annotations

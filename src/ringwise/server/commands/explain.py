@@ -24,6 +24,7 @@ from ringwise.core.data.list_rows import position_of
 from ringwise.core.data.or_map import KINDS, LIST, STREAM, as_text
 from ringwise.core.data.or_set import MARK, MEMBER
 from ringwise.core.data.record import Sibling
+from ringwise.core.data.register import is_register
 from ringwise.server.commands.clock_text import Names
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.parser import Key
@@ -149,19 +150,34 @@ def _reads_by_level(explanation: Explanation, topology: Topology, wall_ms: int) 
         if level.sloppy:
             local = topology.reachable(number, level.read_scope, answered.__contains__)
         owned = [answered[owner] for owner in local.serving if owner in answered]
-        reads[level.name] = _reads(owned, local.needed(level.r), wall_ms)
+        fallbacks = _of_fallbacks(explanation, topology, local.datacenter) if level.sloppy else []
+        reads[level.name] = _reads(owned, fallbacks, local.needed(level.r), wall_ms)
     for level in LEVELS:
-        reads[level.name] = _reads(list(answered.values()), level.needed_reads(len(explanation.copies)), wall_ms)
+        fallbacks = _of_fallbacks(explanation, topology, None) if level.sloppy else []
+        need = level.needed_reads(len(explanation.copies))
+        reads[level.name] = _reads(list(answered.values()), fallbacks, need, wall_ms)
     return reads
 
 
-def _reads(owned: list[bytes], need: int, wall_ms: int) -> Value:
+def _of_fallbacks(explanation: Explanation, topology: Topology, datacenter: str | None) -> list[bytes]:
+    """What each fallback node in this data centre, or in any, adds to a read: its copy, or b"" (R2)."""
+    copies = {copy.owner: b"" if versions.is_partial(copy.record) else copy.record for copy in explanation.fallbacks}
+    copies |= dict.fromkeys(explanation.without_copy, b"")
+    return [record for node, record in copies.items() if datacenter in (None, topology.datacenter_of.get(node))]
+
+
+def _reads(owned: list[bytes], fallbacks: list[bytes], need: int, wall_ms: int) -> Value:
     """The possible answers to a plain GET, which depend on the owners that answer first; none if too few answer."""
     answers: dict[bytes | None, None] = {}
-    for chosen in combinations(owned, need):
-        merged = _merged(chosen)
-        live = versions.visible_version(merged, wall_ms)
-        if live is not None and not versions.is_plain(live):
-            live = versions.siblings(merged, wall_ms)[0]  # GET refuses this type; this is the value in RW.GET
-        answers[None if live is None else live.value] = None
+    counted = [] if any(map(is_register, owned)) else [record for record in fallbacks if record or owned]
+    for more in combinations(counted, max(0, need - len(owned))):
+        for chosen in combinations(owned, need - len(more)):
+            answers[_shown(_merged((*chosen, *more)), wall_ms)] = None
     return list(answers)
+
+
+def _shown(merged: bytes, wall_ms: int) -> bytes | None:
+    live = versions.visible_version(merged, wall_ms)
+    if live is not None and not versions.is_plain(live):
+        live = versions.siblings(merged, wall_ms)[0]  # GET refuses this type; this is the value in RW.GET
+    return None if live is None else live.value

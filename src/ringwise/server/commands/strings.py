@@ -12,6 +12,7 @@ from typing import Annotated, TypeAlias
 
 from ringwise.core.data import versions
 from ringwise.core.data.record import head_of
+from ringwise.core.errors import ConditionNotChecked
 from ringwise.core.operations import conditional as conditions
 from ringwise.core.operations import strings
 from ringwise.core.operations.conditional import DIFFERENT, EQUAL
@@ -140,6 +141,8 @@ def set_all_new(view: View, values: _Values) -> Value:
         return int(view.apply(key, conditions.set_if, NX, b"", value)[0])
     if not view.is_atomic:
         raise no_step(view.bucket, "MSETNX needs keys with the same {hashtag} that are not linearizable")
+    if view.sloppy and view.bucket.rules.conditions == "agreed":
+        raise ConditionNotChecked
     if any(map(view.visible, values)):
         return 0
     view.put(values)

@@ -14,7 +14,7 @@ from ringwise.core.data import versions
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.record import size_of
 from ringwise.core.data.versions import Write
-from ringwise.core.errors import Failure, Refused, ScriptNeedsMajority
+from ringwise.core.errors import ConditionNotChecked, Failure, Refused, ScriptNeedsMajority
 from ringwise.core.events.publisher import Announcement
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, NeedsMore, WideStep
@@ -266,6 +266,8 @@ class GroupStep(WideStep):
         if self.is_several or used.keys() != {self.key}:
             if self.task.is_optional and len(self.task.lines) == 1:
                 raise NeedsMore(b"", in_register=True)
+            if drafts.is_sloppy:
+                raise ConditionNotChecked
         elif drafts.is_sloppy or not drafts.is_reserved or used[self.key][0] is not used[self.key][1]:
             raise NeedsMore(self.key, in_register=True)
 

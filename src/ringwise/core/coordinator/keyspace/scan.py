@@ -301,6 +301,9 @@ class ScanCoordinator(NodeProtocol):
                 page.found.append((key, b""))
             elif versions.visible_version(head_of(record := next(records)), wall_ms) is not None:
                 page.found.append((key, record))
+            elif reads.sloppy:  # owners have gone since they named the key, and the one that is left may have missed it
+                page.done(ReadNotAnswered(needed=2, acknowledged=1))
+                return
         if page.unread and page.unread[0][0] == page.position:
             self._resting.append(page)
             return

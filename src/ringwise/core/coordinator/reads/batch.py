@@ -54,6 +54,8 @@ class ReadBatch(QuorumBatch[ReadRequest]):
     indexes: list[int] = field(init=False, default_factory=list)
     about: dict[int, list[About]] = field(init=False, default_factory=dict)  # by position, for reads of some members
     is_fallback: bool = field(init=False, default=False)  # this node takes the place of an owner (R2)
+    # By position: the fallback nodes that have answered without a copy. They count only beside an owner (R2).
+    without_copy: dict[int, list[NodeId]] | None = field(init=False, default=None)
     asked: list[tuple[NodeId, Sequence[int]]] = field(init=False, default_factory=list)  # each with its positions
     hedges: int = field(init=False, default=0)
     # Positions whose readers take the record of a linearizable key as it is (V10).
@@ -69,6 +71,10 @@ class ReadBatch(QuorumBatch[ReadRequest]):
     def repair(self) -> bool:
         """Whether the answer waits until enough owners have the merged record (R3)."""
         return self.level is not None and self.level.repair
+
+    def lacking_copy(self, position: int) -> Sequence[NodeId]:
+        """The fallback nodes that have answered this read without a copy."""
+        return self.without_copy.get(position, ()) if self.without_copy else ()
 
     def join(
         self, rkey: bytes, local_record: bytes, about: About | None, sink: Sink, index: int, raw: bool = False

@@ -45,6 +45,7 @@ class Explanation:
     slot: int
     copies: list[Copy]  # of the owners, in order of preference
     fallbacks: list[Copy]  # of other nodes, in their order on the ring (R2)
+    without_copy: tuple[NodeId, ...] = ()  # the other nodes that have answered
 
 
 Done = Callable[[Explanation | Failure], None]
@@ -133,4 +134,5 @@ class Explanations(NodeProtocol):
         copies = {node: copy or Copy(node, SILENT, b"") for node, copy in question.copies.items()}
         owners = [copies.pop(owner) for owner in question.owners]
         others = [copy for copy in copies.values() if copy.state == ANSWERED and (copy.record or copy.hinted)]
-        question.done(Explanation(question.key, question.slot, owners, others))
+        without_copy = tuple(node for node, copy in copies.items() if copy.state == ANSWERED and copy not in others)
+        question.done(Explanation(question.key, question.slot, owners, others, without_copy))

@@ -4,6 +4,9 @@
 
 An owner sends its record only if the digest differs. A read has no effect, so it may ask another owner at any time: when a link
 breaks, or when an answer is slow.
+
+If too few owners are up for a sloppy level, fallback nodes make up the number. One that has no copy knows nothing of the key, so
+it counts only when an owner has answered.
 """
 
 from __future__ import annotations
@@ -72,7 +75,9 @@ class ReadQuorum(NodeProtocol):
         elif batch.owned:
             self._count(batch, tally.positions)
         elif batch.is_fallback:
-            self._count(batch, self._copies(batch, tally.positions, {}))
+            copies = self._copies(batch, tally.positions, {})
+            batch.asked.append((self._peers.me, copies))
+            self._count(batch, copies)
         are_all_near = batch.replicas.datacenter is not None or not self._topology.spans_datacenters
         if tally.open and not (batch.is_healthy and are_all_near and self._ask_fewest(batch)):
             self.ask_more(batch)
@@ -128,15 +133,19 @@ class ReadQuorum(NodeProtocol):
                 continue
             for node in nodes:
                 chosen.setdefault((node, node not in replicas.owners), []).extend(positions)
+        own = chosen.pop((self._peers.me, True), None)
         sent = [
             self._ask(batch, node, sorted(positions), self._peers.next_id(), is_fallback)
             for (node, is_fallback), positions in chosen.items()
         ]
+        if own:  # its copies have counted before, so it has none of these
+            batch.asked.append((self._peers.me, own))
+            self._note_no_copy(batch, self._peers.me, own)
         for position in hopeless:
             self.fail(batch, position)
         if not batch.tally.open:
             self.sent.pop(batch.id, None)
-        elif not all(sent):
+        elif own or not all(sent):
             self.ask_more(batch)
 
     def _candidates(self, batch: ReadBatch, replicas: Replicas, asked: Sequence[NodeId]) -> list[NodeId]:
@@ -150,7 +159,8 @@ class ReadQuorum(NodeProtocol):
         too_few = len(up) + batch.owned < batch.need  # R2: a slow owner is no reason to ask a fallback node
         if too_few and batch.level is not None and batch.level.sloppy:
             available = self._fallbacks.available(replicas, reading=True)
-            candidates += [node for node in available if node != self._peers.me and node not in asked]
+            skipped = asked if batch.is_fallback else (*asked, self._peers.me)
+            candidates += [node for node in available if node not in skipped]
         return candidates
 
     def _ask(
@@ -213,10 +223,14 @@ class ReadQuorum(NodeProtocol):
             fresh = request.count_answer(self._peers, message.positions)
             if message.differing or request.is_fallback:
                 differing = dict(message.differing)
-                fresh = self._copies(batch, fresh, differing) if request.is_fallback else fresh
+                if request.is_fallback:
+                    answered, fresh = fresh, self._copies(batch, fresh, differing)
+                    self._note_no_copy(batch, peer, sorted({*answered}.difference(fresh)))
                 for position in differing.keys() & fresh:
                     batch.differing.setdefault(position, []).append(differing[position])
             self._count(batch, fresh, peer)
+            if batch.without_copy:
+                self._count_beside_owner(batch, fresh)
         if message.refused:
             self._peers.answered(peer, request.id)
             stale = {i for i, reason in message.refused if reason == messages.STALE}
@@ -229,11 +243,30 @@ class ReadQuorum(NodeProtocol):
             self.ask_more(batch)
 
     def _copies(self, batch: ReadBatch, positions: Sequence[int], differing: dict[int, bytes]) -> list[int]:
-        """R2: the positions for which a fallback node has a copy. Where it has none, that means nothing: it is no owner."""
+        """R2: the positions for which a fallback node has a copy."""
         records = batch.records
         copies = [i for i in positions if _is_copy(differing.get(i, records[i]), records[i])]
         batch.by_fallback = batch.by_fallback.union(copies)
         return copies
+
+    def _note_no_copy(self, batch: ReadBatch, node: NodeId, positions: Sequence[int]) -> None:
+        """A fallback node has answered these reads without a copy."""
+        batch.without_copy = batch.without_copy or {}
+        for position in positions:
+            batch.without_copy.setdefault(position, []).append(node)
+        self._count_beside_owner(batch, positions)
+
+    def _count_beside_owner(self, batch: ReadBatch, positions: Sequence[int]) -> None:
+        """R2: counts the fallback nodes without a copy, for those of these reads that an owner has answered."""
+        tally = batch.tally
+        by_node: dict[NodeId, list[int]] = {}
+        for position in filter(tally.is_open, positions):
+            if not tally.answered(position).isdisjoint(batch.sets[position].serving):
+                for node in batch.lacking_copy(position):
+                    by_node.setdefault(node, []).append(position)
+        for node, some in by_node.items():
+            batch.by_fallback = batch.by_fallback.union(some)
+            self._count(batch, some, node)
 
     def _fetch_collections(self, request: ReadRequest, link: Link, message: ReadReply, positions: set[int]) -> None:
         """V4: this node first fetches what it lacks of these collections; all other records count now."""
@@ -286,6 +319,8 @@ class ReadQuorum(NodeProtocol):
         for i in batch.by_fallback.intersection(reached) if batch.by_fallback else ():
             self._fallbacks.counted(batch.rkeys[i], reading=True)
             sinks[i].fallback_counted(indexes[i])
+            if i in batch.raw and batch.lacking_copy(i):  # an update asks
+                sinks[i].owners_differ(indexes[i])
         # T4: a reader that follows another document may ask the other one of two partners. So both get the record first (R3).
         merges = batch.replicas.partner is not None and batch.repair
         for i in reached:
@@ -339,6 +374,9 @@ def _alike(batch: ReadBatch) -> Iterable[tuple[Replicas, Sequence[NodeId], int, 
         for position in asked.keys() & positions:
             asked[position].append(node)
     awaited = Counter(position for request in batch.pending for position in request.unanswered)
+    if batch.without_copy:  # these answers will count with that of an owner
+        for position in {at for request in batch.pending if not request.is_fallback for at in request.unanswered}:
+            awaited[position] += len({*batch.lacking_copy(position)} - tally.answered(position))
     groups: dict[object, tuple[Replicas, Sequence[NodeId], int, list[int]]] = {}
     for position, nodes in asked.items():
         replicas, answers = batch.sets[position], tally.acknowledged(position) + awaited[position] + own

@@ -24,6 +24,7 @@ from ringwise.core.coordinator.reads.batch import About, ReadBatch
 from ringwise.core.coordinator.reads.quorum import ReadQuorum
 from ringwise.core.data.keys import BUCKET_BYTES, key_of
 from ringwise.core.data.record import FORM_AT, REGISTER
+from ringwise.core.data.versions import is_partial
 from ringwise.core.errors import Failure, ReadNotAnswered
 from ringwise.core.handoff.fallbacks import Fallbacks
 from ringwise.core.peers.batch import OPEN
@@ -121,7 +122,9 @@ class ReadCoordinator(NodeProtocol):
                     sink.found_linearizable(index)
                 self._registers.read(key, sink, index, bucket, ordered=ordered)
                 return
-            if batch.need == 1 and batch.owned and not batch.repair:
+            if not batch.owned:
+                record = b"" if is_partial(record) else record  # V3: changes alone are no copy
+            elif batch.need == 1 and not batch.repair:
                 sink.found(index, record)
                 return
         else:

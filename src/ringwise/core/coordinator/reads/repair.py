@@ -67,6 +67,8 @@ class ReadRepair(NodeProtocol):
             return
         slot, rkey, record = batch.slots[position], batch.rkeys[position], batch.records[position]
         sink, index = batch.sinks[position], batch.indexes[position]
+        if batch.without_copy and others and not batch.owned:
+            agree = len(others) == _copies_read(batch, position) == others.count(others[0])
         if not (batch.owned or batch.is_fallback or _confirms(batch, position, others)):
             record = b""
         merge = versions.copy_merge if batch.level is None else versions.merge  # S4: the record of this node was lost
@@ -82,7 +84,7 @@ class ReadRepair(NodeProtocol):
             sink.found_linearizable(index)
         if position in batch.raw and batch.owned and batch.bucket and batch.bucket.rules.evicts:
             have = len(others) - others.count(b"")
-            lack = len(others) - have if batch.records[position] else batch.tally.acknowledged(position) - have
+            lack = len(others) - have if batch.records[position] else _copies_read(batch, position) - have
             is_under_way = (
                 wall_of(versions.max_stamp(record)) >= self._now.wall_ms - 2 * self._config.request_timeout_ms
             )
@@ -147,9 +149,17 @@ def _without_failed_state(record: bytes, others: list[bytes], owners: int) -> by
     return Register(fast.promised, NO_BALLOT, reduce(versions.merge, refusing, fast.base)).encode()
 
 
+def _copies_read(batch: ReadBatch, position: int) -> int:
+    """The answers that have counted, without those of fallback nodes that have no copy (R2)."""
+    count = batch.tally.acknowledged(position)
+    if batch.without_copy:
+        count -= len(batch.tally.answered(position).intersection(batch.lacking_copy(position)))
+    return count
+
+
 def _confirms(batch: ReadBatch, position: int, others: list[bytes]) -> bool:
     """Whether an owner has the remote collection that this node keeps, or has sent its changes. Else it is out of date."""
-    return batch.tally.acknowledged(position) > len(others) or any(map(deltas.is_delta, others))
+    return _copies_read(batch, position) > len(others) or any(map(deltas.is_delta, others))
 
 
 @dataclass(eq=False, slots=True)

@@ -231,13 +231,14 @@ class WriteBatches(NodeProtocol):
         is_repair: bool | None = None,
         scope: int = EVERYWHERE,
         is_stored: bool = False,
+        sloppy: bool = False,
     ) -> WriteBatch:
         """The open batch for repairs, or for writes that are made again as those of `first` were (V5)."""
         is_repair = not blind if is_repair is None else is_repair
         number = self._topology.owner_set[slot]
         scope = scope if first is None else first.replicas.scope
         replicas = self._topology.in_scope(number, scope)
-        local, sloppy = is_stored or self._peers.me in replicas.serving, False
+        local = is_stored or self._peers.me in replicas.serving
         if first is not None:
             local, sloppy = first.local, first.sloppy
             if not first.below_majority:  # N may have grown since

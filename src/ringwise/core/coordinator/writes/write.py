@@ -27,6 +27,7 @@ from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.coordinator.writes.batch import WriteBatch, WriteBatches
 from ringwise.core.coordinator.writes.quorum import WriteQuorum
 from ringwise.core.data import collection_excerpts, versions
+from ringwise.core.data.collection_sync import SENT_WHOLE_MAX
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.record import CHECKSUM, FORM_AT, REGISTER
@@ -208,10 +209,18 @@ class WriteCoordinator(NodeProtocol):
     def confirm(
         self, key: bytes, record: bytes, level: Level, sink: Sink, index: int, bucket: Bucket, names: Names = None
     ) -> None:
-        """Brings a record that was read to as many owners as a write needs, because fewer may have it (R1)."""
+        """Brings a record that was read to as many owners as a write needs, because fewer may have it (R1). Fallback nodes
+        count only if too few owners are up."""
         slot = bucket.slot_of(key)
-        need = self._topology.in_scope(self._owner_set[slot], level.write_scope).needed(level.w)
-        self.repair(slot, bucket.row_key(key), record, need, sink, index, names, level.write_scope)
+        replicas = self._topology.in_scope(self._owner_set[slot], level.write_scope)
+        need = replicas.needed(level.w)
+        sloppy = level.sloppy and replicas.votes([*filter(self._peers.is_up, replicas.writers)]) < need
+        if sloppy and names is None and isinstance(record, IndexedCollection) and record.encoded_size > SENT_WHOLE_MAX:
+            sink.stored(
+                index, record
+            )  # V3: fallback nodes keep only its changes, and each of these has had its own write
+        else:
+            self.repair(slot, bucket.row_key(key), record, need, sink, index, names, level.write_scope, sloppy)
 
     def repair(
         self,
@@ -223,6 +232,7 @@ class WriteCoordinator(NodeProtocol):
         index: int,
         names: Names = None,
         scope: int = EVERYWHERE,
+        sloppy: bool = False,
     ) -> None:
         """Brings a merged record to the owners (R3), without a new dot. `names`: only these members of a large collection."""
         if rkey[:BUCKET_BYTES] not in self._live:
@@ -234,14 +244,16 @@ class WriteCoordinator(NodeProtocol):
         owned = (shares_vote and not self._store.failed) or self._me in replicas.serving
         local_record = self._store.find(slot, rkey) if owned else b""
         if local_record is None:
-            again = partial(self.repair, slot, rkey, record, need, sink, index, names, scope)
+            again = partial(self.repair, slot, rkey, record, need, sink, index, names, scope, sloppy)
             self._loader.load(slot, rkey, again, partial(sink.failed, index))
             return
         if owned and (self._store.failed or not self._topology.formed):
             sink.failed(index, WritesStopped(self._store.failure or "the cluster is forming; try again"))
             return
         in_pages = need > 1 and names is None and owned and isinstance(record, IndexedCollection)
-        batch = self.batches.open_internal(slot, rkey, need, False, in_pages=in_pages, scope=scope, is_stored=owned)
+        batch = self.batches.open_internal(
+            slot, rkey, need, False, in_pages=in_pages, scope=scope, is_stored=owned, sloppy=sloppy
+        )
         if is_excerpt:  # it is marked, because it is not the whole record
             batch.rows.append((slot, rkey, OFFERED, record, sink, index))
             return
