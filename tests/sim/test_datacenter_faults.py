@@ -57,7 +57,9 @@ def local_write_is_forwarded_to_any_data_centre(patch: Patch) -> None:
     patch.setattr(
         Forwarding,
         "_owners_up",
-        lambda self, _, slot, first: [each for each in self._peers.up(self._topology.serving[slot]) if each != first],
+        lambda self, _, slot, tried: [
+            each for each in self._peers.up(self._topology.serving[slot]) if each not in tried
+        ],
     )
 
 

@@ -180,7 +180,7 @@ def refusal_after_a_lost_coordinator(patch: Patch) -> None:
     receive = Forwarding.receive
 
     def forget_first(self: Forwarding, batch: ForwardBatch, link: Any, message: Any) -> None:
-        batch.is_second = False
+        batch.tried = ()
         batch.operations = [structs.replace(each, again=False) for each in batch.operations]
         receive(self, batch, link, message)
 
@@ -442,7 +442,7 @@ def increment_sent_to_a_second_owner(patch: Patch) -> None:
         if self._sent.pop(batch.id, None) is not None:
             for i in sorted(batch.unanswered):
                 operation = batch.operations[i]
-                self._add(operation, slot_of(operation.key), batch.sinks[i], batch.indexes[i], peer)
+                self._add(operation, slot_of(operation.key), batch.sinks[i], batch.indexes[i], (peer,))
 
     patch.setattr(Forwarding, "lost", lost)
 

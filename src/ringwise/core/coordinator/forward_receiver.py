@@ -1,8 +1,12 @@
 """Forwarded operations (R1): an owner coordinates them, and tells the sender their outcomes.
 
 Another owner may have coordinated an operation before it died. Such an operation comes with `again`, and this owner runs it as an
-update (operations/repeated.py). An owner that was paused, or gets a Forward late, refuses plain SETs and deletes, because the
-sender may have given them to another owner. It refuses all operations that the sender no longer waits for.
+update (operations/repeated.py).
+
+An owner that was paused, or gets a Forward late, cannot tell whether the sender still waits: it may have given plain SETs and
+deletes to another owner. So the owner refuses that Forward and the rest of its round, and the sender resends what it waits for.
+
+Invariant: nothing of a round is coordinated after its first refusal, so no operation overtakes a refused one (B1).
 """
 
 from __future__ import annotations
@@ -38,7 +42,10 @@ class _Sender:
     """What an owner remembers of the Forwards of one link."""
 
     link: Link
-    ids: dict[int, None] = field(default_factory=dict)  # the oldest first
+    ids: dict[int, None] = field(default_factory=dict)  # that were coordinated, the oldest first
+    forgotten_id: int = 0  # the greatest one that has left `ids`
+    refused_round: int = 0
+    refused_ms: float = -inf  # all Forwards of later rounds were sent after this time
 
 
 @dataclass(eq=False, slots=True)
@@ -91,6 +98,10 @@ class _Outcomes(Sink):
         self._add(Outcome(index, b"", b"\x01" if unknown else b"", error.code, str(error)))
 
 
+def _may_be_taken_over(operation: Operation) -> bool:
+    return is_repeatable(operation) and not operation.again
+
+
 def _repetition_of(operation: Operation) -> Step:
     if isinstance(operation, ForwardedWrite):
         return Step("put_again", (operation.stamp, *write_arguments(operation.write)))
@@ -136,13 +147,22 @@ class ForwardReceiver(NodeProtocol):
         # Ids are unique in a run of the sender, and no frame outlives its link.
         if sender is None or sender.link is not link:
             sender = self._senders[link.peer] = _Sender(link)
-        if not self._is_new(sender, message.id):
+        if not self._is_new(sender, message):
             return
-        age_ms = self._age_ms(link, message)
+        age_ms, now_ms, timeout_ms = self._age_ms(link, message), self._now.now_ms, self._config.request_timeout_ms
         # The sender may have given plain SETs and deletes to another owner.
-        is_late = age_ms > self._config.request_timeout_ms or self._now.now_ms < self._paused_until_ms
+        is_late = (age_ms > timeout_ms or now_ms < self._paused_until_ms) and now_ms - sender.refused_ms > timeout_ms
         # Its clients have got `UNKNOWN`, and may have written the keys again since.
-        is_given_up = age_ms > SILENT_TIMEOUTS * self._timeout_ms or message.stamp < self._clock.floor
+        is_given_up = is_late and age_ms > SILENT_TIMEOUTS * self._timeout_ms
+        is_doubtful = is_given_up or (is_late and any(map(_may_be_taken_over, message.operations)))
+        if message.round and (is_doubtful or message.round <= sender.refused_round):
+            self._refuse_round(sender, message)
+            return
+        sender.ids[message.id] = None
+        if len(sender.ids) > IDS_MAX:
+            del sender.ids[oldest := next(iter(sender.ids))]
+            sender.forgotten_id = max(sender.forgotten_id, oldest)
+        is_given_up |= message.stamp < self._clock.floor
         self._clock.follow(message.stamp, self._now.wall_ms)  # V5: updates get stamps after the time of their request
         outcomes = _Outcomes(self, link, message.id)
         self._unanswered, self._heard_ms = self._unanswered + len(message.operations), self._now.now_ms
@@ -152,7 +172,7 @@ class ForwardReceiver(NodeProtocol):
                 outcomes.failed(position, NoSuchBucket(str(operation.bucket)))
             elif self._peers.me not in self._topology.serving[bucket.slot_of(key)]:
                 outcomes.failed(position, OwnersChanged())  # the sender gives it to another owner
-            elif is_given_up or (is_late and is_repeatable(operation) and not operation.again):
+            elif is_given_up or (is_late and _may_be_taken_over(operation)):
                 outcomes.failed(position, TooLate())
             elif operation.again and not level.linearizable:
                 self._routes.run_here(key, _repetition_of(operation), level, outcomes, position, bucket)
@@ -174,14 +194,15 @@ class ForwardReceiver(NodeProtocol):
                 else:
                     self._routes.run_here(key, step, level, outcomes, position, bucket)
 
-    def _is_new(self, sender: _Sender, request_id: int) -> bool:
+    def _is_new(self, sender: _Sender, message: Forward) -> bool:
         """R1: a frame that comes twice is coordinated once."""
-        if request_id in sender.ids:
-            return False
-        sender.ids[request_id] = None
-        if len(sender.ids) > IDS_MAX:
-            del sender.ids[next(iter(sender.ids))]
-        return True
+        return message.id not in sender.ids and not (message.is_resent and message.id <= sender.forgotten_id)
+
+    def _refuse_round(self, sender: _Sender, message: Forward) -> None:
+        self._heard_ms = self._now.now_ms
+        if message.round > sender.refused_round:
+            sender.refused_round, sender.refused_ms = message.round, self._now.now_ms
+        self._peers.post(sender.link, encode(ForwardReply(message.id, [], messages.LATE, message.round)))
 
     def _age_ms(self, link: Link, message: Forward) -> float:
         """How long ago it was sent, by the clock of its sender (V7). Until that is known, by the clock of this node."""

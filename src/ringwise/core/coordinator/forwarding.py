@@ -4,6 +4,9 @@
 
 If an owner refuses for a reason of its own, it has applied nothing, and another owner gets the operation. If an owner dies, or is
 silent past its deadline, another owner gets the plain SETs and deletes, with the same stamps. The outcome of others is unknown.
+
+The Forwards to an owner have a *round*. An owner that gets one late refuses the rest of that round. Then this node resends its
+unanswered batches in the next round, in their order, and with their ids, by which the owner recognises those that it has taken.
 """
 
 from __future__ import annotations
@@ -41,8 +44,10 @@ from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 from ringwise.core.sink import Sink
 
 Operation: TypeAlias = ForwardedWrite | ForwardedUpdate
+Tried: TypeAlias = tuple[NodeId, ...]  # the owners that have had an operation before, in that order
 
 SILENT_TIMEOUTS = 1.25  # request timeouts. The owner has a deadline of its own, which comes first
+ROUNDS_MAX = 8  # in which a batch is sent, so that its clients get an answer from an owner that is always late
 OWNER_TROUBLE = frozenset((WritesStopped.code, TooLate.code, ClockSkewed.code))  # another owner may take the operation
 
 WRITE, READ = 1, -1  # `Forwarding._unfinished` counts writes of a key upwards from 0, and reads downwards
@@ -57,13 +62,15 @@ class ForwardBatch(Request):
 
     forwarding: Forwarding
     owner: NodeId
-    is_second: bool  # another owner had these operations before. There is no third attempt
+    tried: Tried
     operations: list[Operation] = field(default_factory=list)
     sinks: list[Sink] = field(default_factory=list)
     indexes: list[int] = field(default_factory=list)
     size: int = 0
     id: int = 0  # this and the others are set when the batch is sent
     started_ms: float = 0.0
+    first_round: int = 0
+    round: int = 0
     frame: bytes = b""
     unanswered: set[int] = field(default_factory=set)  # positions
 
@@ -144,9 +151,10 @@ class Forwarding(NodeProtocol):
 
     def __init__(self, shared: SharedState) -> None:
         super().__init__(shared)
-        self.open: dict[tuple[NodeId, bool], ForwardBatch] = {}
+        self.open: dict[tuple[NodeId, Tried], ForwardBatch] = {}
         self._full: list[ForwardBatch] = []  # batches of this turn that fill a frame
         self._sent: dict[int, ForwardBatch] = {}  # unanswered, by id
+        self._rounds: dict[NodeId, int] = {}  # by owner, if it is past the first one
         # By key. All keys of a grouped bucket count as the empty one.
         self._unfinished: dict[bytes, int] = {}  # operations under way
         self._waiting: dict[bytes, deque[Callable[[], None]]] = {}  # operations that start after these
@@ -193,7 +201,7 @@ class Forwarding(NodeProtocol):
                 return
             self._unfinished[key] = unfinished + WRITE
             sink = _InOrder(self, key, sink, WRITE)
-        self._add(operation, slot, sink, index, None)
+        self._add(operation, slot, sink, index, ())
 
     def is_busy(self, key: bytes, bucket: Bucket) -> bool:
         """Whether operations on a key are under way, or wait for these."""
@@ -233,32 +241,26 @@ class Forwarding(NodeProtocol):
                 new_queue.extend(waiting)
                 return
 
-    def _owners_up(self, operation: Operation, slot: int, first_owner: NodeId | None) -> list[NodeId]:
-        """The owners that may coordinate the operation, the best first. `first_owner` had it before."""
+    def _owners_up(self, operation: Operation, slot: int, tried: Tried) -> list[NodeId]:
+        """The owners that may coordinate the operation, the best first."""
         topology = self._topology
         owners: Sequence[NodeId] = topology.serving[slot]
         if topology.spans_datacenters:
             level = level_named(operation.level)
             if LOCAL not in (level.read_scope, level.write_scope):
                 owners = owners if level.linearizable else self._nearest(owners)
-            elif first_owner is not None and operation.again:  # R1: only there, a read shows what the first one did
-                datacenter = topology.datacenter_of.get(first_owner)
+            elif tried and operation.again:  # R1: only there, a read shows what the first one did
+                datacenter = topology.datacenter_of.get(tried[-1])
                 owners = [owner for owner in owners if topology.datacenter_of[owner] == datacenter]
             else:  # R10: the level would mean other owners in another data centre
                 owners = topology.local[slot]
                 if level.sloppy and not any(map(self._peers.is_up, owners)):
                     owners = topology.reachable(topology.owner_set[slot], LOCAL, self._peers.is_up).serving
-        return (
-            [owner for owner in self._peers.up(owners) if owner != first_owner]
-            if first_owner
-            else self._peers.up(owners)
-        )
+        return [owner for owner in self._peers.up(owners) if owner not in tried] if tried else self._peers.up(owners)
 
-    def _choose(
-        self, operation: Operation, slot: int, sink: Sink, index: int, first_owner: NodeId | None
-    ) -> NodeId | None:
+    def _choose(self, operation: Operation, slot: int, sink: Sink, index: int, tried: Tried) -> NodeId | None:
         """The owner that gets the operation; None if it has failed."""
-        owners = self._owners_up(operation, slot, first_owner)
+        owners = self._owners_up(operation, slot, tried)
         for owner in owners:
             if not self._peers.full(owner):
                 return owner
@@ -269,23 +271,21 @@ class Forwarding(NodeProtocol):
             sink.failed(index, as_unknown(error) if operation.again else error)
         return None
 
-    def _add(self, operation: Operation, slot: int, sink: Sink, index: int, first_owner: NodeId | None) -> None:
+    def _add(self, operation: Operation, slot: int, sink: Sink, index: int, tried: Tried) -> None:
         """HOT"""
-        is_second, owners = first_owner is not None, self._topology.serving[slot]
+        owners = self._topology.serving[slot]
         # The first owner is the best one. If it has a batch, it is up and has room.
-        batch = (
-            None if is_second or self._topology.spans_datacenters or not owners else self.open.get((owners[0], False))
-        )
-        owner = self._choose(operation, slot, sink, index, first_owner) if batch is None else batch.owner
+        batch = None if tried or self._topology.spans_datacenters or not owners else self.open.get((owners[0], ()))
+        owner = self._choose(operation, slot, sink, index, tried) if batch is None else batch.owner
         if owner is None:
             return
-        batch = batch or self.open.get((owner, is_second))
+        batch = batch or self.open.get((owner, tried))
         size = _size(operation)
         if batch is not None and batch.size + size > self._config.frame_bytes_max:  # B3
             self._full.append(batch)
             batch = None
         if batch is None:
-            batch = self.open[owner, is_second] = ForwardBatch(self, owner, is_second)
+            batch = self.open[owner, tried] = ForwardBatch(self, owner, tried)
         batch.size += size
         batch.operations.append(operation)
         batch.sinks.append(sink)
@@ -301,34 +301,62 @@ class Forwarding(NodeProtocol):
 
     def _send(self, batch: ForwardBatch) -> None:
         batch.id = self._peers.next_id()
-        batch.started_ms = self._now.now_ms
         batch.unanswered = set(range(len(batch.operations)))
-        batch.frame = encode(
-            Forward(batch.id, self._topology.epoch, batch.operations, self._now.wall_ms, self._clock.last)
-        )
+        batch.first_round = batch.round = self._rounds.get(batch.owner, 1)
         self._sent[batch.id] = batch
-        if not self._peers.ask(batch.owner, batch, batch.frame):
+        if not self._ask(batch, False):
             self._refuse(batch)
+
+    def _ask(self, batch: ForwardBatch, is_resent: bool) -> bool:
+        """Its deadline counts from now. False if it cannot be sent."""
+        batch.started_ms, epoch, stamp = self._now.now_ms, self._topology.epoch, self._clock.last
+        batch.frame = encode(
+            Forward(batch.id, epoch, batch.operations, self._now.wall_ms, stamp, batch.round, is_resent)
+        )
+        return self._peers.ask(batch.owner, batch, batch.frame)
+
+    def _begin_round(self, owner: NodeId, number: int) -> None:
+        """Resends the batches that the owner has not answered."""
+        self._rounds[owner] = number
+        batches = [
+            each for each in self._sent.values() if each.owner == owner and number < each.first_round + ROUNDS_MAX
+        ]
+        for batch in batches:
+            self._peers.answered(owner, batch.id)
+        for batch in batches:
+            batch.round = number
+            if not self._ask(batch, True):
+                self.lost(batch, owner)
+
+    def _came_late(self, batch: ForwardBatch, number: int) -> None:
+        """The owner has refused the batch in this round, and has not taken it in an earlier one."""
+        if number == self._rounds.get(batch.owner, 1):
+            self._begin_round(batch.owner, number + 1)
+        if batch.round == number:  # that was its last one
+            self._end(batch)
+            for operation, sink, index in zip(batch.operations, batch.sinks, batch.indexes, strict=True):
+                sink.failed(index, as_unknown(TooLate()) if operation.again else TooLate())
+
+    def _pass_on(self, batch: ForwardBatch, position: int) -> bool:
+        """Gives an operation that its owner has not applied to one that has not had it. False if none is up."""
+        operation, tried = batch.operations[position], (*batch.tried, batch.owner)
+        slot = slot_in(operation.bucket, operation.key)
+        if not self._owners_up(operation, slot, tried):
+            return False
+        self._add(operation, slot, batch.sinks[position], batch.indexes[position], tried)
+        return True
 
     def _refuse(self, batch: ForwardBatch) -> None:
         """The owner has applied nothing. If another one is up, it gets the operations."""
         self._end(batch)
         for position in sorted(batch.unanswered):
-            operation, sink, index = batch.operations[position], batch.sinks[position], batch.indexes[position]
-            slot = slot_in(operation.bucket, operation.key)
-            if batch.is_second or not self._owners_up(operation, slot, batch.owner):
-                sink.failed(index, _refusal(operation))
-            else:
-                self._add(operation, slot, sink, index, batch.owner)
+            if not self._pass_on(batch, position):
+                batch.sinks[position].failed(batch.indexes[position], _refusal(batch.operations[position]))
 
     def receive(self, batch: ForwardBatch, link: Link, message: ForwardReply) -> None:
         """The owner tells the outcomes of some operations."""
-        if message.refused == messages.BEHIND:  # it gets the topology, and then the batch again
-            sync_topology(self._peers, self._topology, link, {messages.BEHIND})
-            self._peers.ask(link.peer, batch, batch.frame)
-            return
         if message.refused:
-            self._refuse(batch)
+            self._receive_refusal(batch, link, message)
             return
         for each in batch.operations if self._shared.has_key_events else ():
             change = slot_in(each.bucket, each.key), level_named(each.level).w == 1
@@ -349,8 +377,8 @@ class Forwarding(NodeProtocol):
                 sink.replied(index, outcome.reply)
             elif not outcome.code:
                 sink.updated(index, outcome.before, outcome.after)
-            elif outcome.code in OWNER_TROUBLE and not (outcome.after or batch.is_second):
-                self._add(operation, slot_in(operation.bucket, operation.key), sink, index, link.peer)
+            elif outcome.code in OWNER_TROUBLE and not outcome.after and self._pass_on(batch, position):
+                continue
             elif operation.again and not outcome.after:  # an error with `after` is an unknown outcome
                 sink.failed(index, _refusal(operation))
             elif (
@@ -358,11 +386,20 @@ class Forwarding(NodeProtocol):
                 and is_repeatable(operation)
                 and self._is_busy(operation, self._now.now_ms - SILENT_TIMEOUTS * self._timeout_ms)
             ):  # an owner keeps no DEL past its deadline
-                self._add(operation, slot_in(operation.bucket, operation.key), sink, index, None)
+                self._add(operation, slot_in(operation.bucket, operation.key), sink, index, ())
             else:
                 sink.failed(index, Relayed(outcome.code, outcome.text, unknown=bool(outcome.after)))
         if not batch.unanswered:
             self._end(batch)
+
+    def _receive_refusal(self, batch: ForwardBatch, link: Link, message: ForwardReply) -> None:
+        if message.refused == messages.BEHIND:  # it gets the topology, and then the batch again
+            sync_topology(self._peers, self._topology, link, {messages.BEHIND})
+            self._peers.ask(link.peer, batch, batch.frame)
+        elif message.refused == messages.LATE:
+            self._came_late(batch, message.round)
+        else:
+            self._refuse(batch)
 
     def _end(self, batch: ForwardBatch) -> None:
         self._sent.pop(batch.id, None)
@@ -375,9 +412,9 @@ class Forwarding(NodeProtocol):
         for position in sorted(batch.unanswered):
             operation, sink, index = batch.operations[position], batch.sinks[position], batch.indexes[position]
             bucket = self._buckets.get(operation.bucket)  # R12: in a grouped one, the reply of a DEL has to be exact
-            if not (batch.is_second or (bucket and bucket.grouped)) and is_repeatable(operation):
+            if not (operation.again or (bucket and bucket.grouped)) and is_repeatable(operation):
                 operation = structs.replace(operation, again=True)
-                self._add(operation, slot_in(operation.bucket, operation.key), sink, index, peer)
+                self._add(operation, slot_in(operation.bucket, operation.key), sink, index, (peer,))
             else:
                 detail = "its coordinator died, or did not answer in time"
                 sink.failed(index, UnknownOutcome(needed=1, acknowledged=0, detail=detail))

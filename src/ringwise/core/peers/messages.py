@@ -41,6 +41,7 @@ OBSOLETE_FRAME = 9  # the frame is older than a quiescence of all members, so no
 LACKING = 10  # it still fetches the missing parts of a large collection
 LINEARIZABLE = 11  # the key is linearizable, and takes no ordinary writes (V10)
 OUTBID = 12  # it has promised a greater ballot for the group (R12)
+LATE = 13  # the sender may have given up this Forward, or an earlier one of its round (R1)
 
 
 class _Message(msgspec.Struct, array_like=True, frozen=True):
@@ -163,6 +164,8 @@ class Forward(_Request, frozen=True, tag=6):
     operations: list[ForwardedWrite | ForwardedUpdate]
     wall_ms: int = 0  # the sender's clock: compared with other frames of the link, it shows how late this one is
     stamp: int = 0  # the sender's greatest stamp then (V8)
+    round: int = 0  # rises when the receiver has refused one as LATE. Release 0.4.0 sends none, and does not know LATE
+    is_resent: bool = False  # it was sent in an earlier round, too
 
 
 class Outcome(msgspec.Struct, array_like=True, frozen=True):
@@ -183,6 +186,7 @@ class ForwardReply(Answer, frozen=True, tag=7):
 
     outcomes: list[Outcome]
     refused: int  # 0, or why all of it was refused
+    round: int = 0  # of the Forward, if that was LATE
 
 
 class Scan(_Request, frozen=True, tag=8):
@@ -607,6 +611,12 @@ class Wake(_Message, frozen=True, tag=61):
 
     lines: list[Line]
     digest: int = 0  # of an Awaiting, if the sender has the same lines
+
+
+class Silent(_Message, frozen=True, tag=120):
+    """The sender has forwarded operations to this node, and hears nothing of it (core/peers/silence.py)."""
+
+    node: NodeId
 
 
 class BusySlots(_Message, frozen=True, tag=110):
