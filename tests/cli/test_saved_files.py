@@ -1,5 +1,9 @@
 """Password files and configurations, as editors save them."""
 
+import os
+import subprocess
+import sys
+
 import click
 import pytest
 
@@ -71,3 +75,13 @@ def test_no_command_takes_an_empty_path():
             param.type.convert("", param, None)
     with pytest.raises(click.UsageError, match="SOURCE is empty"):
         cli.main(["import", ""], standalone_mode=False)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, paths are always in UTF-8")
+def test_a_path_that_the_locale_cannot_spell_is_named(saved):
+    config = saved('data-dir = "é"\nport = 0'.encode())
+    variables = os.environ | {"LC_ALL": "C", "PYTHONUTF8": "0"}
+    done = subprocess.run(
+        [sys.executable, "-m", "ringwise.cli", "serve", "--config", config], env=variables, capture_output=True
+    )
+    assert done.returncode == 2 and b"set LC_ALL=C.UTF-8" in done.stderr

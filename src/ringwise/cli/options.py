@@ -38,7 +38,10 @@ class NonEmptyPath(click.Path):
             self.fail("the path is empty" + ('; the working directory is "."' if self.dir_okay else ""), param, ctx)
         if "\0" in str(value):
             self.fail("a path cannot have a NUL character", param, ctx)
-        return super().convert(value, param, ctx)
+        try:
+            return super().convert(value, param, ctx)
+        except UnicodeEncodeError as error:
+            self.fail(f"this locale has only {error.encoding} for paths; set LC_ALL=C.UTF-8", param, ctx)
 
 
 FILE = NonEmptyPath(dir_okay=False, path_type=Path)

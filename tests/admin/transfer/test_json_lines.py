@@ -56,6 +56,8 @@ def test_any_entry_comes_back(key: bytes, kind: str, data: st.DataObject) -> Non
         (b'{"key":"k","value":[["a","nan"]],"type":"zset"}', "no zset"),
         (b'{"key":"k","value":"HYLL\\u0001","type":"hyperloglog"}', "no hyperloglog"),
         (b'{"export":"begin","format":2}', "format 2"),
+        (b'{"export":"begin","format":"1"}', "format '1'"),
+        (b"# my keys", "remove comments"),
         (b'{"library":"a"}', "`code`"),
         (b'{"library":"a","code":"#!lua name=ab\\n"}', "must begin with the line #!lua name=a"),
     ],
@@ -143,3 +145,9 @@ def test_a_library_may_come_again_but_not_with_other_code():
         assert source.libraries() == [(b"a", code)]
     with pytest.raises(TransferError, match="line 2: an earlier line has the same library"):
         entries(library_line(b"a", code), library_line(b"a", code + b"!"))
+
+
+def test_a_whole_number_in_a_rule_may_have_a_point():
+    with closing(FileSource()) as source:
+        source.load([b'{"bucket":"a","rules":{"ttl":60.0}}'])
+        assert str(source.buckets()["a"]["ttl"]) == "60"

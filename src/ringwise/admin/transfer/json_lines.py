@@ -69,7 +69,7 @@ class _KeyLine(_Sibling):
 
 class _BucketLine(_Object):
     bucket: str
-    rules: Rules
+    rules: dict[str, str | int | _Whole]
 
 
 class _LibraryLine(_Object):
@@ -82,7 +82,7 @@ def library_line(name: bytes, code: bytes) -> bytes:
 
 
 def bucket_line(bucket: str, rules: Rules) -> bytes:
-    return msgspec.json.encode(_BucketLine(bucket, rules)) + b"\n"
+    return msgspec.json.encode(_BucketLine(bucket, {**rules})) + b"\n"
 
 
 def key_line(bucket: str, entry: Entry) -> bytes:
@@ -161,10 +161,12 @@ class FileSource:
         return problems
 
     def _add(self, line: bytes) -> None:
+        if not line.startswith((b"{", b"[")):
+            raise ValueError("it is no JSON object; remove comments and other text")
         match fields := msgspec.json.decode(line):
             case {"export": "begin", "format": number}:
                 if number != FORMAT:
-                    raise ValueError(f"the file has format {number}, and this version of Ringwise reads {FORMAT}")
+                    raise ValueError(f"the file has format {number!r}, and this version of Ringwise reads {FORMAT}")
                 self._open_exports += 1
             case {"export": "end"}:
                 self._open_exports -= 1
@@ -172,7 +174,8 @@ class FileSource:
                 self._add_library(msgspec.convert(fields, _LibraryLine))
             case {"rules": _}:
                 bucket = msgspec.convert(fields, _BucketLine)
-                self._rules_of(bucket.bucket).update(bucket.rules)
+                rules = {name: each if isinstance(each, str) else int(each) for name, each in bucket.rules.items()}
+                self._rules_of(bucket.bucket).update(rules)
             case _:
                 parsed = msgspec.convert(fields, _KeyLine)
                 self._rules_of(parsed.bucket)
