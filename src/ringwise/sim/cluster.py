@@ -38,6 +38,7 @@ class Cluster:
         self.scheduler = scheduler = Scheduler()
         self.trace = Trace(lambda: scheduler.now_ms, write)
         self.tick_ms = scenario.tick_ms
+        self.has_slices = scenario.slices
         witness = Witness if scenario.witnessed else NoWitness
         self.witness = witness(lambda: scheduler.now_ms, collection=scenario.collection)
         self.history = History()

@@ -40,7 +40,8 @@ class Process(Protocol):
 
 
 class Connection:
-    def __init__(self, machine: Process, scheduler: Scheduler, client: Client) -> None:
+    def __init__(self, machine: Process, scheduler: Scheduler, client: Client, kind: type[Session] = Session) -> None:
+        self._kind = kind
         self._machine = machine
         self._scheduler = scheduler
         self._client = client
@@ -76,7 +77,7 @@ class Connection:
     def _accept(self) -> None:
         machine = self._machine
         assert machine.node is not None
-        self._session = Session(
+        self._session = self._kind(
             machine.node,
             TABLE,
             self._write,

@@ -26,6 +26,7 @@ from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.peers.messages import Hello, Message, NodeId, encode
 from ringwise.server.commands.table import forwarded_commands
 from ringwise.server.connection.clients import Clients
+from ringwise.server.connection.session import Session
 from ringwise.sim.checks.bucket_rules import FAILURES, FUNCTION, union
 from ringwise.sim.connection import Client, Connection
 from ringwise.sim.disk import Crash, PowerFailure, TornDisk
@@ -33,6 +34,7 @@ from ringwise.sim.engine import Medium, ModelEngine
 from ringwise.sim.history import History, Violation
 from ringwise.sim.network import LinkEnd, Network
 from ringwise.sim.scheduler import Scheduler
+from ringwise.sim.slices import SimulatedSlices
 from ringwise.sim.trace import Trace
 from ringwise.sim.witness import Witness
 from ringwise.sim.witnessed_node import WitnessedDots, WitnessedNode, WitnessedStore
@@ -65,6 +67,7 @@ class World(Protocol):
     trace: Trace
     config: NodeConfig
     tick_ms: float
+    has_slices: bool
     violations: list[Violation]
 
     def machine(self, name: str) -> "Machine": ...
@@ -132,6 +135,7 @@ class Machine:
         self._node: WitnessedNode
         self._worker: VirtualWorker
         self._identity: Identity
+        self._slices: SimulatedSlices | None = None
         self._reset()
 
     def _reset(self) -> None:
@@ -262,8 +266,8 @@ class Machine:
             self.later(self._turn_ms, self._end_turn)
         self._node.advance(self.world.scheduler.now_ms - self._whole_ms)
 
-    def connect(self, client: Client) -> Connection:
-        return Connection(self, self.world.scheduler, client)
+    def connect(self, client: Client, kind: type[Session] = Session) -> Connection:
+        return Connection(self, self.world.scheduler, client, kind)
 
     def _run_in_turn(self, call: Callable[..., None], *arguments: Any) -> None:
         self.begin_turn()
@@ -339,6 +343,7 @@ class Machine:
         member = Member(self.name, identity.node, f"{self.name}.sim", 9379, 7379, 8379, dc=self.datacenter)
         topology = Topology()
         store.owns = lambda slot: identity.node in topology.owners[slot]
+        self._slices = SimulatedSlices(rng) if world.has_slices else None
         self._node = node = WitnessedNode(
             member,
             topology,
@@ -352,6 +357,7 @@ class Machine:
             self._wall_ms(),
             merger=VirtualMerger(world, self._worker, rng),
             commands=forwarded_commands,
+            slices=self._slices,
         )
         node.witness = world.witness
         node.set_dialing(True)
@@ -414,10 +420,16 @@ class Machine:
                 self._identity.stopped(log_end, node.dots.next_epoch)
         self._end("stopped", False)
 
+    def end_threads(self) -> None:
+        """The process or the history is over."""
+        if self._slices is not None:
+            self._slices.kill()
+
     def _end(self, reason: str, power: bool) -> None:
         self.world.trace.event(self.name, reason)
         self.up = False
         self.life += 1
+        self.end_threads()
         connections = self.connections
         self._reset()
         if power:

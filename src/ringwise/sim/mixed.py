@@ -5,6 +5,7 @@ commands, faults, moves, a backup ─▶ end all faults ─▶ hints, moves and 
 
 import random
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 from unittest.mock import patch
@@ -15,19 +16,24 @@ from ringwise.core.cluster.bucket_rules import EVICTIONS, Settings, create
 from ringwise.core.coordinator.linearizable import handover as linearizable_handover
 from ringwise.core.data import indexed_collection
 from ringwise.core.data.keys import BTREE, MEMORY
+from ringwise.core.events.setting import with_key_events
 from ringwise.sim.backups import Backups, restore
 from ringwise.sim.checks.anti_entropy import ROUNDS_MAX, run_round
 from ringwise.sim.checks.last_write import check_last_write, may_have_written
 from ringwise.sim.checks.members import unsettled
+from ringwise.sim.checks.patches import check_text
 from ringwise.sim.cluster import Cluster
 from ringwise.sim.history import Operation, Violation
 from ringwise.sim.machine import Machine
 from ringwise.sim.member_changes import MemberChanges
-from ringwise.sim.mixed_workload import EXPIRY_MS_MAX, READS, Pipeline, plan_key
+from ringwise.sim.messages import Messages
+from ringwise.sim.mixed_workload import EXPIRY_MS_MAX, READS, TYPES, Pipeline, plan_key
 from ringwise.sim.nemesis import Nemesis
+from ringwise.sim.patches import plan_texts, small_pages
 from ringwise.sim.races import GROUPED, LEAD_MS, RACE_MS, STRUCK_MS, Races
 from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import INDEXED_BYTES_MIN, READ_ATTEMPTS, READ_PAUSE_MS, Report, Simulation
+from ringwise.sim.slices import frequent_pauses
 from ringwise.sim.small_ring import small_ring
 from ringwise.sim.streams import Streams
 from ringwise.storage import memory
@@ -46,6 +52,12 @@ FAULTS = (
     *("stop", "pause", "one way", "break", "full disk", "cut data centre", "crash data centre"),
     *("partition", "crash several") * 3,
 )
+# Seeds take these in turn. No other condition of a mixed history repeats every seven seeds.
+EXTRAS = (), (), ("slices",), (), ("patches",), ("messages", "patches"), ("messages", "patches", "slices")
+
+
+def extras_of(seed: int) -> tuple[str, ...]:
+    return EXTRAS[seed % len(EXTRAS)]
 
 
 def draw_scenario(seed: int, rng: random.Random) -> Scenario:
@@ -64,6 +76,7 @@ def draw_scenario(seed: int, rng: random.Random) -> Scenario:
         faults=FAULTS,
         tick_ms=50.0,
         witnessed=False,
+        slices="slices" in extras_of(seed),
     )
 
 
@@ -84,7 +97,10 @@ class MixedSimulation(Simulation):
             seed % 2 == 0 and self.scenario.datacenters == 1 and not self.scenario.spares
         )  # in the races
         keeping = [name for name in self._buckets if name != MEMORY] + [GROUPED] * self._grouped
-        self._races = Races(self.cluster, random.Random(-seed), keeping, self._ordered)
+        self._keeping, self._extras = keeping, extras_of(seed)
+        self._races = Races(self.cluster, random.Random(-seed), keeping, self._ordered, "patches" in self._extras)
+        self._messages = Messages(self.cluster, rng, keeping) if "messages" in self._extras else None
+        self._texts: list[bytes] = []
         self._streams = Streams(self.cluster, random.Random(f"streams {seed}"), keeping[-1]) if seed % 5 < 2 else None
 
     def run(self) -> None:
@@ -95,22 +111,30 @@ class MixedSimulation(Simulation):
             patch.object(indexed_collection, "INDEX_FROM_BYTES", indexed_bytes),
             patch.object(linearizable_handover, "OPERATIONS_COUNTED", counted),
             patch.object(memory, "ENTRY_BYTES", 100_000 if self._evicts else memory.ENTRY_BYTES),  # room for ten keys
+            small_pages() if "patches" in self._extras else nullcontext(),
+            frequent_pauses() if self.scenario.slices else nullcontext(),
         ):
-            self._prepare()
-            self._run()
+            try:
+                self._prepare()
+                self._run()
+            finally:
+                for machine in self.cluster.machines:
+                    machine.end_threads()
 
     def _run(self) -> None:
         self._work()
         self._settle()
         before = list(self.history.operations)
         self._acknowledged = sum(operation.outcome == "ok" for operation in before)
-        operations = [each for each in before if each.kind not in ("race", "log")]
+        operations = [each for each in before if each.kind in TYPES]
         self.violations += self._read_and_check(self.cluster, operations)
         self.history.operations = before
         if self._backups is not None:
             self._check_restore(self._backups)
         self._check_races(has_faults=True)
         self.violations += self._streams.check() if self._streams else []
+        self._check_texts()
+        self.violations += self._messages.check() if self._messages else []
         self._race()
 
     def _prepare(self) -> None:
@@ -125,6 +149,8 @@ class MixedSimulation(Simulation):
             self.cluster.change_buckets(partial(create, name=name, settings=settings))
         if self._grouped:
             self.cluster.change_buckets(partial(create, name=GROUPED, settings=Settings(grouped=True)))
+        if self._messages:
+            self.cluster.change_buckets(partial(with_key_events, setting="AK"))
 
     def _work(self) -> None:
         cluster, scheduler, rng = self.cluster, self._scheduler, self._rng
@@ -135,6 +161,10 @@ class MixedSimulation(Simulation):
             self._keys.append(plan_key(cluster, rng, rng.choice(self._buckets), number, at_ms, until_ms + AFTER_MS))
         if self._streams:
             self._streams.plan(until_ms)
+        if self._messages:
+            self._messages.plan(until_ms)
+        if "patches" in self._extras:
+            self._texts = plan_texts(cluster, rng, self._keeping, until_ms)
         nemesis = Nemesis(cluster, rng, self.scenario.power, self.scenario.faults)
         nemesis.plan(from_ms, until_ms - AFTER_MS, faults_min=2, faults_max=4)
         for at_ms in (from_ms - LEAD_MS, rng.uniform(from_ms, until_ms - STRUCK_MS), until_ms + AFTER_MS - STRUCK_MS):
@@ -182,10 +212,16 @@ class MixedSimulation(Simulation):
                     violations.setdefault(key, violation)
         return list(violations.values())
 
+    def _check_texts(self) -> None:
+        for key in self._texts:
+            operations = [each for each in self.history.operations if each.key == key]
+            last = _read(self.cluster, self._rng.choice(self.cluster.members), [key])[key]
+            self.violations += check_text(operations, last)
+
     def _check_restore(self, backups: Backups) -> None:
         if backups.backup is None:
             return
-        scenario = replace(self.scenario, nodes=self._rng.randint(3, 4), datacenters=1, spares=0)
+        scenario = replace(self.scenario, nodes=self._rng.randint(3, 4), datacenters=1, spares=0, slices=False)
         new = Simulation(0, scenario, self._rng, self._write)
         new.cluster.scheduler.run(self._scheduler.now_ms)
         new.form()
@@ -193,7 +229,7 @@ class MixedSimulation(Simulation):
         saved = [
             replace(each, outcome="unknown") if each.outcome == "ok" and each.ended_ms >= backups.began_ms else each
             for each in self.history.operations
-            if each.began_ms <= backups.ended_ms and each.kind not in ("race", "log") and may_have_written(each)
+            if each.began_ms <= backups.ended_ms and each.kind in TYPES and may_have_written(each)
         ]
         self.violations += [replace(each, check="restored") for each in self._read_and_check(new.cluster, saved)]
         self.violations += new.violations
@@ -241,7 +277,7 @@ class MixedSimulation(Simulation):
             "streams": self._streams,
         }
         names = [str(self.scenario).strip(), *self._buckets[1:], *(name for name, on in features.items() if on)]
-        return replace(super().report(), scenario=", ".join(names))
+        return replace(super().report(), scenario=", ".join([*names, *self._extras]))
 
 
 def _read(cluster: Cluster, machine: Machine, keys: Sequence[bytes]) -> dict[bytes, Operation]:

@@ -22,6 +22,7 @@ TYPES = {"string": 5, "hash": 2, "set": 1, "counter": 1, "list": 2, "stream": 1}
 READS = {
     "string": "GET",
     "counter": "GET",
+    "text": "GET",
     "hash": "HGETALL",
     "set": "SMEMBERS",
     "list": "LRANGE 0 -1",
@@ -37,7 +38,7 @@ COMMANDS = {
     "stream": {"XADD * {new} 1": 8, "XADD MAXLEN 100 * {new} 1": 6},
     "counter": {"INCRBY {bit}": 12, "SET {bit} NX": 2, "SET {bit}": 2},
 }
-SCRIPTS = {  # in a command, the name stands for the text. checks/serial_order.py has the same in Python
+SCRIPTS = {  # in a command, the name stands for the text. checks/serial_order.py has those of races in Python
     b"getset": b"local old = redis.call('GET', KEYS[1]) redis.call('SET', KEYS[1], ARGV[1]) return old",
     b"release": b"return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1]) or 0",
     b"transfer": b"""
@@ -49,6 +50,8 @@ SCRIPTS = {  # in a command, the name stands for the text. checks/serial_order.p
         local text = (redis.call('GET', KEYS[1]) or '') .. ARGV[1]
         redis.call('MSET', KEYS[1], text, KEYS[2], text)
         return text""",
+    b"announce": b"local sum = redis.call('INCR', KEYS[1]) redis.call('PUBLISH', KEYS[1], ARGV[1]) return sum",
+    b"push": b"redis.call(ARGV[1], KEYS[1], 'x') return redis.call('LLEN', KEYS[1])",
 }
 
 
@@ -113,23 +116,26 @@ class Pipeline:
                 operation.outcome, operation.error = "unknown", reason
 
 
+def send_anywhere(cluster: Cluster, rng: random.Random, key: bytes, words: str, level: str) -> None:
+    """Sends a command to any node that runs."""
+    if running := [machine for machine in cluster.machines if machine.up]:
+        Pipeline(cluster, rng.choice(running), [(key, words, level)])
+
+
 def plan_key(cluster: Cluster, rng: random.Random, bucket: str, number: int, at_ms: float, until_ms: float) -> bytes:
     """Draws a key and its commands, the first of them at `at_ms`."""
     kind = _draw(rng, list(TYPES.items()))
     key = f"{bucket}:{kind}:{number}".encode()
     commands = list((COMMANDS[kind] | _ANY_TYPE | {READS[kind]: 2}).items())
-
-    def send(words: str, level: str) -> None:
-        if running := [machine for machine in cluster.machines if machine.up]:
-            Pipeline(cluster, rng.choice(running), [(key, words, level)])
-
     for step in range(rng.randint(2, 5)):
         words = _draw(rng, commands if step else commands[:2]).format(
             new=f"v{step}", old=f"v{rng.randrange(step or 1)}", bit=1 << 2 * step, ms=rng.randint(50, EXPIRY_MS_MAX)
         )
         agreed = kind in ("hash", "set", "list", "stream") and rng.random() < LINEARIZABLE_SHARE
         if at_ms < until_ms:
-            cluster.scheduler.at(at_ms, send, words, "linearizable" if agreed else "default")
+            cluster.scheduler.at(
+                at_ms, send_anywhere, cluster, rng, key, words, "linearizable" if agreed else "default"
+            )
         at_ms += rng.expovariate(1 / rng.choice(GAPS_MS))
     return key
 

@@ -78,6 +78,18 @@ TEXTS = Game(
         "MGET {x} {y}",
     ),
 )
+EDITS = Game(
+    "MGET @a @b @c",
+    (
+        "MULTI; SETRANGE {x} {n} r{n}; APPEND {y} {n},; EXEC",
+        "SETRANGE {x} 1{n} s{n}",
+        "SETBIT {x} {n}0 1",
+        "APPEND @a {n},",
+        "SET @a plain{n}",
+        "MGET {x} {y}",
+    ),
+    "MULTI; APPEND @a first,; SET @b second,; EXEC",
+)
 QUEUE = Game(
     "MULTI; LRANGE @a 0 -1; LRANGE @b 0 -1; LRANGE @c 0 -1; EXEC",
     ("BLMOVE @a @b LEFT RIGHT 0.1", "LMOVE {x} {y} LEFT RIGHT", "RPOP @a", "RPUSH {x} {n}"),
@@ -99,8 +111,11 @@ LOCK = Game(
 class Races:
     """The races of a history."""
 
-    def __init__(self, cluster: Cluster, rng: random.Random, buckets: Sequence[str], ordered: Sequence[str]) -> None:
-        """`ordered`: those of the buckets whose conditions need no agreement."""
+    def __init__(
+        self, cluster: Cluster, rng: random.Random, buckets: Sequence[str], ordered: Sequence[str], edits: bool = False
+    ) -> None:
+        """`ordered`: those of the buckets whose conditions need no agreement. `edits`: more races change parts of strings."""
+        self._games = ACCOUNTS, TEXTS, QUEUE, *[EDITS] * (2 * edits)
         self._cluster, self._scheduler, self._rng = cluster, cluster.scheduler, rng
         self._buckets, self._ordered = [name for name in buckets if name != GROUPED], ordered
         self._has_grouped = GROUPED in buckets
@@ -184,10 +199,10 @@ class Races:
     def _group(self) -> tuple[bytes, Game]:
         rng = self._rng
         if self._has_grouped and rng.random() < 0.75:
-            return self._key(GROUPED), rng.choice((ACCOUNTS, TEXTS, QUEUE, LOCK))
+            return self._key(GROUPED), rng.choice((*self._games, LOCK))
         tags = islice((tag for tag in count() if ring.slot_of(b"t%d" % tag) == ring.slot_of(b"t0")), 2)
         key = self._key(rng.choice(self._buckets), f"{{t{rng.choice(list(tags))}}}%d")
-        return key, rng.choice((ACCOUNTS, TEXTS, QUEUE))
+        return key, rng.choice(self._games)
 
     def _plan(
         self, key: bytes, game: Game, level: str, datacenter: str, times_ms: list[float], victim: Machine | None = None

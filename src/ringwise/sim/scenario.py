@@ -42,6 +42,7 @@ class Scenario:
     hints_max: int = 10_000
     collection: bool = False  # tombstones are collected
     collect_interval_ms: int = 100
+    slices: bool = False  # any step may be long (sim/slices.py)
     faults: tuple[str, ...] = ()  # the kinds of faults (sim/nemesis.py); empty: all
 
     @staticmethod

@@ -142,6 +142,15 @@ def _run_on_key(state: Any, call: tuple[bytes, ...]) -> tuple[Any, Any]:
             return b"%d" % (number := int(state or 0) + int(amount)), number
         case b"APPEND", suffix:
             return (value := (state or b"") + suffix), len(value)
+        case b"SETRANGE", offset, part:
+            edited = bytearray((state or b"").ljust(start := int(offset), b"\0"))
+            edited[start : start + len(part)] = part
+            return bytes(edited), len(edited)
+        case b"SETBIT", offset, b"1":
+            at, mask = int(offset) // 8, 0x80 >> int(offset) % 8
+            edited = bytearray((state or b"").ljust(at + 1, b"\0"))
+            was_set, edited[at] = bool(edited[at] & mask), edited[at] | mask
+            return bytes(edited), int(was_set)
         case b"SADD", member:
             return frozenset({*(state or ()), member}), int(member not in (state or ()))
         case b"LRANGE", *_:

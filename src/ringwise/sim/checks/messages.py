@@ -1,0 +1,59 @@
+"""What subscribers have got (R13). Each check is about one key, the channel of its name, and its key events.
+
+published  no message comes twice, from a command that was refused, or before an earlier one of its connection. Without faults,
+           all come, and those of steps in the order of the steps
+events     there are no more events than changes. Without faults, each change has one, in the order of the changes
+expired    while nodes restart one by one, a key that expires has one such event, and a key that lives on has none
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+from ringwise.sim.history import Operation, Violation
+
+
+def check_published(
+    operations: Sequence[Operation], got: list[bytes], where: str, is_calm: bool
+) -> Iterator[Violation]:
+    """Each operation publishes its `value`. A step also increments the key, and its reply has the sum."""
+    key, sent = operations[0].key, {each.value: each for each in operations if each.outcome != "refused"}
+    if len(sent.keys() & got) < len(got):
+        yield Violation("published", key, f"{where} has a message twice, or one that was not published: {got}")
+        return
+    arrived = [sent[each] for each in got]
+    by_connection = sorted(arrived, key=lambda each: each.client)
+    if by_connection != sorted(arrived, key=lambda each: each.number):
+        yield Violation("published", key, f"{where} has those of a connection in another order: {got}")
+    if not is_calm:
+        return
+    if lost := [each for each in operations if each.outcome == "ok" and each.value not in got]:
+        yield Violation("published", key, f"{where} misses {lost[0]}", (lost[0],))
+    sums = [_count(each) for each in arrived if each.call[0] != b"PUBLISH" and each.outcome == "ok"]
+    if sums != sorted(sums):
+        yield Violation("published", key, f"{where} has those of the steps in the order {sums}")
+
+
+def check_events(operations: Sequence[Operation], got: list[bytes], where: str, is_calm: bool) -> Iterator[Violation]:
+    """Each operation pushes one element, so the length in its reply tells its place. Its `value` is its event."""
+    key, changes = operations[0].key, [each for each in operations if each.outcome != "refused"]
+    if surplus := Counter(got) - Counter(each.value for each in changes):
+        yield Violation("events", key, f"{where} has events without a change: {dict(surplus)}")
+    elif is_calm and (unknown := [each for each in changes if each.outcome != "ok"]):
+        yield Violation("events", key, f"{unknown[0]} fails, although no fault is active", (unknown[0],))
+    elif is_calm and got != (expected := [each.value for each in sorted(changes, key=_count)]):
+        yield Violation("events", key, f"{where} has {got}, and not {expected}")
+
+
+def check_expired(operations: Sequence[Operation], got: list[bytes], where: str) -> Iterator[Violation]:
+    """A SET whose time to live is over, and perhaps a PERSIST."""
+    write, *persists = operations
+    allowed = {int(write.outcome == "ok" and not any(each.reply for each in persists))}
+    if any(each.outcome == "unknown" for each in operations):
+        allowed = {0, 1}
+    if (count := got.count(b"expired")) not in allowed:
+        yield Violation("expired", write.key, f"{where} has {count} such events", tuple(operations))
+
+
+def _count(operation: Operation) -> int:
+    """Its reply, or the first one in its transaction."""
+    return int(operation.reply[-1][0] if operation.call[0] == b"MULTI;" else operation.reply)

@@ -1,0 +1,38 @@
+"""Strings that travel as patches (V3), although they are short. checks/patches.py judges those that grow amid faults."""
+
+import random
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from unittest.mock import patch
+
+from ringwise.core.data import large_string, pages
+from ringwise.sim.cluster import Cluster
+from ringwise.sim.mixed_workload import send_anywhere
+
+PAGE_BYTES = 4
+REVISIONS_KEPT = 2  # so an owner that was away often needs the whole string
+COMMANDS = 20  # on each string
+
+
+@contextmanager
+def small_pages() -> Iterator[None]:
+    """Meanwhile, a string of a few bytes is large."""
+    revisions_bytes = REVISIONS_KEPT * large_string.REVISION_BYTES
+    with (
+        patch.multiple(large_string, PAGED_FROM_BYTES=PAGE_BYTES, REVISIONS_BYTES_MIN=revisions_bytes),
+        patch.multiple(pages, PAGE_BYTES=PAGE_BYTES, _ZEROS=bytes(PAGE_BYTES)),
+    ):
+        yield
+
+
+def plan_texts(cluster: Cluster, rng: random.Random, buckets: Sequence[str], until_ms: float) -> list[bytes]:
+    """Draws APPENDs and reads, and returns their keys. All commands on a key have one level."""
+    keys = []
+    for level in ("default", "strong"):
+        for name in (level, f"{{{level}}}1"):
+            keys.append(key := f"{rng.choice(buckets)}:text:{name}".encode())
+            for number in range(COMMANDS):
+                words = rng.choice((f"APPEND {number},",) * 3 + ("GET",))
+                at_ms = rng.uniform(cluster.scheduler.now_ms, until_ms)
+                cluster.scheduler.at(at_ms, send_anywhere, cluster, rng, key, words, level)
+    return keys
