@@ -8,6 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from ringwise.core.data import indexed_collection as rows
+from ringwise.core.data.collections import tree
 
 NEVER = 1 << 60
 ALWAYS = 20  # bytes: less than any record of a collection has
@@ -29,3 +30,10 @@ def both_forms(request: pytest.FixtureRequest) -> Iterator[None]:
     """Every test of a module that imports this, in both."""
     with opening(request.param):
         yield
+
+
+@pytest.fixture(autouse=True)
+def tiny_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    """In a module that imports this, a page has only a few members."""
+    monkeypatch.setattr(tree, "LEAF_BYTES_MAX", 600)
+    monkeypatch.setattr(tree, "CHILDREN_MAX", 3)

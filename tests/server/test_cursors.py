@@ -6,8 +6,6 @@ import pytest
 from tests.server.http_client import Http, told
 from tests.server.redis_client import Client
 
-from ringwise.server.commands.pages import PAGES_MAX
-
 MEMBERS = [b"member:%d" % n for n in range(300)]
 SAFE_MAX = 2**53 - 1  # Number.MAX_SAFE_INTEGER
 
@@ -38,18 +36,17 @@ def test_members_survive_a_cursor_that_went_through_a_double(add: str, scan: str
     assert sorted(scan_all(client, scan, "k", step=step)) == sorted(MEMBERS)
 
 
-def test_a_large_collection_takes_few_pages() -> None:
-    """Each page looks at all members."""
+def test_a_large_collection_comes_in_pages_of_the_size_that_count_says() -> None:
     client = Client(protocol=2)
     members = [b"%d" % number for number in range(20_000)]
     client("SADD", "k", *members)
     found: list[bytes] = []
     cursor, pages = b"0", 0
     while not pages or cursor != b"0":
-        cursor, page = client("SSCAN", "k", cursor)
+        cursor, page = client("SSCAN", "k", cursor, "COUNT", "100")
         found += page
         pages += 1
-    assert sorted(found) == sorted(members) and pages <= PAGES_MAX + 1
+    assert sorted(found) == sorted(members) and pages == 200
 
 
 def test_keys_survive_a_cursor_that_went_through_a_double() -> None:

@@ -15,7 +15,7 @@ from tests.server.list_commands import random_list_command, random_pop_command
 from tests.server.racing import Racing, parsed, says
 from tests.server.redis_client import Client
 
-from ringwise.core.data import list_rows
+from ringwise.core.data.collections import tree
 from ringwise.core.errors import QuorumNotReached, WrongType, as_unknown
 from ringwise.core.operations import lists as list_operations
 from ringwise.core.operations import long_change
@@ -24,7 +24,7 @@ from ringwise.server.commands import lists
 
 @pytest.fixture
 def small_parts(monkeypatch):
-    monkeypatch.setattr(list_rows, "CHUNK_MAX", 4)
+    monkeypatch.setattr(tree, "LEAF_BYTES_MAX", 600)
     for name, small in (("CHANGED_AT_ONCE", 3), ("READ_AT_ONCE", 3)):
         monkeypatch.setattr(lists, name, small)
     for module in (long_change, list_operations):

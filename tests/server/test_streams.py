@@ -21,8 +21,9 @@ from tests.server.stream_commands import StreamCommands, are_alike
 
 from ringwise.core import slices
 from ringwise.core.coordinator.updates.awaited_keys import TELL_MS
-from ringwise.core.data import list_rows, versions
+from ringwise.core.data import versions
 from ringwise.core.data.collection_sync import changes_since
+from ringwise.core.data.collections import tree
 from ringwise.core.data.deltas import combine_encoded
 from ringwise.core.operations import long_change, stream_groups
 from ringwise.core.operations import streams as stream_operations
@@ -32,7 +33,7 @@ from ringwise.server.commands import stream_reads, streams
 
 @pytest.fixture
 def small_parts(monkeypatch):
-    monkeypatch.setattr(list_rows, "CHUNK_MAX", 4)
+    monkeypatch.setattr(tree, "LEAF_BYTES_MAX", 600)
     monkeypatch.setattr(slices, "PACED_AT_ONCE", 3)
     monkeypatch.setattr(stream_groups, "CLAIMED_AT_ONCE", 2)
     for module in (long_change, stream_operations):

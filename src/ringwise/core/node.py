@@ -16,7 +16,7 @@ from typing import Any, get_args
 from ringwise.core.bucket_view import BucketView, Flushable
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.document import Former, Member
-from ringwise.core.cluster.formats import FORMAT
+from ringwise.core.cluster.formats import FORMAT, Format
 from ringwise.core.cluster.forming import Forming
 from ringwise.core.cluster.paxos import Paxos
 from ringwise.core.cluster.paxos_messages import PaxosMessage
@@ -149,6 +149,7 @@ class Node:
         self.bucket = self.buckets.home  # the default bucket
         self._views: dict[int, BucketView] = {}
         store.set_live_buckets(frozenset(self.buckets.live), frozenset(), self.buckets.void_ranges())
+        store.writes_pages = topology.allows(Format.COLLECTION_PAGES)
         self.hints = HintedHandoff(shared)
         self.eviction = Eviction(shared, self.hints.hints_of)
 
@@ -523,6 +524,7 @@ class Node:
             self._views = {number: view for number, view in self._views.items() if not view.bucket.dropped}
             self.store.set_live_buckets(frozenset(buckets.live), begun, buckets.void_ranges() if ended else [])
         self.eviction.apply_rules(begun)
+        self.store.writes_pages = topology.allows(Format.COLLECTION_PAGES)
         change = TopologyChange(ended, topology.changed_max != self._changed)
         self._changed = topology.changed_max
         for protocol in (

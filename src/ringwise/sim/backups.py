@@ -9,6 +9,7 @@ import msgspec
 from ringwise.core.cluster.document import Document, NodeId
 from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore
 from ringwise.core.data.keys import split_storage_key
+from ringwise.core.data.record import encoded
 from ringwise.sim.cluster import Cluster
 from ringwise.sim.engine import Medium
 from ringwise.sim.member_changes import Steps
@@ -21,7 +22,7 @@ PAUSE_MS = 300.0
 
 class MediumSnapshot(Snapshot):
     def __init__(self, medium: Medium, node: NodeId, document: Document) -> None:
-        self._records = sorted(medium.records.items())
+        self._records = sorted((key, encoded(record)) for key, record in medium.opened().items())
         self.manifest = Manifest(NAME, node, b"", len(self._records), 0)
         self.document = document
         self._late = None

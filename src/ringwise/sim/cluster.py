@@ -123,7 +123,7 @@ class Cluster:
                 rkey = document.bucket(bucket_of(key)).row_key(key)
                 record = node.store.find(slot, rkey)
                 if record is None:
-                    record = machine.medium.records.get(storage_key(slot, rkey), b"")
+                    record = machine.medium.record(storage_key(slot, rkey))
                 records[machine.name] = encoded(record)
         return records
 

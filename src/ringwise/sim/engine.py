@@ -8,11 +8,13 @@ from bisect import bisect_left
 from collections.abc import Collection, Iterable, Sequence
 
 from ringwise.core.cluster.ring import ALL_SLOTS
-from ringwise.core.data.keys import POSITION_BITS, is_btree_row
+from ringwise.core.data.collections.head import is_head
+from ringwise.core.data.keys import POSITION_BITS, is_btree_row, is_page
 from ringwise.core.replica.lost_range import LostRange
 from ringwise.storage.engine import SUMMARY_KEYS
 from ringwise.storage.errors import BlockDamaged, FlushFailed, ReadFailed
 from ringwise.storage.integrity.damage import Damage
+from ringwise.storage.pages.reader import PageReader
 from ringwise.storage.record_page import RecordPage
 from ringwise.storage.walk import end_key, walk_engine
 
@@ -34,6 +36,15 @@ class Medium:
         if self._keys is None:
             self._keys = sorted(self.records)
         return self._keys
+
+    def record(self, key: bytes) -> bytes:
+        """With its pages; b"" if there is none."""
+        stored = self.records.get(key, b"")
+        return ModelEngine(self).pages.opened(key, stored) if is_head(stored) else stored
+
+    def opened(self) -> dict[bytes, bytes]:
+        """The same for all keys."""
+        return {key: self.record(key) for key in self.records if not is_page(key)}
 
     def write(self, records: Iterable[tuple[bytes, bytes]]) -> None:
         """Put records under their keys. An empty record removes the key."""
@@ -59,6 +70,7 @@ class ModelEngine:
         self._medium = medium
         self._is_cached = is_cached
         self._asked_now = 0
+        self.pages = PageReader(self)
         self.damage = Damage()
         self.damage.add_lost(medium.lost)
         self.fail_reads = False

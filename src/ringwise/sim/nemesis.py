@@ -12,7 +12,7 @@ import random
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
-from ringwise.core.data.keys import key_of, split_storage_key
+from ringwise.core.data.keys import is_page, key_of, split_storage_key
 from ringwise.core.data.record import is_intact
 from ringwise.sim.cluster import REPLACE_PAUSE_MS, Cluster
 from ringwise.sim.machine import SKEW_MS_MAX, Countdown, Machine
@@ -260,7 +260,7 @@ class Nemesis:
     def _damage(self) -> Fault:
         """Damage some records (S4)."""
         medium = self.losing.medium
-        keys = [key for key in medium.sorted_keys() if is_intact(medium.records[key])]
+        keys = [key for key in medium.sorted_keys() if not is_page(key) and is_intact(medium.records[key])]
         damaged = self._rng.sample(keys, min(len(keys), self._rng.randint(1, 5)))
         for key in damaged:
             medium.damage(key)

@@ -200,7 +200,7 @@ class Snapshot:
             for page in verification.pages():
                 if verification.damage:
                     raise BackupUnusable(f"{self.path} is damaged: {verification.damage[0]}")
-                yield from page
+                yield from ((key, slot, rkey, encoded(record)) for key, slot, rkey, record in page)
         if (verification.records, verification.root) != (self.manifest.records, self.manifest.root):
             raise BackupUnusable(
                 f"{self.path} is damaged: its {verification.records:,} records are not the "

@@ -20,6 +20,7 @@ from functools import partial
 
 from xxhash import xxh3_64_digest
 
+from ringwise.core.data.collections.head import collection_in, gets_head
 from ringwise.core.data.indexed_collection import INDEX_FROM_BYTES, indexed_if_large
 from ringwise.core.data.keys import storage_key
 from ringwise.core.data.outline import add_outline
@@ -32,6 +33,7 @@ from ringwise.core.data.record import (
     REGISTER,
     ROWS,
     UNDECODABLE,
+    Indexed,
     is_intact,
     memory_size_of,
 )
@@ -57,7 +59,10 @@ class ColdReads:
         cache: RecordCache,
         find: Callable[[int, bytes], bytes | None],
         queue_max: int,
+        convert: Callable[[int, bytes], None],
     ) -> None:
+        """`convert` gets each collection that was read whole, though it could be in pages (S10)."""
+        self._convert = convert
         self._engine = engine
         self._worker = worker
         self._cache = cache
@@ -85,10 +90,11 @@ class ColdReads:
         if rkey in self._callbacks or self._now_keys >= NOW_KEYS_MAX:  # B1: earlier operations come first
             return None
         self._now_keys += 1
-        record = self._engine.get_now(storage_key(slot, rkey))
+        record = self._engine.get_now(key := storage_key(slot, rkey))
         if record and not (
             xxh3_64_digest(record[FORM_AT:]) == record[:FORM_AT] and record[FORM_AT:COUNT_AT] in _SIMPLE
         ):
+            record = self._engine.pages.opened(key, record)
             record = None if may_be_large_collection(record) else checked(record)
         return None if record is None or (keep and not self._cache.add_until_trim(slot, rkey, record)) else record
 
@@ -99,32 +105,42 @@ class ColdReads:
             group, self._queue = self._queue[:GROUP_KEYS], self._queue[GROUP_KEYS:]
             keys = [storage_key(slot, rkey) for slot, rkey in group]
             self._in_flight += 1
-            self._worker.submit(partial(_read, self._engine, keys), partial(self._add, group, self.flushes))
+            whole: set[int] = set()
+            self._worker.submit(
+                partial(_read, self._engine, keys, whole), partial(self._add, group, whole, self.flushes)
+            )
 
-    def _add(self, group: list[tuple[int, bytes]], flushes: int, records: list[bytes | None] | BaseException) -> None:
+    def _add(
+        self, group: list[tuple[int, bytes]], whole: set[int], flushes: int, records: list[bytes | None] | BaseException
+    ) -> None:
         self._in_flight -= 1
         if isinstance(records, BaseException):
             raise records  # a bug: `_read` raises nothing
         self._queue[:0] = group[len(records) :]
-        for (slot, rkey), record in zip(group, records, strict=False):
+        for at, ((slot, rkey), record) in enumerate(zip(group, records, strict=False)):
             if self._find(slot, rkey) is None:
                 if flushes != self.flushes:
                     self._queue.append((slot, rkey))
                     continue
                 if record is not None:
                     self._cache.insert(slot, rkey, record)
+                if at in whole:
+                    self._convert(slot, rkey)
             callbacks = self._callbacks.pop(rkey)
             self._callback_count -= len(callbacks)
             for then in callbacks:
                 then()
 
 
-def _read(engine: Engine, keys: Sequence[bytes]) -> list[bytes | None]:
-    """The records of the first keys, until they take GROUP_BYTES; None for a damaged one."""
+def _read(engine: Engine, keys: Sequence[bytes], whole: set[int]) -> list[bytes | None]:
+    """The records of the first keys, until they take GROUP_BYTES; None for a damaged one. `whole` gets the places of
+    those to convert."""
     records: list[bytes | None] = []
     size = 0
     for stored in read_each(engine, keys, READ_KEYS):
         record = checked(stored)
+        if record is not stored and (state := collection_in(record or b"")) and gets_head(state):
+            whole.add(len(records))
         records.append(record)
         size += memory_size_of(record or b"")
         if size >= GROUP_BYTES:
@@ -139,6 +155,8 @@ def may_be_large_collection(record: bytes) -> bool:
 
 def checked(record: bytes | None) -> bytes | None:
     """A record from the engine in the form in which the store keeps it; None if it is damaged."""
+    if isinstance(record, Indexed):  # a head that was opened
+        return record
     try:
         if record is None or not is_intact(record):
             return None

@@ -15,6 +15,7 @@ from typing import Protocol, TypeVar
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.storage.errors import ReadFailed
 from ringwise.storage.integrity.damage import Damage
+from ringwise.storage.pages.reader import PageReader
 from ringwise.storage.record_page import RecordPage
 
 T = TypeVar("T")
@@ -65,6 +66,10 @@ class Engine(Protocol):
 
         Called in a worker, while no flush runs. Raises FlushFailed.
         """
+
+    @property
+    def pages(self) -> PageReader:
+        """Opens its large collections. Their pages are rows like others, but `rows` leaves them out."""
 
     def unfinished(self) -> Iterable[tuple[bytes, bytes]]:
         """After a start: rows of the last flush that are durable, but that reads may lack. They have to be flushed again."""
@@ -135,7 +140,7 @@ class Engine(Protocol):
 
 
 def read_each(engine: Engine, keys: Sequence[bytes], at_once: int = 32) -> Iterator[bytes | None]:
-    """The records in the order of the keys; None for one that cannot be read.
+    """The records in the order of the keys; None for one that cannot be read. Heads are opened.
 
     `at_once` bounds the memory of small records, and the engine that of large ones.
     """
@@ -148,4 +153,4 @@ def read_each(engine: Engine, keys: Sequence[bytes], at_once: int = 32) -> Itera
             yield from read_each(engine, group, 1) if len(group) > 1 else [None]
         else:
             at += len(records)
-            yield from records
+            yield from map(engine.pages.opened, group, records)

@@ -27,6 +27,7 @@ from ringwise.storage.engine import READ_BYTES, Pairs
 from ringwise.storage.entries import header, read_entries
 from ringwise.storage.errors import EngineDamaged, FlushFailed
 from ringwise.storage.lsm import LsmEngine, LsmWriter
+from ringwise.storage.pages.reader import PageReader
 from ringwise.storage.record_page import RecordPage
 from ringwise.storage.walk import Rows, cut
 
@@ -52,6 +53,7 @@ class Engines:
         self.lsm = LsmEngine(path / LSM_DIRECTORY, cache_bytes, open_files_max, read_only, memtable_bytes)
         self.damage = self.lsm.damage
         self.btree: BtreeEngine | None = None
+        self.pages = PageReader(self)
         self._btree_path = path / BTREE_DIRECTORY
         self._has_journal: bool = self._journal(self.lsm.btree_position).exists()  # the B-tree may lack its rows
         try:

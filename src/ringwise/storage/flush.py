@@ -1,7 +1,8 @@
 """Writes a full memtable to the engine (a flush), and then moves it to the cache, in slices of the event loop (S5).
 
+    PREPARING  the pages of large collections (pages/)      in a worker
     WRITING    sorted by storage key, into SSTables         on the loop, a few records at a time;
-                                                            a worker encodes large collections
+                                                            a worker encodes large records
                then the summaries (summaries/rows.py)
     FINISHING  the engine syncs the SSTables, and takes     in a worker
                them in with the log position, in one step
@@ -14,16 +15,22 @@ not push out what clients read. A flush that fails leaves no trace, and can be t
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator
+from functools import partial
 from heapq import merge
 from itertools import islice
+from typing import Any, TypeVar
 
 from ringwise.core.data.keys import storage_key
 from ringwise.core.data.record import Indexed
 from ringwise.core.data.versions import max_stamp
+from ringwise.core.errors import RecordDamaged
 from ringwise.storage.cache import RecordCache
 from ringwise.storage.engine import Engine, FlushWriter, Pairs, Worker
-from ringwise.storage.errors import FlushFailed
+from ringwise.storage.errors import FlushFailed, ReadFailed
+from ringwise.storage.pages.flush import PageFlush
+
+T = TypeVar("T")
 
 RUN_RECORDS = 128  # of 2 to 3 µs each, so that a slice of a millisecond ends in time
 RUN_BYTES = 256 * 1024  # of large records there are fewer
@@ -41,6 +48,7 @@ class Flush:
         self,
         tables: list[dict[bytes, bytes]],
         summaries: Callable[[], Iterator[Pairs]],
+        pages: PageFlush,
         position: int,
         engine: Engine,
         worker: Worker,
@@ -51,6 +59,7 @@ class Flush:
         """The `uncached` slots pass by the cache. `on_flushed` is called when the engine has the records, or with the error."""
         self._tables = tables
         self._summaries = summaries
+        self._pages = pages
         self._position = position
         self._stamp = engine.stamp
         self._worker = worker
@@ -59,7 +68,7 @@ class Flush:
         self._on_flushed = on_flushed
         self._engine = engine
         self._writer: FlushWriter | None = None
-        self._encoded = b""  # the collection that the worker has encoded
+        self._result: Any = None  # of the worker
         self._paused_steps: Iterator[None] | None = None  # until then
         self.retry()
 
@@ -77,7 +86,7 @@ class Flush:
         try:
             for _ in steps:
                 return True
-        except (OSError, FlushFailed) as error:
+        except (OSError, FlushFailed, ReadFailed, RecordDamaged) as error:
             self._fail(error)
             return False
         if self._steps is steps:  # the worker may have finished within the last step
@@ -106,28 +115,32 @@ class Flush:
             self._writer = None
 
     def _write(self) -> Iterator[None]:
+        if not self._pages.is_prepared:
+            yield from self._in_worker(self._pages.prepare)
         self._writer = writer = self._engine.flush()
-        for pairs in _sorted_runs(self._tables):
-            self._stamp = max([self._stamp, *[max_stamp(record) for _, record in pairs if record]])
+        for pairs in self._pages.merged_with(self._runs()):
             yield from self._add(writer, pairs)
+        if pairs := self._pages.free_list_rows():
+            writer.add(pairs)
         for pairs in self._summaries():
             writer.add(pairs)
             yield
         self._writing = False
         self._worker.submit(lambda: writer.finish(self._position, self._stamp), self._finished)
 
-    def _add(self, writer: FlushWriter, pairs: Pairs) -> Iterator[None]:
+    def _runs(self) -> Iterator[Pairs]:
+        for pairs in _sorted_runs(self._tables):
+            self._stamp = max([self._stamp, *[max_stamp(record) for _, record in pairs if record]])
+            yield pairs
+
+    def _add(self, writer: FlushWriter, pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[None]:
         run: Pairs = []
         size = 0
         for key, record in pairs:
             if isinstance(record, Indexed):
-                if record.encoded_size <= ENCODED_ON_LOOP:
-                    record = record.encoded()
-                else:
-                    self._paused_steps, self._steps = self._steps, None
-                    self._worker.submit(record.encoded, self._collection_encoded)
-                    yield
-                    record = self._encoded
+                row = partial(self._pages.row_of, key, record)
+                is_quick = record.encoded_size <= ENCODED_ON_LOOP or self._pages.has_prepared(key)
+                record = row() if is_quick else (yield from self._in_worker(row))
             run.append((key, record))
             size += len(record)
             if size >= RUN_BYTES:
@@ -138,10 +151,19 @@ class Flush:
             writer.add(run)
         yield
 
-    def _collection_encoded(self, record: bytes | BaseException) -> None:
-        if isinstance(record, BaseException):
-            raise record  # a bug
-        self._encoded = record
+    def _in_worker(self, job: Callable[[], T]) -> Generator[None, None, T]:
+        """Returns or raises what the job does."""
+        self._paused_steps, self._steps = self._steps, None
+        self._worker.submit(job, self._job_done)
+        yield
+        result: T | BaseException = self._result
+        self._result = None
+        if isinstance(result, BaseException):
+            raise result
+        return result
+
+    def _job_done(self, result: object) -> None:
+        self._result = result
         if self._writing:
             self._steps, self._paused_steps = self._paused_steps, None
 
@@ -153,6 +175,7 @@ class Flush:
         self._on_flushed(None)
 
     def _move(self) -> Iterator[None]:
+        yield from self._pages.commit()
         tables, moved = self._tables, 0
         for slot, table in enumerate(tables):
             records = iter(table.items())

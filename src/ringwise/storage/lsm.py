@@ -65,6 +65,7 @@ from ringwise.storage.integrity.manifest import check_manifest
 from ringwise.storage.integrity.salvage import ALL_SUMMARIES, Salvage
 from ringwise.storage.lsm_iterator import LsmIterator, ReadAhead
 from ringwise.storage.page_cache import PageCacheWatch
+from ringwise.storage.pages.reader import PageReader
 from ringwise.storage.record_page import RecordPage
 from ringwise.storage.record_sizes import RecordSizes
 from ringwise.storage.shared_lock import SharedLock
@@ -119,6 +120,7 @@ class LsmEngine:
         self._options = _options(self._cache)
         self._limits = open_files_max, memtable_bytes
         self._page_cache = PageCacheWatch()
+        self.pages = PageReader(self)
         self._links = ExitStack()
         self._lock = SharedLock()  # exclusive while the database is opened again
         self._numbers: dict[str, int] = {}

@@ -8,6 +8,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from itertools import accumulate
 
+from ringwise.core.data.collections.head import is_head
 from ringwise.core.data.indexed_collection import INDEX_FROM_BYTES
 from ringwise.core.data.record import CHECKSUM_BYTES, FORM_AT, REGISTER, ROWS, UNKNOWN, Indexed
 from ringwise.core.replica.store_interface import DigestsCallback
@@ -26,7 +27,8 @@ class RecordPage:
     def add(self, rkey: bytes, record: bytes) -> int:
         """Takes a record of the engine, and returns its size."""
         size = len(record)
-        self.on_disk[rkey] = record if FORM_AT < size < INDEX_FROM_BYTES else self._to_send(record)
+        is_small = FORM_AT < size < INDEX_FROM_BYTES and (record[FORM_AT] < REGISTER or not is_head(record))
+        self.on_disk[rkey] = record if is_small else self._to_send(record)
         return size
 
     def end(self, then: DigestsCallback, rows: list[tuple[int, bytes]] | None, upto: int) -> None:
@@ -47,7 +49,9 @@ class RecordPage:
         size = len(record)
         if size <= FORM_AT:  # cut short
             return UNKNOWN
-        is_collection = isinstance(record, Indexed) or (
-            size >= INDEX_FROM_BYTES and record[FORM_AT] in (ROWS, REGISTER)
+        is_collection = (
+            isinstance(record, Indexed)
+            or is_head(record)
+            or (size >= INDEX_FROM_BYTES and record[FORM_AT] in (ROWS, REGISTER))
         )
         return record[:CHECKSUM_BYTES] if is_collection or size > self.bytes_max else record

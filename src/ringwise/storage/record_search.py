@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
+from ringwise.core.data.collections.head import is_head
 from ringwise.core.data.keys import POSITION_BITS, storage_key
 from ringwise.core.data.record import CHECKSUM_BYTES, is_intact
 from ringwise.core.replica.store_interface import DigestsCallback, NamesCallback
@@ -40,7 +41,7 @@ class JudgedPage(RecordPage):
         self._search_again = search_again
 
     def add(self, rkey: bytes, record: bytes) -> int:
-        self.on_disk[rkey] = self._select(record if record and is_intact(record) else None)
+        self.on_disk[rkey] = self._select(record if record and is_intact(record) and not is_head(record) else None)
         return len(record)
 
     def end(self, then: DigestsCallback, rows: list[tuple[int, bytes]] | None, upto: int) -> None:

@@ -23,8 +23,8 @@ from operator import not_
 from ringwise.core.cluster.ring import ALL_SLOTS, slot_of_row
 from ringwise.core.data.collection_changes import after_own_delta
 from ringwise.core.data.indexed_collection import IndexedCollection
-from ringwise.core.data.keys import BUCKET_BYTES, key_of, storage_key
-from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, Indexed, size_of
+from ringwise.core.data.keys import BUCKET_BYTES, key_of, may_have_pages, storage_key
+from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, Indexed, memory_size_of, size_of
 from ringwise.core.data.register import is_register
 from ringwise.core.handoff.hints import BUCKET as HINTS
 from ringwise.core.replica.lost_range import LostRange
@@ -68,6 +68,7 @@ class Records:
     ) -> None:
         self._engine = engine
         self._worker = worker
+        self.writes_pages = False
         self.tables = empty_tables()  # the memtable
         self._frozen: list[dict[bytes, bytes]] | None = None  # while it is flushed
         self._cache = RecordCache(cache_bytes, self._evicted)
@@ -81,7 +82,7 @@ class Records:
         self._collection_bytes = 0  # memory of changed collections, beside what was appended of them
         # Since the start. Hints do not count, which are small, and mostly in no SSTable yet.
         self._removed = self._removed_bytes = 0
-        self._reads = ColdReads(engine, worker, self._cache, self._peek, cold_queue_max)
+        self._reads = ColdReads(engine, worker, self._cache, self._peek, cold_queue_max, self._convert)
         self._walks = Walks(engine, worker, self.layers, self._has_older)
         self.memory = MemoryEngine(worker, self._walks, self._reads, self._cache, self._peek)
         self._memory_buckets = self.memory.buckets
@@ -121,8 +122,7 @@ class Records:
             self._written_before.append(before)
             self._written_records.append(record)
         if type(record) is not bytes:
-            if type(table.get(rkey)) is not type(record) and isinstance(record, Indexed):
-                self._collection_bytes += record.memory_size
+            self._collection_bytes += memory_size_of(record) - memory_size_of(table.get(rkey, b""))
         elif not record and not rkey.startswith(HINTS.prefix):
             self._removed += 1
             self._removed_bytes += len(rkey) + size_of(before)
@@ -206,8 +206,7 @@ class Records:
         if found is None and (found := self._reads.read_now(slot, rkey, len(base) > CHECKSUM_BYTES)) is None:
             return None
         if type(found) is IndexedCollection and (state := after_own_delta(found, base, record)):
-            if found is not listed:
-                self._collection_bytes += state.memory_size
+            self._collection_bytes += state.memory_size - (found.memory_size if found is listed else 0)
             return found, state
         # Without a record here, it is taken unless it is a delta, or a state that the owners vote on.
         if found[CHECKSUM] == base or not (found or len(base) > CHECKSUM_BYTES or is_register(record)):
@@ -325,8 +324,8 @@ class Records:
 
     @property
     def cache_bytes(self) -> int:
-        """About the memory of the records in the cache."""
-        return self._cache.bytes
+        """About the memory of the records and pages in the cache."""
+        return self._cache.bytes + self._engine.pages.cache.bytes
 
     def _set_live(
         self, live: Collection[bytes], fresh: Collection[bytes], is_void: Callable[[bytes], bool] | None
@@ -364,6 +363,12 @@ class Records:
         self._written_before += [b""] * (len(rkeys) - len(others))
         self._written_records += compress(records, is_put)
         return others
+
+    def _convert(self, slot: int, rkey: bytes) -> None:
+        """Has the next flush store a collection as pages, which an earlier release has stored whole (S10)."""
+        is_live = self._live is None or rkey[:BUCKET_BYTES] in self._live
+        if self.writes_pages and is_live and may_have_pages(rkey) and self._frozen is None:
+            self._rewrite(slot, rkey)
 
     def _rewrite(self, slot: int, rkey: bytes) -> bool:
         """Puts a record that the disk has lost into the memtable, if the cache has it. Returns whether it did."""

@@ -9,10 +9,20 @@ from __future__ import annotations
 
 from ringwise.core.data import patches
 from ringwise.core.data.collection_excerpts import is_excerpt
+from ringwise.core.data.collections.head import has_pages
 from ringwise.core.data.deltas import from_first_form, is_first_form
 from ringwise.core.data.indexed_collection import indexed_if_large
-from ringwise.core.data.keys import is_memory_row, key_of, split_storage_key, storage_key
-from ringwise.core.data.record import CHECKSUM_BYTES, DOT_AT, FORM_AT, PLAIN, STAMP_AT, Indexed, is_intact
+from ringwise.core.data.keys import is_memory_row, is_page, key_of, split_storage_key, storage_key
+from ringwise.core.data.record import (
+    CHECKSUM_BYTES,
+    DOT_AT,
+    FORM_AT,
+    PLAIN,
+    STAMP_AT,
+    Indexed,
+    is_intact,
+    memory_size_of,
+)
 from ringwise.core.data.register import is_register
 from ringwise.core.data.register_changes import changed, is_change, is_included
 from ringwise.core.data.versions import max_stamp, merge
@@ -31,11 +41,16 @@ class Replay:
         self.records = 0
         self.size_bytes = 0  # of these records with their keys
         self.collection_bytes = 0  # memory of indexed collections
+        self.paged: dict[bytes, int] = {}  # as in `Summaries`
         self._early: dict[
             bytes, list[tuple[int, bytes]]
         ] = {}  # by row key: (slot, patch), if its base has not come yet
         self.unfinished: dict[bytes, bytes] = {}  # by row key
-        for key, record in engine.unfinished():
+        engine.pages.unfinished = dict(engine.unfinished())
+        for key, stored in engine.pages.unfinished.items():
+            if is_page(key):
+                continue
+            record = engine.pages.opened(key, stored)
             slot, rkey = split_storage_key(key)
             self.unfinished[rkey] = record
             self._put(slot, rkey, record)
@@ -109,8 +124,10 @@ class Replay:
         table = self._tables[slot]
         if type(state) is bytes:
             state = indexed_if_large(state)
-        if isinstance(state, Indexed) and rkey not in table:
-            self.collection_bytes += state.memory_size
+        if isinstance(state, Indexed):
+            self.collection_bytes += state.memory_size - memory_size_of(table.get(rkey, b""))
+            if has_pages(state):
+                self.paged[rkey] = slot
         table[rkey] = state
         self.stamp = max(self.stamp, max_stamp(state))
 
@@ -122,7 +139,7 @@ class Replay:
         answer, the node must not start: the disk may answer later, and then the record would lack the delta.
         """
         try:
-            (record,) = self._engine.get_many([storage_key(slot, rkey)])
+            (record,) = self._engine.get_many([key := storage_key(slot, rkey)])
         except BlockDamaged:
             return None
         except ReadFailed as error:
@@ -130,4 +147,4 @@ class Replay:
                 f"{error}; the commit log has changes of the key {key_of(rkey)!r}, which need the stored record: "
                 "try again, or replace the node from its replicas"
             ) from error
-        return record if is_intact(record) else None
+        return self._engine.pages.opened(key, record) if is_intact(record) else None

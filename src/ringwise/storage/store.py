@@ -17,6 +17,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from operator import countOf
+from threading import get_ident
 from typing import TypeVar
 
 from ringwise.core.data.keys import is_btree_row, is_memory_row
@@ -31,6 +32,8 @@ from ringwise.storage.engine import Engine, Worker
 from ringwise.storage.errors import FlushFailed, WritingEnded
 from ringwise.storage.flush import Flush
 from ringwise.storage.integrity.healing import Healing
+from ringwise.storage.pages.flush import PageFlush
+from ringwise.storage.pages.free_list import FreeList
 from ringwise.storage.purge import Purge, VoidRows, void_test
 from ringwise.storage.reclaim import SpaceReclaimer
 from ringwise.storage.records import Records, empty_tables
@@ -45,9 +48,7 @@ from ringwise.storage.summaries.summaries import SETTLE_RUN, UNSETTLED_MAX
 T = TypeVar("T")
 
 REPLAY_FACTOR = 3  # the log has at most so many times the memtable's size before a flush
-COLLECTIONS_FACTOR = (
-    4  # changed collections take at most so many times the memtable's size; a flush writes them as a whole
-)
+COLLECTIONS_FACTOR = 2  # the changed pages of collections take at most so many times the memtable's size
 REPLAY_RECORDS_MAX = 2_000_000  # and so many records: a start after a crash replays them in some seconds
 MEMTABLE_ROWS_MAX = 250_000  # after a crash, their summaries catch up in two seconds (summaries/catch_up.py)
 STOP_RECORDS_MAX = 50_000  # with more in the log, a clean stop flushes them, so that the next start is fast
@@ -59,6 +60,7 @@ GIVE_UP_PRESSURE = 1.9  # a flush this late does not wait for the summaries of t
 GIVE_UP_GROWTH = 0.4  # unless the replay itself has filled the memtable so much
 DEATH_BYTES = 150  # of memory, for an entry of the index of deaths
 LENT_CACHE_SHARE = 0.75  # at most, for summaries, filters and indexes
+PAGES_SHARE = 0.5  # of the cache. Pages also get what records leave free, and records what pages do
 MARKS_SHARE = 0.25  # of the cache, at most, for the marks of expired keys
 SUMMARY_BYTES = 12 * MEBIBYTE  # those of one large bucket; more come out of the cache
 LARGE_RECORD_BYTES = 64 * 1024
@@ -120,6 +122,8 @@ class Store(Records, StoreLog):
         self._purge: Purge | None = None
         self._reclaimer = SpaceReclaimer(engine, worker, clock_ms, self._space_kept)
 
+        engine.pages.loop_thread = get_ident()
+
         replay = Replay(engine, self.tables)
         self._log = CommitLog(disk, worker, engine.position, replay.apply, self._log_failed, config.segment_bytes)
         self.recovery = self._log.recovery
@@ -127,12 +131,13 @@ class Store(Records, StoreLog):
         self.replayed = replay.records
         self._logged_records = self._memtable_records = replay.records  # since the last freeze
         self._memtable_bytes = replay.size_bytes + ENTRY_BYTES * replay.records
-        self._collection_bytes = replay.collection_bytes
+        self._collection_bytes, self._summaries.paged = replay.collection_bytes, replay.paged
         self._removed = sum(countOf(table.values(), b"") for table in self.tables if table)
         self._frozen_records = self._frozen_removed = 0  # that were logged, and removed, before the last freeze
         self._count_memtable()
 
         self._summaries.expired.count_max = int(config.cache_bytes * MARKS_SHARE) // MARK_BYTES
+        self._free_list = FreeList(engine)
         head = rows.load(engine, self._summaries)
         self._summaries.deaths.now_ms = wall_of(self.stamp)
         self._catch_up = ReplayedRows(self._summaries, engine, worker, self.tables, replay.unfinished)
@@ -149,7 +154,7 @@ class Store(Records, StoreLog):
             self._rewrite_range,
         )
         self._share_cache()
-        self._cache.resize(self._record_bytes_max)
+        self._resize_caches()
 
     def compute(self, job: Callable[[], T], then: Callable[[T | BaseException], None]) -> None:
         """Run a job in a worker."""
@@ -294,7 +299,7 @@ class Store(Records, StoreLog):
         if self._summaries.keep_up():
             self.losses.step(self.is_flushing)
             self._report_overload()
-            self._cache.resize(self._record_bytes_max)
+            self._resize_caches()
             if self._catch_up.is_done:
                 self._scrub.step()
         if self.losses.holds_flushes:
@@ -403,8 +408,20 @@ class Store(Records, StoreLog):
         self._has_older = self._walks.on_disk = True
         self._memtable_bytes = self._memtable_records = self._collection_bytes = 0
         taken, self._taken_slots = self._taken_slots, set()
+        paged, self._summaries.paged = self._summaries.paged, {}
+        pages = PageFlush(
+            self._frozen, paged, self._engine.pages, self._free_list, self.position, self._frozen_ms, self.writes_pages
+        )
         self._flush = Flush(
-            self._frozen, summaries.runs, self.position, self._engine, self._worker, self._cache, taken, self._flushed
+            self._frozen,
+            summaries.runs,
+            pages,
+            self.position,
+            self._engine,
+            self._worker,
+            self._cache,
+            taken,
+            self._flushed,
         )
         return self._flush
 
@@ -450,6 +467,11 @@ class Store(Records, StoreLog):
         spare = int(self._cache_bytes_max * LENT_CACHE_SHARE)
         summaries = min(spare, max(0, self._summaries.memory_bytes - SUMMARY_BYTES))
         self._record_bytes_max = self._cache_bytes_max - summaries - self._engine.take_memory(spare - summaries)
+
+    def _resize_caches(self) -> None:
+        pages, both = self._engine.pages.cache, self._record_bytes_max
+        pages.resize(max(int(both * PAGES_SHARE), both - self._cache.bytes))
+        self._cache.resize(both - min(pages.bytes, int(both * PAGES_SHARE)))
 
     def _reclaim(self) -> None:
         removed = self._removed, self._removed_bytes

@@ -10,12 +10,13 @@ from functools import reduce
 from operator import xor
 
 from ringwise.core.cluster.ring import ALL_SLOTS
-from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, key_of, split_storage_key
+from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, is_page, key_of, split_storage_key
 from ringwise.core.data.record import CHECKSUM_BYTES, is_intact
 from ringwise.core.errors import RecordDamaged
 from ringwise.core.replica.merkle_tree import term
 from ringwise.storage.engine import SUMMARY_KEYS, Engine
 from ringwise.storage.errors import ReadFailed
+from ringwise.storage.pages.reader import snapshot_in
 
 PAGE_ROWS_MAX = 256  # a millisecond, during which a thread may keep the interpreter lock from the event loop
 PAGE_BYTES = 1024 * 1024
@@ -63,7 +64,20 @@ class Verification:
             self._start = max(self._start, page[-1][0]) + b"\0" if page else _END
             is_large = sum(len(record) for _, record in page) > PAGE_BYTES
             self._limit = max(1, self._limit // 2) if is_large else min(PAGE_ROWS_MAX, 2 * self._limit)
-            yield list(self._intact(page))
+            rows = list(self._intact([row for row in page if not is_page(row[0])]))
+            for _, _, rkey, record in rows:
+                yield from self._read_pages(rkey, record) if type(record) is not bytes else ()
+            yield rows
+
+    def _read_pages(self, rkey: bytes, record: bytes) -> Iterator[list[StoredRow]]:
+        """Of a large collection, from its head, which shows a missing page, too. It yields only to divide the work."""
+        snapshot = snapshot_in(record)
+        try:
+            for count, _ in enumerate(snapshot.read_all() if snapshot else (), 1):
+                if not count % PAGE_ROWS_MAX:
+                    yield []
+        except RecordDamaged:
+            self._note(f"a page of {_name_of(rkey)} is damaged or missing")
 
     def _intact(self, page: list[tuple[bytes, bytes]]) -> Iterator[StoredRow]:
         for key, record in page:
@@ -74,12 +88,11 @@ class Verification:
             if slot >= ALL_SLOTS:
                 self._note(f"the storage key {key[:64].hex()} is damaged")
             elif not record or not is_intact(record):
-                number = int.from_bytes(rkey[:BUCKET_NUMBER_BYTES], "big")
-                self._note(f"the record of key {key_of(rkey)!r} in bucket number {number} fails its checksum")
+                self._note(f"the record of {_name_of(rkey)} fails its checksum")
             elif self._buckets is None or rkey[:BUCKET_BYTES] in self._buckets:
                 self.records += 1
                 self.roots[slot] ^= term(rkey, record[:CHECKSUM_BYTES])
-                yield key, slot, rkey, record
+                yield key, slot, rkey, self._engine.pages.opened(key, record)
 
     def _note(self, damage: str) -> None:
         if damage not in self.damage and len(self.damage) < DAMAGE_MAX:
@@ -92,3 +105,7 @@ def count_summaries(engine: Engine) -> int:
     while page := engine.summaries(start, b"\xff", PAGE_ROWS_MAX):
         count, start = count + len(page), page[-1][0] + b"\0"
     return count
+
+
+def _name_of(rkey: bytes) -> str:
+    return f"key {key_of(rkey)!r} in bucket number {int.from_bytes(rkey[:BUCKET_NUMBER_BYTES])}"

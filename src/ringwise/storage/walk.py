@@ -28,7 +28,9 @@ from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.data.keys import (
     BUCKET_BYTES,
     POSITION_BITS,
+    behind_pages,
     first_storage_key,
+    is_page,
     key_of,
     position_in,
     position_of,
@@ -372,6 +374,9 @@ def walk_engine(
                 jumps += 1
                 continue
             group, count, read_max = slot + prefixes[at], 0, read + room_bytes
+            if is_page(stored):
+                keys.seek(behind_pages(stored))
+                continue
         position = position_in(stored)
         if position < start:
             keys.seek(first_storage_key(group[2:], start))

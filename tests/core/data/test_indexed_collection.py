@@ -31,7 +31,6 @@ from ringwise.core.data import (
     collection_excerpts,
     collection_sync,
     deltas,
-    in_place_map,
     record,
     versions,
 )
@@ -42,6 +41,7 @@ from ringwise.core.data import or_set as sets
 from ringwise.core.data.causal_context import DotSet, Progress
 from ringwise.core.data.collection_excerpts import with_confirmation
 from ringwise.core.data.collection_supplement import supplement
+from ringwise.core.data.collections.pages import Leaf
 from ringwise.core.data.counter import is_value
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.hyperloglog import ESTIMATE
@@ -599,15 +599,15 @@ def test_an_increment_is_refused_without_a_look_at_all_of_a_collection(monkeypat
             Increment(1).apply(replicas()[1].dots, held, 99, NOW_MS)
 
 
-def notes() -> int:
+def leaves() -> int:
     """How many are alive."""
     gc.collect()
-    return sum(type(each) is in_place_map._Note for each in gc.get_objects())
+    return sum(type(each) is Leaf for each in gc.get_objects())
 
 
 def test_a_state_that_came_as_bytes_does_not_keep_what_came_since() -> None:
     with opening(ALWAYS):
-        dots, before = DotSource(b"nodeid", b"inca"), notes()
+        dots, before = DotSource(b"nodeid", b"inca"), leaves()
         first = SetScores(((b"m", 1.0), (b"n", 2.0)), 0, MEGABYTE).apply(dots, b"", 1, NOW_MS)
         held = rows.indexed_if_large(record.encoded(first))
         for number in range(50):
@@ -615,13 +615,13 @@ def test_a_state_that_came_as_bytes_does_not_keep_what_came_since() -> None:
             assert state is not None
             assert len(state.in_order()) == number + 2
             held = SetScores(((b"n%d" % number, 1.0),), 0, MEGABYTE).apply(dots, held, number + 2, NOW_MS)
-        assert notes() - before < 10
+        assert leaves() - before < 10
 
 
 def test_a_state_that_was_written_out_whole_does_not_keep_what_came_since() -> None:
     """A flush writes it out, and then a leaderboard may change a million times before the next one."""
     with opening(ALWAYS):
-        dots, before = DotSource(b"nodeid", b"inca"), notes()
+        dots, before = DotSource(b"nodeid", b"inca"), leaves()
         held = b""
         for number in range(50):
             score = SetScores(((b"m", float(number)), (b"n%d" % number, 1.0)), 0, MEGABYTE)
@@ -631,4 +631,4 @@ def test_a_state_that_was_written_out_whole_does_not_keep_what_came_since() -> N
             assert len(state.in_order()) == number + 2
             if number < 10:
                 assert record.encoded(held)
-        assert notes() - before < 10
+        assert leaves() - before < 10

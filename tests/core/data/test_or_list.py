@@ -10,8 +10,10 @@ from tests.core.data.replicas import LIMIT, NOW_MS, meet, merge_keeps_its_laws, 
 from tests.core.forms import NEVER, opening
 from tests.core.forms import both_forms as both_forms
 
-from ringwise.core.data import deltas, list_rows, versions
+from ringwise.core.data import deltas, versions
 from ringwise.core.data.collection_sync import as_sent
+from ringwise.core.data.collections import tree
+from ringwise.core.data.collections.rows import position_of
 from ringwise.core.data.or_list import elements
 from ringwise.core.data.or_map import LIST
 from ringwise.core.data.record import decode, encode, encoded, unpack
@@ -20,8 +22,8 @@ from ringwise.core.operations import lists
 
 
 @pytest.fixture(autouse=True)
-def short_chunks(monkeypatch):
-    monkeypatch.setattr(list_rows, "CHUNK_MAX", 4)
+def short_pages(monkeypatch):
+    monkeypatch.setattr(tree, "LEAF_BYTES_MAX", 600)
 
 
 def shown(replica):
@@ -142,6 +144,6 @@ def test_a_run_of_insertions_keeps_its_positions_short(before):
     run(node, lists.list_push, LIMIT, False, True, b"left", b"right")
     for _ in range(200):
         run(node, lists.list_insert, LIMIT, before, b"right" if before else b"left", b"")
-    positions = list(map(list_rows.position_of, elements(node.state, NOW_MS).entries(0, 999)))
+    positions = list(map(position_of, elements(node.state, NOW_MS).entries(0, 999)))
     assert len(positions) == 202 and all(a < b for a, b in pairwise(positions))
     assert max(map(len, positions)) <= 20

@@ -17,6 +17,7 @@ class Format(IntEnum):
     REPEATED_EXPIRIES = 13  # 0.5.0: several owners may publish one expiry, because nodes drop repetitions (R13)
     BACKUP_STAGES = 13  # 0.5.0: the members pause their steps for a backup whose command does not do that (S8)
     SILENT_PEERS = 13  # 0.5.0: a node tells the members of an owner that does not answer (R6)
+    COLLECTION_PAGES = 13  # 0.5.0: engines keep a large collection as a head and pages (S10)
 
 
 FORMAT = max(Format).value  # the newest that this version can read

@@ -1,35 +1,36 @@
-"""Changes of an indexed collection (indexed_collection.py): a delta is applied in place (V3).
+"""Changes of an indexed collection (indexed_collection.py): a delta changes only the members that it names (V3).
 
 `with_delta` does that for the coordinator and for the other owners. It gives exactly the state that `versions.merge_states`, the
-join of two complete states, would give: tests/core/data/test_in_place.py compares them.
+join of two complete states, would give: tests/core/data/test_collection_changes.py compares them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence, Set
+from collections.abc import Callable, Collection, Container, Iterable, Sequence, Set
 from operator import attrgetter
 from typing import TypeAlias
 
 from ringwise.core.data import deltas
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, DotSet, Progress
+from ringwise.core.data.collections.rows import Row, Rows
+from ringwise.core.data.collections.score_index import ScoreIndex
+from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.counter import is_session
 from ringwise.core.data.deltas import Revision
 from ringwise.core.data.indexed_collection import (
     CONTRIBUTIONS,
-    IN_ORDER,
     OTHERS_MAX,
     ROLE_CHARS,
+    UNSORTED_BYTES_MAX,
     IndexedCollection,
-    Rows,
     as_indexed,
     encode,
     following,
+    in_latest_snapshot,
     name_of,
-    unshared,
 )
-from ringwise.core.data.list_rows import ListRows, Row
-from ringwise.core.data.or_map import STREAM, score_in_row
+from ringwise.core.data.or_map import SORTED, score_in_row
 from ringwise.core.data.or_set import MARK
 from ringwise.core.data.record import (
     CHECKSUM,
@@ -44,13 +45,12 @@ from ringwise.core.data.record import (
     dots_in,
     is_row,
 )
-from ringwise.core.data.stream_rows import NAME
 
 _dot_of = attrgetter("actor", "counter")
 COVERED_MAX = 8  # dots that a list holds as fast as a set
-EDITS_MAX = 8  # rows of a stream that are faster to change one by one
+UNREAD_CHANGES_MAX = 64  # then a small sorted set drops its score index, which most owners never read
 _FORM, _DELTA_FORM = slice(FORM_AT, FORM_AT + 1), bytes([DELTA])
-_NO_ROWS: Mapping[bytes, Row | None] = {}
+_Changed: TypeAlias = Sequence[tuple[bytes, Row, Row]]  # members, with their versions before and after
 # What a delta means for a state: the progress after it, its complete changes, the versions that come, and the dots that go.
 _News: TypeAlias = tuple[Progress, tuple[Dot, ...], list[Sibling], Set[Dot]]
 Join: TypeAlias = Callable[[Record, Record], Record]  # `versions.merge_states`, which joins any two states
@@ -136,8 +136,7 @@ def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
     if is_known and covered.isdisjoint(dots_in(state.versions_of(names))):
         state.progress = progress  # a missing change came that has no further effects
         return state
-    if state.is_shared:
-        state = unshared(state)
+    state = in_latest_snapshot(state)
     removed: list[Sibling] = []
     new_others: Sequence[Sibling] = ()
     new_rows, others = added, state.others
@@ -150,28 +149,15 @@ def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
             break
     if new_others or (others and covered):
         others = _joined(others, new_others, covered, removed)
-    rows, changed = state.rows, _NO_ROWS
-    at_once = None
-    if type(rows) is ListRows:
-        is_few = role == STREAM.entry and len(names) + len(new_rows) <= EDITS_MAX
-        at_once = (
-            rows.edited(names, covered, new_rows, removed)
-            if is_few
-            else _list_after(rows, delta, new_rows, covered, removed)
-        )
-    if at_once is not None:
-        rows = at_once
-    elif changed := _changed_rows(rows, names, new_rows, covered, removed):
-        rows = rows.changed(changed)
+    rows, changed = _rows_after(state.rows, names, new_rows, covered, removed)
     if not rows.size or len(others) > OTHERS_MAX:
         return None
     totals = state.totals
     revision = Revision(state[CHECKSUM], before, changes, encoded_delta, totals.stamp)
     revisions = state.revisions.and_then(revision, totals.size)
-    after = following(state, rows, others, totals.after(added, removed), progress, revisions)
-    if changed and state.kind is not None:
-        _update_indexes(after, changed)
-    return after
+    totals = totals.after(added, removed)
+    index = _score_index_after(state, changed, totals.size) if state.kind is SORTED else None
+    return following(state, rows, others, totals, progress, revisions, _removed_after(state, changed), index)
 
 
 def _after_one(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> IndexedCollection | None:
@@ -181,11 +167,12 @@ def _after_one(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
     dot = actor, counter = new.actor, new.counter
     if before.vector.get(actor) != counter - 1 or before.cloud or before.missing:
         return None
-    if delta.overwritten or delta.repeated or state.is_shared or len(covered) > COVERED_MAX or not rows.size:
+    if delta.overwritten or delta.repeated or rows.snapshot.flushed or len(covered) > COVERED_MAX or not rows.size:
         return None
-    role, others, totals, index = new.content_type, state.others, state.totals, state.sorted_index
+    role, others, totals = new.content_type, state.others, state.totals
     removed: list[Sibling] = []
     added: Row
+    row: Row
     is_entry = role == state.content_type
     if is_entry or (role in CONTRIBUTIONS and role[:ROLE_CHARS] == state.content_type):
         name, added = name_of(new), (new,)
@@ -193,28 +180,23 @@ def _after_one(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
         name, added, others = delta.names[0], (), _joined(others, (new,), covered, removed)
     else:
         return None
-    row: Row | None = None
-    if type(rows) is ListRows:
-        at_end = rows.popped(covered, removed) if not added else rows.pushed(name, new) if is_entry else None
-        if at_end is None or len(removed) != len(covered):
-            return None
-        rows = at_end
+    if is_entry or not added:  # these mostly cover all versions of their member, so one search of the tree does
+        rows, mine = rows.with_row(name, row := added)
+        if mine and len(row := _joined(mine, added, covered, removed)) > len(added):
+            rows = rows.with_row(name, row)[0]
     else:
-        row = _joined(mine, added, covered, removed) if (mine := rows.get(name)) else added
-        if len(removed) != len(covered) or not (row or rows.size > 1):
-            return None
-        rows = rows.set(name, row or None)
+        row = _joined(mine := rows.get(name, ()), added, covered, removed)
+        rows = rows.with_row(name, row)[0]
+    if len(removed) != len(covered) or not rows.size:
+        return None
     vector = {**before.vector, actor: counter}
     revisions = state.revisions.and_then(
         Revision(state[CHECKSUM], before, (dot,), encoded_delta, totals.stamp), totals.size
     )
-    after = following(state, rows, others, totals.after(delta.siblings, removed), Progress(vector), revisions)
-    if index is not None:
-        after.sorted_index = index.set(name, score_in_row(row) if row else None)
-    may_be_removed = (state.removed.size or not is_entry) and row is not None
-    if may_be_removed and (removal := after.removal_stamp(row or ())) != state.removed.get(name):
-        after.removed = state.removed.set(name, removal)
-    return after
+    totals, changed = totals.after(delta.siblings, removed), ((name, mine, row),)
+    index = _score_index_after(state, changed, totals.size) if state.kind is SORTED else None
+    absent = _removed_after(state, changed) if state.removed.size or (row and not is_entry) else state.removed
+    return following(state, rows, others, totals, Progress(vector), revisions, absent, index)
 
 
 def _next_in_order(before: Progress, delta: Delta) -> _News | None:
@@ -270,58 +252,45 @@ def _joined(mine: Row, new: Sequence[Sibling], covered: Container[Dot], removed:
     return tuple(left)
 
 
-def _changed_rows(
+def _rows_after(
     rows: Rows, names: Iterable[bytes], new: Iterable[Sibling], covered: Set[Dot], removed: list[Sibling]
-) -> Mapping[bytes, Row | None]:
-    """The versions of the members that a change is about; None if one has none left. HOT"""
-    by_name: dict[bytes, list[Sibling]] = {}
+) -> tuple[Rows, _Changed]:
+    """It first assumes that the change covers all versions of its members, as most do, and then puts the others back. HOT"""
+    by_name: dict[bytes, Row] = dict.fromkeys(names, ())
     for each in new:
-        by_name.setdefault(name_of(each), []).append(each)
-    for name in names:
-        if name not in by_name:
-            by_name[name] = []
-    changed: dict[bytes, Row | None] = {}
-    for name, versions in by_name.items():
-        if (mine := rows.get(name, ())) or versions:
-            changed[name] = _joined(mine, versions, covered, removed) or None
-    return changed
+        name = name_of(each)
+        by_name[name] = _joined(row, (each,), (), removed) if (row := by_name.get(name)) else (each,)
+    if not by_name:
+        return rows, ()
+    rows, before = rows.with_rows(by_name)
+    longer = {}
+    for name, mine in before.items():
+        if len(row := _joined(mine, by_name[name], covered, removed)) > len(by_name[name]):
+            longer[name] = by_name[name] = row
+    if longer:
+        rows = rows.with_rows(longer)[0]
+    return rows, [(name, before.get(name, ()), row) for name, row in by_name.items()] if rows.hash_bytes else ()
 
 
-def _list_after(
-    rows: ListRows, delta: Delta, new: list[Sibling], covered: Set[Dot], removed: list[Sibling]
-) -> ListRows | None:
-    """The rows without Python for each element, for pushes at the ends and for removals; None for other changes. HOT"""
-    for each in new:
-        if each.flags or each.content_type not in IN_ORDER:
-            return None
-    if len(new) > 1 and new[0].content_type == STREAM.entry and len({each.value[NAME] for each in new}) < len(new):
-        return None  # concurrent versions of one row
-    after: ListRows | None = rows
-    popped: list[Sibling] = []
-    if len(covered) > len(removed):
-        after = rows.without(delta.names, covered, popped)
-        if len(covered) > len(removed) + len(popped):
-            return None
-    if new and after is not None:
-        after = after.with_pushed(new)
-    if after is not None:
-        removed += popped
-    return after
-
-
-def _update_indexes(state: IndexedCollection, changed: Mapping[bytes, Row | None]) -> None:
-    """`removed` and `sorted_index` are still those of the state before. HOT"""
+def _removed_after(state: IndexedCollection, changed: _Changed) -> Tree:
+    """HOT"""
     removed, stamps = state.removed, {}
-    for name, row in changed.items():
-        if (stamp := state.removal_stamp(row) if row else None) is not None or (removed.size and name in removed):
+    for name, before, after in changed:
+        stamp = state.removal_stamp(after)
+        if stamp is not None or (removed.size and state.removal_stamp(before) is not None):
             stamps[name] = stamp
-    if stamps:
-        state.removed = removed.changed(stamps)
-    if state.sorted_index is not None:
-        scores = {}
-        for name, row in changed.items():
-            scores[name] = score_in_row(row) if row else None
-        state.sorted_index = state.sorted_index.changed(scores)
+    return removed.with_entries(stamps) if stamps else removed
+
+
+def _score_index_after(state: IndexedCollection, changed: _Changed, size: int) -> ScoreIndex | None:
+    """For a sorted set whose versions now have this size. HOT"""
+    index = state.score_index
+    if size <= UNSORTED_BYTES_MAX and (index is None or state.unread_changes > UNREAD_CHANGES_MAX):
+        return None
+    return (state.in_order() if index is None else index).moved(
+        (name, score_in_row(before) if before else None, score_in_row(after) if after else None)
+        for name, before, after in changed
+    )
 
 
 def _missing_changes(before: Progress, delta: Delta, changes: Collection[Dot]) -> frozenset[Dot]:

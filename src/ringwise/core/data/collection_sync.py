@@ -21,10 +21,10 @@ from ringwise.core.data import deltas, patches
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Progress
 from ringwise.core.data.collection_excerpts import excerpt, is_excerpt
+from ringwise.core.data.collections.rows import ListRows
 from ringwise.core.data.deltas import Revision
 from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed
 from ringwise.core.data.large_string import LargeString
-from ringwise.core.data.list_rows import ListRows, rank_of
 from ringwise.core.data.or_map import STREAM
 from ringwise.core.data.record import CHECKSUM, CHECKSUM_BYTES, FORM_AT, STUB, UNKNOWN, Dot, Record, Sibling
 from ringwise.core.data.stream_rows import ENTRIES, HEAD
@@ -147,7 +147,7 @@ def stub(state: IndexedCollection) -> bytes:
     noun = state.kind.noun if state.kind is not None else "set"
     count = len(rows := state.rows) - len(state.removed)
     if state.kind is STREAM and type(rows) is ListRows:  # its groups have rows, too
-        count = rank_of(rows.chunks, HEAD) - rank_of(rows.chunks, ENTRIES)
+        count = rows.count_before(HEAD[4:]) - rows.count_before(ENTRIES[4:])
     text = f"a {noun} of {count:,}".encode()
     content = _Stub(*state.progress.lists(), last, state.totals.stamp, text)
     return state[:CHECKSUM_BYTES] + bytes((STUB,)) + records.pack(content)

@@ -1,9 +1,8 @@
 """Large collections, indexed by member (V3, V4). So the cost of a change does not depend on the size of the collection.
 
-A record of 4 KiB or more with members or fields is decoded once, and kept as an `IndexedCollection`: a dict with the versions of
-each member (core/data/in_place_map.py), or the chunks of a list (core/data/list_rows.py). A write is a *delta*
-(core/data/deltas.py), which each owner applies in place. Whoever holds the state before still sees that, in any thread. The log
-and the other owners get only the delta:
+A record of 4 KiB or more with members or fields is kept as an `IndexedCollection`: a B+tree with the versions of each member
+(core/data/collections/), whose pages may be on the disk. A write is a *delta* (core/data/deltas.py), which copies the pages that
+it changes. Whoever holds the state before still sees that, in any thread. The log and the other owners get only the delta:
 
     SADD k m   state ──▶ state'   delta: dot 7, m          the hash of the new version is added to the checksum (record.py)
     SREM k m   state' ─▶ state''  delta: dot 7, dot 8, m   the version with dot 7 goes; dot 8 is the mark of the removal
@@ -12,7 +11,7 @@ If a change arrives before one that it covers, the earlier one is *missing* unti
 
 collection_changes.py applies deltas, collection_merge.py joins states, and collection_excerpts.py sends single members.
 
-As bytes, such a record is its checksum and its form. So most code need not know about it; disks get `record.encoded`. It
+As bytes, such a record is its checksum and its form. So most code need not know about it; peers get `record.encoded`. It
 behaves as the bytes of the same state do: tests/core/data/test_indexed_collection.py holds both to it.
 """
 
@@ -23,7 +22,7 @@ from functools import lru_cache
 from itertools import chain
 from operator import itemgetter, methodcaller
 from struct import Struct
-from typing import TypeAlias
+from typing import Any
 
 import msgspec
 from xxhash import xxh3_64_intdigest
@@ -31,13 +30,15 @@ from xxhash import xxh3_64_intdigest
 from ringwise.core.data import or_map as maps
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Progress
+from ringwise.core.data.collections.pages import SharedSnapshot, Snapshot
+from ringwise.core.data.collections.rows import ListRows, Row, Rows, columns_of
+from ringwise.core.data.collections.score_index import ScoreIndex
+from ringwise.core.data.collections.tree import Tree
 from ringwise.core.data.counter import EXPIRY
 from ringwise.core.data.deltas import Revisions
-from ringwise.core.data.in_place_map import InPlaceMap
 from ringwise.core.data.large_string import as_large
-from ringwise.core.data.list_rows import ListRows
 from ringwise.core.data.or_map import Field, Kind
-from ringwise.core.data.or_set import MARK, MEMBER
+from ringwise.core.data.or_set import MARK, MEMBER, expired_stamp
 from ringwise.core.data.record import (
     CHECKSUM_BYTES,
     FORM_AT,
@@ -55,7 +56,6 @@ from ringwise.core.data.record import (
     is_row,
     pack,
 )
-from ringwise.core.data.sorted_index import ScoredMember, SortedIndex, sorted_in_runs
 
 INDEX_FROM_BYTES_DEFAULT = 4096  # with fewer bytes, a look at all members is faster than an index
 INDEX_FROM_BYTES = INDEX_FROM_BYTES_DEFAULT  # the simulator and the tests change it
@@ -64,12 +64,12 @@ OTHERS_MAX = 64  # versions that belong to no member: marks, registers, values t
 ROLE_CHARS = (
     2  # of the content type of a member or an entry; contributions and removals have a third (core/data/or_map.py)
 )
-ROW_BYTES = 200  # of memory for each member, beside its versions as bytes
 STATE_BYTES = 1500  # of memory for a collection without members
+UNSORTED_BYTES_MAX = 32 * 1024  # of a sorted set that may lack its score index: to make it takes a millisecond or two
 ENCODED_MAX = 4  # encoded states that are kept
 DECODED_MAX = 4  # indexed collections that are kept, of records that the store has as bytes
 _WITH_MISSING = WITH_MISSING[0]
-_NEVER = 1 << 64  # above any stamp
+_NEVER = (1 << 64) - 1  # above any stamp
 _VERSION_BYTES_MIN, _HEAD_BYTES = 40, 56
 _as_bytes = Struct(">QB").pack
 CONTRIBUTIONS = {kind.contribution for kind in maps.KINDS.values()}
@@ -82,8 +82,6 @@ _form_of = itemgetter(slice(FORM_AT, FORM_AT + 1))
 _PAGED_FORM = bytes([PAGED])
 _INDEXED_FORMS = frozenset([bytes([ROWS]), bytes([REGISTER]), _PAGED_FORM])
 
-Rows: TypeAlias = InPlaceMap[tuple[Sibling, ...]] | ListRows
-
 
 class Totals(msgspec.Struct, gc=False):
     """Sums and limits over all versions of a collection, which a change updates without a look at the other versions."""
@@ -94,11 +92,13 @@ class Totals(msgspec.Struct, gc=False):
     oldest_stamp: int = _NEVER  # no member has a smaller one
     baseless: int = 0  # contributions that name a cut (core/data/or_map.py)
     oldest_cut: int = _NEVER  # none of them names a smaller one
+    newest_cut: int = 0  # nor a greater one
+    count: int = 0  # of all versions
 
-    def after(self, added: Iterable[Sibling], removed: Iterable[Sibling]) -> Totals:
+    def after(self, added: Sequence[Sibling], removed: Sequence[Sibling]) -> Totals:
         """HOT"""
         checksum, size, stamp, oldest = self.hash, self.size, self.stamp, self.oldest_stamp
-        baseless, oldest_cut = self.baseless, self.oldest_cut
+        baseless, oldest_cut, newest_cut = self.baseless, self.oldest_cut, self.newest_cut
         for each in added:
             checksum ^= xxh3_64_intdigest(code := pack(each))
             size += len(code)
@@ -107,13 +107,15 @@ class Totals(msgspec.Struct, gc=False):
             if each.stamp < oldest and is_row(each):
                 oldest = each.stamp
             if each.content_type in CONTRIBUTIONS and (cut := maps.cut_of(each)) is not None:
-                baseless, oldest_cut = baseless + 1, min(oldest_cut, cut)
+                baseless, oldest_cut, newest_cut = baseless + 1, min(oldest_cut, cut), max(newest_cut, cut)
         for each in removed:
             checksum ^= xxh3_64_intdigest(code := pack(each))
             size -= len(code)
             if each.content_type in CONTRIBUTIONS and maps.cut_of(each) is not None:
                 baseless -= 1
-        return Totals(checksum, size, stamp, oldest, baseless, oldest_cut)
+        return Totals(
+            checksum, size, stamp, oldest, baseless, oldest_cut, newest_cut, self.count + len(added) - len(removed)
+        )
 
 
 class IndexedCollection(Indexed):
@@ -127,11 +129,11 @@ class IndexedCollection(Indexed):
     progress: Progress
     world: int
     partial: int
-    # Fields that do not exist, but of which a removal has left versions: the greatest stamp of these.
-    removed: InPlaceMap[int]
-    sorted_index: SortedIndex | None  # of a sorted set
+    # Fields that do not exist, but of which a removal has left versions: the greatest stamp of these, as u64.
+    removed: Tree
+    score_index: ScoreIndex | None  # of a sorted set. A small one has it only while it is read (`in_order`)
+    unread_changes: int = 0  # of that index
     revisions: Revisions
-    is_shared: bool = False  # by all threads that have decoded the same bytes, so a change begins with a copy
     sent: tuple[bytes, bytes] = (b"", b"")  # a base, and the delta since (`collection_sync.as_sent`)
     question: bytes = b""  # of a reader with this state that asks about all members (core/data/collection_sync.py)
     confirmation: bytes = (
@@ -156,10 +158,18 @@ class IndexedCollection(Indexed):
                 return False
         return True
 
-    def any_row(self) -> tuple[bytes, tuple[Sibling, ...]]:
+    @property
+    def trees(self) -> list[Tree]:
+        """They have one snapshot."""
+        return [self.rows, self.removed, *([] if self.score_index is None else [self.score_index])]
+
+    def has_ended(self, wall_ms: int) -> bool:
+        """Whether all its members have expired, and the key has nothing else."""
+        return expired_stamp(self.others, wall_ms) > max(self.totals.stamp, self.totals.newest_cut) and self.is_pure
+
+    def any_row(self) -> tuple[bytes, Row]:
         """Of a collection that has rows."""
-        name = self.rows.any_name() if isinstance(self.rows, InPlaceMap) else next(iter(self.rows))
-        return name, self.rows[name]
+        return self.rows.at(0)
 
     def versions(self) -> Iterator[Sibling]:
         return chain(chain.from_iterable(self.rows.values()), self.others)
@@ -183,7 +193,7 @@ class IndexedCollection(Indexed):
 
     def encoded(self, may_pause: bool = False) -> bytes:
         """The bytes of the record. The last ones are kept, since each owner and the disk asks for them. They are kept by
-        checksum: to keep a state would keep later differences, too (core/data/in_place_map.py)."""
+        checksum: to keep a state would keep its pages, too."""
         checksum = self[:CHECKSUM_BYTES]
         record = _encoded.get(checksum)
         if record is None:
@@ -193,26 +203,29 @@ class IndexedCollection(Indexed):
             _encoded[checksum] = record
         return record
 
-    def in_order(self) -> Sequence[ScoredMember]:
-        """The members of a sorted set, not to be kept (core/data/sorted_index.py)."""
-        if self.sorted_index is None:
-            self.sort_members()
-        assert self.sorted_index is not None
-        return self.sorted_index.members()
+    def in_order(self) -> ScoreIndex:
+        """The members of a sorted set. To make the index takes a quarter of a second for 100,000 members, so the worker that
+        decodes such a set does it."""
+        self.unread_changes = 0
+        if self.score_index is None:
+            scores = ((maps.score_in_row(row), name) for name, row in self.rows.items())
+            members = ((score, name) for score, name in scores if score is not None)
+            self.score_index = ScoreIndex.of(members, self.rows.snapshot)
+        return self.score_index
 
-    def sort_members(self) -> None:
-        """Makes the index of a sorted set. With 100,000 members this takes a quarter of a second, so the worker that loads such
-        a set does it."""
-        if self.kind is maps.SORTED:
-            scores = {name: score for name, row in self.rows.items() if (score := maps.score_in_row(row)) is not None}
-            self.sorted_index = SortedIndex(scores)
+    def removal_stamps(self) -> Iterator[tuple[bytes, int]]:
+        """The entries of `removed`."""
+        for names, stamps in self.removed.runs(0, self.removed.size):
+            yield from zip(names, map(int.from_bytes, stamps), strict=True)
 
-    def removal_stamp(self, row: tuple[Sibling, ...]) -> int | None:
+    def removal_stamp(self, row: Row) -> bytes | None:
         """The value of a field with these versions in `removed`. HOT"""
         for each in row:
             if each.content_type == self.content_type:
                 return None
-        return max([each.stamp for each in row]) if row and self.kind and not Field(self.kind, row, 0).exists else None
+        if not row or self.kind is None or Field(self.kind, row, 0).exists:
+            return None
+        return max([each.stamp for each in row]).to_bytes(8)
 
 
 _encoded: dict[bytes, bytes] = {}
@@ -246,10 +259,9 @@ def _index_bytes(record: bytes) -> IndexedCollection | None:
 
 
 def shared(state: IndexedCollection | None) -> IndexedCollection | None:
-    """For a cache that several threads use."""
-    if state is not None:
-        state.is_shared = True
-    return state
+    """A new state, for a cache that goes by its bytes."""
+    snapshot = SharedSnapshot()
+    return state and with_trees(state, [tree.with_root(tree.root, snapshot) for tree in state.trees])
 
 
 def is_worth_an_index(record: bytes) -> bool:
@@ -284,10 +296,7 @@ def indexed_if_large(record: bytes) -> bytes:
     if form != ROWS:
         return as_large(record) or record
     indexed = _index_bytes(record) if type(record) is bytes and is_worth_an_index(record) else None
-    if indexed is None:
-        return record
-    indexed.sort_members()
-    return indexed
+    return indexed or record
 
 
 def index_state(state: Record, missing: Iterable[Dot] = ()) -> IndexedCollection | None:
@@ -306,13 +315,20 @@ def index_state(state: Record, missing: Iterable[Dot] = ()) -> IndexedCollection
     others.sort(key=records.order)
     progress = Progress.of(state, missing)
     role = types.pop()
-    by_name = ListRows.of(list(sorted_in_runs(rows.items()))) if role in IN_ORDER else InPlaceMap(rows)
-    empty = IndexedCollection()
-    empty.content_type, empty.kind, empty.world, empty.partial = role, maps.KINDS.get(role), state.world, state.partial
+    empty, snapshot = without_content(role, state.world, state.partial), Snapshot()
+    empty.rows = (ListRows if role in IN_ORDER else Rows).of(rows, snapshot)
     stamps = zip(rows, map(empty.removal_stamp, rows.values()), strict=True)
-    empty.removed = InPlaceMap({name: stamp for name, stamp in stamps if stamp is not None})
-    empty.sorted_index = None
-    return following(empty, by_name, tuple(others), totals, progress, Revisions())
+    empty.removed = Tree.of_sorted(*columns_of((name, stamp) for name, stamp in stamps if stamp), snapshot)
+    index = empty.in_order() if empty.kind is maps.SORTED and totals.size > UNSORTED_BYTES_MAX else None
+    return following(empty, empty.rows, tuple(others), totals, progress, Revisions(), empty.removed, index)
+
+
+def without_content(role: str, world: int, partial: int) -> IndexedCollection:
+    """What `following` needs of a state before the first."""
+    empty = IndexedCollection()
+    empty.content_type, empty.kind, empty.world, empty.partial = role, maps.KINDS.get(role), world, partial
+    empty.score_index = None
+    return empty
 
 
 def following(
@@ -322,8 +338,10 @@ def following(
     totals: Totals,
     progress: Progress,
     revisions: Revisions,
+    removed: Tree,
+    score_index: ScoreIndex | None,
 ) -> IndexedCollection:
-    """The next state, which still has `removed` and `sorted_index` of this one. HOT"""
+    """The next state. HOT"""
     vector, cloud = sorted(progress.vector.items()), sorted(progress.cloud) if progress.cloud else ()
     head = pack((vector, cloud, state.world, state.partial))  # as in `record.head_hash`
     after = IndexedCollection(_as_bytes(totals.hash ^ xxh3_64_intdigest(head), ROWS))
@@ -333,13 +351,16 @@ def following(
     after.others = others
     after.totals = totals
     after.progress = progress
-    after.removed = state.removed
-    after.sorted_index = state.sorted_index
+    after.removed = removed
+    after.score_index = score_index
     after.revisions = revisions
     after.world = state.world
     after.partial = state.partial
-    after.encoded_size = size = totals.size + len(head) + _HEAD_BYTES
-    after.memory_size = size + ROW_BYTES * rows.size + revisions.size + STATE_BYTES
+    after.encoded_size = totals.size + len(head) + _HEAD_BYTES
+    after.memory_size = rows.memory_bytes + removed.memory_bytes + revisions.size + STATE_BYTES
+    if score_index is not None:
+        after.memory_size += score_index.memory_bytes
+        after.unread_changes = state.unread_changes + 1
     return after
 
 
@@ -349,14 +370,25 @@ def copy_of(state: IndexedCollection) -> IndexedCollection:
     return same
 
 
-def unshared(state: IndexedCollection) -> IndexedCollection:
-    """The same state, with dicts of its own."""
-    own = copy_of(state)
-    own.is_shared, own.removed = False, InPlaceMap(state.removed.snapshot())
-    if isinstance(state.rows, InPlaceMap):
-        own.rows = InPlaceMap(state.rows.snapshot())
-    own.sort_members()
-    return own
+def with_trees(state: IndexedCollection, trees: Sequence[Any]) -> IndexedCollection:
+    """The same state in other pages. `trees` are in the order of `state.trees`."""
+    rows, removed, index = (*trees, None)[:3]
+    return following(state, rows, state.others, state.totals, state.progress, state.revisions, removed, index)
+
+
+def in_latest_snapshot(state: IndexedCollection) -> IndexedCollection:
+    """The same state, without the pages in memory that flushes have stored since it was made."""
+    while (flushed := state.rows.snapshot.flushed) is not None:
+        state = with_trees(state, [tree.after(flushed) for tree in state.trees])
+    return state
+
+
+def without_ended_members(record: bytes, wall_ms: int) -> bytes:
+    """A large collection that has expired, as a small record without members; any other record as it is."""
+    state = as_indexed(record)
+    if state is None or not state.others or not state.has_ended(wall_ms):
+        return record
+    return encode_sorted(state.with_siblings(list(state.others)), state.progress.missing)
 
 
 def encode(state: Record, missing: Collection[Dot] = ()) -> bytes:
@@ -371,7 +403,4 @@ def encode_sorted(state: Record, missing: Collection[Dot] = (), rows_checksum: b
         record = records.encode(state, rows_checksum)
         if len(record) * SORTED_SHARE < INDEX_FROM_BYTES or not is_worth_an_index(record):
             return record
-    indexed = index_state(state, missing)
-    if indexed is not None:
-        indexed.sort_members()
-    return indexed or record or records.encode(state)
+    return index_state(state, missing) or record or records.encode(state)

@@ -2,6 +2,7 @@
 
     row key      bucket number u16 | bucket incarnation u32 | key length u16 | key | row
     storage key  slot u16 | bucket 6 | hash48(key) 6 | key length u16 | key | row
+    of a page    slot u16 | bucket 6 | 8 zero bytes | generation 16 | number u48
 
 Numbers are big endian, so storage keys sort by slot, then bucket, then hash. A slot is one range, and so is a leaf of a hash
 tree, which is a range of hash48. Memtable, log and frames use row keys, and have the slot beside them.
@@ -10,7 +11,8 @@ A *position* is the slot and the first 39 bits of hash48, as one number. Two key
 pairs. The cursor of a scan (R9) is the distance from the first position of the bucket. It is below 2^53, because JavaScript and
 JSON keep no larger integer.
 
-`row` is reserved for members of collections (V4), next to their key. It is empty.
+`row` is empty, except in some hints. The pages of large collections (S10) come before all keys of their bucket in their slot, so
+a walk jumps over them. No key is taken for a page, because the hash of the empty key is not 0.
 """
 
 from struct import Struct
@@ -37,6 +39,7 @@ KEY_AT = BUCKET_BYTES + 2  # where the key begins in a row key
 _SIZES = [size.to_bytes(2, "big") for size in range(USUAL_KEY_BYTES + 1)]  # of most keys
 _HASH_AT = 2 + BUCKET_BYTES
 _REST_AT = _HASH_AT + HASH_BYTES
+_PAGE = bytes(HASH_BYTES + 2)
 _pack_head = Struct(f">H{BUCKET_BYTES}s{HASH_BYTES}s").pack  # it cuts longer bytes
 
 
@@ -76,6 +79,11 @@ def is_btree_row(rkey: bytes) -> bool:
 def is_memory_row(rkey: bytes) -> bool:
     """The same for the engine `memory`."""
     return rkey[BUCKET_NUMBER_BYTES] >> 6 == 2
+
+
+def may_have_pages(rkey: bytes) -> bool:
+    """Hints, and the snapshots of `memory` buckets, have whole records (S10)."""
+    return not (is_memory_row(rkey) or rkey.startswith(HINTS.prefix))
 
 
 WHOLE_SLOT = b"\xff"  # as the `row` of a hint: it stands for all keys of a `memory` bucket in the slot of its key (S7)
@@ -124,6 +132,20 @@ def storage_key(slot: int, rkey: bytes) -> bytes:
     """HOT: `key_of` and `hash48` are written out."""
     hashed = xxh3_64_digest(rkey[KEY_AT : KEY_AT + (rkey[BUCKET_BYTES] << 8 | rkey[BUCKET_BYTES + 1])])
     return _pack_head(slot, rkey, hashed) + rkey[BUCKET_BYTES:]
+
+
+def pages_of(stored: bytes) -> bytes:
+    """The beginning of the storage keys of all pages in the slot and the bucket of this one."""
+    return stored[:_HASH_AT] + _PAGE
+
+
+def is_page(stored: bytes) -> bool:
+    return stored.startswith(_PAGE, _HASH_AT)
+
+
+def behind_pages(stored: bytes) -> bytes:
+    """The first possible storage key behind `pages_of`."""
+    return pages_of(stored)[:-1] + b"\1"
 
 
 def split_storage_key(stored: bytes) -> tuple[int, bytes]:

@@ -10,9 +10,7 @@ in the order of their stamps.
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import accumulate, chain, compress, repeat
 from operator import itemgetter
 from typing import ClassVar, Self
 
@@ -20,9 +18,9 @@ from xxhash import xxh3_64_intdigest
 
 from ringwise.core.data import record as records
 from ringwise.core.data import versions
+from ringwise.core.data.collections.rows import DecodedListRows, ListRows, Position, Row, position_of, value_of
 from ringwise.core.data.counter import EXPIRY, has_expired
 from ringwise.core.data.indexed_collection import as_indexed
-from ringwise.core.data.list_rows import ListRows, Position, Row, locate, position_of, value_of
 from ringwise.core.data.or_map import LIST, Fields, Kind, entry_of
 from ringwise.core.data.or_set import MARK
 from ringwise.core.data.record import Sibling
@@ -47,20 +45,21 @@ _NONE: Mapping[Position, Row] = {}
 class Elements:
     """The elements of one state of a list, from the left. It never changes."""
 
-    __slots__ = ("_chunks", "_fields", "_others", "_several", "size")
+    __slots__ = ("_fields", "_has_concurrent", "_others", "_rows", "size")
     kind: ClassVar[Kind] = LIST
     name_in: ClassVar[itemgetter[slice] | None] = None  # of a value, if entries without flags may share their position
 
     def __init__(
         self,
-        chunks: Sequence[Sequence[Sibling]],
-        size: int,
-        several: Mapping[Position, Row],
+        rows: ListRows | DecodedListRows,
+        has_concurrent: bool,
         others: Sequence[Sibling],
         fields: Fields | None = None,
     ) -> None:
-        """Without `fields`, the `others` versions of the key are empty marks, and expiries that have not passed."""
-        self._chunks, self.size, self._several, self._others, self._fields = chunks, size, several, others, fields
+        """`has_concurrent`: a position may have several versions. Without `fields`, the `others` versions of the key are empty
+        marks, and expiries that have not passed."""
+        self._rows, self.size, self._has_concurrent = rows, rows.size, has_concurrent
+        self._others, self._fields = others, fields
 
     @classmethod
     def of(cls, record: bytes, wall_ms: int) -> Self | None:
@@ -72,9 +71,10 @@ class Elements:
             if cls.name_in and len(set(map(cls.name_in, map(value_of, entries)))) < len(entries):
                 return cls._by_fields(record, wall_ms)
             others = siblings[: len(siblings) - len(entries)]  # if one has a value, an entry may be here in its place
-            found = cls((entries,), len(entries), _NONE, others)
+            found = cls(DecodedListRows(entries, len(entries), _NONE), False, others)
         elif type(rows := indexed.rows) is ListRows and indexed.kind is cls.kind:
-            found = cls(rows.chunks, rows.size, rows.several, others := indexed.others)
+            others = indexed.others
+            found = cls(rows, indexed.totals.count > rows.size + len(others), others)
         else:
             return cls._by_fields(record, wall_ms)
         for each in others:
@@ -90,9 +90,7 @@ class Elements:
             return None
         fields = versions.fields_in(cls.kind, record, wall_ms)
         rows = fields.by_name
-        if not isinstance(rows, ListRows):
-            rows = ListRows.of(sorted(rows.items(), key=itemgetter(0)))
-        return cls(rows.chunks, rows.size, rows.several, (), fields)
+        return cls(rows if isinstance(rows, ListRows) else DecodedListRows.of(rows), True, (), fields)
 
     def __len__(self) -> int:
         return self.size
@@ -102,25 +100,20 @@ class Elements:
 
     def entries(self, start: int, end: int) -> Sequence[Sibling]:
         """HOT at the ends."""
-        chunks = self._chunks
-        if end <= len(chunks[0]):
-            return chunks[0][start:end]
-        if start >= (offset := self.size - len(chunks[-1])):
-            return chunks[-1][start - offset : end - offset]
-        ends = list(accumulate(map(len, chunks)))
-        first = bisect_right(ends, start)
-        offset = ends[first] - len(chunks[first])
-        return list(chain.from_iterable(chunks[first : bisect_left(ends, end) + 1]))[start - offset : end - offset]
+        return [self._rows.entry(start)] if start + 1 == end <= self.size else [*self._rows.entries(start, end)]
 
     def entry(self, at: int) -> Sibling:
-        return self.entries(at, at + 1)[0]
+        return self._rows.entry(at)
+
+    def versions_of(self, entry: Sibling) -> Row:
+        return self._rows.get(position_of(entry), (entry,)) if self._has_concurrent else (entry,)
 
     def between(self, start: int, end: int) -> list[bytes]:
         return [element_of(each) if each.flags else each.value[_ELEMENT_AT:] for each in self.entries(start, end)]
 
     def last(self, left: bool) -> Sibling:
         """The entry at an end of a list that is not empty."""
-        return self._chunks[0][0] if left else self._chunks[-1][-1]
+        return self._rows.entry(0 if left else self.size - 1)
 
     def end(self, left: bool) -> tuple[Position, bytes] | None:
         """The position and the element at an end."""
@@ -128,23 +121,14 @@ class Elements:
 
     def index_of(self, position: Position) -> int:
         """How many elements are before a position."""
-        number, at = locate(self._chunks, position)
-        return sum(map(len, self._chunks[:number])) + at
+        return self._rows.count_before(position)
 
     def find(self, element: bytes, start: int, end: int, backwards: bool = False) -> Iterator[tuple[int, Sibling]]:
         """The entries of an element from one index to another, with their indexes. C passes over most of the others."""
-        ending, size, chunks = _BEFORE_ELEMENT + element, _ELEMENT_AT + len(element), self._chunks
-        pairs, is_first = zip(accumulate(map(len, chunks), initial=0), chunks, strict=False), True
-        for first, chunk in reversed(list(pairs)) if backwards else pairs:
-            indexes = range(max(start - first, 0), min(end - first, len(chunk)))
-            if not indexes or not (is_first or ending in b"".join([each.value for each in chunk])):
-                continue
-            entries, is_first = chunk[indexes.start : indexes.stop], False  # most searches end early in the first chunk
-            ends_so = map(bytes.endswith, map(value_of, reversed(entries) if backwards else entries), repeat(ending))
-            for at in compress(reversed(indexes) if backwards else indexes, ends_so):
-                each = chunk[at]
-                if len(element_of(each)) == len(element) if each.flags else len(each.value) == size:
-                    yield first + at, each
+        ending = _BEFORE_ELEMENT + element
+        for each in self._rows.entries(start, end, backwards, ending):
+            if each.value.endswith(ending) and element_of(each) == element:
+                yield self.index_of(position_of(each)), each
 
     def change(self, adds: bool, removed: Sequence[Sibling]) -> tuple[list[tuple[str, bytes]], list[Sibling]]:
         """(the versions beside its entries that a change writes, all that it replaces). HOT
@@ -152,8 +136,8 @@ class Elements:
         A removal leaves a mark, because the greatest stamp must not fall. A later list under this key begins without an expiry.
         """
         fields, replaced, is_emptied = self._fields, list(removed), len(removed) == self.size
-        if self._several:
-            replaced = [version for each in removed for version in self._several.get(position_of(each), (each,))]
+        if self._has_concurrent:
+            replaced = [version for each in removed for version in self.versions_of(each)]
         if fields is not None:
             new, marks = fields.mark(fields.cut, always=not adds)
             return new, [*marks, *replaced, *(fields.obsolete if adds else fields.expiries() if is_emptied else ())]

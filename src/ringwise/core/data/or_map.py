@@ -21,7 +21,7 @@ Fields expire as members of a set do.
 
 from __future__ import annotations
 
-from collections.abc import Callable, ItemsView, Iterator, Mapping, Sequence
+from collections.abc import Callable, ItemsView, Iterator, Mapping, Sequence, Sized
 from fractions import Fraction
 from math import fsum, inf
 from struct import Struct
@@ -30,10 +30,10 @@ from typing import Protocol, Self, TypeAlias, TypeVar
 import msgspec
 
 from ringwise.core.data import counter as counters
+from ringwise.core.data.collections.score_index import ScoredMember
 from ringwise.core.data.counter import EXPIRY, Number, age_key, amount_in, collection_expiry, cut_in, is_value, text_of
 from ringwise.core.data.or_set import MARK, MEMBER, Members, Rows, cut_of_mark, expired_stamp, obsolete_registers
 from ringwise.core.data.record import Sibling, entries
-from ringwise.core.data.sorted_index import ScoredMember
 
 
 class Kind(msgspec.Struct, frozen=True):
@@ -243,13 +243,8 @@ class FieldRows(Rows, Protocol):
     @property
     def kind(self) -> Kind | None: ...
     @property
-    def sorted_index(self) -> Mapping[bytes, float] | None:
-        """The scores of a sorted set, if it has them at hand."""
-        ...
-
-    @property
-    def removed(self) -> Mapping[bytes, int]:
-        """Fields that do not exist, but of which a removal has left versions, with the greatest stamp of these."""
+    def removed(self) -> Sized:
+        """Fields that do not exist, but of which a removal has left versions."""
         ...
 
     def in_order(self) -> Sequence[ScoredMember]:
@@ -347,48 +342,45 @@ class Fields(Members):
     def __iter__(self) -> Iterator[bytes]:
         """The names of its fields."""
         for name, versions in self.by_name.items():
-            if self._is_simple(versions) or self.of(name).exists:
+            if self._is_simple(versions) or Field(self.kind, versions, self.cut).exists:
                 yield name
-
-    def value(self, name: bytes) -> bytes | None:
-        """The value of a field in a hash."""
-        versions = self.by_name.get(name)
-        if versions is None:
-            return None
-        if self._is_simple(versions):
-            return versions[0].value[_LENGTH_BYTES + len(name) + 1 :]
-        field = self.of(name)
-        return field.value if field.exists else None
 
     def score(self, name: bytes) -> float | None:
         """The score of a member in a sorted set."""
-        if self._rows is not None and (index := self._rows.sorted_index) is not None:
-            return index.get(name)
         versions = self.by_name.get(name)
-        if versions is None:
-            return None
+        return None if versions is None else self._score_in(name, versions)
+
+    def _value_in(self, name: bytes, versions: Sequence[Sibling]) -> bytes | None:
+        if self._is_simple(versions):
+            return versions[0].value[_LENGTH_BYTES + len(name) + 1 :]
+        field = Field(self.kind, versions, self.cut)
+        return field.value if field.exists else None
+
+    def _score_in(self, name: bytes, versions: Sequence[Sibling]) -> float | None:
         if self._is_simple(versions):
             return score_in(versions[0])
-        field = self.of(name)
+        if self._rows is not None:
+            return score_in_row(versions)
+        field = Field(self.kind, versions, self.cut)
         return field.score if field.exists else None
 
     @property
     def in_order(self) -> Sequence[ScoredMember] | None:
-        """Of a sorted set, not to be kept (core/data/sorted_index.py); None if it has no index."""
+        """Of a sorted set; None if it has no index."""
         return self._rows.in_order() if self._rows is not None else None
 
     def values(self) -> Mapping[bytes, bytes]:
         """The values of all fields in a hash."""
-        return self._mapping(self.value)
+        return self._mapping(self._value_in)
 
     def scores(self) -> Mapping[bytes, float]:
         """The scores of all members in a sorted set."""
-        return self._mapping(self.score)
+        return self._mapping(self._score_in)
 
-    def _mapping(self, read: Callable[[bytes], V | None]) -> Mapping[bytes, V]:
+    def _mapping(self, read: Callable[[bytes, Sequence[Sibling]], V | None]) -> Mapping[bytes, V]:
         if self._rows is not None:
             return LazyMapping(self, read)
-        return {name: value for name in self.by_name if (value := read(name)) is not None}
+        return {name: value for name, row in self.by_name.items() if (value := read(name, row)) is not None}
 
     def newest(self) -> Sibling | None:
         """The newest version that counts."""
@@ -408,26 +400,27 @@ class LazyMapping(Mapping[bytes, V]):
 
     __slots__ = ("_read", "fields")
 
-    def __init__(self, fields: Fields, read: Callable[[bytes], V | None]) -> None:
+    def __init__(self, fields: Fields, read: Callable[[bytes, Sequence[Sibling]], V | None]) -> None:
         self.fields = fields
         self._read = read
 
     def __getitem__(self, name: bytes) -> V:
-        value = self._read(name)
+        value = self.get(name)
         if value is None:
             raise KeyError(name)
         return value
 
     def get(self, name: bytes, default: V | None = None) -> V | None:  # type: ignore[override]  # of this one type
-        value = self._read(name)
+        versions = self.fields.by_name.get(name)
+        value = None if versions is None else self._read(name, versions)
         return default if value is None else value
 
     def __contains__(self, name: object) -> bool:
-        return isinstance(name, bytes) and self._read(name) is not None
+        return isinstance(name, bytes) and self.get(name) is not None
 
     def items(self) -> ItemsView[bytes, V]:
-        read = self._read
-        return {name: value for name in self.fields.by_name if (value := read(name)) is not None}.items()
+        read, rows = self._read, self.fields.by_name.items()
+        return {name: value for name, row in rows if (value := read(name, row)) is not None}.items()
 
     def __len__(self) -> int:
         return self.fields.count

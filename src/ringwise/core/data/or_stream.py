@@ -21,8 +21,8 @@ from ringwise.core.data import record as records
 from ringwise.core.data import stream_rows as rows
 from ringwise.core.data import versions
 from ringwise.core.data.causal_context import Progress
+from ringwise.core.data.collections.rows import value_of
 from ringwise.core.data.indexed_collection import as_indexed
-from ringwise.core.data.list_rows import Row, locate_value, rank_of, value_of
 from ringwise.core.data.or_list import Elements
 from ringwise.core.data.or_map import STREAM
 from ringwise.core.data.record import Sibling
@@ -65,7 +65,7 @@ class Stream(Elements):
 
     def rank(self, start: bytes) -> int:
         """How many rows are before these bytes."""
-        return rank_of(self._chunks, start)
+        return self._rows.count_before(start[len(rows.NAME_LENGTH) :])
 
     def count(self, start: bytes) -> int:
         """How many rows begin with these bytes."""
@@ -73,38 +73,24 @@ class Stream(Elements):
 
     def rows(self, low: bytes, high: bytes, backwards: bool = False) -> Iterator[Sibling]:
         """The rows from one beginning to another."""
-        if low >= (high := high + BEYOND):
-            return iter(())
-        chunks = self._chunks
-        (first, start), (last, end) = locate_value(chunks, low), locate_value(chunks, high)
-        numbers = range(last, first - 1, -1) if backwards else range(first, last + 1)
-
-        def part(number: int) -> Iterator[Sibling]:
-            places = range(start if number == first else 0, end if number == last else len(chunks[number]))
-            return map(chunks[number].__getitem__, reversed(places) if backwards else places)
-
-        return chain.from_iterable(map(part, numbers))
+        return self._rows.entries(self.rank(low), self.rank(high + BEYOND), backwards)
 
     def row(self, start: bytes) -> Sibling | None:
         """The first one that begins with these bytes."""
-        number, at = locate_value(self._chunks, start)
-        chunk = self._chunks[number]
-        return chunk[at] if at < len(chunk) and chunk[at].value.startswith(start) else None
-
-    def versions_of(self, row: Sibling) -> Row:
-        return self._several.get(row.value[4 : NAME.stop], (row,))
+        at = self.rank(start)
+        return row if at < self.size and (row := self._rows.entry(at)).value.startswith(start) else None
 
     # -- entries
 
     def head_row(self) -> Sibling | None:
         """A DEL or an expiry at the same time may have left a stream without one."""
-        return row if self.size and (row := self._chunks[-1][-1]).value.startswith(HEAD) else None
+        return row if self.size and (row := self._rows.entry(self.size - 1)).value.startswith(HEAD) else None
 
     def head(self) -> Head:
         """HOT"""
         if (row := self.head_row()) is None:
             return Head(self.last_id(), self.length())
-        if not self._several or len(concurrent := self.versions_of(row)) == 1:
+        if not self._has_concurrent or len(concurrent := self.versions_of(row)) == 1:
             return Head.of(row.value)
         heads = [Head.of(each.value) for each in concurrent]
         epoch = xxh3_64_digest(records.pack(sorted(records.dots_in(concurrent))))

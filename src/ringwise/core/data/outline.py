@@ -14,7 +14,7 @@ from ringwise.core.data.versions import visible_version
 def add_outline(record: bytes) -> None:
     """Looks at each member, so the worker that loads the record calls it."""
     if isinstance(record, IndexedCollection) and record.is_pure and record.encoded_size > SENT_WHOLE_MAX:
-        versions = (each for name, row in record.rows.items() if name not in record.removed for each in row)
+        versions = (each for name, row in record.rows.items() if not record.removal_stamp(row) for each in row)
         newest = max(versions, key=age_key, default=None)
         record.outline = select_members(record, [name_of(newest)] if newest is not None else [])
 

@@ -66,6 +66,7 @@ REGISTER = 8  # the record of a linearizable key (core/data/register.py)
 REGISTER_CHANGE = 9  # in frames and in the log: such a record, with a delta in the place of its large state
 PAGED = 10  # a long string that was changed in parts (core/data/large_string.py)
 PATCH = 11  # in frames and in the log: such changes (core/data/patches.py)
+HEAD = 12  # only in an engine: a large collection without its stored pages (core/data/collections/head.py)
 
 # Offsets in a plain record, its checksum included. The vector ends, and the value starts, at DOT_AT + n * ENTRY_BYTES.
 FORM_AT = 8
@@ -354,7 +355,7 @@ def is_intact(record: bytes) -> bool:
         base = record[REGISTER_BASE_AT : len(record) - len(state)]
         digest = xxh3_64_digest(record[:FORM_AT] + register_head(record) + base[:FORM_AT] + state[:FORM_AT])
         return digest == record[COUNT_AT:ROWS_BODY_AT] and is_intact(base) and is_intact(state)
-    if record[FORM_AT] == ROWS:
+    if record[FORM_AT] in (ROWS, HEAD):
         return xxh3_64_digest(record[:FORM_AT] + record[ROWS_BODY_AT:]) == record[COUNT_AT:ROWS_BODY_AT]
     if record[FORM_AT] == PAGED:
         head, value = split_paged(record)

@@ -6,18 +6,16 @@ A sorted set is in the order of (score, member). Limits and errors are written a
 from __future__ import annotations
 
 import re
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
-from math import inf, isinf
-from operator import itemgetter
+from math import inf, isinf, nextafter
 from typing import TypeAlias
 
 import msgspec
-from sortedcontainers import SortedList  # type: ignore[import-untyped]
 
+from ringwise.core.data.collections.score_index import ScoredMember, ScoreIndex
 from ringwise.core.data.or_map import LazyMapping
-from ringwise.core.data.sorted_index import ScoredMember, SortedIndex
 from ringwise.core.errors import BadRange
 
 NOT_A_FLOAT = "min or max is not a float"
@@ -64,17 +62,14 @@ def _double(text: bytes) -> float | None:
 
 
 def ranked(scores: Mapping[bytes, float]) -> Ranked:
-    """(score, member) in order. Callers must not keep it: it may be the index of the key (core/data/sorted_index.py)."""
-    if type(scores) is SortedIndex:
-        return scores.members()
+    """(score, member) in order."""
     index = scores.fields.in_order if isinstance(scores, LazyMapping) else None
     return index if index is not None else sorted(zip(scores.values(), scores, strict=True))
 
 
 def rank_of(all_: Ranked, member: ScoredMember) -> int:
     """How many members are before this one."""
-    rank: int = all_.bisect_left(member) if isinstance(all_, SortedList) else bisect_left(all_, member)
-    return rank
+    return all_.rank_of(*member) if isinstance(all_, ScoreIndex) else bisect_left(all_, member)
 
 
 class Range(msgspec.Struct, frozen=True):
@@ -116,6 +111,16 @@ class Range(msgspec.Struct, frozen=True):
         first += self.offset
         return _slice(all_, first, min(end, first + count))
 
+    def count_in(self, all_: Ranked) -> int:
+        """How many members a range by score or by bytes has, if it has no limit."""
+        if self.by == SCORE:
+            first, end = self._scores(all_)
+        elif all_ and all_[0][0] == all_[-1][0]:
+            first, end = _bytes_positions(all_, _bytes_limit(self.start), _bytes_limit(self.stop))
+        else:
+            return len(self.of(all_))
+        return max(0, end - first)
+
     def _ranks(self, size: int) -> tuple[int, int]:
         first, last = _integer(self.start), _integer(self.stop)
         first, end = max(0, first + size if first < 0 else first), min(size, 1 + (last + size if last < 0 else last))
@@ -124,14 +129,19 @@ class Range(msgspec.Struct, frozen=True):
     def _scores(self, all_: Ranked) -> tuple[int, int]:
         lowest, without_lowest = _score_limit(self.start)
         highest, without_highest = _score_limit(self.stop)
-        first = (bisect_right if without_lowest else bisect_left)(all_, lowest, key=itemgetter(0))
-        return first, (bisect_left if without_highest else bisect_right)(all_, highest, key=itemgetter(0))
+        return _count_below(all_, lowest, without_lowest), _count_below(all_, highest, not without_highest)
 
     def _limited(self, chosen: list[ScoredMember]) -> list[ScoredMember]:
         if self.offset < 0:
             return []
         end = None if self.count < 0 else self.offset + self.count
         return (chosen[::-1] if self.reverse else chosen)[self.offset : end]
+
+
+def _count_below(all_: Ranked, score: float, or_equal: bool) -> int:
+    if or_equal and score == inf:
+        return len(all_)
+    return rank_of(all_, (nextafter(score, inf) if or_equal else score, b""))
 
 
 def _slice(all_: Ranked, first: int, end: int, *, reverse: bool = False) -> list[ScoredMember]:
@@ -141,11 +151,11 @@ def _slice(all_: Ranked, first: int, end: int, *, reverse: bool = False) -> list
 
 def _bytes_positions(all_: Ranked, lower: tuple[bytes, bytes], upper: tuple[bytes, bytes]) -> tuple[int, int]:
     """(first position, position behind the last) among members with the same score."""
-    ends, member = {b"-": 0, b"+": len(all_)}, itemgetter(1)
+    ends, score = {b"-": 0, b"+": len(all_)}, all_[0][0] if all_ else 0.0
     sign, limit = lower
-    first = ends[sign] if sign in ends else (bisect_left if sign == b"[" else bisect_right)(all_, limit, key=member)
+    first = ends[sign] if sign in ends else rank_of(all_, (score, limit if sign == b"[" else limit + b"\0"))
     sign, limit = upper
-    end = ends[sign] if sign in ends else (bisect_right if sign == b"[" else bisect_left)(all_, limit, key=member)
+    end = ends[sign] if sign in ends else rank_of(all_, (score, limit + b"\0" if sign == b"[" else limit))
     return first, end
 
 

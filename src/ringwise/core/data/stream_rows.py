@@ -1,5 +1,5 @@
 """The fields in which a stream (V9) keeps its entries and its groups. Their names have one length, so the values of their
-versions sort as the names do, and a large stream has the index of a list (list_rows.py).
+versions sort as the names do, and a large stream has the index of a list (collections/rows.py).
 
     section | name                        payload
     c       | group 8 | consumer 16       a `Consumer`; groups and consumers are named by their hashes

@@ -46,7 +46,7 @@ from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, DotSet, Progress
 from ringwise.core.data.collection_supplement import merge_supplement
 from ringwise.core.data.counter import VisibleValue, age_key, expiry_of, has_expired, is_session, is_value, newest_of
-from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed
+from ringwise.core.data.indexed_collection import IndexedCollection, as_indexed, without_ended_members
 from ringwise.core.data.record import (
     CHECKSUM_BYTES,
     COUNT_AT,
@@ -306,14 +306,19 @@ def members_in(record: bytes, wall_ms: int) -> sets.Members:
     indexed = as_indexed(record)
     rows = indexed if indexed is not None and indexed.content_type == sets.MEMBER else None
     members = sets.Members.of_rows(rows, wall_ms) if rows is not None else None
-    return members if members is not None else sets.Members(records.unpack(record).siblings, wall_ms)
+    return members if members is not None else sets.Members(_unexpired(record, wall_ms), wall_ms)
 
 
 def fields_in(kind: maps.Kind, record: bytes, wall_ms: int) -> maps.Fields:
     """The hash or sorted set of a key, even if another type is shown."""
     indexed = as_indexed(record)
     fields = maps.Fields.of_rows(indexed, wall_ms) if indexed is not None and indexed.kind is kind else None
-    return fields if fields is not None else maps.Fields(kind, records.unpack(record).siblings, wall_ms)
+    return fields if fields is not None else maps.Fields(kind, _unexpired(record, wall_ms), wall_ms)
+
+
+def _unexpired(record: bytes, wall_ms: int) -> list[Sibling]:
+    """The versions of a record, without the members of a large collection that has expired. `Draft.write_each` drops these."""
+    return records.unpack(without_ended_members(record, wall_ms)).siblings
 
 
 def members(record: bytes, wall_ms: int) -> Collection[bytes] | None:
@@ -329,16 +334,9 @@ def fields(record: bytes, wall_ms: int) -> Mapping[bytes, bytes] | None:
 def scores(record: bytes, wall_ms: int) -> Mapping[bytes, float] | None:
     """The members of a sorted set and their scores; none if the key is absent; None if it is no sorted set."""
     kind = maps.SORTED
-    if type(record) is IndexedCollection and record.sorted_index is not None and _shows_all(record, wall_ms):
-        return record.sorted_index
     if as_indexed(record) is None and (plain := maps.plain_scores(records.unpack(record).siblings, wall_ms)):
         return plain
     return fields_in(kind, record, wall_ms).scores() if allows_type(kind.entry, record, wall_ms) else None
-
-
-def _shows_all(indexed: IndexedCollection, wall_ms: int) -> bool:
-    """Whether the versions of all fields count, and the key has no other type. HOT"""
-    return not indexed.others or maps.Fields.of_rows(indexed, wall_ms) is not None
 
 
 def hyperloglog_value(record: bytes, wall_ms: int) -> bytes | None:
@@ -492,7 +490,7 @@ def is_dead(record: bytes, wall_ms: int) -> bool:
     elif (indexed := as_indexed(record)) is not None and _visible_collection(indexed, wall_ms) is not None:
         return False
     else:
-        state = records.unpack(record)
+        state = records.unpack(without_ended_members(record, wall_ms))
     siblings = state.siblings
     if len(siblings) == 1 and not (only := siblings[0]).content_type:  # as a SET with an expiry or a DEL leaves it
         has_ended = (only.tombstone or 0 < only.expiry_ms <= wall_ms) and only.stamp < stamp_at(wall_ms)
@@ -508,15 +506,15 @@ def removed_members(record: bytes, wall_ms: int) -> list[bytes]:
     if type(record) is bytes and not any(kind.removal.encode() in record for kind in maps.KINDS.values()):
         return []
     indexed = _index(record)
-    removed = indexed.removed.items() if indexed is not None else ()
+    removed = indexed.removal_stamps() if indexed is not None else ()
     return [name for name, stamp in removed if stamp < stamp_at(wall_ms)]
 
 
 def is_removed(record: bytes, name: bytes, wall_ms: int) -> bool:
     """Whether a member is one of `removed_members`."""
     indexed = _index(record)
-    stamp = indexed.removed.get(name) if indexed is not None else None
-    return stamp is not None and stamp < stamp_at(wall_ms)
+    stamp = indexed.removed.find(name) if indexed is not None else None
+    return stamp is not None and int.from_bytes(stamp) < stamp_at(wall_ms)
 
 
 def digest_of_member(record: bytes, name: bytes) -> bytes:

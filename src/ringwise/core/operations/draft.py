@@ -16,6 +16,7 @@ from ringwise.core.data import record as records
 from ringwise.core.data import versions
 from ringwise.core.data.counter import CONTRIBUTION, DELETES_EARLIER, EXPIRY, has_expired
 from ringwise.core.data.dots import DotSource
+from ringwise.core.data.indexed_collection import without_ended_members
 from ringwise.core.data.record import FORM_AT, PLAIN, Sibling
 from ringwise.core.data.versions import Write
 from ringwise.core.errors import CollectionTooLarge, WrongType
@@ -119,7 +120,8 @@ class Draft(Struct, eq=False):
         origin: int = 0,
     ) -> None:
         """New versions (content type, value) in the place of some, or of all. Raises CollectionTooLarge."""
-        record = self.dots.replace(self.whole(), new, replaced, self.stamp or self.clock.issue(), origin)
+        before = without_ended_members(self.whole(), self.wall_ms)
+        record = self.dots.replace(before, new, replaced, self.stamp or self.clock.issue(), origin)
         if bytes_max and (size := records.size_of(record)) > bytes_max:
             raise CollectionTooLarge(size, bytes_max, noun)
         self._record = record

@@ -9,7 +9,7 @@ from itertools import islice
 from typing import TypeAlias
 
 from ringwise.core.data import or_list, versions
-from ringwise.core.data.list_rows import Position, position_of
+from ringwise.core.data.collections.rows import Position, position_of
 from ringwise.core.data.or_list import EDITED, ENTRY, Elements, element_of, inside, pushed, span, tag_of
 from ringwise.core.data.or_map import LIST, entry_of, unpack_field
 from ringwise.core.data.record import Sibling, size_of

@@ -6,6 +6,7 @@ from functools import partial
 from random import Random
 
 from ringwise.core.data import versions
+from ringwise.core.data.collections.selection import by_chance
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.or_set import MARK, MEMBER, Members, deleted_below, mark_value
 from ringwise.core.errors import WrongType
@@ -56,9 +57,8 @@ def set_remove(draft: Draft, *members: bytes) -> int:
 
 
 def set_pop(draft: Draft, count: int, seed: int) -> list[bytes]:
-    """Removes members by chance, and returns them. With the same seed, every node chooses the same ones."""
-    members = sorted(_members(draft).by_name)
-    chosen = Random(seed).sample(members, min(count, len(members)))
+    """Removes members by chance, and returns them. With the same seed, a step that runs again chooses the same ones."""
+    chosen = by_chance(_members(draft).by_name, count, Random(seed))
     set_remove(draft, *chosen)
     return chosen
 

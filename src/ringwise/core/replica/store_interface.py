@@ -55,6 +55,7 @@ class Store(Protocol):
     """This node's records, by slot and row key."""
 
     sync_mode: str  # "periodic", "batch" or "off" (S3)
+    writes_pages: bool  # flushes store large collections as pages, which the release before cannot read (S10)
 
     @property
     def waits_for_sync(self) -> bool:

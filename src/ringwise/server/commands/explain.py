@@ -19,8 +19,8 @@ from ringwise.core.coordinator.reads.explain import ANSWERED, Copy, Explanation
 from ringwise.core.data import hyperloglog, stream_rows, versions
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context
+from ringwise.core.data.collections.rows import position_of
 from ringwise.core.data.counter import CONTRIBUTION, EXPIRY, amount_in, is_value
-from ringwise.core.data.list_rows import position_of
 from ringwise.core.data.or_map import KINDS, LIST, STREAM, as_text
 from ringwise.core.data.or_set import MARK, MEMBER
 from ringwise.core.data.record import Sibling

@@ -3,17 +3,15 @@
 They go by the hashes of names, so a cursor means the same on every node and after any change. A scan returns everything that is
 there throughout.
 
-A cursor is below 2^53, as those of SCAN are (core/data/keys.py). Each page looks at all names, so a large collection comes in
-about `PAGES_MAX` pages whatever COUNT says: with ten of 100,000 members a page, a scan would look at a billion.
+A cursor is below 2^53, as those of SCAN are (core/data/keys.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Annotated, TypeAlias
 
-from xxhash import xxh3_64_intdigest
-
+from ringwise.core.data.collections.selection import by_hash
 from ringwise.core.glob import PATTERN_BYTES_MAX, Matches, matcher
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import integer_of
@@ -21,7 +19,6 @@ from ringwise.server.execute.parser import Late, Options
 from ringwise.wire.replies import Value
 
 SCAN_COUNT = 10
-PAGES_MAX = 64
 CURSORS = 2**53
 _CURSOR_MAX = 2**64 - 1  # that a command may have, as in Redis
 _CUT_BITS = 64 - 53  # of a hash, that are not in a cursor
@@ -71,19 +68,13 @@ def page_reply(
 
 def page_of(names: Collection[bytes], cursor: int, count: int, matches: Matches | None) -> tuple[bytes, list[bytes]]:
     """The next cursor, and the names of the page."""
-    count = max(count, len(names) // PAGES_MAX)
-    width = 2 * (count + SCAN_COUNT) * CURSORS // max(1, len(names))  # contains about twice as many names as are wanted
-    behind = _between(names, cursor, cursor + width)
-    while len(behind) <= count and cursor + width < CURSORS:
-        width *= 4
-        behind = _between(names, cursor, cursor + width)
-    page = behind[:count]
-    while len(page) < len(behind) and behind[len(page)][0] == page[-1][0]:  # a cursor cannot separate these
-        page.append(behind[len(page)])
-    following = behind[len(page)][0] if len(page) < len(behind) else 0
-    return b"%d" % following, [name for _, name in page if matches is None or matches(name)]
-
-
-def _between(names: Iterable[bytes], start: int, end: int) -> list[tuple[int, bytes]]:
-    """The names whose cursors lie there, in order; no cursor is 0."""
-    return sorted((place, name) for name in names if start <= (place := xxh3_64_intdigest(name) >> _CUT_BITS | 1) < end)
+    page: list[bytes] = []
+    last = following = 0
+    for hashed, name in by_hash(names, (cursor & ~1) << _CUT_BITS) if cursor < CURSORS else ():
+        place = hashed >> _CUT_BITS | 1  # no cursor is 0
+        if len(page) >= count and place != last:  # a cursor cannot separate names of one place
+            following = place
+            break
+        page.append(name)
+        last = place
+    return b"%d" % following, [name for name in page if matches is None or matches(name)]

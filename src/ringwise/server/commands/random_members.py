@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import TypeVar
 
+from ringwise.core.data.collections import selection
 from ringwise.server.commands.strings import check_reply_size
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.reply_cache import Decoder
@@ -23,11 +24,9 @@ def by_chance(
     if count is not None and count < -RANDOM_MAX:
         raise CommandError(f"ERR value is out of range: at most {RANDOM_MAX} at once")
     members = view.decode(decoder, view.read(key))
-    names = sorted(members)
+    names = selection.by_chance(members, 1 if count is None else count, view.rng)
     if count is None:
-        return view.rng.choice(names) if names else None
-    if names:
-        names = view.rng.sample(names, min(count, len(names))) if count >= 0 else view.rng.choices(names, k=-count)
+        return names[0] if names else None
     if value_of is None:
         return members_reply(names)
     chosen = [(name, value_of(members, name)) for name in names]

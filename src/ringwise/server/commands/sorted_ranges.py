@@ -96,7 +96,9 @@ def zrank(view: View, key: Key, member: bytes, with_score: _WithScore = False, *
 
 @read
 def zcount(view: View, key: Key, start: bytes, stop: bytes, *, by: bytes) -> Value:
-    return len(_in_range(view, key, Range(by, start, stop)))
+    range_ = Range(by, start, stop)
+    range_.check()
+    return range_.count_in(ranked(view.scores(key)))
 
 
 @step

@@ -9,7 +9,7 @@ from operator import itemgetter
 from typing import Annotated, NamedTuple
 
 from ringwise.core.data import stream_rows as rows
-from ringwise.core.data.list_rows import value_of
+from ringwise.core.data.collections.rows import value_of
 from ringwise.core.data.or_stream import Stream, page
 from ringwise.core.data.record import Sibling
 from ringwise.core.data.stream_rows import UNKNOWN, Group, Id, Pending, section_of, text_of

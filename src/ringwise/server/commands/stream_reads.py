@@ -8,7 +8,7 @@ from functools import partial
 from math import inf
 from typing import Annotated, Any, TypeAlias
 
-from ringwise.core.data.list_rows import value_of
+from ringwise.core.data.collections.rows import value_of
 from ringwise.core.data.or_map import STREAM
 from ringwise.core.data.or_stream import page, wanted_after, wanted_by
 from ringwise.core.data.stream_rows import COUNT_MAX, ENTRY_ID, Id

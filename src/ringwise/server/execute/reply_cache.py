@@ -15,8 +15,7 @@ Decoder = Callable[[bytes, int], V | None]
 
 
 class ReplyCache:
-    """Shared by all sessions of a node, and emptied at the end of the turn: a collection that stays also keeps what has
-    changed since (core/data/in_place_map.py)."""
+    """Shared by all sessions of a node, and emptied at the end of the turn: a collection that stays also keeps its pages."""
 
     def __init__(self) -> None:
         self.flush()

@@ -81,7 +81,7 @@ def live_records(machine: Machine) -> dict[bytes, bytes]:
     """The records that a node has in memory and on disk, by row key."""
     node = machine.node
     assert node is not None
-    records = {split_storage_key(key)[1]: record for key, record in machine.medium.records.items()}
+    records = {split_storage_key(key)[1]: record for key, record in machine.medium.opened().items()}
     for layer in reversed(node.store.layers()):
         for table in filter(None, layer):
             records.update(table)

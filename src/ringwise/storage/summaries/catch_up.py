@@ -17,6 +17,7 @@ from typing import NamedTuple
 from xxhash import xxh3_64_digest, xxh3_64_intdigest
 
 from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.data.collections.head import has_pages
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, is_memory_row, key_of, storage_key
 from ringwise.core.data.lifetime import lifetime
 from ringwise.core.data.record import CHECKSUM_BYTES, COUNT_AT, FORM_AT, PLAIN
@@ -40,6 +41,7 @@ class _Result(NamedTuple):
     changes: dict[tuple[int, bytes], SlotSummary]  # by slot and bucket
     deaths: list[tuple[bytes, int]]
     damaged: set[int]  # slots
+    paged: dict[bytes, int]  # as in `Summaries`
 
 
 class ReplayedRows:
@@ -93,7 +95,7 @@ class ReplayedRows:
 
     def _compare(self, tables: list[tuple[int, Table]]) -> _Result:
         """In a worker. HOT: for plain values, `term`, `SlotSummary.of` and `counts.pack` are written out."""
-        result, hashed = _Result({}, [], set()), xxh3_64_intdigest
+        result, hashed = _Result({}, [], set(), {}), xxh3_64_intdigest
         groups: dict[tuple[int, bytes], list[tuple[bytes, bytes]]] = defaultdict(list)
         for slot, table in tables:
             for row in table.items():
@@ -117,6 +119,8 @@ class ReplayedRows:
                     result.damaged.add(slot)
                     continue
                 else:
+                    if has_pages(intact):
+                        result.paged[rkey] = slot
                     life, life_before = lifetime(record), lifetime(intact)
                     terms = term(rkey, record[:CHECKSUM_BYTES]) ^ term(rkey, intact[:CHECKSUM_BYTES])
                     counted += counts.pack(record, life) - counts.pack(intact, life_before)
@@ -142,6 +146,7 @@ class ReplayedRows:
             return
         summaries = self._summaries
         self._jobs.remove(slots)
+        summaries.paged |= result.paged
         for (slot, prefix), change in result.changes.items():
             summaries.add(slot, prefix, change)
         for rkey, due_ms in result.deaths:

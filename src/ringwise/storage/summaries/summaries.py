@@ -30,6 +30,7 @@ from typing import Any, TypeAlias
 from xxhash import xxh3_64_intdigest
 
 from ringwise.core.cluster.ring import ALL_SLOTS
+from ringwise.core.data.collections.head import has_pages
 from ringwise.core.data.keys import BUCKET_BYTES, HINTS, KEY_AT, POSITION_BITS, is_memory_row, key_of, position_of
 from ringwise.core.data.lifetime import Lifetime, lifetime
 from ringwise.core.data.record import CHECKSUM, FORM_AT, PLAIN
@@ -68,6 +69,8 @@ class Summaries:
         self.note_expiry: Callable[[bytes, int, Lifetime], None] | None = None  # while key events are on (expiries.py)
         self.expired = ExpiredKeys()
         self.void = VoidRows()
+        # The slot of each row in the memtable whose record has pages, or replaces one that had (storage/pages/flush.py).
+        self.paged: dict[bytes, int] = {}
         self.live: frozenset[bytes] = frozenset()
         self.unknown = bytearray(ALL_SLOTS)  # by slot: its summary has to be made anew from its records
         self.mended = 0  # summaries that were found wrong; more than 0 means that changes of records were missed
@@ -241,6 +244,8 @@ class Summaries:
             elif not record or record[FORM_AT] != PLAIN or (before and before[FORM_AT] != PLAIN):
                 life = lifetime(before)
                 unsettled[rkey] = slot, counts.pack(before, life), life.due_ms
+                if type(before) is not bytes and has_pages(before):
+                    self.paged[rkey] = slot
             elif len(record) != len(before):
                 change = (len(record) - len(before) << SIZE_AT) + (0 if before else PLAIN_KEY)
                 bucket.count(slot, change)
@@ -275,6 +280,8 @@ class Summaries:
         if (bucket := self.bucket_of(rkey[:BUCKET_BYTES])) is None:
             return 0
         record = self._layers()[0][slot][rkey]
+        if type(record) is not bytes and has_pages(record):
+            self.paged[rkey] = slot
         life = lifetime(record)
         change = counts.pack(record, life) - counted
         bucket.count(slot, change)

@@ -1,0 +1,127 @@
+"""The head: what an engine stores under the key of a large collection (S10). It is never logged or sent.
+
+    checksum 8 | 0c | xxh3_64_digest(checksum + msgpack) | msgpack `Head`
+
+The checksum is that of the whole record (record.py). The head has all that does not belong to a member, and the roots of the
+trees. A collection of up to INLINE_BYTES_MAX has all its pages in the head, so one read finds any member. In the record of a
+linearizable key, the head stands in the place of the state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from msgspec import Struct, msgpack, structs
+from xxhash import xxh3_64_digest
+
+from ringwise.core.data import indexed_collection as indexed
+from ringwise.core.data import record as records
+from ringwise.core.data.causal_context import Progress
+from ringwise.core.data.collections.pages import Page, Snapshot, as_lists, from_lists
+from ringwise.core.data.collections.rows import ListRows, Rows
+from ringwise.core.data.collections.score_index import ScoreIndex
+from ringwise.core.data.collections.tree import Tree
+from ringwise.core.data.deltas import Revisions
+from ringwise.core.data.indexed_collection import IN_ORDER, IndexedCollection, Totals
+from ringwise.core.data.or_map import Fields
+from ringwise.core.data.or_set import Members
+from ringwise.core.data.record import CHECKSUM, FORM_AT, HEAD, REGISTER, ROWS_BODY_AT, Dot, LargeRegister, Sibling
+
+INLINE_BYTES_MAX = 32 * 1024  # so a state that is sent whole needs no disk. The simulator and the tests change it
+
+
+class Generation(Struct, array_like=True, frozen=True, gc=False):
+    """Names the stored pages of a collection. One that is built anew begins another generation."""
+
+    name: bytes
+    flushes: int = 0  # that have changed it
+    pages: int = 0  # that were ever written: the number of the next one
+
+
+class Head(Struct, array_like=True, frozen=True, gc=False):
+    content_type: str
+    vector: list[Dot]
+    cloud: list[Dot]
+    missing: list[Dot]
+    world: int
+    partial: int
+    others: tuple[Sibling, ...]
+    totals: tuple[int, ...]
+    roots: list[Any]  # of `IndexedCollection.trees`
+    generation: Generation | None  # None: all pages are here
+
+
+_decode = msgpack.Decoder(Head).decode
+
+
+def collection_in(record: bytes) -> IndexedCollection | None:
+    """The large collection of an ordinary or a linearizable key, as the store keeps it."""
+    state = record.collection if type(record) is LargeRegister else record
+    return state if type(state) is IndexedCollection else None
+
+
+def with_collection(record: bytes, state: IndexedCollection) -> bytes:
+    """The record, with the same collection in other pages."""
+    return records.with_collection(bytes(record), state) if type(record) is LargeRegister else state
+
+
+def gets_head(state: IndexedCollection) -> bool:
+    """Other states are stored whole. They are small, or every command has to look at all members: the key has another type,
+    too, or only some members have ended."""
+    if state.encoded_size < indexed.INDEX_FROM_BYTES or not state.rows.size:
+        return False
+    if (Fields if state.kind else Members).of_rows(state, 0) is None:
+        return False
+    return all(state.has_ended(each.expiry_ms) for each in state.others if each.expiry_ms)
+
+
+def is_inline(state: IndexedCollection) -> bool:
+    return state.encoded_size <= INLINE_BYTES_MAX
+
+
+def has_pages(record: bytes) -> bool:
+    """Whether the record may have stored pages, or is so large that a flush may give it some."""
+    state = collection_in(record)
+    if state is None:
+        return False
+    snapshot = state.rows.snapshot
+    return not is_inline(state) or type(snapshot) is not Snapshot or snapshot.flushed is not None
+
+
+def encode_head(record: bytes, trees: Sequence[Tree], generation: Generation | None) -> bytes:
+    """What the engine gets for a record with a collection."""
+    state = collection_in(record)
+    assert state is not None
+    context = *state.progress.lists(), state.world, state.partial
+    roots = [as_lists(tree.root) for tree in trees]
+    body = records.pack(
+        Head(state.content_type, *context, state.others, structs.astuple(state.totals), roots, generation)
+    )
+    ballots = b"" if record is state else bytes(record)
+    return b"%b%b%c%b%b" % (ballots, state[CHECKSUM], HEAD, xxh3_64_digest(state[CHECKSUM] + body), body)
+
+
+def is_head(stored: bytes) -> bool:
+    """HOT"""
+    form = stored[FORM_AT] if len(stored) > FORM_AT else 0
+    return form == HEAD or (form == REGISTER and is_head(records.state_in_register(stored)))
+
+
+def decode_head(stored: bytes, snapshot_of: Callable[[Generation, Sequence[Page]], Snapshot]) -> bytes:
+    """The record as the store keeps it, for a head whose checksum is right. HOT"""
+    inner = stored if stored[FORM_AT] == HEAD else records.state_in_register(stored)
+    head = _decode(memoryview(inner)[ROWS_BODY_AT:])
+    roots = list(map(from_lists, head.roots))
+    snapshot = Snapshot() if head.generation is None else snapshot_of(head.generation, roots)
+    state = indexed.following(
+        indexed.without_content(head.content_type, head.world, head.partial),
+        (ListRows if head.content_type in IN_ORDER else Rows).with_root(roots[0], snapshot),
+        head.others,
+        Totals(*head.totals),
+        Progress.of(head, head.missing),
+        Revisions(),
+        Tree.with_root(roots[1], snapshot),
+        ScoreIndex.with_root(roots[2], snapshot) if len(roots) > 2 else None,
+    )
+    return state if inner is stored else records.with_collection(stored[: len(stored) - len(inner)], state)

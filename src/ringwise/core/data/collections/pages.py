@@ -1,0 +1,147 @@
+"""The pages of a B+tree (tree.py), in memory and as bytes.
+
+    leaf        msgpack [keys, values]
+    branch      msgpack [separators, children, counts, height]
+    reference   number u48 | XOR of the hashes of all entries below u64
+
+A child is a page in memory, or the reference to a stored one. A stored page is never changed, and its number is never used
+again: a change makes a copy in memory, which the next flush stores under a new number (copy-on-write).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable
+from functools import reduce
+from operator import add, xor
+from typing import Any, NamedTuple, TypeAlias
+
+from msgspec import Struct, msgpack
+from xxhash import xxh3_64_intdigest
+
+ENTRY_BYTES = 90  # of memory, beside a key and a value
+CHILD_BYTES = 130  # of memory, for a child of a branch
+NUMBER_BYTES = 6
+
+Reference: TypeAlias = bytes
+
+
+class Leaf(Struct, gc=False, eq=False):
+    keys: list[bytes]  # ascending
+    values: list[bytes]
+    memory_bytes: int
+    written: tuple[object, Reference] = (None, b"")  # the token of the last flush that has written it, and as what
+
+
+class Branch(Struct, gc=False, eq=False):
+    keys: list[bytes]  # one between each two children: above the keys of the first, and not above any of the second
+    children: list[Child]
+    counts: list[int]  # of the entries below each child
+    height: int  # 1 if its children are leaves
+    written: tuple[object, Reference] = (None, b"")
+
+    @property
+    def memory_bytes(self) -> int:
+        return CHILD_BYTES * len(self.children) + sum(map(len, self.keys))
+
+
+Page: TypeAlias = Leaf | Branch
+Child: TypeAlias = Leaf | Branch | Reference
+
+
+class Flushed(NamedTuple):
+    """What a flush has changed of a snapshot."""
+
+    snapshot: Snapshot  # the next one
+    token: object  # in the pages that it has written
+    freed: Container[Reference]
+
+
+class Snapshot:
+    """The stored pages of a collection between two flushes. They stay on the disk while anybody holds this object.
+
+    This class stands for a collection without stored pages. storage/pages/ has the one that reads them.
+    """
+
+    __slots__ = ("__weakref__", "flushed")
+
+    def __init__(self) -> None:
+        self.flushed: Flushed | None = None
+
+    def load(self, reference: Reference) -> Page:
+        """Raises RecordDamaged."""
+        raise AssertionError("a tree without stored pages has no references")
+
+
+class SharedSnapshot(Snapshot):
+    """Of a state that several keys may use. Each change or flush of it goes on with a snapshot of its own."""
+
+    def __init__(self) -> None: ...
+
+    @property
+    def flushed(self) -> Flushed:  # type: ignore[override]
+        return Flushed(Snapshot(), object(), ())
+
+
+def leaf_of(keys: list[bytes], values: list[bytes]) -> Leaf:
+    return Leaf(keys, values, sum(map(len, keys)) + sum(map(len, values)) + ENTRY_BYTES * len(keys))
+
+
+def count_of(page: Page) -> int:
+    return len(page.keys) if isinstance(page, Leaf) else sum(page.counts)
+
+
+def hash_of_entries(keys: Iterable[bytes], values: Iterable[bytes]) -> int:
+    return reduce(xor, map(xxh3_64_intdigest, map(add, keys, values)), 0)
+
+
+def hash_of(child: Child) -> int:
+    """Of all entries below it. It does not depend on where pages begin and end."""
+    if isinstance(child, bytes):
+        return int.from_bytes(child[NUMBER_BYTES:])
+    if isinstance(child, Leaf):
+        return hash_of_entries(child.keys, child.values)
+    return reduce(xor, map(hash_of, child.children))
+
+
+def memory_below(child: Child) -> int:
+    """Bytes of a page and of those below it, as far as they are in memory."""
+    if isinstance(child, bytes):
+        return 0
+    if isinstance(child, Leaf) or _are_stored(child.children):
+        return child.memory_bytes
+    return child.memory_bytes + sum(map(memory_below, child.children))
+
+
+def reference_to(page: Page, number: int) -> Reference:
+    return number.to_bytes(NUMBER_BYTES) + hash_of(page).to_bytes(8)
+
+
+def as_lists(child: Child) -> Any:
+    """For msgpack. Children in memory are nested."""
+    if isinstance(child, bytes):
+        return child
+    if isinstance(child, Leaf):
+        return child.keys, child.values
+    children = child.children if _are_stored(child.children) else list(map(as_lists, child.children))
+    return child.keys, children, child.counts, child.height
+
+
+def from_lists(lists: list[Any]) -> Page:
+    """The reverse. Either all children are nested, or none is."""
+    if len(lists) == 2:
+        return leaf_of(*lists)
+    keys, children, counts, height = lists
+    return Branch(keys, children if type(children[0]) is bytes else list(map(from_lists, children)), counts, height)
+
+
+def encode_page(page: Page) -> bytes:
+    return msgpack.encode(as_lists(page))
+
+
+def decode_page(content: bytes | memoryview) -> Page:
+    """For bytes whose checksum is right."""
+    return from_lists(msgpack.decode(content))
+
+
+def _are_stored(children: Iterable[object]) -> bool:
+    return {bytes}.issuperset(map(type, children))

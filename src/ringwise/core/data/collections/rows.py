@@ -1,0 +1,158 @@
+"""The versions of each member of a large collection, in a tree (tree.py). They stay encoded until one is asked for.
+
+set, hash, sorted set   key: hash of the name u64 | name     the cursors of SSCAN and its kin go by this hash
+list, stream            key: the name, which is a position
+
+value   msgpack [version, …], sorted. There are several after concurrent writes, and in a field that was incremented
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from heapq import merge
+from itertools import chain, islice
+from operator import attrgetter, itemgetter
+from typing import Any, ClassVar, Self, TypeAlias, TypeVar
+
+from msgspec import Struct, msgpack
+from xxhash import xxh3_64_digest
+
+from ringwise.core.data.collections.pages import Snapshot
+from ringwise.core.data.collections.tree import Tree
+from ringwise.core.data.counter import age_key
+from ringwise.core.data.record import Sibling, pack
+
+Position: TypeAlias = bytes
+Row: TypeAlias = tuple[Sibling, ...]
+T = TypeVar("T", bound=tuple[Any, ...])
+
+SORTED_AT_ONCE = 1_000
+
+value_of = attrgetter("value")
+_decode = msgpack.Decoder(Row).decode
+
+
+def position_of(entry: Sibling) -> Position:
+    value = entry.value
+    return value[4 : 4 + int.from_bytes(value[:4], "big")]
+
+
+def sorted_in_runs(items: Iterable[T]) -> Iterator[T]:
+    """For a worker: Python's threads switch only between two calls."""
+    left, runs = iter(items), []
+    while run := sorted(islice(left, SORTED_AT_ONCE)):
+        runs.append(run)
+    return iter(runs[0]) if len(runs) == 1 else merge(*runs)
+
+
+def columns_of(entries: Iterable[tuple[bytes, bytes]]) -> tuple[list[bytes], list[bytes]]:
+    """The sorted keys and their values, for `Tree.of_sorted`."""
+    in_order = list(sorted_in_runs(entries))
+    return [key for key, _ in in_order], [value for _, value in in_order]
+
+
+class Rows(Tree, Mapping[bytes, Row]):
+    """Of a set, a hash or a sorted set, by name."""
+
+    __slots__ = ()
+    hash_bytes: ClassVar[int] = 8  # in a key, before the name
+
+    @classmethod
+    def of(cls, rows: Mapping[bytes, Row], snapshot: Snapshot) -> Self:
+        return cls.of_sorted(*columns_of(zip(cls._keys_of(rows), map(pack, rows.values()), strict=True)), snapshot)
+
+    @classmethod
+    def _keys_of(cls, names: Iterable[bytes]) -> Iterable[bytes]:
+        return [xxh3_64_digest(name) + name for name in names] if cls.hash_bytes else names
+
+    def get(self, name: bytes, default: Any = None) -> Any:
+        """HOT"""
+        value = self.find(xxh3_64_digest(name) + name if self.hash_bytes else name)
+        return default if value is None else _decode(value)
+
+    def __contains__(self, name: Any) -> bool:
+        return self.find(xxh3_64_digest(name) + name if self.hash_bytes else name) is not None
+
+    def __getitem__(self, name: bytes) -> Row:
+        row: Row | None = self.get(name)
+        if row is None:
+            raise KeyError(name)
+        return row
+
+    def __iter__(self) -> Iterator[bytes]:
+        return self.names_from(0)
+
+    def names_from(self, rank: int) -> Iterator[bytes]:
+        return map(itemgetter(slice(self.hash_bytes, None)), self.keys_from(rank))
+
+    def values(self) -> Iterator[Row]:  # type: ignore[override]
+        return map(_decode, chain.from_iterable(values for _, values in self.runs(0, self.size)))
+
+    def items(self) -> Iterator[tuple[bytes, Row]]:  # type: ignore[override]
+        name_in, runs = itemgetter(slice(self.hash_bytes, None)), self.runs(0, self.size)
+        return chain.from_iterable(zip(map(name_in, keys), map(_decode, values), strict=True) for keys, values in runs)
+
+    def at(self, rank: int) -> tuple[bytes, Row]:
+        leaf, at = self.leaf_at(rank)
+        return leaf.keys[at][self.hash_bytes :], _decode(leaf.values[at])
+
+    def with_row(self, name: bytes, row: Row) -> tuple[Self, Row]:
+        """The state in which a member has these versions or none, and those that it had. HOT"""
+        rows, old = self.swap(xxh3_64_digest(name) + name if self.hash_bytes else name, pack(row) if row else None)
+        return rows, _decode(old) if old else ()
+
+    def with_rows(self, rows: Mapping[bytes, Row]) -> tuple[Self, dict[bytes, Row]]:
+        """The same for several members. Those that had no versions are left out. HOT"""
+        replaced: dict[bytes, bytes] = {}
+        values, name_at = [pack(row) if row else None for row in rows.values()], self.hash_bytes
+        after = self.with_entries(dict(zip(self._keys_of(rows), values, strict=True)), replaced)
+        return after, {key[name_at:]: _decode(value) for key, value in replaced.items()}
+
+
+class ListRows(Rows):
+    """Of a list or a stream. The *entry* of a position is the version that it shows."""
+
+    __slots__ = ()
+    hash_bytes = 0
+
+    def entry(self, rank: int) -> Sibling:
+        """HOT"""
+        leaf, at = self.leaf_at(rank)
+        return _entry_in(leaf.values[at])
+
+    def entries(self, start: int, end: int, backwards: bool = False, having: bytes = b"") -> Iterator[Sibling]:
+        """Those with start <= rank < end. Entries whose values lack the bytes `having` may be left out."""
+        runs: Iterable[list[bytes]] = map(itemgetter(1), self.runs(start, end, backwards))
+        if having:
+            runs = (values for values in runs if having in b"".join(values))
+        return map(_entry_in, chain.from_iterable(runs))
+
+
+def _entry_in(value: bytes) -> Sibling:
+    row: Row = _decode(value)
+    return row[0] if len(row) == 1 else max(row, key=age_key)
+
+
+class DecodedListRows(Struct, gc=False):
+    """A small list or stream, with the reads of `ListRows`."""
+
+    _entries: Sequence[Sibling]
+    size: int
+    _rows: Mapping[Position, Sequence[Sibling]]  # it may lack those with one version
+
+    @classmethod
+    def of(cls, rows: Mapping[Position, Sequence[Sibling]]) -> DecodedListRows:
+        return cls([max(rows[position], key=age_key) for position in sorted(rows)], len(rows), rows)
+
+    def get(self, position: Position, default: Row) -> Row:
+        return tuple(self._rows.get(position, default))
+
+    def count_before(self, position: Position) -> int:
+        return bisect_left(self._entries, position, key=position_of)
+
+    def entry(self, rank: int) -> Sibling:
+        return self._entries[rank]
+
+    def entries(self, start: int, end: int, backwards: bool = False, having: bytes = b"") -> Iterator[Sibling]:
+        return reversed(self._entries[start:end]) if backwards else iter(self._entries[start:end])

@@ -1,0 +1,278 @@
+"""A persistent B+tree from bytes to bytes, with counts, whose pages may be on the disk (pages.py).
+
+                 root: 61 | 58 | 40                 the counts give ranks, and the entry at a rank
+                  ╱       │       ╲
+           stored 7    in memory   stored 9         a change copies the path to its leaf, and shares all other pages
+
+Invariants
+* A tree never changes, so any thread may read it, and whoever holds an earlier state still sees that one.
+* The root is in memory. Only the root may be empty, and all leaves have the same depth.
+* A page goes when it is empty, and is not merged before (Johnson and Shasha 1993). So a change reads no page beside its path.
+
+Every method that reads a stored page raises RecordDamaged if it cannot.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import accumulate, chain, pairwise
+from operator import add
+from typing import Any, Self, TypeAlias
+
+from ringwise.core.data.collections.pages import (
+    ENTRY_BYTES,
+    Branch,
+    Child,
+    Flushed,
+    Leaf,
+    Page,
+    Snapshot,
+    count_of,
+    leaf_of,
+    memory_below,
+)
+
+# The simulator and the tests change these two.
+LEAF_BYTES_MAX = 8 * 1024  # of memory: about a block on the disk. A larger entry has a leaf of its own
+CHILDREN_MAX = 64
+
+Run: TypeAlias = tuple[list[bytes], list[bytes]]  # the keys and the values of some neighbours
+_Pages: TypeAlias = tuple[list[bytes], Sequence[Page]]  # neighbours, behind the separators between them
+
+
+class Tree:
+    """One state. Subclasses say what its keys and values mean."""
+
+    __slots__ = ("__weakref__", "memory_bytes", "root", "size", "snapshot")
+
+    def __init__(self, root: Page, size: int, memory_bytes: int, snapshot: Snapshot) -> None:
+        self.root = root
+        self.size = size
+        self.memory_bytes = memory_bytes  # of its pages in memory, about
+        self.snapshot = snapshot
+
+    @classmethod
+    def with_root(cls, root: Page, snapshot: Snapshot) -> Self:
+        return cls(root, count_of(root), memory_below(root), snapshot)
+
+    @classmethod
+    def of_sorted(cls, keys: list[bytes], values: list[bytes], snapshot: Snapshot) -> Self:
+        return cls.with_root(_root_of(_split_leaf(leaf_of(keys, values))), snapshot)
+
+    def __len__(self) -> int:
+        return self.size
+
+    # -- reads
+
+    def find(self, key: bytes) -> bytes | None:
+        """HOT"""
+        page: Any = self.root
+        while type(page) is Branch:
+            page = page.children[bisect_right(page.keys, key)]
+            if type(page) is bytes:
+                page = self.snapshot.load(page)
+        keys = page.keys
+        at = bisect_right(keys, key) - 1
+        return page.values[at] if at >= 0 and keys[at] == key else None
+
+    def count_before(self, key: bytes) -> int:
+        """The rank of a key, which need not be there. HOT"""
+        page: Any = self.root
+        count = 0
+        while type(page) is Branch:
+            at = bisect_right(page.keys, key)
+            count += sum(page.counts[:at])
+            page = page.children[at]
+            if type(page) is bytes:
+                page = self.snapshot.load(page)
+        return count + bisect_left(page.keys, key)
+
+    def leaf_at(self, rank: int) -> tuple[Leaf, int]:
+        """The leaf with the entry of this rank, and the entry's place in it. HOT near the ends."""
+        page: Any = self.root
+        size = self.size
+        while type(page) is Branch:
+            counts = page.counts
+            if rank < counts[0]:
+                at = 0
+            elif rank >= size - counts[-1]:
+                at, rank = -1, rank - size + counts[-1]
+            else:
+                ends = list(accumulate(counts))
+                at = bisect_right(ends, rank)
+                rank -= ends[at - 1]
+            page, size = page.children[at], counts[at]
+            if type(page) is bytes:
+                page = self.snapshot.load(page)
+        return page, rank
+
+    def runs(self, start: int, end: int, backwards: bool = False) -> Iterator[Run]:
+        """The entries with start <= rank < end, leaf by leaf."""
+        end = min(end, self.size)
+        while start < end:
+            if backwards:
+                leaf, at = self.leaf_at(end - 1)
+                part = slice(at, at - (end - start) if at >= end - start else None, -1)
+                end -= at + 1
+            else:
+                leaf, at = self.leaf_at(start)
+                part = slice(at, at + end - start)
+                start += len(leaf.keys) - at
+            yield leaf.keys[part], leaf.values[part]
+
+    def keys_from(self, rank: int) -> Iterator[bytes]:
+        return chain.from_iterable(keys for keys, _ in self.runs(rank, self.size))
+
+    def page_of(self, child: Child) -> Page:
+        return self.snapshot.load(child) if isinstance(child, bytes) else child
+
+    # -- changes
+
+    def swap(self, key: bytes, value: bytes | None) -> tuple[Self, bytes | None]:
+        """The tree in which a key has this value or is absent, and the value that it had. HOT"""
+        page: Any = self.root
+        path, memory_bytes = [], self.memory_bytes
+        while type(page) is Branch:
+            at = bisect_right(page.keys, key)
+            path.append((page, at))
+            page = page.children[at]
+            if type(page) is bytes:
+                page = self.snapshot.load(page)
+                memory_bytes += page.memory_bytes
+        keys, values, old = page.keys, page.values.copy(), None
+        at = bisect_left(keys, key)
+        if at < len(keys) and keys[at] == key:
+            old = values[at]
+            if value is None:
+                keys, added, growth = keys.copy(), -1, -len(key) - len(old) - ENTRY_BYTES
+                del keys[at], values[at]
+            else:
+                values[at], added, growth = value, 0, len(value) - len(old)
+        elif value is None:
+            return self, None
+        else:
+            keys, added, growth = keys.copy(), 1, len(key) + len(value) + ENTRY_BYTES
+            keys.insert(at, key)
+            values.insert(at, value)
+        page = Leaf(keys, values, page.memory_bytes + growth)
+        if page.memory_bytes > LEAF_BYTES_MAX or not keys:
+            return self.with_entries({key: value}), old
+        while path:
+            branch, at = path.pop()
+            children, counts = branch.children.copy(), branch.counts
+            children[at] = page
+            if added:
+                counts = counts.copy()
+                counts[at] += added
+            page = Branch(branch.keys, children, counts, branch.height)
+        return type(self)(page, self.size + added, memory_bytes + growth, self.snapshot), old
+
+    def with_entries(self, entries: Mapping[bytes, bytes | None], replaced: dict[bytes, bytes] | None = None) -> Self:
+        """The tree with these values; None removes a key. `replaced` gets the entries that go. Each page is copied once."""
+        change = _Change(self, entries, {} if replaced is None else replaced)
+        root = _root_of(change.below(self.root, sorted(entries)))
+        return type(self)(root, count_of(root), self.memory_bytes + change.growth, self.snapshot)
+
+    def after(self, flushed: Flushed) -> Self:
+        """The same entries in the next snapshot. Pages that the flush has written leave memory. If it has stored a state from
+        which this one does not descend, the pages that only this one needs are read."""
+
+        def moved(child: Child) -> Child:
+            if isinstance(child, bytes):
+                return in_memory(self.snapshot.load(child)) if child in flushed.freed else child
+            token, reference = child.written
+            return reference if token is flushed.token else in_memory(child)
+
+        def in_memory(page: Page) -> Page:
+            if isinstance(page, Leaf):
+                return page
+            return Branch(page.keys, list(map(moved, page.children)), page.counts, page.height)
+
+        return self.with_root(in_memory(self.root), flushed.snapshot)
+
+
+class _Change:
+    """One call of `with_entries`."""
+
+    __slots__ = ("_entries", "_replaced", "_tree", "growth")
+
+    def __init__(self, tree: Tree, entries: Mapping[bytes, bytes | None], replaced: dict[bytes, bytes]) -> None:
+        self._tree, self._entries, self._replaced = tree, entries, replaced
+        self.growth = 0  # of memory, in bytes
+
+    def below(self, page: Child, changed: list[bytes]) -> _Pages:
+        """The pages that take the place of one, if these of its keys change."""
+        if isinstance(page, bytes):
+            page = self._tree.snapshot.load(page)
+            self.growth += page.memory_bytes
+        if isinstance(page, Leaf):
+            return _split_leaf(self._leaf_after(page, changed))
+        keys, children, counts, end = page.keys.copy(), page.children.copy(), page.counts.copy(), len(changed)
+        while end:  # from the right, so that the other children keep their places
+            at = bisect_right(page.keys, changed[end - 1])
+            start = bisect_left(changed, page.keys[at - 1], 0, end) if at else 0
+            separators, pages = self.below(children[at], changed[start:end])
+            children[at : at + 1], counts[at : at + 1], keys[at:at] = pages, map(count_of, pages), separators
+            if not pages and keys:
+                del keys[max(0, at - 1)]
+            end = start
+        return _split_branch(Branch(keys, children, counts, page.height))
+
+    def _leaf_after(self, leaf: Leaf, changed: list[bytes]) -> Leaf:
+        keys, values, growth = leaf.keys.copy(), leaf.values.copy(), 0
+        for key in changed:
+            at = bisect_left(keys, key)
+            if at < len(keys) and keys[at] == key:
+                old = self._replaced[key] = values.pop(at)
+                growth -= len(keys.pop(at)) + len(old) + ENTRY_BYTES
+            if (value := self._entries[key]) is not None:
+                keys.insert(at, key)
+                values.insert(at, value)
+                growth += len(key) + len(value) + ENTRY_BYTES
+        self.growth += growth
+        return Leaf(keys, values, leaf.memory_bytes + growth)
+
+
+def _split_leaf(leaf: Leaf) -> _Pages:
+    """Into leaves of about equal size; into none if it is empty."""
+    keys, values = leaf.keys, leaf.values
+    if leaf.memory_bytes <= LEAF_BYTES_MAX:
+        return [], [leaf] if keys else []
+    share = leaf.memory_bytes / (leaf.memory_bytes // LEAF_BYTES_MAX + 1)
+    starts, used = [0], 0
+    for at, size in enumerate(map(add, map(len, keys), map(len, values))):
+        if used and (used >= share or used + size + ENTRY_BYTES > LEAF_BYTES_MAX):
+            starts.append(at)
+            used = 0
+        used += size + ENTRY_BYTES
+    leaves = [leaf_of(keys[start:end], values[start:end]) for start, end in pairwise([*starts, len(keys)])]
+    return [_separator(keys[at - 1], keys[at]) for at in starts[1:]], leaves
+
+
+def _separator(lower: bytes, upper: bytes) -> bytes:
+    """The shortest beginning of a key that is above another one (Bayer and Unterauer 1977)."""
+    return upper[: bisect_right(range(len(upper)), lower, key=lambda size: upper[:size])]
+
+
+def _split_branch(branch: Branch) -> _Pages:
+    keys, children, size = branch.keys, branch.children, len(branch.children)
+    if size <= CHILDREN_MAX:
+        return [], [branch] if size else []
+    parts = -(-size // CHILDREN_MAX)
+    starts = [part * size // parts for part in range(parts)]
+    return [keys[at - 1] for at in starts[1:]], [
+        Branch(keys[start : end - 1], children[start:end], branch.counts[start:end], branch.height)
+        for start, end in pairwise([*starts, size])
+    ]
+
+
+def _root_of(level: _Pages) -> Page:
+    separators, pages = level
+    while len(pages) > 1:
+        height = 1 if isinstance(pages[0], Leaf) else pages[0].height + 1
+        separators, pages = _split_branch(Branch(separators, list(pages), list(map(count_of, pages)), height))
+    root = pages[0] if pages else Leaf([], [], 0)
+    while isinstance(root, Branch) and len(root.children) == 1 and not isinstance(root.children[0], bytes):
+        root = root.children[0]
+    return root

@@ -1,0 +1,22 @@
+"""Gives the few members of a simulated collection the trees, splits and stored pages of a large one."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from unittest.mock import patch
+
+from ringwise.core.data import indexed_collection
+from ringwise.core.data.collections import head, tree
+
+
+@contextmanager
+def small_pages(indexed_bytes: int) -> Iterator[None]:
+    """Collections from this size on have pages of two or three members."""
+    with (
+        patch.object(indexed_collection, "INDEX_FROM_BYTES", indexed_bytes),
+        patch.object(tree, "LEAF_BYTES_MAX", 400),
+        patch.object(tree, "CHILDREN_MAX", 3),
+        patch.object(head, "INLINE_BYTES_MAX", indexed_bytes + 200),
+    ):
+        yield

@@ -1,0 +1,58 @@
+"""The LRU cache of decoded pages. A stored page never changes, so no entry is ever out of date. Any thread may use it."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from threading import Lock
+
+from ringwise.core.data.collections.pages import Page
+from ringwise.storage.cache import SHRINK_BYTES_MAX
+
+ENTRY_BYTES = 400  # what CPython spends on a page without entries, and on its key
+
+
+class PageCache:
+    """storage key -> page"""
+
+    def __init__(self) -> None:
+        self.bytes = self.bytes_max = 0
+        self._pages: OrderedDict[bytes, Page] = OrderedDict()
+        self._lock = Lock()
+
+    def get(self, key: bytes) -> Page | None:
+        """HOT"""
+        with self._lock:
+            page = self._pages.get(key)
+            if page is not None:
+                self._pages.move_to_end(key)
+        return page
+
+    def insert(self, key: bytes, page: Page) -> None:
+        """The newest page always stays, because a command reads it several times."""
+        pages = self._pages
+        with self._lock:
+            if key not in pages:
+                pages[key] = page
+                self.bytes += page.memory_bytes + ENTRY_BYTES
+            self._evict()
+
+    def resize(self, bytes_max: int) -> None:
+        """As `RecordCache.resize`."""
+        self.bytes_max = max(bytes_max, self.bytes - SHRINK_BYTES_MAX)
+        if self.bytes > self.bytes_max:
+            with self._lock:
+                self._evict()
+
+    def insert_flushed(self, key: bytes, page: Page) -> None:
+        """Only if there is room: a stream of writes must not push out what clients read."""
+        if self.bytes + page.memory_bytes + ENTRY_BYTES <= self.bytes_max:
+            self.insert(key, page)
+
+    def remove(self, key: bytes) -> None:
+        with self._lock:
+            if (page := self._pages.pop(key, None)) is not None:
+                self.bytes -= page.memory_bytes + ENTRY_BYTES
+
+    def _evict(self) -> None:
+        while self.bytes > self.bytes_max and len(self._pages) > 1:
+            self.bytes -= self._pages.popitem(last=False)[1].memory_bytes + ENTRY_BYTES

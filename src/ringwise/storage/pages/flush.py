@@ -1,0 +1,116 @@
+"""The part of a flush (storage/flush.py) that stores large collections as heads and pages, and deletes freed pages (S10)."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator, Mapping
+from heapq import merge
+from itertools import chain, repeat
+
+from ringwise.core.data.keys import is_page, may_have_pages, storage_key
+from ringwise.storage.engine import Pairs
+from ringwise.storage.pages.free_list import FreedPages, FreeList
+from ringwise.storage.pages.reader import PageReader, row_of_page, snapshot_in
+from ringwise.storage.pages.writer import CollectionWriter, as_one_row
+
+RUN_PAGES = 32  # about half a millisecond
+CACHED_AT_ONCE = 256  # pages: a fraction of a millisecond
+
+
+class PageFlush:
+    """A flush that is tried again writes the same rows."""
+
+    def __init__(
+        self,
+        tables: list[dict[bytes, bytes]],
+        paged: Mapping[bytes, int],
+        reader: PageReader,
+        free_list: FreeList,
+        position: int,
+        now_ms: float,
+        may_page: bool,
+    ) -> None:
+        """`paged`: the row keys whose records have pages or replace one that had, with their slots."""
+        self._tables, self._reader, self._free_list = tables, reader, free_list
+        self._position, self._now_ms, self._may_page = position, now_ms, may_page
+        self._unprepared = list(paged.items())
+        self._writers: dict[bytes, tuple[int, bytes, CollectionWriter]] = {}  # by storage key; with slot and row key
+        self._deleted = free_list.unused(now_ms)
+        deleted = set(self._deleted)
+        self._freed: list[FreedPages] = [each for each in free_list.freed if each not in deleted]
+
+    @property
+    def is_prepared(self) -> bool:
+        return not self._unprepared
+
+    def prepare(self) -> None:
+        """In a worker. Raises ReadFailed and RecordDamaged."""
+        while self._unprepared:
+            rkey, slot = self._unprepared[-1]
+            if (record := self._tables[slot].get(rkey)) is not None:  # else its bucket was emptied
+                key = storage_key(slot, rkey)
+                writer = CollectionWriter(
+                    self._reader, key, record, self._position, self._now_ms, self._may_have_pages(key)
+                )
+                self._writers[key] = slot, rkey, writer
+                self._freed += filter(None, [writer.freed])
+            self._unprepared.pop()
+
+    def has_prepared(self, key: bytes) -> bool:
+        return key in self._writers
+
+    def row_of(self, key: bytes, record: bytes) -> bytes:
+        """What the engine gets for a record that the store does not keep as bytes."""
+        if key in self._writers:
+            return self._writers[key][2].row
+        return as_one_row(record, self._may_have_pages(key) and snapshot_in(record) is None)
+
+    def merged_with(self, runs: Iterator[Pairs]) -> Iterator[Pairs]:
+        """Ascending runs of records, with runs of pages in their places."""
+        pages = self._page_rows()
+        page = next(pages, None)
+        for run in chain(runs, [None]):
+            while page is not None and (run is None or (run and page[0] < run[-1][0])):
+                if run and (at := bisect_left(run, page)):
+                    yield run[:at]
+                    run = run[at:]
+                some: Pairs = []
+                while page is not None and len(some) < RUN_PAGES and (run is None or page[0] < run[0][0]):
+                    some.append(page)
+                    page = next(pages, None)
+                yield some
+            if run is not None:
+                yield run
+
+    def _page_rows(self) -> Iterator[tuple[bytes, bytes]]:
+        """Those that are written, and those that are deleted, ascending."""
+        new = chain.from_iterable(sorted(writer.pages for _, _, writer in self._writers.values()))
+        return merge(
+            ((key, row_of_page(key, page)) for key, page in new),
+            sorted(row for row in self._reader.unfinished.items() if is_page(row[0])),
+            *[zip(each.storage_keys(), repeat(b"")) for each in self._deleted],
+        )
+
+    def free_list_rows(self) -> Pairs:
+        return self._free_list.rows_for(self._freed)
+
+    def commit(self) -> Iterator[None]:
+        """The engine has all rows. Step by step, the written pages move from the frozen memtable to their cache."""
+        self._free_list.freed, self._reader.unfinished, cache = self._freed, {}, self._reader.cache
+        while self._writers:
+            _, (slot, rkey, writer) = self._writers.popitem()
+            record = writer.commit()
+            if rkey in self._tables[slot]:
+                self._tables[slot][rkey] = record
+            for count, key in enumerate(writer.freed.storage_keys() if writer.freed else (), 1):
+                cache.remove(key)
+                if not count % CACHED_AT_ONCE:
+                    yield
+            while writer.pages:
+                cache.insert_flushed(*writer.pages.pop())
+                if not len(writer.pages) % CACHED_AT_ONCE:
+                    yield
+            yield
+
+    def _may_have_pages(self, key: bytes) -> bool:
+        return self._may_page and may_have_pages(key[2:])

@@ -1,0 +1,65 @@
+"""The B+tree against a dict and a sorted list."""
+
+from bisect import bisect_left
+from math import inf
+from random import Random
+
+import pytest
+from tests.core.forms import tiny_pages
+
+from ringwise.core.data.collections import tree as trees
+from ringwise.core.data.collections.pages import Leaf, Snapshot, count_of, hash_of, hash_of_entries, leaf_of
+from ringwise.core.data.collections.score_index import ScoreIndex
+from ringwise.core.data.collections.tree import Tree
+
+__all__ = ["tiny_pages"]
+
+
+def height_of(page, low=b"", high=b"\xff"):
+    """Checks the invariants."""
+    assert page.keys == sorted(set(page.keys)) and all(low <= key < high for key in page.keys)
+    if isinstance(page, Leaf):
+        assert page.memory_bytes == leaf_of(page.keys, page.values).memory_bytes
+        assert page.memory_bytes <= trees.LEAF_BYTES_MAX or len(page.keys) == 1
+        return 0
+    assert page.counts == list(map(count_of, page.children)) and all(page.counts)
+    assert len(page.keys) + 1 == len(page.children) <= trees.CHILDREN_MAX
+    assert set(map(height_of, page.children, [low, *page.keys], [*page.keys, high])) == {page.height - 1}
+    return page.height
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_each_state_is_its_own_sorted_dict(seed):
+    rng, states = Random(seed), [(Tree.of_sorted([], [], Snapshot()), {})]
+    for step in range(300):
+        tree, model = rng.choice(states[-2:])
+        keys = [b"%d" % rng.randrange(150) for _ in range(rng.choice((1, 1, 3, 60)))]
+        removals = (0.2, 0.98)[step // 75 % 2]
+        changes = {key: None if rng.random() < removals else rng.randbytes(rng.choice((1, 9, 9, 900))) for key in keys}
+        if len(changes) == 1:
+            tree, old = tree.swap(keys[0], changes[keys[0]])
+            assert old == model.get(keys[0])
+        else:
+            tree = tree.with_entries(changes, replaced := {})
+            assert replaced == {key: model[key] for key in changes if key in model}
+        states.append((tree, {key: value for key, value in (model | changes).items() if value is not None}))
+    assert max(height_of(tree.root) for tree, _ in states) >= 3
+    for tree, model in states:
+        key, entries = b"%d" % rng.randrange(150), sorted(model.items())
+        assert (len(tree), tree.find(key)) == (len(model), model.get(key))
+        assert tree.count_before(key) == bisect_left(sorted(model), key)
+        assert hash_of(tree.root) == hash_of_entries(model, model.values())
+        start, end = rng.randrange(len(model) + 2), rng.randrange(len(model) + 2)
+        for direction in (1, -1):
+            found = [entry for run in tree.runs(start, end, direction < 0) for entry in zip(*run, strict=True)]
+            assert found == entries[start:end][::direction]
+
+
+def test_scores_sort_as_numbers_and_keep_the_sign_of_zero():
+    rng, scores = Random(1), (-inf, -1e300, -1.5, -5e-324, -0.0, 0.0, 5e-324, 2.0, inf)
+    members = sorted((rng.choice(scores), b"%d" % number) for number in range(60))
+    index = ScoreIndex.of([], Snapshot()).moved((name, None, score) for score, name in members)
+    assert repr(list(index)) == repr(members)
+    assert [index.rank_of(*each) for each in members] == list(range(60))
+    for ranks in (0, -1, slice(3, 40), slice(None, -8, -1), slice(None, -99, -1), slice(9, 2)):
+        assert index[ranks] == members[ranks]

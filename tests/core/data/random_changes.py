@@ -1,0 +1,75 @@
+"""Random changes of a collection with a dozen members, and what its states show."""
+
+from tests.core.changes import BUCKET, Stopped
+
+from ringwise.core.data import or_list, versions
+from ringwise.core.data import record as records
+from ringwise.core.data.indexed_collection import IndexedCollection
+from ringwise.core.data.or_map import score_bytes
+from ringwise.core.data.sorted_ranges import ranked
+from ringwise.core.errors import Failure
+from ringwise.core.hybrid_clock import stamp_at
+from ringwise.core.operations import expiry, lists, maps, sets
+from ringwise.core.operations.draft import Draft
+
+LIMIT = 1 << 30
+KINDS = "set", "hash", "zset", "list"
+
+
+def draw(rng, kind, wall_ms):
+    name, other, number = b"m%d" % rng.randrange(12), b"m%d" % rng.randrange(12), rng.randrange(9)
+    score, left = score_bytes(number / 3), rng.random() < 0.5
+    if rng.random() < 0.05:
+        return expiry.expire, wall_ms + rng.choice((20, 10_000))
+    by_kind = {
+        "set": [(sets.set_add, LIMIT, name), (sets.set_add, LIMIT, name, other), (sets.set_remove, name)],
+        "hash": [
+            (maps.hash_set, LIMIT, name, b"%d" % number),
+            (maps.hash_set, LIMIT, name, b"1", other, b"2"),
+            (maps.hash_increment, LIMIT, name, b"%d" % number),
+            (maps.hash_remove, name),
+        ],
+        "zset": [
+            (maps.score_set, LIMIT, 0, name, score),
+            (maps.score_set, LIMIT, 0, name, score, other, score),
+            (maps.score_increment, LIMIT, 0, name, score),
+            (maps.score_increment, LIMIT, 0, other, score),
+            (maps.score_remove, name),
+            (maps.score_pop, 1, left),
+        ],
+        "list": [
+            (lists.list_push, LIMIT, left, True, name),
+            (lists.list_push, LIMIT, left, True, name),
+            (lists.list_push, LIMIT, left, True, name, other),
+            (lists.list_pop, left, 1),
+            (lists.list_pop, left, 2),
+            (lists.list_set, LIMIT, number, name),
+            (lists.list_insert, LIMIT, left, name, other),
+        ],
+    }
+    return rng.choice(by_kind[kind])
+
+
+def changed(rng, kind, state, dots, wall_ms):
+    draft = Draft(state, wall_ms, wall_ms, dots, Stopped(0, stamp_at(wall_ms)), BUCKET)
+    operation, *arguments = draw(rng, kind, wall_ms)
+    try:
+        result = operation(draft, *arguments)
+    except Failure as failure:
+        result = type(failure)
+    return draft.record, result
+
+
+def as_bytes(state):
+    """Made of the versions alone, but with the checksum that the changes have kept."""
+    if not isinstance(state, IndexedCollection):
+        return records.encode(records.unpack(state))
+    return records.encode(state.state(), state[:8])
+
+
+def shown(kind, state, wall_ms):
+    if kind == "zset":
+        scores = versions.scores(state, wall_ms)
+        return len(scores), dict(scores), list(ranked(scores))
+    found = {"set": versions.members, "hash": versions.fields, "list": or_list.elements}[kind](state, wall_ms)
+    return len(found), dict(found) if kind == "hash" else sorted(found) if kind == "set" else list(found)

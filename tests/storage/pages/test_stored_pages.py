@@ -1,0 +1,165 @@
+"""S10: collections in pages, through flushes, crashes and a tiny cache, against the same changes of whole records."""
+
+from copy import copy
+from random import Random
+
+import pytest
+from tests.core.data.random_changes import KINDS, LIMIT, as_bytes, changed, shown
+from tests.core.forms import ALWAYS, NEVER, opening
+from tests.storage.pages.paged_store import PagedStore
+
+from ringwise.core.data import versions
+from ringwise.core.data.collections.head import is_head
+from ringwise.core.data.lifetime import lifetime
+from ringwise.core.data.or_list import elements
+from ringwise.core.data.or_map import score_bytes
+from ringwise.core.data.record import encoded
+from ringwise.core.data.sorted_ranges import SCORE, Range, rank_of, ranked
+from ringwise.core.operations import expiry, lists, maps, strings
+from ringwise.sim.small_pages import small_pages
+from ringwise.storage.errors import FlushFailed
+from ringwise.storage.verification import Verification
+
+
+@pytest.fixture
+def paged(request, tmp_path):
+    store = PagedStore(getattr(request, "param", "model"), tmp_path)
+    yield store
+    store.engine.close()
+
+
+def fill(paged, members=3_000):
+    for first in range(0, members, 500):
+        pairs = [part for number in range(first, first + 500) for part in (b"m%d" % number, score_bytes(number))]
+        paged.apply(maps.score_set, LIMIT, 0, *pairs)
+    paged.flush()
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(("paged", "seed"), [("model", 1), ("model", 2), ("lsm", 3), ("btree", 4)], indirect=["paged"])
+def test_pages_have_what_a_whole_record_has_and_none_is_left_behind(paged, kind, seed):
+    rng, whole, held, most_pages = Random(seed), b"", [], 0
+    with small_pages(ALWAYS):
+        for wall_ms in range(1000, 1150):
+            before, step, twin = paged.find(), rng.random(), copy(paged.dots)
+            after, result = changed(Random(step), kind, before, paged.dots, wall_ms)
+            with opening(NEVER):
+                expected = changed(Random(step), kind, whole, twin, wall_ms)
+            assert (as_bytes(after), result) == expected
+            held = [*held[-30:], (after, expected[0], wall_ms)]
+            if rng.random() < 0.12:
+                paged.begin_flush()
+            paged.engine.fail_flushes = rng.random() < 0.1
+            paged.work(rng.choice((0, 1, 2)))  # while the step is under way
+            if rng.random() < 0.9:  # else it is undone
+                paged.put(after)
+                whole = expected[0]
+            state, its_bytes, its_ms = rng.choice(held)
+            with opening(NEVER):
+                assert shown(kind, state, its_ms) == shown(kind, its_bytes, its_ms)
+            if rng.random() < 0.02:
+                paged.crash()
+                held = []
+            most_pages = max(most_pages, paged.stored_pages())
+        paged.crash()
+        paged.flush()
+        assert as_bytes(paged.find()) == whole and most_pages > 3
+        paged.flush()
+        assert paged.stored_pages() == paged.used_pages()
+
+
+def test_a_state_from_before_several_flushes_can_become_the_record(paged):
+    fill(paged)
+    earlier = paged.find()
+    expected = encoded(earlier)
+    for change in [(maps.score_remove, b"m1", b"m2000"), (maps.score_pop, 500, True), (strings.delete,)]:
+        paged.apply(*change)
+        paged.flush()
+    paged.put(earlier)
+    paged.flush()
+    paged.crash()
+    paged.flush()
+    assert as_bytes(paged.find()) == expected and paged.stored_pages() == paged.used_pages()
+
+
+@pytest.mark.parametrize("paged", ["lsm", "btree"], indirect=True)
+def test_a_command_reads_and_writes_only_the_paths_to_its_members(paged):
+    fill(paged, 6_000)
+    paged.crash()
+    pages, reader, scores = paged.stored_pages(), paged.engine.pages, versions.scores(paged.find(), 0)
+    assert (len(scores), reader.reads) == (6_000, 0) and pages > 200
+    assert scores[b"m77"] == 77 and reader.reads == 2
+    assert rank_of(ranked(scores), (4000.0, b"m4000")) == 4000 and reader.reads == 4
+    assert Range(SCORE, b"(10", b"5000").count_in(ranked(scores)) == 4990 and reader.reads == 8
+    paged.apply(maps.score_increment, LIMIT, 0, b"m5", score_bytes(5000))
+    paged.flush()
+    assert paged.stored_pages() <= pages + 8
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+def test_a_deletion_reads_no_page_and_frees_all(paged, crashes):
+    fill(paged)
+    paged.crash()
+    paged.apply(strings.delete)
+    assert paged.engine.pages.reads == 0
+    for _ in range(2):
+        if crashes:
+            paged.crash()
+        paged.flush()
+    assert paged.stored_pages() == 0
+
+
+def test_expiry_reads_no_page(paged):
+    fill(paged)
+    paged.apply(expiry.expire, paged.wall_ms + 10, 0)
+    paged.flush()
+    paged.crash()
+    paged.wall_ms += 20
+    assert lifetime(paged.find()).ends_ms == paged.wall_ms - 10 and versions.is_dead(paged.find(), paged.wall_ms)
+    assert paged.apply(lists.list_push, LIMIT, True, True, b"new") == 1
+    assert list(elements(paged.find(), paged.wall_ms)) == [b"new"] and paged.engine.pages.reads == 0
+
+
+def test_a_queue_that_is_written_during_each_flush_leaves_memory(paged):
+    for _ in range(30):
+        paged.begin_flush()
+        paged.work(1)
+        paged.apply(lists.list_push, LIMIT, False, True, *[bytes(1000)] * 100)
+        paged.work(20)
+    assert paged.find().encoded_size > 3_000_000 and paged.find().rows.memory_bytes < 400_000
+
+
+def test_nothing_is_in_pages_before_the_format_has_risen_and_then_a_read_converts(paged):
+    paged.store.writes_pages = False
+    fill(paged)
+    assert paged.stored_pages() == 0 and paged.row() == encoded(paged.find())
+    paged.crash()
+    paged.find()
+    paged.flush()
+    assert is_head(paged.row()) and len(versions.scores(paged.find(), 0)) == 3_000
+
+
+@pytest.mark.parametrize("paged", ["btree"], indirect=True)
+def test_pages_that_only_the_journal_of_the_btree_has_are_read_and_flushed_again(paged, monkeypatch):
+    def fail(*_):
+        raise FlushFailed("the power is cut")
+
+    fill(paged)
+    paged.apply(maps.score_pop, 700, True)
+    expected = as_bytes(paged.find())
+    monkeypatch.setattr(paged.engine.btree, "write", fail)
+    paged.begin_flush()
+    paged.work(5)
+    for _ in range(2):
+        paged.crash()
+        assert as_bytes(paged.find()) == expected
+        paged.flush()
+    assert paged.stored_pages() == paged.used_pages()
+
+
+def test_a_verification_finds_a_missing_page(paged):
+    fill(paged)
+    paged.medium.write([(paged.medium.sorted_keys()[5], b"")])
+    verification = Verification(paged.engine)
+    assert sum(map(len, verification.pages())) == 1
+    assert verification.damage == ["a page of key b'k' in bucket number 1 is damaged or missing"]
