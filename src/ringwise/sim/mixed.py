@@ -35,6 +35,7 @@ from ringwise.sim.scenario import Scenario
 from ringwise.sim.simulator import INDEXED_BYTES_MIN, READ_ATTEMPTS, READ_PAUSE_MS, Report, Simulation
 from ringwise.sim.slices import frequent_pauses
 from ringwise.sim.small_ring import small_ring
+from ringwise.sim.small_trees import small_trees
 from ringwise.sim.streams import Streams
 from ringwise.storage import memory
 
@@ -108,7 +109,7 @@ class MixedSimulation(Simulation):
         counted = self._rng.choice((1, linearizable_handover.OPERATIONS_COUNTED_DEFAULT))
         with (
             small_ring(self._grouped),
-            patch.object(indexed_collection, "INDEX_FROM_BYTES", indexed_bytes),
+            small_trees(indexed_bytes),
             patch.object(linearizable_handover, "OPERATIONS_COUNTED", counted),
             patch.object(memory, "ENTRY_BYTES", 100_000 if self._evicts else memory.ENTRY_BYTES),  # room for ten keys
             small_pages() if "patches" in self._extras else nullcontext(),

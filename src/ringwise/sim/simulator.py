@@ -29,6 +29,7 @@ from ringwise.sim.cluster import Cluster
 from ringwise.sim.history import N, Operation, Violation
 from ringwise.sim.nemesis import FAULTS_MIN, Nemesis
 from ringwise.sim.scenario import MIXES, Scenario
+from ringwise.sim.small_trees import small_trees
 from ringwise.sim.workload import REGISTERS, Client, Workload
 
 CLIENTS = 5
@@ -261,7 +262,7 @@ def run(
     simulation.command += " --linearizable" if linearizable else ""
     simulation.command += " --datacenters" if datacenters else ""
     with (
-        patch.object(indexed_collection, "INDEX_FROM_BYTES", indexed_bytes),
+        small_trees(indexed_bytes),
         patch.object(linearizable_handover, "OPERATIONS_COUNTED", counted),
     ):
         return simulation.run_and_report()

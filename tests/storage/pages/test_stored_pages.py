@@ -16,7 +16,7 @@ from ringwise.core.data.or_map import score_bytes
 from ringwise.core.data.record import encoded
 from ringwise.core.data.sorted_ranges import SCORE, Range, rank_of, ranked
 from ringwise.core.operations import expiry, lists, maps, strings
-from ringwise.sim.small_pages import small_pages
+from ringwise.sim.small_trees import small_trees
 from ringwise.storage.errors import FlushFailed
 from ringwise.storage.verification import Verification
 
@@ -39,7 +39,7 @@ def fill(paged, members=3_000):
 @pytest.mark.parametrize(("paged", "seed"), [("model", 1), ("model", 2), ("lsm", 3), ("btree", 4)], indirect=["paged"])
 def test_pages_have_what_a_whole_record_has_and_none_is_left_behind(paged, kind, seed):
     rng, whole, held, most_pages = Random(seed), b"", [], 0
-    with small_pages(ALWAYS):
+    with small_trees(ALWAYS):
         for wall_ms in range(1000, 1150):
             before, step, twin = paged.find(), rng.random(), copy(paged.dots)
             after, result = changed(Random(step), kind, before, paged.dots, wall_ms)

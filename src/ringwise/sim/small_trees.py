@@ -11,7 +11,7 @@ from ringwise.core.data.collections import head, tree
 
 
 @contextmanager
-def small_pages(indexed_bytes: int) -> Iterator[None]:
+def small_trees(indexed_bytes: int) -> Iterator[None]:
     """Collections from this size on have pages of two or three members."""
     with (
         patch.object(indexed_collection, "INDEX_FROM_BYTES", indexed_bytes),
