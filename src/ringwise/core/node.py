@@ -60,6 +60,7 @@ from ringwise.core.peers.member_clients import MemberClients
 from ringwise.core.peers.messages import Hello, Message, NodeId
 from ringwise.core.peers.requests import Peers
 from ringwise.core.peers.scripts import Scripts
+from ringwise.core.peers.silence import SilentPeers
 from ringwise.core.peers.topology_votes import TopologyVotes
 from ringwise.core.pubsub.broker import Broker
 from ringwise.core.pubsub.publishing_order import PublishingOrder
@@ -156,6 +157,7 @@ class Node:
         # Separate, so that the number of pings does not change other choices.
         chance = random.Random(rng.getrandbits(32))
         self.liveness = Liveness(member, started_ms, PRESETS[config.membership], peers, topology, chance)
+        self._silent_peers = SilentPeers(peers, topology, config)
         self._skew = ClockSkew(peers, topology, clock, self.now, self.conditions)
 
         self.fallbacks = Fallbacks(shared, self.hints)
@@ -283,6 +285,7 @@ class Node:
             messages.CheckTombstones: self._tombstones.answer_check,
             messages.Quiesce: self._tombstones.answer_quiesce,
             messages.DropTombstones: self._tombstones.answer_drop,
+            messages.Silent: self._silent_peers.receive,
             messages.Time: self._skew.receive,
             messages.ShareScripts: self.scripts.receive,
             messages.AskClients: self.member_clients.receive,
@@ -403,6 +406,7 @@ class Node:
         while timers and timers[0][0] <= now_ms:
             heapq.heappop(timers)[2]()
         self._shared.long_steps.tick()
+        self._silent_peers.tick()
         self.peers.tick(now_ms, self.config.request_timeout_ms * self.now.slowness)
         self.liveness.tick(now_ms)
         self._skew.tick()

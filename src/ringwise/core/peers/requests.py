@@ -2,7 +2,8 @@
 
 A peer is up if its link stands, its oldest unanswered request is younger than the deadline, and gossip calls it neither dead nor
 left (R6). A suspect is up, because most suspects are only slow. A peer with a full buffer is up, too: requests wait for it
-(window.py), and `congested` stops the node from reading more of clients that send much.
+(window.py), and `congested` stops the node from reading more of clients that send much. A peer that has answered nothing
+for a deadline stays late until it does (silence.py).
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from ringwise.core.turn_clock import TurnClock
 from ringwise.wire.frame import Frame
 
 SLOW_ANSWER_MS = 2.0  # from here on an answer is remembered, for the slow log
+QUIET_SHARE = 0.25  # of a request timeout
 
 
 class Peers:
@@ -35,6 +37,8 @@ class Peers:
         self.clocks_ms: dict[NodeId, float] = {}  # then, too: the wall clock of each, minus this node's monotonic clock
         self._distant = distant  # members in other data centres
         self.late: set[NodeId] = set()
+        self.quiet: list[NodeId] = []  # that owe an answer, and have given none for QUIET_SHARE of the deadline
+        self.silent: set[NodeId] = set()  # for a whole deadline. They stay late when their requests are given up
         self.dead: frozenset[NodeId] = frozenset()  # dead or left, as gossip says
         self._unavailable: set[NodeId] = set()  # late or dead: one look-up for each group of operations
         self._outstanding: dict[NodeId, dict[int, Request]] = {}  # by peer and request id, the oldest first
@@ -46,7 +50,7 @@ class Peers:
         self.last_id = 0  # the greatest request id so far
         self._ticked_ms = 0.0
         self._huge = me, 0  # the peer that has got the last huge request, and its id
-        self._heard_ms: dict[NodeId, float] = {}  # when each peer has last answered
+        self.heard_ms: dict[NodeId, float] = {}  # when each peer has last answered
         self.now = TurnClock(config.max_clock_offset_ms // 2)  # all protocols share it
         # When the last of them were asked for, and when they came.
         self._slow_answers: defaultdict[NodeId, deque[tuple[float, float]]] = defaultdict(lambda: deque(maxlen=8))
@@ -174,7 +178,7 @@ class Peers:
         if peer in self._outstanding:
             receiver = self._outstanding[peer].get(answer.id) or self._background.get((peer, answer.id))
             if receiver is not None:
-                self._heard_ms[peer] = self.now.now_ms
+                self.heard_ms[peer] = self.now.now_ms
                 receiver.answer(link, answer)
 
     def answered(self, peer: NodeId, request_id: int) -> None:
@@ -260,10 +264,11 @@ class Peers:
         """Finds out which peers are late: their oldest request is past its deadline.
 
         A request that is twice as old is forgotten, because its sender has given up. Otherwise one lost answer would make the
-        peer late as long as the link stands. If the peer is still silent, it is late again with the next request.
+        peer late as long as the link stands.
         """
         self._ticked_ms = now_ms
-        self.late.clear()
+        self.late, self.quiet = set(self.silent), []
+        quiet_ms = now_ms - QUIET_SHARE * timeout_ms
         for peer, requests in self._outstanding.items():
             oldest_ms = self._oldest_ms(peer, requests)
             while oldest_ms + 2 * timeout_ms < now_ms:
@@ -273,6 +278,8 @@ class Peers:
                 oldest_ms = self._oldest_ms(peer, requests)
             if oldest_ms + timeout_ms < now_ms and not self._waits_for_others(peer, now_ms - timeout_ms):
                 self.late.add(peer)
+            if oldest_ms < quiet_ms and self.heard_ms.get(peer, -inf) < quiet_ms:
+                self.quiet.append(peer)
         self._unavailable = self.late | self.dead
         for peer in sorted(self._queues):
             for window in self._windows[peer]:
@@ -283,7 +290,7 @@ class Peers:
     def _waits_for_others(self, peer: NodeId, since_ms: float) -> bool:
         """Whether the peer still answers, and owes only `nested` requests from before this time, such as steps on a busy key."""
         sent_ms = self._windows[peer][False].sent_ms
-        return self._heard_ms.get(peer, -inf) >= since_ms and all(
+        return self.heard_ms.get(peer, -inf) >= since_ms and all(
             request.nested or sent_ms(request) >= since_ms for request in self._outstanding[peer].values()
         )
 

@@ -1,0 +1,85 @@
+"""Peers that fall silent while their links stand, as a paused process does (R6).
+
+    request timeouts without an answer:   1/4: it gets probes    1/2: all members are told, and probe it    1: it is late
+
+Gossip takes several seconds to call such a peer dead, and each command that is forwarded to it meanwhile waits for its whole
+deadline. So the peer stays late until it answers, and the other members need not each lose a command to find that out.
+
+Invariant: a node takes a peer for late only if its own probes get no answer, whatever it is told.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from math import inf
+
+from ringwise.core.cluster.formats import Format
+from ringwise.core.cluster.topology import Topology
+from ringwise.core.config import NodeConfig
+from ringwise.core.peers.link import Link, Receiver
+from ringwise.core.peers.messages import Answer, NodeId, Read, Silent, encode
+from ringwise.core.peers.requests import QUIET_SHARE, Peers
+
+TELL_SHARE = 0.5  # of a request timeout
+
+
+@dataclass(eq=False)
+class _Silence(Receiver):
+    link: Link
+    id: int  # of its probes
+    noticed_ms: float
+    share: float  # of a request timeout, for which it had lasted by then
+    is_told: bool
+    probed_ms: float = -inf
+
+    def answer(self, link: Link, message: Answer) -> None:
+        """`Peers.heard_ms` has the time of any answer, which is all that matters."""
+
+
+class SilentPeers:
+    """Probes the peers that owe an answer, and keeps `Peers.silent`."""
+
+    def __init__(self, peers: Peers, topology: Topology, config: NodeConfig) -> None:
+        self._peers, self._topology, self._config, self._now = peers, topology, config, peers.now
+        self._silences: dict[NodeId, _Silence] = {}
+
+    def receive(self, _link: Link, message: Silent) -> None:
+        self._notice(message.node, TELL_SHARE, is_told=True)
+
+    def _notice(self, peer: NodeId, share: float, *, is_told: bool) -> None:
+        if peer in self._peers.links and peer not in self._silences:
+            link = self._peers.links[peer]
+            self._silences[peer] = _Silence(link, self._peers.next_id(), self._now.now_ms, share, is_told)
+
+    def tick(self) -> None:
+        """Before that of `Peers`."""
+        peers = self._peers
+        for peer in peers.quiet:
+            self._notice(peer, QUIET_SHARE, is_told=False)
+        for peer, silence in list(self._silences.items()):
+            if peers.heard_ms.get(peer, -inf) >= silence.noticed_ms or peers.links.get(peer) is not silence.link:
+                del self._silences[peer]
+                peers.silent.discard(peer)
+                peers.end_in_background(peer, silence.id)
+            elif peer not in peers.dead:  # else probes would only fill its link
+                self._go_on(peer, silence)
+
+    def _go_on(self, peer: NodeId, silence: _Silence) -> None:
+        peers, now_ms = self._peers, self._now.now_ms
+        timeout_ms = self._config.request_timeout_ms * self._now.slowness
+        if now_ms - silence.probed_ms >= QUIET_SHARE * timeout_ms and silence.link.ready():
+            silence.probed_ms = now_ms
+            no_keys = Read(silence.id, self._topology.epoch, False, [], [], [], background=True)
+            peers.ask_in_background(silence.link, silence.id, silence, encode(no_keys))
+        share = silence.share + (now_ms - silence.noticed_ms) / timeout_ms
+        if share > 1:
+            peers.silent.add(peer)
+        elif share >= TELL_SHARE and not silence.is_told and any(each.nested for each in peers.unanswered(peer)):
+            silence.is_told = True
+            self._tell(peer)
+
+    def _tell(self, peer: NodeId) -> None:
+        if self._topology.allows(Format.SILENT_PEERS):
+            for member in self._peers.up(self._topology.members):
+                if member != peer:
+                    self._peers.post_over_any_link(member, Silent(peer))

@@ -1,0 +1,163 @@
+"""Owners pause while nodes without a copy forward commands to them (R1, R6)."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+
+import pytest
+from msgspec import structs
+from tests.server.racing import Racing, says
+
+from ringwise.core.coordinator import forward_receiver, forwarding
+from ringwise.core.peers.messages import encode
+
+
+def wait(cluster, ms):
+    end_ms = cluster.now_ms + ms
+    cluster.until(lambda: cluster.now_ms >= end_ms)
+
+
+def pause(cluster, nodes, ms):
+    cluster.frozen.update(node.id for node in nodes)
+    wait(cluster, ms)
+    cluster.frozen.clear()
+
+
+@pytest.mark.parametrize(
+    ("first", "line"),
+    [
+        ("PING", "SET k v"),
+        ("PING", "DEL k"),
+        ("PING", "INCR k"),
+        ("PING", "RPUSH {k}a v"),
+        ("PING", "MULTI; INCR {k}a; INCR {k}b; EXEC"),
+        ("PING", "SET k v NX PX 100"),
+        ("SET k 1 NX", "GET k"),
+        ("SET k 1 NX", "INCR k"),
+        ("SET k 1 NX", "SET k v"),
+    ],
+)
+def test_only_one_command_waits_for_a_silent_owner(first, line):
+    cluster = Racing(5)
+    owner, node = cluster.owners[0], cluster.others[0]
+    client = cluster.client(node)
+    client(first)
+    wait(cluster, 50)
+    cluster.frozen.add(owner.id)
+    end_ms = cluster.now_ms + 4_000
+    while cluster.now_ms < end_ms:
+        client(line)
+        wait(cluster, 100)
+    served = [each.ended for each in client.history if not str(each.reply).startswith("-")]
+    assert max(later - earlier for earlier, later in pairwise([*served, end_ms])) < 2_000
+    assert sum(each.ended - each.began > 500 for each in client.history) == 1
+    cluster.frozen.clear()
+    wait(cluster, 50)
+    assert node.is_up(owner.id)
+
+
+def test_no_other_node_has_to_wait_for_it_again():
+    cluster = Racing(5)
+    cluster.frozen.add(cluster.owners[0].id)
+    began_ms = cluster.now_ms
+    assert [cluster.client(node)("SET k v") for node in cluster.others * 2] == ["OK"] * 4
+    assert cluster.now_ms - began_ms < 1_500
+
+
+def test_an_owner_that_only_one_node_cannot_reach_stays_up_for_the_others():
+    cluster = Racing(5)
+    owner, (node, other) = cluster.owners[0], cluster.others
+    cluster.client(node).start(says("SET k v"))
+    end_ms = cluster.now_ms + 2_000
+    while cluster.now_ms < end_ms:
+        cluster.links[node.id, owner.id].wire.clear()
+        cluster.advance()
+        assert other.is_up(owner.id)
+    assert not node.is_up(owner.id)
+
+
+def test_an_owner_whose_probes_were_lost_is_up_again():
+    cluster = Racing(5)
+    owner, node = cluster.owners[0], cluster.others[0]
+    cluster.client(node).start(says("SET k v"))
+    pause(cluster, [owner], 2_500)
+    assert not node.is_up(owner.id)
+    cluster.links[node.id, owner.id].wire.clear()
+    wait(cluster, 300)
+    assert node.is_up(owner.id)
+
+
+@pytest.mark.parametrize("paused", [1, 2, 3])
+@pytest.mark.parametrize("seed", range(3))
+def test_a_short_pause_costs_no_error_and_keeps_the_order_of_a_pipeline(paused, seed):
+    cluster = Racing(5, seed)
+
+    def program(key):
+        for number in range(0, 60, 10):
+            assert (yield f"SET {key} {number}; INCR {key}; INCR {key}") == number + 2
+            assert (yield f"GET {key}") == str(number + 2)
+            assert (yield f"DEL {key}") == 1
+            assert (yield f"SET {key} v") == "OK"
+
+    counting = [says(*["INCR {k}n"] * 20) for _ in range(2)]
+    clients = cluster.start([*map(program, ("k", "{k}a", "{k}b", "{k}c")), *counting], cluster.others)
+    for _ in range(cluster.rng.randrange(100) if seed else 0):
+        cluster.advance()
+    pause(cluster, cluster.owners[:paused], 700)
+    sums = [each.reply for each in cluster.finish(clients) if each.line == "INCR {k}n"]
+    assert sorted(sums) == list(range(1, 41))
+
+
+def test_no_later_frame_overtakes_one_that_was_refused():
+    cluster = Racing(5)
+    cluster.frozen.add(cluster.owners[0].id)
+    clients = []
+    for line in ("SET k 10", "INCR k"):
+        clients += cluster.start([says(line)], cluster.others)
+        wait(cluster, 350)
+    cluster.frozen.clear()
+    assert [each.reply for each in cluster.finish(clients)] == ["OK", 11]
+
+
+@pytest.mark.parametrize("remembered", [0, 10])
+def test_an_update_that_is_resent_while_it_runs_counts_once(remembered, monkeypatch):
+    monkeypatch.setattr(forward_receiver, "IDS_MAX", remembered)
+    cluster = Racing(5)
+    cluster.frozen.update(node.id for node in cluster.owners[1:])
+    clients = cluster.start([says("INCR k")], cluster.others)
+    wait(cluster, 20)
+    cluster.owners[0].forward_receiver.paused()
+    clients += cluster.start([says("SET {k}a v")], cluster.others)
+    pause(cluster, [], 20)
+    assert [each.reply for each in cluster.finish(clients)] == [1, "OK"]
+    wait(cluster, 100)
+    assert cluster.client()("GET k") == "1"
+
+
+def test_owners_that_misjudge_the_clock_of_the_sender_take_its_write():
+    """A slow answer about the time makes all its frames look old."""
+    cluster = Racing(5)
+    wait(cluster, 50)
+    for owner in cluster.owners:
+        owner.peers.clocks_ms[cluster.others[0].id] += 1_500
+    assert cluster.client(cluster.others[0])("SET k 1; INCR k") == 2
+
+
+def test_a_write_that_is_always_late_is_refused_in_the_end(monkeypatch):
+    monkeypatch.setattr(forwarding, "ROUNDS_MAX", 2)
+    cluster = Racing(5)
+    owner, node = cluster.owners[0], cluster.others[0]
+    (client,) = cluster.start([says("SET k v")], [node])
+    for _ in range(2):
+        pause(cluster, [owner], 1_100)
+        pause(cluster, [node], 10)
+    assert cluster.finish([client])[0].reply.startswith("-TOOLATE") and client("GET k") is None
+
+
+def test_the_third_owner_gets_a_write_that_two_refuse(monkeypatch):
+    """Frames without a round, as beside release 0.4.0, are refused operation by operation."""
+    monkeypatch.setattr(forwarding, "encode", lambda message: encode(structs.replace(message, round=0)))
+    cluster = Racing(5)
+    clients = cluster.start([says("SET k v", "GET k")], cluster.others)
+    pause(cluster, cluster.owners[:2], 700)
+    assert [each.reply for each in cluster.finish(clients)] == ["OK", "v"]
