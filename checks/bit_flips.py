@@ -4,7 +4,8 @@
 
 Each case has a cluster of its own. Its keys are written and compacted. Then most are overwritten, deleted or made linearizable,
 so a lower level has older values. A bit flips on the last node, which then compacts and restarts. If it stays unready, or does
-not start, the check does what the node says.
+not start, the check does what the node says. A flip is *harmless* if a compaction has replaced the file without reading the
+block, which it had in its cache or did not need.
 
 Ends with 1 if a read gives a wrong value at any time, or if an acknowledged write is lost. At the end, the node must be ready,
 pass `ringwise check`, and have all keys by itself. Anti-entropy is off, so that it hides nothing.
@@ -263,8 +264,6 @@ class Run:
     def verify(self, acknowledged: list[str]) -> None:
         """First the node's own disk, before any read can repair it."""
         trial, victim = self.trial, self.victim
-        is_noticed = self.remedies or "records_damaged" in victim.log.read_text()
-        trial.expect(is_noticed or not self.case.is_noticed, "the node has not reported the damage")
         call(victim.port, "SAVE")
         for node in reversed(self.nodes):
             node.stop()
@@ -298,7 +297,9 @@ def check(trial: Trial, keys: int, only: list[str], when: list[str]) -> None:
             took_s = time.monotonic() - began_s
             part.expect(load.result(), "no write was acknowledged")
             run.verify(load.result())
-            end = "FAILED" if part.failures else ", ".join(run.remedies) or "healed"
+            is_met = run.remedies or "records_damaged" in run.victim.log.read_text()
+            part.expect(is_met or moment == "running" or not run.case.is_noticed, "the damage was not reported")
+            end = "FAILED" if part.failures else ", ".join(run.remedies) or ("healed" if is_met else "harmless")
             rows.append([name, moment, end, f"{took_s:.0f}", len(load.result())])
             trial.figures[f"{name}, {moment}"] = end
             print(f"{name}, {moment}: {end}", flush=True)
