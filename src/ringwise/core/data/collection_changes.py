@@ -47,7 +47,7 @@ from ringwise.core.data.record import (
 )
 
 _dot_of = attrgetter("actor", "counter")
-COVERED_MAX = 8  # dots that a list holds as fast as a set
+FEW = 8  # members that are faster to change one by one, and dots that a list holds as fast as a set
 UNREAD_CHANGES_MAX = 64  # then a small sorted set drops its score index, which most owners never read
 _FORM, _DELTA_FORM = slice(FORM_AT, FORM_AT + 1), bytes([DELTA])
 _Changed: TypeAlias = Sequence[tuple[bytes, Row, Row]]  # members, with their versions before and after
@@ -125,7 +125,7 @@ def merge_delta(record: bytes, encoded_delta: bytes, generic: Join) -> bytes:
 
 def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> IndexedCollection | None:
     """The join of a state and a delta; None if it is no single collection, or has too many other versions. HOT"""
-    if len(delta.siblings) == 1 and (after := _after_one(state, delta, encoded_delta)) is not None:
+    if len(delta.siblings) <= FEW and (after := _after_few(state, delta, encoded_delta)) is not None:
         return after
     role, before = state.content_type, state.progress
     if not role:
@@ -160,42 +160,50 @@ def with_delta(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
     return following(state, rows, others, totals, progress, revisions, _removed_after(state, changed), index)
 
 
-def _after_one(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> IndexedCollection | None:
-    """`with_delta` for what most commands write: the next version of its actor, about one member, which covers only versions
-    that the state has. None for any other delta. HOT"""
-    (new,), covered, before, rows = delta.siblings, delta.covered, state.progress, state.rows
-    dot = actor, counter = new.actor, new.counter
-    if before.vector.get(actor) != counter - 1 or before.cloud or before.missing:
+def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> IndexedCollection | None:
+    """`with_delta` for what most commands write: the next few versions of their actors, each about one member, which cover only
+    versions that the state has of these members. None for any other delta. HOT"""
+    covered, before, rows = delta.covered, state.progress, state.rows
+    if before.cloud or before.missing or delta.overwritten or delta.repeated or len(covered) > FEW:
         return None
-    if delta.overwritten or delta.repeated or rows.snapshot.flushed or len(covered) > COVERED_MAX or not rows.size:
+    if rows.snapshot.flushed or not (rows.size and delta.siblings):
         return None
-    role, others, totals = new.content_type, state.others, state.totals
+    vector, others, may_be_removed = {**before.vector}, state.others, state.removed.size
+    changes: tuple[Dot, ...] = ()
     removed: list[Sibling] = []
-    added: Row
+    changed: list[tuple[bytes, Row, Row]] = []
     row: Row
-    is_entry = role == state.content_type
-    if is_entry or (role in CONTRIBUTIONS and role[:ROLE_CHARS] == state.content_type):
-        name, added = name_of(new), (new,)
-    elif role == MARK and len(delta.names) == 1 and len(others) < OTHERS_MAX:
-        name, added, others = delta.names[0], (), _joined(others, (new,), covered, removed)
-    else:
-        return None
-    if is_entry or not added:  # these mostly cover all versions of their member, so one search of the tree does
-        rows, mine = rows.with_row(name, row := added)
-        if mine and len(row := _joined(mine, added, covered, removed)) > len(added):
+    for new in delta.siblings:
+        dot = actor, counter = new.actor, new.counter
+        if vector.get(actor) != counter - 1:
+            return None
+        vector[actor], role = counter, new.content_type
+        changes += (dot,)
+        if role == state.content_type:
+            name, row = name_of(new), (new,)
+        elif role in CONTRIBUTIONS and role[:ROLE_CHARS] == state.content_type:
+            name, may_be_removed = name_of(new), True
+            row = _joined(mine := rows.get(name, ()), (new,), covered, removed)
             rows = rows.with_row(name, row)[0]
-    else:
-        row = _joined(mine := rows.get(name, ()), added, covered, removed)
-        rows = rows.with_row(name, row)[0]
+            changed.append((name, mine, row))
+            continue
+        elif role == MARK and len(delta.names) == 1 and len(others) < OTHERS_MAX:
+            name, row, others, may_be_removed = delta.names[0], (), _joined(others, (new,), covered, removed), True
+        else:
+            return None
+        rows, mine = rows.with_row(name, row)  # it mostly covers all versions of its member, so one search does
+        if len(mine) == 1 and (mine[0].actor, mine[0].counter) in covered:
+            removed += mine
+        elif mine and (joined := _joined(mine, row, covered, removed)) != row:
+            rows = rows.with_row(name, row := joined)[0]
+        changed.append((name, mine, row))
     if len(removed) != len(covered) or not rows.size:
         return None
-    vector = {**before.vector, actor: counter}
-    revisions = state.revisions.and_then(
-        Revision(state[CHECKSUM], before, (dot,), encoded_delta, totals.stamp), totals.size
-    )
-    totals, changed = totals.after(delta.siblings, removed), ((name, mine, row),)
+    totals = state.totals
+    revision = Revision(state[CHECKSUM], before, changes, encoded_delta, totals.stamp)
+    revisions, totals = state.revisions.and_then(revision, totals.size), totals.after(delta.siblings, removed)
     index = _score_index_after(state, changed, totals.size) if state.kind is SORTED else None
-    absent = _removed_after(state, changed) if state.removed.size or (row and not is_entry) else state.removed
+    absent = _removed_after(state, changed) if may_be_removed else state.removed
     return following(state, rows, others, totals, Progress(vector), revisions, absent, index)
 
 
@@ -277,7 +285,7 @@ def _removed_after(state: IndexedCollection, changed: _Changed) -> Tree:
     removed, stamps = state.removed, {}
     for name, before, after in changed:
         stamp = state.removal_stamp(after)
-        if stamp is not None or (removed.size and state.removal_stamp(before) is not None):
+        if stamp is not None or ((removed.size or stamps) and state.removal_stamp(before) is not None):
             stamps[name] = stamp
     return removed.with_entries(stamps) if stamps else removed
 

@@ -40,6 +40,8 @@ CHILDREN_MAX = 64
 Run: TypeAlias = tuple[list[bytes], list[bytes]]  # the keys and the values of some neighbours
 _Pages: TypeAlias = tuple[list[bytes], Sequence[Page]]  # neighbours, behind the separators between them
 
+_new = object.__new__
+
 
 class Tree:
     """One state. Subclasses say what its keys and values mean."""
@@ -166,7 +168,10 @@ class Tree:
                 counts = counts.copy()
                 counts[at] += added
             page = Branch(branch.keys, children, counts, branch.height)
-        return type(self)(page, self.size + added, memory_bytes + growth, self.snapshot), old
+        after = _new(type(self))  # to call `__init__` takes twice as long
+        after.root, after.size = page, self.size + added
+        after.memory_bytes, after.snapshot = memory_bytes + growth, self.snapshot
+        return after, old
 
     def with_entries(self, entries: Mapping[bytes, bytes | None], replaced: dict[bytes, bytes] | None = None) -> Self:
         """The tree with these values; None removes a key. `replaced` gets the entries that go. Each page is copied once."""
@@ -239,6 +244,11 @@ def _split_leaf(leaf: Leaf) -> _Pages:
     keys, values = leaf.keys, leaf.values
     if leaf.memory_bytes <= LEAF_BYTES_MAX:
         return [], [leaf] if keys else []
+    if (half := len(keys) // 2) and leaf.memory_bytes < 2 * LEAF_BYTES_MAX:  # as after one insertion
+        lower = leaf_of(keys[:half], values[:half])
+        upper = Leaf(keys[half:], values[half:], leaf.memory_bytes - lower.memory_bytes)
+        if max(lower.memory_bytes, upper.memory_bytes) <= LEAF_BYTES_MAX:
+            return [_separator(keys[half - 1], keys[half])], [lower, upper]
     share = leaf.memory_bytes / (leaf.memory_bytes // LEAF_BYTES_MAX + 1)
     starts, used = [0], 0
     for at, size in enumerate(map(add, map(len, keys), map(len, values))):
