@@ -14,9 +14,11 @@
 | `Simple`       | simple string `+…` | the same                                  |
 | `Verbatim`     | verbatim string    | bulk string                               |
 | `Encoded`      | unchanged          | unchanged                                 |
+| `Pieces`       | joined             | joined                                    |
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from math import copysign, inf
 from typing import TypeAlias
 
@@ -28,6 +30,7 @@ NULL = {2: b"$-1\r\n", 3: b"_\r\n"}
 
 _ALL_DIGITS_BELOW = 2**52  # greater scores may have an exponent
 BULK_HEADERS = [b"$%d\r\n" % length for length in range(4096)]  # of values that are shorter
+PIECE_BYTES, PIECE_STRINGS = 256 * 1024, 500  # either takes about a millisecond
 
 
 class Encoded(bytes):
@@ -84,8 +87,45 @@ class Simple(str):
     __slots__ = ()
 
 
+@dataclass(frozen=True, slots=True)
+class Pieces:
+    """A long reply that is encoded as it is sent. It can be read once, and no piece is empty."""
+
+    left: Iterator[bytes]
+
+    @staticmethod
+    def of_encoded(reply: bytes) -> "Pieces":
+        return Pieces(_cut(reply))
+
+    @staticmethod
+    def of_strings(count: int, strings: Iterable[bytes | None], protocol: int) -> "Pieces":
+        """An array of `count` strings or nulls."""
+        return Pieces(_array_pieces(count, strings, NULL[protocol]))
+
+
+def _cut(data: bytes) -> Iterator[bytes]:
+    return (data[at : at + PIECE_BYTES] for at in range(0, len(data), PIECE_BYTES))
+
+
+def _array_pieces(count: int, strings: Iterable[bytes | None], null: bytes) -> Iterator[bytes]:
+    parts, size = [b"*%d\r\n" % count], 0
+    for string in strings:
+        if string is not None and len(string) > PIECE_BYTES:
+            yield b"".join([*parts, b"$%d\r\n" % len(string)])
+            yield from _cut(string)
+            parts, size = [CRLF], 0
+            continue
+        if size >= PIECE_BYTES or len(parts) >= PIECE_STRINGS:
+            yield b"".join(parts)
+            parts, size = [], 0
+        parts.append(null if string is None else bulk(string))
+        size += len(parts[-1])
+    yield b"".join(parts)
+
+
 Value: TypeAlias = (
-    "bytes | str | int | float | bool | list[Value] | dict[bytes | str, Value] | set[str] | set[bytes] | Simple | None"
+    "bytes | str | int | float | bool | list[Value] | dict[bytes | str, Value] | set[str] | set[bytes]"
+    " | Simple | Pieces | None"
 )
 
 
@@ -162,6 +202,8 @@ def _append(parts: list[bytes], value: Value, protocol: int) -> None:
         for key, item in value.items():
             _append(parts, key, protocol)
             _append(parts, item, protocol)
+    elif isinstance(value, Pieces):
+        parts += value.left
     else:
         kind = b"~" if protocol == 3 and isinstance(value, set) else b"*"
         parts.append(b"%b%d\r\n" % (kind, len(value)))

@@ -1,4 +1,4 @@
-"""Plain values under keys: GET, SET, MGET, MSET, DEL, EXISTS.
+"""Plain values under keys: GET, SET, MSET, DEL, EXISTS.
 
 The session serves `GET key` and `SET key value` itself as it reads them. Here are the commands with options, with other
 spellings, and with keys and values beyond a limit.
@@ -32,26 +32,13 @@ _COMPARISONS = {"IFEQ": followed(EQUAL), "IFNE": followed(DIFFERENT)}
 _KEEP_TTL = ()
 
 # A request of a few bytes may name one large value a million times. 64 MiB is as much as four of the largest values, and far more
-# than clients ask for at once; the reply is built in memory, more than once.
+# than clients ask for at once.
 REPLY_BYTES_MAX = 64 * 1024 * 1024
 
 
 @read
 def get(view: View, key: Key) -> Value:
     return view.string(key)
-
-
-@read(outlines=True)
-def mget(view: View, *keys: bytes) -> Value:
-    values: list[Value] = []
-    size = 0
-    for record in map(view.read, keys):
-        live = versions.visible_version(record, view.wall_ms)
-        value = live.value if live is not None and versions.is_plain(live) else None
-        size += len(value or b"")
-        check_reply_size(size)  # at once, since each value is a copy
-        values.append(value)
-    return values
 
 
 def check_reply_size(size: int) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol, TypeVar
 
@@ -224,6 +224,9 @@ class Client:
         raise NotImplementedError
 
     def when_writable(self, batch: object, index: int, answer: Callable[[], None]) -> None:
+        raise NotImplementedError
+
+    def send_pieces(self, batch: object, index: int, pieces: Iterator[bytes], reply: Callable[[bytes], None]) -> None:
         raise NotImplementedError
 
     def push(self, message: bytes) -> None:

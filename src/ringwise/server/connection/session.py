@@ -15,7 +15,8 @@ Each wait ends with a reply, so `flush` resumes the backlog; it does so through 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterator
+from functools import partial
 
 from ringwise.server.connection.clients import Client, Clients
 from ringwise.server.connection.command_queue import CommandQueue
@@ -95,10 +96,41 @@ class Session(Client):
 
     # What each request uses. Python finds attributes more slowly if more than 30 of them are not in slots.
     __slots__ = (
-        "_backlog", "_batches", "_client_is_slow", "_close", "_deferred", "_key_max", "_large", "_open", "_parser",
-        "_reading", "_table", "_updating", "_value_max", "_window", "_write", "blocked", "clients", "closing",
-        "gone", "is_dirty", "is_listening", "last_active_ms", "last_argument", "last_command", "level", "node", "now", "null",
-        "order", "protocol", "queue", "topics", "unanswered", "written",
+        "_backlog",
+        "_batches",
+        "_client_is_slow",
+        "_close",
+        "_deferred",
+        "_is_amid_reply",
+        "_key_max",
+        "_large",
+        "_open",
+        "_parser",
+        "_reading",
+        "_table",
+        "_updating",
+        "_value_max",
+        "_window",
+        "_write",
+        "blocked",
+        "clients",
+        "closing",
+        "gone",
+        "is_dirty",
+        "is_listening",
+        "last_active_ms",
+        "last_argument",
+        "last_command",
+        "level",
+        "node",
+        "now",
+        "null",
+        "order",
+        "protocol",
+        "queue",
+        "topics",
+        "unanswered",
+        "written",
     )  # fmt: skip
 
     def __init__(
@@ -127,6 +159,7 @@ class Session(Client):
         self._unsent_bytes = unsent_bytes
         self._deferred: dict[tuple[object, int], Callable[[], None]] = {}  # by batch and index
         self._large: dict[tuple[object, int], Callable[[], None]] = {}  # the same, for `when_writable`
+        self._is_amid_reply = False  # some of its pieces are written, so nothing else may be
         self._pause_reading = pause_reading
         self._resume_reading = resume_reading
         self._batches: deque[ReplyBatch] = deque()
@@ -197,6 +230,31 @@ class Session(Client):
             self._large[batch, index] = answer
             self.in_next_turn(self._run_deferred)
 
+    def send_pieces(self, batch: object, index: int, pieces: Iterator[bytes], reply: Callable[[bytes], None]) -> None:
+        """Writes a long reply, one piece in each turn while the client reads. `reply` then fills its slot with the unwritten
+        rest. That is all of it if the slot does not go straight to the client, as in a MULTI."""
+        own = next((each for each in self._batches if each is batch), None)
+        if own is None or isinstance(own.replies, Unheard):
+            reply(b"".join(pieces))
+            return
+        if self.clients.slow_log.is_slow(own.began_ms):
+            self._log_as_slow(own, index)
+        self.when_writable(own, index, partial(self._write_piece, own, index, pieces, reply))
+
+    def _write_piece(
+        self, batch: ReplyBatch, index: int, pieces: Iterator[bytes], reply: Callable[[bytes], None]
+    ) -> None:
+        piece = next(pieces, None)
+        self._is_amid_reply = piece is not None
+        if piece is None:
+            reply(b"")
+            return
+        self._write(piece)
+        self._window = min(self._window, WINDOW_MIN)
+        self._large[batch, index] = partial(self._write_piece, batch, index, pieces, reply)
+        self.is_dirty = True  # so that `flush` asks for the next turn
+        self.node.dirty.append(self)
+
     def _first_unanswered(self) -> tuple[object, int]:
         return next(((each, each.replies.index(None)) for each in self._batches if None in each.replies), (None, 0))
 
@@ -249,7 +307,7 @@ class Session(Client):
         elif len(batches) == 1 and not self._backlog and _awaits_only_exec(batches[0].replies):
             return
         else:
-            data = self._ready_prefix()
+            data = b"" if self._is_amid_reply else self._ready_prefix()
             if self._deferred or self._large:
                 self.in_next_turn(self._run_deferred)
         if data:
@@ -262,15 +320,16 @@ class Session(Client):
 
     def _note_if_slow(self, batch: ReplyBatch) -> None:
         """Of a pipeline, the first command without a written reply is the one that the others have waited for."""
-        log = self.clients.slow_log
-        if not log.is_slow(batch.began_ms) or not batch.requests:
+        if not self.clients.slow_log.is_slow(batch.began_ms) or not batch.requests:
             return
         index = next((at for at, reply in enumerate(batch.replies) if reply != b""), None)
         if index is not None and batch.replies[index + 1 : index + 2] == [QUEUED]:  # they have waited for their EXEC
             index = next((at for at in range(index + 1, len(batch.replies)) if batch.replies[at] != QUEUED), index)
-        if index is None or batch.replies[index] is None:
-            return
-        arguments = batch.requests[index]
+        if index is not None and batch.replies[index] is not None:
+            self._log_as_slow(batch, index)
+
+    def _log_as_slow(self, batch: ReplyBatch, index: int) -> None:
+        log, arguments = self.clients.slow_log, batch.requests[index]
         command = self._table.find(arguments[0])
         if command is None or "blocking" in command.flags or command.name == "wait":
             return

@@ -38,7 +38,6 @@ from ringwise.server.execute.key_step import ARGUMENTS_MAX, BYTES_MAX
 from ringwise.server.execute.plan import PlanView, wait
 from ringwise.server.execute.view import Plan
 from ringwise.server.node_interface import Node
-from ringwise.wire.replies import Encoded, Value
 from ringwise.wire.resp import Request
 
 NOT_ONE = Result({}, [], [])  # the lines are not one step, and have not run
@@ -66,10 +65,10 @@ def keys_of(call: Call) -> list[bytes]:
     return keys if len(keys) == 1 and can_be(call, keys[0]) else [key for key in distinct(keys) if can_be(call, key)]
 
 
-def as_one_step(view: PlanView, keys: list[bytes]) -> Plan[Value]:
-    """The reply to the command, or None if it has to run apart."""
+def as_one_step(view: PlanView, keys: list[bytes]) -> Plan[bytes | None]:
+    """The encoded reply to the command, or None if it has to run apart."""
     result = yield from run_group(view, keys, [view.arguments], is_optional=True)
-    return None if result is NOT_ONE else Encoded(result.replies[0])
+    return None if result is NOT_ONE else result.replies[0]
 
 
 def run_group(

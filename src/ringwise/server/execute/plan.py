@@ -40,6 +40,7 @@ T = TypeVar("T")
 
 ANSWERED = Encoded(b"")  # in the place of a reply: the call gets one in another way
 KEYS_AT_ONCE = 2_000  # that a DEL begins, because the keys of a group wait in one queue
+READS_AT_ONCE = 1_000  # a few milliseconds
 
 
 def split(view: View, count: int, size: int) -> Iterator[range]:
@@ -202,11 +203,18 @@ class PlanView(View, Sink):
         get, level, about = self.node.get, self.call.level, None if names is None else lambda: names
         if len(records) == 1 and kind is Gather and can_be(self, keys[0]):  # as most reads are: this is their sink
             records[keys[0]] = yield partial(get, keys[0], level, about=about)
-        elif keys := [key for key in records if can_be(self, key)]:
-            gather = yield from self._all([partial(get, key, level, about=about) for key in keys], kind)
-            if gather.failures:
-                raise gather.worst()
-            records.update(zip(keys, gather.records, strict=True))
+            return
+        keys = list(records)
+        # A write has to go on if its client leaves, so it must not pause.
+        at_once = READS_AT_ONCE if self.call.command.only_reads else len(keys) + 1
+        for start in range(0, len(keys), at_once):
+            if start:
+                yield from self.pause()
+            if part := [key for key in keys[start : start + at_once] if can_be(self, key)]:
+                gather = yield from self._all([partial(get, key, level, about=about) for key in part], kind)
+                if gather.failures:
+                    raise gather.worst()
+                records.update(zip(part, gather.records, strict=True))
 
     def pause(self) -> Plan[None]:
         yield from wait(self.call.client.in_next_turn)

@@ -20,6 +20,7 @@ from ringwise.core.data import versions
 from ringwise.core.data.record import EXCERPT, FORM_AT, GENERAL, PLAIN, head_of, size_of
 from ringwise.core.events.kinds import KEY_MISS
 from ringwise.core.operations.table import COMMANDS, DELETE
+from ringwise.server.connection.reply_batch import LARGE_BYTES
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.blocking import Blocked, Wait
@@ -29,9 +30,9 @@ from ringwise.server.execute.gather import Gather, Outlines
 from ringwise.server.execute.group_call import as_one_step, keys_of_step, run_group
 from ringwise.server.execute.group_read import read_as_step, reads_here
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, BYTES_MAX, KeyStep
-from ringwise.server.execute.plan import ANSWERED, PlanView, after_writes, finished, split
+from ringwise.server.execute.plan import ANSWERED, READS_AT_ONCE, PlanView, after_writes, finished, split
 from ringwise.server.execute.view import NO_RECORDS, Ending, Plan, View
-from ringwise.wire.replies import Encoded, Value, encode
+from ringwise.wire.replies import Encoded, Pieces, Value, encode
 from ringwise.wire.resp import Request
 
 MEMBERS_AT_ONCE = 500  # a few milliseconds of the event loop
@@ -62,7 +63,7 @@ def _read(function: Function, view: PlanView, values: Sequence[Any], kind: type[
     if of_step and len(keys) == 1 and call.command.only_reads and reads_here(view.node, call.level):
         view.records = {keys[0]: (yield partial(read_as_step, view.node, keys[0], call.level))}
     elif of_step and (reply := (yield from as_one_step(view, of_step))) is not None:
-        return reply
+        return _send(call, reply)
     else:
         yield from view.fetch(keys, function.members(values), kind)
     if not cache.in_use:
@@ -70,26 +71,40 @@ def _read(function: Function, view: PlanView, values: Sequence[Any], kind: type[
         view.node.dirty.append(cache)
     shared = view.read(keys[0]) if len(keys) == 1 and not view.sloppy else b""
     question = view.arguments, view.protocol, view.wall_ms
+    encoded: bytes | Pieces
     if shared and cache.answered is shared and cache.question == question:
         encoded = cache.reply
     elif isinstance(result := function.body(view, *values), GeneratorType):
-        encoded = encode((yield from result), view.protocol)
+        value = yield from result
+        encoded = value if isinstance(value, Pieces) else encode(value, view.protocol)
     else:
         encoded = encode(cast("Value", result), view.protocol)
         if shared and not view.is_random:
             cache.answered, cache.question, cache.reply = shared, question, encoded
-    for key in keys if call.command.only_reads else ():
+    for number, key in enumerate(keys if call.command.only_reads else (), 1):
+        if not number % READS_AT_ONCE:
+            yield from view.pause()
         if _is_hit(view.read(key), encoded, view.wall_ms):
             clients.hits += 1
         else:
             clients.misses += 1
             if view.node.events.tells_misses:
                 view.node.events.tell(view.bucket, key, KEY_MISS)
-    call.reply(encoded)
+    return _send(call, encoded)
+
+
+def _send(call: Call, reply: bytes | Pieces) -> Value:
+    """A long reply is not joined with the others of its pipeline, which would copy them all at once."""
+    if isinstance(reply, Pieces):
+        call.client.send_pieces(call.batch, call.index, reply.left, call.reply)
+    elif len(reply) > LARGE_BYTES:
+        _send(call, Pieces.of_encoded(reply))
+    else:
+        call.reply(reply)
     return ANSWERED
 
 
-def _is_hit(record: bytes, reply: bytes, wall_ms: int) -> bool:
+def _is_hit(record: bytes, reply: bytes | Pieces, wall_ms: int) -> bool:
     """To find out whether a collection has a member would cost as much as the command, so mostly the reply tells."""
     if record and (
         record[FORM_AT] in (PLAIN, EXCERPT) or (record[FORM_AT] != GENERAL and reply not in _OF_ABSENT_KEYS)
@@ -218,7 +233,7 @@ class PlanFunction(Function):
         if self.excludes and not view.bucket.grouped:
             yield from view.exclude(keys[0])
         reply = yield from as_one_step(view, keys)
-        return (yield from finished(self._apart(view, values))) if reply is None else reply
+        return (yield from finished(self._apart(view, values))) if reply is None else Encoded(reply)
 
     def _apart(self, view: PlanView, values: Sequence[Any]) -> Ending:
         if self.stores and (keys := view.call.command.keys_of(view.arguments)).count(keys[0]) > 1:
