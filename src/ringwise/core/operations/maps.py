@@ -6,7 +6,7 @@ A change writes a version for each field. If that replaces a version on which a 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 from math import inf, isnan
 from typing import cast
 
@@ -28,13 +28,14 @@ from ringwise.core.data.or_map import (
     sum_of_scores,
 )
 from ringwise.core.data.or_set import MARK, mark_value
-from ringwise.core.data.record import Sibling
+from ringwise.core.data.record import Sibling, size_of
 from ringwise.core.data.sorted_ranges import Range, Ranked, ranked
 from ringwise.core.errors import FieldNotANumber, ScoreNotANumber, WrongType
 from ringwise.core.operations.draft import GT, LT, NX, XX, Draft
 from ringwise.core.operations.long_change import AT_ONCE, in_parts
 from ringwise.core.operations.row_writes import NewRows, RowWrites, write_rows
 
+RECORD_BYTES_MAX = 62 * 1024 * 1024  # it has to fit into a frame
 COUNTS_CHANGED = 16  # ZADD with CH
 _NO_ROWS: NewRows = {}
 
@@ -77,6 +78,8 @@ def hash_set(draft: Draft, bytes_max: int, *pairs: bytes) -> int:
             added += not (covered and (covered[0].content_type == HASH.entry or fields.of(name).exists))
         new[name] = HASH.entry, entry
         replaced += covered
+    if not added and 0 < bytes_max < 2 * size_of(draft.written) and _are_no_longer(fields, pairs):
+        bytes_max = _with_headroom(bytes_max)
     write_rows(draft, fields, new, replaced, bytes_max, HASH.noun)
     return added
 
@@ -85,16 +88,17 @@ def score_set(draft: Draft, bytes_max: int, conditions: int, *pairs: bytes) -> i
     """`pairs`: member, score, … Returns how many members are new, or have another score if that counts."""
     if len(pairs) > AT_ONCE:
         return in_parts(draft, pairs, lambda part: score_set(draft, bytes_max, conditions, *part))
-    fields, count = _fields(SORTED, draft, pairs[::2]), 0
+    fields, count, adds = _fields(SORTED, draft, pairs[::2]), 0, False
     chosen: dict[bytes, Payload] = {}
     for at in range(0, len(pairs), 2):
         member, payload = pairs[at], pairs[at + 1]
         old = score_from(chosen[member]) if member in chosen else fields.score(member)
         if not conditions or _meets(old, score_from(payload), conditions):
             count += old is None or bool(conditions & COUNTS_CHANGED and old != score_from(payload))
+            adds |= old is None
             chosen[member] = payload
     if chosen:
-        _write_entries(draft, fields, chosen, bytes_max)
+        _write_entries(draft, fields, chosen, bytes_max if adds else _with_headroom(bytes_max))
     return count
 
 
@@ -114,6 +118,16 @@ def _write_entries(draft: Draft, fields: Fields, payloads: Mapping[bytes, Payloa
         new[name] = fields.kind.entry, entry
         replaced += covered
     write_rows(draft, fields, new, replaced, bytes_max, fields.kind.noun)
+
+
+def _are_no_longer(fields: Fields, pairs: Sequence[bytes]) -> bool:
+    return all(len(value) <= len(fields.of(name).value) for name, value in zip(pairs[::2], pairs[1::2], strict=True))
+
+
+@cache
+def _with_headroom(bytes_max: int) -> int:
+    """The limit for a change of present members. It adds no data, but its versions take room."""
+    return max(bytes_max, min(bytes_max * 3 // 2, RECORD_BYTES_MAX))
 
 
 def hash_increment(draft: Draft, bytes_max: int, name: bytes, amount: bytes, is_decimal: bool = False) -> bytes:
@@ -155,6 +169,7 @@ def _contribute(
     """Writes this actor's contribution to a field, in the place of its last ones."""
     new = {name: (fields.kind.contribution, pack_field(name, field.tag + total))}
     origin = draft.origin(actor, field.base, field.counted)
+    bytes_max = _with_headroom(bytes_max) if field.exists else bytes_max
     write_rows(draft, fields, new, field.of_actor(actor), bytes_max, fields.kind.noun, origin)
 
 

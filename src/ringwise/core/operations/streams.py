@@ -131,7 +131,9 @@ def stream_add(
         oldest = ends.oldest(count)
         gone = [each.value for each in oldest] + [*ends.new, value][: count - len(oldest)]
         size -= sum(map(len, gone)) + ROW_BYTES * count
-    if size > bytes_max:
+    if size > bytes_max and size > ends.size:
+        if trim and trim.block > 1:  # the block for which it waits would never fill
+            return stream_add(draft, bytes_max, creates, ms, sequence, payload, trim._replace(block=1))
         raise CollectionTooLarge(size, bytes_max, STREAM.noun)
     ends.new.append(value)
     ends.last, ends.added, ends.number, ends.size = id_, min(ends.added + 1, rows.COUNT_MAX), ends.number + 1, size
