@@ -78,6 +78,7 @@ def test_a_skipped_reply_stays_unsent(connection):
 
 def test_the_slow_log_has_it_once(connection):
     connection.run("CONFIG", "SET", "slowlog-log-slower-than", "0")
+    connection.session.clients.slow_log.next_turn(0)
     connection.run("MGET", "k", "k")
     assert connection.run("SLOWLOG", "GET").count(b"MGET") == 1
 

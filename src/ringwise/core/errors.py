@@ -203,19 +203,23 @@ class OlderMembers(Refused):
         super().__init__(f"not all members run the new version of ringwise: upgrade and start {', '.join(names)} first")
 
 
-class KeyTooLong(Refused):
+class OverLimit(Refused):
+    """A limit that Redis lacks. No program expects it amid a script or a transaction, so it refuses the whole step (R12)."""
+
+
+class KeyTooLong(OverLimit):
     def __init__(self, size_bytes: int, limit_bytes: int) -> None:
         super().__init__(
             f"the key has {size_bytes} bytes, the limit is {limit_bytes}; use a shorter key, or raise --key-bytes-max"
         )
 
 
-class ValueTooLong(Refused):
+class ValueTooLong(OverLimit):
     def __init__(self, size_bytes: int, limit_bytes: int) -> None:
         super().__init__(f"the value has {size_bytes} bytes, the limit is {limit_bytes}; split it over several keys")
 
 
-class SiblingsTooLarge(Refused):
+class SiblingsTooLarge(OverLimit):
     def __init__(self, size_bytes: int, limit_bytes: int) -> None:
         super().__init__(
             f"the siblings of the key would have {size_bytes} bytes, the limit is {limit_bytes}; "
@@ -236,7 +240,7 @@ class NotHyperLogLog(WrongType):
     text = "Key is not a valid HyperLogLog string value."
 
 
-class CollectionTooLarge(Refused):
+class CollectionTooLarge(OverLimit):
     def __init__(self, size_bytes: int, limit_bytes: int, noun: str = "set") -> None:
         super().__init__(
             f"the {noun} would take {size_bytes} bytes, the limit is {limit_bytes} (--collection-bytes-max); "
@@ -282,7 +286,7 @@ class SequenceGap(Refused):
         super().__init__(f"SEQ {asked} does not follow the last of this session, {last}; send {last + 1} first")
 
 
-class TooManySessions(Refused):
+class TooManySessions(OverLimit):
     def __init__(self, limit: int) -> None:
         super().__init__(
             f"{limit} sessions have added to this key, which is the limit; use one session for each client process"

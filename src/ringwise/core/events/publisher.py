@@ -40,7 +40,6 @@ class Announcement(Sink):
         self.expiries: dict[bytes, KeyEvent] = {}  # by key: what goes along with its `expired`
         self.waits_until_ms = 0.0  # its last event, a `move_to`
         self._found: set[bytes] = set()  # keys
-        self._mark = 0
 
     # -- while it runs
 
@@ -64,13 +63,6 @@ class Announcement(Sink):
             expiries.known.add(self.bucket.row_key(key), after.expiry_ms)
             self.expiries[key] = KeyEvent(self._publisher.primaries(self.bucket.slot_of(key)), after.expiry_ms)
             self.add(key, [EXPIRED])
-
-    def mark(self) -> None:
-        self._mark = len(self.events)
-
-    def undo(self) -> None:
-        """Drops the events since the mark."""
-        del self.events[self._mark :]
 
     # -- its outcome
 

@@ -6,7 +6,7 @@ costs a few operations. Of several longest subsequences, the way back through th
 
 from __future__ import annotations
 
-from ringwise.core.errors import WrongType
+from ringwise.core.errors import OverLimit, WrongType
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.parser import Late, Options
 from ringwise.server.execute.shapes import read
@@ -33,7 +33,7 @@ def lcs(view: View, first: bytes, second: bytes, late: Late[_LcsOptions]) -> Val
     if options.len and options.idx:
         raise CommandError("ERR If you want both the length and indexes, please just use IDX.")
     if len(a) + len(b) > BYTES_MAX:
-        raise CommandError(f"ERR LCS compares at most {BYTES_MAX} bytes together; compare longer values in the client")
+        raise OverLimit(f"LCS compares at most {BYTES_MAX} bytes together; compare longer values in the client")
     runs = _common_runs(a, b)
     common = b"".join([a[i : i + size] for i, _, size in reversed(runs)])
     if not options.idx:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 
 from ringwise.core.cluster.document import NodeId
 from ringwise.core.config import NodeConfig
-from ringwise.core.errors import NotReady, ValueTooLong
+from ringwise.core.errors import NotReady, OverLimit, ValueTooLong
 from ringwise.core.glob import PATTERN_BYTES_MAX, matcher
 from ringwise.core.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from ringwise.server.connection.clients import Client
@@ -78,7 +78,7 @@ def _checked_name(config: NodeConfig, name: bytes, kind: bytes) -> bytes:
         ("pattern", PATTERN_BYTES_MAX) if kind == PATTERN else ("channel", PATTERN_BYTES_MAX + config.key_bytes_max)
     )
     if len(name) > limit:
-        raise CommandError(f"ERR a {noun} has at most {limit} bytes")
+        raise OverLimit(f"a {noun} has at most {limit} bytes")
     return name
 
 

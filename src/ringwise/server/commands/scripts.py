@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
+from ringwise.core.errors import OverLimit
 from ringwise.core.peers.scripts import digest_of
 from ringwise.server.connection.clients import Client
 from ringwise.server.errors import CommandError
@@ -15,7 +16,7 @@ from ringwise.server.execute.planned import planned
 from ringwise.server.execute.view import DONE, Plan
 from ringwise.server.node_interface import Node, document_of
 from ringwise.server.scripting.calls import ScriptCalls
-from ringwise.server.scripting.lua.interpreter import ScriptLimit, interpreter
+from ringwise.server.scripting.lua.interpreter import STOPPED, ScriptLimit, interpreter
 from ringwise.server.scripting.lua.shebang import flags_of
 from ringwise.server.scripting.start import DIGEST_BYTES, ScriptFunction
 from ringwise.wire.replies import Encoded, Value
@@ -47,14 +48,16 @@ def run_script(
         if is_read_only and b"no-writes" not in flags:
             raise CommandError("ERR Can not execute a script with write flag using *_ro command.")
         is_read_only = b"no-writes" in flags
-    lua, mark = interpreter(), view.begin_script()
+    lua = interpreter()
+    view.begin_script()
     calls, seed = ScriptCalls(view, not is_read_only, lua.hold), node.rng.getrandbits(31)
     limit_ms = node.config.script_ms_max
     try:
         reply = lua.run(text, arguments, key_count, calls.run, protocol, seed, node.slices.check, function, limit_ms)
     except ScriptLimit:
-        view.undo(mark)
         raise
+    except OverLimit as limit:
+        raise OverLimit(f"{STOPPED}: {limit}") from None
     finally:
         view.arguments, view.protocol = line, protocol
     view.script_has_written |= calls.has_written
@@ -81,7 +84,7 @@ def _with_text(client: Client, line: Request) -> Request:
 def _check(client: Client, text: bytes) -> None:
     limit = client.node.config.value_bytes_max
     if len(text) > limit:
-        raise CommandError(f"ERR a script has at most {limit} bytes")
+        raise OverLimit(f"a script has at most {limit} bytes")
     flags_of(text)
 
 

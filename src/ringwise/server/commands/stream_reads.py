@@ -12,7 +12,7 @@ from ringwise.core.data.collections.rows import value_of
 from ringwise.core.data.or_map import STREAM
 from ringwise.core.data.or_stream import page, wanted_after, wanted_by
 from ringwise.core.data.stream_rows import COUNT_MAX, ENTRY_ID, Id
-from ringwise.core.errors import Failure, UnknownOutcome
+from ringwise.core.errors import Failure, OverLimit, UnknownOutcome
 from ringwise.core.operations.stream_groups import NEW, group_read
 from ringwise.core.slices import pause
 from ringwise.server.commands.stream_parts import (
@@ -139,7 +139,8 @@ def _read_in_group(view: View, options: _GroupOptions, reading: _Streams) -> Pla
         for (key, values), id_ in zip(found, ids, strict=True):
             yield from _deliver(view, options, key, id_, values)
     except Failure as failure:
-        if failure.code == UnknownOutcome.code or not any(values for _, values in found):
+        refuses_step = view.is_atomic and isinstance(failure, OverLimit)
+        if refuses_step or failure.code == UnknownOutcome.code or not any(values for _, values in found):
             raise
         ids = [NEW] * len(keys)  # an empty history would be a wrong answer
     found = [each for each, id_ in zip(found, ids, strict=True) if each[1] or id_ != NEW]

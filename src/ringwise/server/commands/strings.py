@@ -12,7 +12,7 @@ from typing import Annotated, TypeAlias
 
 from ringwise.core.data import versions
 from ringwise.core.data.record import head_of
-from ringwise.core.errors import ConditionNotChecked
+from ringwise.core.errors import ConditionNotChecked, OverLimit
 from ringwise.core.operations import conditional as conditions
 from ringwise.core.operations import strings
 from ringwise.core.operations.conditional import DIFFERENT, EQUAL
@@ -43,7 +43,7 @@ def get(view: View, key: Key) -> Value:
 
 def check_reply_size(size: int) -> None:
     if size > REPLY_BYTES_MAX:
-        raise CommandError(f"ERR the reply has more than {REPLY_BYTES_MAX} bytes; ask for fewer at once")
+        raise OverLimit(f"the reply has more than {REPLY_BYTES_MAX} bytes; ask for fewer at once")
 
 
 @read(outlines=True)

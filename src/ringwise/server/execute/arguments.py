@@ -8,7 +8,7 @@ from typing import TypeAlias
 
 from ringwise.core.cluster.ring import SLOTS
 from ringwise.core.data.counter import decimal_of
-from ringwise.core.errors import CollectionTooLarge, KeyTooLong, ValueTooLong
+from ringwise.core.errors import CollectionTooLarge, KeyTooLong, OverLimit, ValueTooLong
 from ringwise.server.errors import CommandError
 from ringwise.server.execute.call import Call
 from ringwise.server.execute.view import View
@@ -59,7 +59,7 @@ def can_be(view: View | Call, key: bytes) -> bool:
 def check_key(view: View | Call, key: bytes) -> bytes:
     limit = view.node.config.key_bytes_max
     if not key:
-        raise CommandError(f"ERR the key is empty; a key has 1 to {limit} bytes")
+        raise OverLimit(f"the key is empty; a key has 1 to {limit} bytes")
     if len(key) > limit:
         raise KeyTooLong(len(key), limit)
     return key

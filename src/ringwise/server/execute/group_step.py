@@ -14,20 +14,21 @@ from ringwise.core.data import versions
 from ringwise.core.data.indexed_collection import IndexedCollection
 from ringwise.core.data.record import size_of
 from ringwise.core.data.versions import Write
-from ringwise.core.errors import ConditionNotChecked, Failure, Refused, ScriptNeedsMajority
+from ringwise.core.errors import ConditionNotChecked, Failure, OverLimit, Refused, ScriptNeedsMajority
 from ringwise.core.events.publisher import Announcement
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.group import Drafts, NeedsMore, WideStep
 from ringwise.core.operations.table import COMMANDS, Arguments, Step
 from ringwise.core.slices import pause
 from ringwise.server.commands.key_events import announce, announce_misses
+from ringwise.server.errors import FailedAfterWrite
 from ringwise.server.execute.arguments import can_be
 from ringwise.server.execute.call import CommandTable
 from ringwise.server.execute.function import Function, function_of
 from ringwise.server.execute.key_step import ARGUMENTS_MAX, KeyStep, reply_to
 from ringwise.server.execute.view import NO_RECORDS, Plan, View
 from ringwise.server.node_interface import Node
-from ringwise.wire.replies import Value, error
+from ringwise.wire.replies import Value
 from ringwise.wire.resp import Request
 
 P = ParamSpec("P")
@@ -80,6 +81,13 @@ class TooLong(Refused):
     text = f"Transaction discarded because its replies and messages have more than {REPLIES_BYTES_MAX} bytes"
 
 
+class Discarded(Refused):
+    code = "EXECABORT"
+
+    def __init__(self, limit: OverLimit) -> None:
+        super().__init__(f"Transaction discarded because a command met a limit: {limit}")
+
+
 class GroupView(View):
     """Of all keys of a group."""
 
@@ -104,12 +112,19 @@ class GroupView(View):
             try:
                 self.is_conditional |= function.conditional_if(*function.parse(self))
             except Failure as failure:
-                return error(failure.reply())
+                return self.error_reply(failure)
         if self.announcement is not None:
             if self.node.events.tells_misses:
                 announce_misses(self.announcement, self, self.table)
             return announce(self.announcement, self, partial(reply_to, self, function))
         return reply_to(self, function)
+
+    def error_reply(self, failure: Failure) -> bytes:
+        """Raises OverLimit, also if the command met it after some of its writes. No script can catch that."""
+        cause = failure.__cause__ if isinstance(failure, FailedAfterWrite) else failure
+        if isinstance(cause, OverLimit):
+            raise cause
+        return super().error_reply(failure)
 
     def read(self, key: bytes) -> bytes:
         return self.drafts.draft(key).record if can_be(self, key) else b""
@@ -163,20 +178,9 @@ class GroupView(View):
             raise Refused("in a script, a write with a CONTEXT needs IFCURRENT")
         return super().write(key, write)
 
-    def begin_script(self) -> tuple[int, int]:
-        """Returns the mark for `undo`."""
+    def begin_script(self) -> None:
         if self.time or self.pending_bytes:
             self.time, self.pending_bytes, self._record_bytes = None, 0, {}
-        if self.announcement is not None:
-            self.announcement.mark()
-        return self.drafts.mark(), len(self.later)
-
-    def undo(self, mark: tuple[int, int]) -> None:
-        """Drops what was done since the mark."""
-        self.drafts.undo(mark[0])
-        del self.later[mark[1] :]
-        if self.announcement is not None:
-            self.announcement.undo()
 
 
 class GroupStep(WideStep):
@@ -228,6 +232,10 @@ class GroupStep(WideStep):
                     replies.append(view.run(function_of(self._table, line), line, task.protocol))
                 except NeedsMore as needs:
                     return self._name_linearizable(view, mark, needs)
+                except OverLimit as limit:
+                    if len(task.lines) > 1 or task.watched or task.publishes:
+                        raise Discarded(limit) from None
+                    raise
                 if (view.later or task.publishes) and task.exclusion < needed:
                     drafts.undo(mark)
                     if self.announcement is not None:

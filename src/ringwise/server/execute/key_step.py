@@ -63,7 +63,7 @@ def reply_to(view: View, function: Function | None, values: Sequence[Any] | None
             return bytes(reply)
         return encode(_at_once(reply) if isinstance(reply, GeneratorType) else cast("Value", reply), view.protocol)
     except Failure as failure:
-        return error(failure.reply())
+        return view.error_reply(failure)
 
 
 def _at_once(plan: Plan[Value]) -> Value:

@@ -10,7 +10,7 @@ from typing import TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.consistency import Level, covering
-from ringwise.core.errors import Failure
+from ringwise.core.errors import Failure, OverLimit
 from ringwise.core.operations.group import no_step
 from ringwise.server.commands import pubsub
 from ringwise.server.connection.command_queue import Watch
@@ -28,7 +28,7 @@ from ringwise.server.execute.group_call import (
     is_one_group,
     run_group,
 )
-from ringwise.server.execute.group_step import ABSENT, Result
+from ringwise.server.execute.group_step import ABSENT, Discarded, Result
 from ringwise.server.execute.key_step import reply_to
 from ringwise.server.execute.plan import ANSWERED, PlanView
 from ringwise.server.execute.view import Plan, view_of
@@ -62,6 +62,7 @@ class OneStep:
         self._messages: dict[int, Request] = {}  # likewise, PUBLISH and SPUBLISH
         self._barrier_at = len(commands)  # the first SUBSCRIBE, WAIT or the like. No later message overtakes it
         self._replies: dict[int, bytes | Callable[[], bytes]] = {}
+        self._limit: OverLimit | None = None  # that a script or a message meets before the step begins
         self._names: list[str] = []
         self._linearizable: set[bytes] = set()  # the keys that are known to be so
         self.apart: Collection[bytes] = ()  # those, if they have kept the commands from being one step
@@ -88,6 +89,8 @@ class OneStep:
             self._lines[position] = function.resolve(self._call.client, line) if function.resolve else line
         except Failure as failure:
             self._replies[position] = error(failure.reply())
+            if isinstance(failure, OverLimit):
+                self._limit = failure
         else:
             self._on_keys += [] if command.is_script else [(function, line)]
         self._names.append(command.name)
@@ -122,6 +125,10 @@ class OneStep:
             return True
         elif command.name in ("publish", "spublish"):
             self._messages[position] = line
+            try:
+                pubsub.checked(self._call.node.config, line)
+            except OverLimit as limit:
+                self._limit = limit
         elif (self._call.table.innermost(line)[0] or command).barrier:
             self._barrier_at = min(self._barrier_at, position)
             return command.name == "wait" or command.group == "pubsub"
@@ -129,9 +136,11 @@ class OneStep:
 
     def run(self, done: Done) -> bool:
         """Returns False if they are no step after all. Otherwise `done` gets the replies of those that have run, or EXEC is
-        answered here."""
+        answered here. Raises Discarded."""
         call, node, watch, lines = self._call, self._call.node, self._watch, self._lines
         keys, grouped = self._possible, node.bucket.grouped
+        if self._limit is not None and self.is_whole and lines:
+            raise Discarded(self._limit)
         is_plain = not lines or len(lines) + len(self._messages) < 2
         if not (self.is_whole and (keys or grouped)) or (watch.bucket is not node.bucket if watch else is_plain):
             return False

@@ -21,13 +21,13 @@ from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.data import versions
 from ringwise.core.data.record import Sibling, head_of
 from ringwise.core.data.versions import Write
-from ringwise.core.errors import WrongType
+from ringwise.core.errors import Failure, WrongType
 from ringwise.core.operations import strings
 from ringwise.core.operations.draft import Draft
 from ringwise.core.operations.table import OPERATIONS, step_of
 from ringwise.server.execute.reply_cache import Decoder
 from ringwise.server.node_interface import Node
-from ringwise.wire.replies import OK, Encoded, Value
+from ringwise.wire.replies import OK, Encoded, Value, error
 from ringwise.wire.resp import Request
 
 P = ParamSpec("P")
@@ -107,6 +107,10 @@ class View(Struct, eq=False):
     ) -> T:
         """Changes a key by a function of core/operations."""
         raise AssertionError("only a step changes a key at once")
+
+    def error_reply(self, failure: Failure) -> bytes:
+        """The encoded reply to a command that has failed."""
+        return error(failure.reply())
 
     # -- for plans. Here is what they do in a step, where nothing waits. plan.py has them for the node of the client
 

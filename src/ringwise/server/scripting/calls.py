@@ -64,7 +64,7 @@ def _without_keys(view: GroupView, name: str, line: Request, protocol: int) -> b
     try:
         return encode(_WITHOUT_KEYS[name](view, line), protocol)
     except Failure as failure:
-        return error(failure.reply())
+        return view.error_reply(failure)
 
 
 def _ping(_view: GroupView, line: Request) -> Value:

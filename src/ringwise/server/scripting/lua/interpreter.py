@@ -17,6 +17,7 @@ from typing import Any, TypeAlias
 
 from lupa.lua51 import LuaRuntime  # type: ignore[import-untyped]
 
+from ringwise.core.errors import OverLimit
 from ringwise.core.peers.scripts import digest_of
 from ringwise.server.errors import CommandError
 from ringwise.server.scripting.lua.ticker import Ticker
@@ -38,6 +39,7 @@ REPLY_DEPTH_MAX = 128  # clients decode replies by recursion
 _KEPT_BYTES_MAX = 8 * 1024 * 1024  # between scripts: compiled ones, and garbage
 _SLICE = 64  # of arguments: Python must not push more strings than that without a look at the clock
 
+STOPPED = "the script was stopped at a limit and has changed nothing"
 _LIMITS = {
     b"time": "it ran for more than {} ms (--script-ms-max)",
     b"memory": f"it needs more than {MEMORY_BYTES_MAX // 2**20} MiB of memory, or {COPIES} times what it has read",
@@ -45,12 +47,12 @@ _LIMITS = {
 }
 
 
-class ScriptLimit(CommandError):
+class ScriptLimit(OverLimit):
     """The caller has to drop what the script has changed."""
 
     def __init__(self, limit: bytes, time_ms_max: int = 0) -> None:
         reason = _LIMITS[limit].format(time_ms_max)
-        super().__init__(f"ERR the script was stopped at a limit and has changed nothing: {reason}")
+        super().__init__(f"{STOPPED}: {reason}")
 
 
 class Interpreter:
