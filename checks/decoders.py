@@ -54,6 +54,9 @@ from ringwise.core.data import (
 from ringwise.core.data import record as records
 from ringwise.core.data.causal_context import Context, Progress
 from ringwise.core.data.collection_supplement import merge_supplement, supplement
+from ringwise.core.data.collections import reconciliation
+from ringwise.core.data.collections.head import encode_head
+from ringwise.core.data.collections.pages import as_lists
 from ringwise.core.data.counter import number_of
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.hyperloglog import as_redis_dense
@@ -86,6 +89,7 @@ from ringwise.storage import backup, btree, cold_reads, compression, engines, en
 from ringwise.storage.commitlog import CommitLog
 from ringwise.storage.engine import read_each
 from ringwise.storage.errors import StorageError
+from ringwise.storage.pages.reader import row_of_page
 from ringwise.storage.store import Store
 from ringwise.storage.summaries import rows as summary_rows
 from ringwise.storage.summaries.deaths import DeathIndex
@@ -583,6 +587,32 @@ def collection_supplement() -> Decoder:
 
     sample = supplement(_collection(), Progress({ACTOR: 1}))
     return Decoder([sample], decode, (*IN_MESSAGE, Dropped), True, _repair_checksum)
+
+
+@covers("core/data/collections/reconciliation.py")
+def ranges_question() -> Decoder:
+    def decode(data: bytes) -> bytes:
+        return reconciliation.answer(_collection(), _present(reconciliation.ranges_in(data)))
+
+    return Decoder([reconciliation.Reconciliation(_collection()).first_question()], decode, (*IN_MESSAGE, Dropped))
+
+
+@covers("core/data/collections/head.py", "core/data/collections/rows.py")
+def collection_head() -> Decoder:
+    def decode(data: bytes) -> bytes:
+        record = ModelEngine(Medium()).pages.opened(RKEY, data)
+        return records.encoded(_present(records.is_intact(record) and record))
+
+    return Decoder([encode_head(_collection(), _collection().trees, None)], decode, (Dropped,), True)
+
+
+@covers("core/data/collections/pages.py")
+def collection_page() -> Decoder:
+    def decode(data: bytes) -> object:
+        (medium := Medium()).write([(RKEY, data)])
+        return as_lists(ModelEngine(medium).pages.read(RKEY))
+
+    return Decoder([row_of_page(RKEY, _collection().rows.root)], decode, (RecordDamaged,), True)
 
 
 @covers("core/data/collection_sync.py")

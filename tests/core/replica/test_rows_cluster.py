@@ -78,6 +78,7 @@ def scene() -> Scene:
     scene.update(owner, "set_add", LIMIT, b"first")
     scene.run()
     assert all(len(scene.members(node)) == COUNT + 1 for node in scene.nodes)
+    scene.pass_time(100)  # the fetches of hedged reads end
     scene.cost()
     return scene
 
@@ -287,6 +288,25 @@ def test_what_was_missed_long_ago_comes_in_pages(scene: Scene) -> None:
     settle(scene)
     assert scene.cost()[0] < missed + behind.encoded_size / 2
     assert scene.stores[scene.nodes.index(b)].records[ROW] == held
+
+
+def test_an_owner_without_hints_gets_only_the_ranges_in_which_it_differs(scene: Scene) -> None:
+    a, b, c = parts(scene)[0]
+    for part in range(20):
+        scene.update(a, "set_add", LIMIT, *[b"%d of %d" % (each, part) for each in range(1_000)])
+        scene.run()
+    stores = [scene.stores[scene.nodes.index(each)] for each in (a, b, c)]
+    behind = stores[1].records[ROW]
+    scene.update(a, "set_add", LIMIT, b"new", b"newer")
+    scene.update(a, "set_remove", b"7 of 7", b"member-7")
+    scene.run()
+    expected = rows.indexed_if_large(encoded(stores[0].records[ROW]))  # in other pages, and without revisions
+    for store, record in zip(stores, (expected, behind, expected), strict=True):
+        store.records[ROW] = record
+    scene.cost()
+    assert scene.members(b) == set(versions.members(expected, 0))
+    sent, logged = scene.cost()
+    assert stores[1].records[ROW] == expected and sent < 20_000 and logged < SMALL
 
 
 def test_a_large_collection_is_explained_in_a_few_words(scene: Scene) -> None:

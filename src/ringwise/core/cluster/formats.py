@@ -18,6 +18,7 @@ class Format(IntEnum):
     BACKUP_STAGES = 13  # 0.5.0: the members pause their steps for a backup whose command does not do that (S8)
     SILENT_PEERS = 13  # 0.5.0: a node tells the members of an owner that does not answer (R6)
     COLLECTION_PAGES = 13  # 0.5.0: engines keep a large collection as a head and pages (S10)
+    RANGE_RECONCILIATION = 13  # 0.5.0: owners find the differences of a large collection by ranges (V4)
 
 
 FORMAT = max(Format).value  # the newest that this version can read

@@ -31,7 +31,7 @@ from ringwise.core.data.indexed_collection import (
     name_of,
 )
 from ringwise.core.data.or_map import SORTED, score_in_row
-from ringwise.core.data.or_set import MARK
+from ringwise.core.data.or_set import MARK, MEMBER
 from ringwise.core.data.record import (
     CHECKSUM,
     DELTA,
@@ -180,7 +180,8 @@ def _after_few(state: IndexedCollection, delta: Delta, encoded_delta: bytes) -> 
         vector[actor], role = counter, new.content_type
         changes += (dot,)
         if role == state.content_type:
-            name, row = name_of(new), (new,)
+            value, row = new.value, (new,)
+            name = value if role == MEMBER else value[4 : 4 + int.from_bytes(value[:4])]  # as in `name_of`
         elif role in CONTRIBUTIONS and role[:ROLE_CHARS] == state.content_type:
             name, may_be_removed = name_of(new), True
             row = _joined(mine := rows.get(name, ()), (new,), covered, removed)
@@ -282,7 +283,8 @@ def _rows_after(
 
 def _removed_after(state: IndexedCollection, changed: _Changed) -> Tree:
     """HOT"""
-    removed, stamps = state.removed, {}
+    removed = state.removed
+    stamps: dict[bytes, bytes | None] = {}
     for name, before, after in changed:
         stamp = state.removal_stamp(after)
         if stamp is not None or ((removed.size or stamps) and state.removal_stamp(before) is not None):

@@ -17,6 +17,8 @@ from ringwise.core.data.collection_excerpts import (
     is_excerpt,
     merge_excerpt,
 )
+from ringwise.core.data.collection_supplement import StateHead, with_versions
+from ringwise.core.data.collections.comparison import differing_keys
 from ringwise.core.data.deltas import Revision
 from ringwise.core.data.indexed_collection import (
     IndexedCollection,
@@ -49,8 +51,7 @@ def merge(a: bytes, b: bytes, generic: Join) -> bytes:
             mine.progress = Progress(mine.progress.vector, mine.progress.cloud, missing)
         return mine or a
     if mine is not None and theirs is not None:
-        missing = mine.progress.missing_in_join(theirs.progress)
-        return _merge_by_steps(mine, theirs) or encode(generic(mine.state(), theirs.state()), missing)
+        return _merge_by_steps(mine, theirs) or _merge_by_pages(mine, theirs, generic)
     indexed, other = (mine, b) if mine is not None else (theirs, a)
     state = records.decode(other)
     if indexed is None:
@@ -75,6 +76,19 @@ def _merge_by_steps(mine: IndexedCollection, theirs: IndexedCollection) -> bytes
         if state.progress.includes(other.progress):
             return state
     return None
+
+
+def _merge_by_pages(mine: IndexedCollection, theirs: IndexedCollection, generic: Join) -> bytes:
+    """The join of the members that differ."""
+    missing = mine.progress.missing_in_join(theirs.progress)
+    if mine.content_type != theirs.content_type:
+        return encode(generic(mine.state(), theirs.state()), missing)
+    names = [key[mine.rows.hash_bytes :] for key in differing_keys(mine.rows, theirs.rows)]
+    before = set(mine.versions_of(names))
+    joined = generic(mine.with_siblings(list(before)), theirs.with_siblings(theirs.versions_of(names)))
+    head = StateHead(joined.vector, joined.cloud, sorted(missing), joined.world, joined.partial)
+    added = [each for each in joined.siblings if each not in before]
+    return with_versions(mine, added, before.difference(joined.siblings), head)
 
 
 def _after_revisions(state: IndexedCollection, revisions: Iterable[Revision]) -> bytes | None:

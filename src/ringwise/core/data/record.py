@@ -67,6 +67,7 @@ REGISTER_CHANGE = 9  # in frames and in the log: such a record, with a delta in 
 PAGED = 10  # a long string that was changed in parts (core/data/large_string.py)
 PATCH = 11  # in frames and in the log: such changes (core/data/patches.py)
 HEAD = 12  # only in an engine: a large collection without its stored pages (core/data/collections/head.py)
+RANGES = 13  # only in frames: where two states differ (core/data/collections/reconciliation.py)
 
 # Offsets in a plain record, its checksum included. The vector ends, and the value starts, at DOT_AT + n * ENTRY_BYTES.
 FORM_AT = 8

@@ -3,6 +3,9 @@
     Read with this node's progress ─▶ a delta: merged               mostly, and after a few milliseconds
                                    └▶ a stub: too much has changed ─▶ Fetch, page by page ─▶ a supplement: merged by a worker
 
+A reader with a very large state fetches the answers of a comparison of ranges instead, and makes the supplement itself
+(core/data/collections/reconciliation.py).
+
 Hints, repairs and strong reads send a stub in place of a large state, and the receiver asks for what it lacks. So a few different
 members never cost a whole collection, and no step holds the event loop for long.
 
@@ -16,13 +19,17 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
+from ringwise.core.cluster.formats import Format
 from ringwise.core.data import collection_sync, deltas, patches, versions
 from ringwise.core.data import indexed_collection as rows
 from ringwise.core.data.collection_supplement import supplement
+from ringwise.core.data.collections import reconciliation
+from ringwise.core.data.collections.reconciliation import Reconciliation
 from ringwise.core.data.keys import BUCKET_BYTES
 from ringwise.core.data.large_string import LargeString, is_paged
 from ringwise.core.data.record import CHECKSUM_BYTES, encoded, is_intact, size_of
 from ringwise.core.data.register import NO_BALLOT, decode, is_register
+from ringwise.core.errors import RecordDamaged
 from ringwise.core.peers import messages
 from ringwise.core.peers.chunks import encode_chunk
 from ringwise.core.peers.link import Link, Request
@@ -32,8 +39,9 @@ from ringwise.core.replica.shared_state import NodeProtocol, SharedState
 PAGE_BYTES = 128 * 1024  # a fraction of a millisecond for either node, and other frames pass between two pages
 SUPPLEMENT_MS = 5_000.0  # after so long without a question, a supplement is dropped
 SUPPLEMENTS_MAX = 8  # of 32 MiB at most each
+COMPARED_MAX = 32  # each keeps the pages that were not flushed when its comparison began
 # A peer that makes a supplement refuses at once, and is asked again. If it waited with its answer, it would count as late.
-RETRY_MS = 50.0
+RETRY_MS_MIN, RETRY_MS = 5.0, 50.0
 TRIES_MAX = 200
 
 Callback = Callable[[bytes | None], None]  # gets the merged state, or None if the peer could not be asked
@@ -58,6 +66,8 @@ class MissingChanges(Request):
     in_pages: bool = False
     pages: list[bytes] = field(default_factory=list)
     tries: int = 0
+    asked: bytes = b""  # what the pages answer
+    ranges: Reconciliation | None = None
 
     def answer(self, link: Link, message: Answer) -> None:
         if isinstance(message, ReadReply):
@@ -88,6 +98,8 @@ class CatchUp(NodeProtocol):
         self._retries: list[tuple[float, MissingChanges]] = []  # when to ask for a page that was not ready
         self._supplements: dict[tuple[bytes, bytes], _Supplement] = {}  # by row key and question
         self._in_progress: set[tuple[bytes, bytes]] = set()  # supplements that a worker makes
+        # The states whose ranges readers compare, by row key and checksum, and when they last asked.
+        self._compared: dict[tuple[bytes, bytes], tuple[rows.IndexedCollection, float]] = {}
 
     @property
     def is_quiescent(self) -> bool:
@@ -125,7 +137,7 @@ class CatchUp(NodeProtocol):
             epoch, digest = self._topology.epoch, collection_sync.question(new.local)
             self._send(new, lambda id_: messages.Read(id_, epoch, False, [new.slot], [new.rkey], [digest]))
         elif question is new:
-            self._ask_for_page(new)
+            self._begin_pages(new)
 
     def _send(self, question: MissingChanges, message: Callable[[int], messages.Message]) -> None:
         question.id, question.started_ms = self._peers.next_id(), self._now.now_ms
@@ -140,16 +152,49 @@ class CatchUp(NodeProtocol):
         elif not message.differing:
             self.end(question, question.local)
         elif collection_sync.is_stub(record := message.differing[0][1]):
-            self._ask_for_page(question)
+            self._begin_pages(question)
         else:
             self._merge(question, patches.expanded(question.local, record))
 
-    def _ask_for_page(self, question: MissingChanges) -> None:
+    def _begin_pages(self, question: MissingChanges) -> None:
         question.in_pages = True
         impatient, question.impatient = question.impatient, []
         for then in impatient:
             then(None)
-        start, asked = sum(map(len, question.pages)), collection_sync.question(question.local)
+        local = question.local
+        if (
+            isinstance(local, rows.IndexedCollection)
+            and local.encoded_size >= reconciliation.FROM_BYTES
+            and self._topology.allows(Format.RANGE_RECONCILIATION)
+        ):
+            question.ranges = Reconciliation(local)
+            self._compute(question, question.ranges.first_question, self._fetch_answer)
+        else:
+            self._fetch_answer(question, collection_sync.question(local))
+
+    def _fetch_answer(self, question: MissingChanges, asked: bytes) -> None:
+        """`asked` is empty if a comparison of ranges has ended."""
+        if question.ranges is not None and not asked:
+            self._compute(question, question.ranges.supplement, self._merge)
+        else:
+            question.asked, question.pages, question.tries = asked, [], 0
+            self._ask_for_page(question)
+
+    def _compute(
+        self, question: MissingChanges, job: Callable[[], bytes], then: Callable[[MissingChanges, bytes], None]
+    ) -> None:
+        def done(result: bytes | BaseException) -> None:
+            if isinstance(result, RecordDamaged):
+                self.end(question, None)
+            elif isinstance(result, BaseException):
+                raise result  # a mistake in the program
+            else:
+                then(question, result)
+
+        self._store.compute(job, done)
+
+    def _ask_for_page(self, question: MissingChanges) -> None:
+        start, asked = sum(map(len, question.pages)), question.asked
         epoch = self._topology.epoch
         self._send(question, lambda id_: Fetch(id_, epoch, question.slot, question.rkey, asked, start))
 
@@ -159,7 +204,7 @@ class CatchUp(NodeProtocol):
             # The supplement is being made, for the first time or again.
             question.pages, question.tries = [], question.tries + 1
             if question.tries < TRIES_MAX:
-                self._retries.append((self._now.now_ms + RETRY_MS, question))
+                self._retries.append((self._now.now_ms + min(RETRY_MS, RETRY_MS_MIN * question.tries), question))
                 return
         if message.refused or question.tries >= TRIES_MAX:
             self.end(question, None)
@@ -168,8 +213,11 @@ class CatchUp(NodeProtocol):
         question.pages.append(message.page)
         if sum(map(len, question.pages)) < message.size:
             self._ask_for_page(question)
+        elif reconciliation.is_answer(record := b"".join(question.pages)) and question.ranges and is_intact(record):
+            self._compute(question, partial(question.ranges.next_question, record), self._fetch_answer)
         else:
-            self._merge(question, b"".join(question.pages))
+            question.ranges = None  # the peer has no such collection any more
+            self._merge(question, record)
 
     def _merge(self, question: MissingChanges, record: bytes) -> None:
         """Merges a delta at once. A worker merges what takes a look at every member."""
@@ -213,6 +261,12 @@ class CatchUp(NodeProtocol):
         if self._store.failed or rkey[:BUCKET_BYTES] not in self._live:
             self.end(question, None)
             return
+        logged = [record]
+        if question.ranges is not None and local != question.local:
+            if not isinstance(local, rows.IndexedCollection) or local.kind is not question.ranges.local.kind:
+                self.end(question, None)  # the comparison says nothing about this record
+                return
+            logged.append(question.ranges.supplement(local.rows))
         merged = versions.merge(local, state)
         self._shared.late_writes.keep_replaced(rkey, merged, local)
         if merged != local and (is_paged(local) or is_paged(record)):
@@ -220,7 +274,8 @@ class CatchUp(NodeProtocol):
         elif merged != local:
             base = local[:CHECKSUM_BYTES]
             # The longer base tells a replay to merge the record with the state that has this checksum.
-            self._journal.store(slot, rkey, base, merged, chunk=encode_chunk([slot], [rkey], [base + b"\1"], [record]))
+            chunk = encode_chunk([slot] * len(logged), [rkey] * len(logged), [base + b"\1"] * len(logged), logged)
+            self._journal.store(slot, rkey, base, merged, chunk=chunk)
         self.end(question, merged)
 
     def end(self, question: MissingChanges, state: bytes | None) -> None:
@@ -259,14 +314,28 @@ class CatchUp(NodeProtocol):
             self._reply(link, message, b"")
         elif not isinstance(local, rows.IndexedCollection):
             self._reply(link, message, encoded(local))
-        elif key in self._in_progress or self._make_room():
-            if key not in self._in_progress:
-                self._in_progress.add(key)
-                job = partial(supplement, local, collection_sync.progress_in(message.asked))
-                self._store.compute(job, partial(self._supplement_made, key, local[:CHECKSUM_BYTES]))
+        elif key in self._in_progress:
+            self._reply(link, message, b"", messages.NOT_READY)
+        elif self._make_room() and (job := self._job_for(message, local)):
+            self._in_progress.add(key)
+            self._store.compute(job, partial(self._supplement_made, key, local[:CHECKSUM_BYTES]))
             self._reply(link, message, b"", messages.NOT_READY)
         else:
             self._reply(link, message, b"", messages.OVERLOADED)
+
+    def _job_for(self, message: Fetch, local: rows.IndexedCollection) -> Callable[[], bytes] | None:
+        """What makes the answer. None if the state that a comparison began with is gone, so the reader has to begin again."""
+        about = reconciliation.ranges_in(message.asked)
+        if about is None or about.content_type != local.content_type:
+            return partial(supplement, local, collection_sync.progress_in(b"" if about else message.asked))
+        key = message.rkey, about.state or local[:CHECKSUM_BYTES]
+        state, _ = self._compared.pop(key, (local, 0.0))
+        if state[:CHECKSUM_BYTES] != key[1]:
+            return None
+        if len(self._compared) >= COMPARED_MAX:
+            del self._compared[next(iter(self._compared))]
+        self._compared[key] = state, self._now.now_ms
+        return partial(reconciliation.answer, state, about)
 
     def _make_room(self) -> bool:
         """Returns whether one more supplement fits. If necessary, drops the oldest one that was sent completely."""
@@ -297,3 +366,5 @@ class CatchUp(NodeProtocol):
                 self._ask_for_page(question)
         for key in [key for key, each in self._supplements.items() if each.used_ms + SUPPLEMENT_MS < now_ms]:
             del self._supplements[key]
+        for key in [key for key, (_, used_ms) in self._compared.items() if used_ms + SUPPLEMENT_MS < now_ms]:
+            del self._compared[key]

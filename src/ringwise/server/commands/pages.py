@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Annotated, TypeAlias
 
 from ringwise.core.data.collections.selection import by_hash
+from ringwise.core.errors import OverLimit
 from ringwise.core.glob import PATTERN_BYTES_MAX, Matches, matcher
 from ringwise.server.errors import SYNTAX, CommandError
 from ringwise.server.execute.arguments import integer_of
@@ -33,7 +34,7 @@ def cursor_of(text: bytes) -> int:
 def matcher_of(pattern: bytes) -> Matches | None:
     """None if every name matches."""
     if len(pattern) > PATTERN_BYTES_MAX:
-        raise CommandError(f"ERR the pattern has {len(pattern)} bytes, the limit is {PATTERN_BYTES_MAX}")
+        raise OverLimit(f"the pattern has {len(pattern)} bytes, the limit is {PATTERN_BYTES_MAX}")
     return None if pattern == b"*" else matcher(pattern)
 
 

@@ -6,8 +6,8 @@ from collections.abc import Callable, Collection, Sequence
 from typing import TypeVar
 
 from ringwise.core.data.collections import selection
+from ringwise.core.errors import OverLimit
 from ringwise.server.commands.strings import check_reply_size
-from ringwise.server.errors import CommandError
 from ringwise.server.execute.reply_cache import Decoder
 from ringwise.server.execute.view import View
 from ringwise.wire.replies import Value
@@ -22,7 +22,7 @@ def by_chance(
 ) -> Value:
     """Without a count, one member and no list. A negative count may return a member several times."""
     if count is not None and count < -RANDOM_MAX:
-        raise CommandError(f"ERR value is out of range: at most {RANDOM_MAX} at once")
+        raise OverLimit(f"value is out of range: at most {RANDOM_MAX} at once")
     members = view.decode(decoder, view.read(key))
     names = selection.by_chance(members, 1 if count is None else count, view.rng)
     if count is None:

@@ -30,6 +30,7 @@ class Leaf(Struct, gc=False, eq=False):
     values: list[bytes]
     memory_bytes: int
     written: tuple[object, Reference] = (None, b"")  # the token of the last flush that has written it, and as what
+    hash: int | None = None  # once `hash_of` has computed it
 
 
 class Branch(Struct, gc=False, eq=False):
@@ -38,6 +39,7 @@ class Branch(Struct, gc=False, eq=False):
     counts: list[int]  # of the entries below each child
     height: int  # 1 if its children are leaves
     written: tuple[object, Reference] = (None, b"")
+    hash: int | None = None
 
     @property
     def memory_bytes(self) -> int:
@@ -98,9 +100,13 @@ def hash_of(child: Child) -> int:
     """Of all entries below it. It does not depend on where pages begin and end."""
     if isinstance(child, bytes):
         return int.from_bytes(child[NUMBER_BYTES:])
+    if child.hash is not None:
+        return child.hash
     if isinstance(child, Leaf):
-        return hash_of_entries(child.keys, child.values)
-    return reduce(xor, map(hash_of, child.children))
+        child.hash = hash_of_entries(child.keys, child.values)
+    else:
+        child.hash = reduce(xor, map(hash_of, child.children), 0)
+    return child.hash
 
 
 def memory_below(child: Child) -> int:
