@@ -306,7 +306,7 @@ def test_an_owner_without_hints_gets_only_the_ranges_in_which_it_differs(scene: 
     scene.cost()
     assert scene.members(b) == set(versions.members(expected, 0))
     sent, logged = scene.cost()
-    assert stores[1].records[ROW] == expected and sent < 20_000 and logged < SMALL
+    assert stores[1].records[ROW] == expected and sent < expected.encoded_size / 40 and logged < SMALL
 
 
 def test_a_large_collection_is_explained_in_a_few_words(scene: Scene) -> None:
