@@ -154,6 +154,19 @@ def test_a_write_that_is_always_late_is_refused_in_the_end(monkeypatch):
     assert cluster.finish([client])[0].reply.startswith("-TOOLATE") and client("GET k") is None
 
 
+@pytest.mark.parametrize(("line", "left"), [("DEL k", None), ("DEL k; SET k w", "w"), ("DEL k; INCR k", "1")])
+def test_a_slow_node_sends_a_refused_delete_again_before_the_next_command(line, left):
+    cluster = Racing(5)
+    client = cluster.client(cluster.others[0])
+    client("SET k 5")
+    for node in cluster.nodes:
+        node.now.tick(delay_ms=2_000)
+    client.start(says(line))
+    pause(cluster, cluster.owners[1:], 1_500)
+    assert cluster.finish([client])[-1].reply in (1, "OK")
+    assert client("GET k") == left
+
+
 def test_the_third_owner_gets_a_write_that_two_refuse(monkeypatch):
     """Frames without a round, as beside release 0.4.0, are refused operation by operation."""
     monkeypatch.setattr(forwarding, "encode", lambda message: encode(structs.replace(message, round=0)))

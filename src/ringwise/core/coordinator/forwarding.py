@@ -34,6 +34,7 @@ from ringwise.core.errors import (
     WritesStopped,
     as_unknown,
 )
+from ringwise.core.hybrid_clock import wall_of
 from ringwise.core.operations.group import WideStep
 from ringwise.core.operations.table import READ_LATEST, Step
 from ringwise.core.peers import messages
@@ -47,7 +48,7 @@ Operation: TypeAlias = ForwardedWrite | ForwardedUpdate
 Tried: TypeAlias = tuple[NodeId, ...]  # the owners that have had an operation before, in that order
 
 SILENT_TIMEOUTS = 1.25  # request timeouts. The owner has a deadline of its own, which comes first
-ROUNDS_MAX = 8  # in which a batch is sent, so that its clients get an answer from an owner that is always late
+ROUNDS_MAX = 16  # in which a batch is sent, so that its clients get an answer from an owner that is always late
 OWNER_TROUBLE = frozenset((WritesStopped.code, TooLate.code, ClockSkewed.code))  # another owner may take the operation
 
 WRITE, READ = 1, -1  # `Forwarding._unfinished` counts writes of a key upwards from 0, and reads downwards
@@ -381,16 +382,25 @@ class Forwarding(NodeProtocol):
                 continue
             elif operation.again and not outcome.after:  # an error with `after` is an unknown outcome
                 sink.failed(index, _refusal(operation))
-            elif (
-                outcome.code == Busy.code
-                and is_repeatable(operation)
-                and self._is_busy(operation, self._now.now_ms - SILENT_TIMEOUTS * self._timeout_ms)
-            ):  # an owner keeps no DEL past its deadline
+            elif is_repeatable(operation) and self._may_wait_longer(batch, operation, outcome.code):
                 self._add(operation, slot_in(operation.bucket, operation.key), sink, index, ())
             else:
                 sink.failed(index, Relayed(outcome.code, outcome.text, unknown=bool(outcome.after)))
         if not batch.unanswered:
             self._end(batch)
+
+    def _may_wait_longer(self, batch: ForwardBatch, operation: Operation, code: str) -> bool:
+        """An owner refuses a DEL after one request timeout, because another owner may have got it by then. But it has more
+        time behind a long step (B6), and on a slow node (B3) unless a later write of its key is under way (B1)."""
+        now_ms = self._now.now_ms
+        if code == Busy.code and self._is_busy(operation, now_ms - SILENT_TIMEOUTS * self._timeout_ms):
+            return True
+        if code not in (Busy.code, QuorumNotReached.code) or isinstance(operation, ForwardedWrite):
+            return False
+        has_waited = now_ms - batch.started_ms >= self._config.request_timeout_ms
+        is_alone = self._unfinished.get(operation.key if operation.bucket < _FIRST_GROUPED else b"") == WRITE
+        age_ms = max(now_ms - batch.started_ms, wall_of(self._clock.last - operation.stamp))
+        return has_waited and is_alone and age_ms < self._timeout_ms
 
     def _receive_refusal(self, batch: ForwardBatch, link: Link, message: ForwardReply) -> None:
         if message.refused == messages.BEHIND:  # it gets the topology, and then the batch again
