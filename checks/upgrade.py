@@ -45,7 +45,8 @@ from checks.chaos_load import Load
 from checks.exact_load import Bank
 from checks.releases import GROUPED_NUMBER, RELEASES, VERSIONS, changes, creations, differences, reads, run
 from ringwise import __version__
-from ringwise.cli.jobs import document_in
+from ringwise.admin.node_client import Credentials, NodeClient
+from ringwise.cli.jobs import document_at
 from ringwise.core.cluster.formats import FORMAT
 
 RELEASE = RELEASES[-1]  # the only one that runs beside this version
@@ -241,8 +242,7 @@ class Upgrade:
 
 
 def _format(node: Node) -> int:
-    with redis.Redis(port=node.port, socket_timeout=READABLE_S) as client:
-        return document_in(client.execute_command("RW.BACKUP", "TOPOLOGY")).format
+    return document_at(NodeClient("127.0.0.1", node.port, Credentials())).format
 
 
 def _start_witness(stack: ExitStack, data: Path, earlier: Sequence[str]) -> Node:

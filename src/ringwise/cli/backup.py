@@ -13,7 +13,7 @@ import click
 
 from ringwise.admin.download import Download
 from ringwise.admin.node_client import CallError, NodeClient
-from ringwise.cli.jobs import TIMEOUT_S, ask_all, await_jobs, clients_of, document_in, failure_text, progress, run_jobs
+from ringwise.cli.jobs import ask_all, await_jobs, clients_of, document_at, failure_text, progress, run_jobs
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import NonEmptyPath, as_json
 from ringwise.cli.output import aligned, print_json, size_text
@@ -47,7 +47,7 @@ def backup(directory: Path, download: bool, partial: bool, node: NodeClient, as_
     if stream is not None and (as_json or stream.isatty()):
         raise click.UsageError("with -, stdout gets the backup: redirect it to a file or a program, and give no --json")
     directory = directory.absolute()
-    document = document_in(node.call("RW.BACKUP", "TOPOLOGY", timeout_s=TIMEOUT_S))
+    document = document_at(node)
     clients = clients_of(document, node)
     if stream is None:
         _make_directory(directory, download)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from ringwise.admin.node_client import NodeClient
-from ringwise.cli.jobs import TIMEOUT_S, clients_of, document_in, failure_text, run_jobs
+from ringwise.cli.jobs import clients_of, document_at, failure_text, run_jobs
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import as_json
 from ringwise.cli.output import print_json, size_text
@@ -18,7 +18,7 @@ from ringwise.core.cluster.document import Member
 @as_json
 def compact(names: tuple[str, ...], node: NodeClient, as_json: bool) -> None:
     """Give back the disk space of overwritten and removed records: on these members or on all, one after another."""
-    clients = clients_of(document_in(node.call("RW.BACKUP", "TOPOLOGY", timeout_s=TIMEOUT_S)), node)
+    clients = clients_of(document_at(node), node)
     members = {member.name: member for member in clients}
     if unknown := [name for name in names if name not in members]:
         raise click.ClickException(f"there is no member {unknown[0]}; the members are {', '.join(members)}")

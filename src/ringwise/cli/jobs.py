@@ -13,6 +13,7 @@ import click
 
 from ringwise.admin.node_client import CallError, NodeClient, NodeError
 from ringwise.core.cluster.document import Document, Member, TopologyTooNew
+from ringwise.core.cluster.formats import FORMAT
 from ringwise.core.cluster.ring import SLOTS
 
 T = TypeVar("T")
@@ -57,6 +58,16 @@ def document_in(reply: object) -> Document:
         return Document.decode(reply)
     except TopologyTooNew as error:
         raise click.ClickException(str(error)) from error
+
+
+def document_at(node: NodeClient) -> Document:
+    """The topology document of a node. Raises CallError and ClickException."""
+    try:
+        return document_in(node.call("RW.BACKUP", "TOPOLOGY", str(FORMAT), timeout_s=TIMEOUT_S))
+    except NodeError as error:
+        if error.reason != "ERR syntax error":  # a node before 0.5.0 takes no format
+            raise
+    return document_in(node.call("RW.BACKUP", "TOPOLOGY", timeout_s=TIMEOUT_S))
 
 
 def clients_of(document: Document, node: NodeClient) -> dict[Member, NodeClient]:

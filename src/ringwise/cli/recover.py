@@ -16,7 +16,7 @@ from typing import Any
 import click
 
 from ringwise.admin.node_client import DECISION_TIMEOUT_S, CallError, NodeClient, UnreachableError
-from ringwise.cli.jobs import POLL_S, TIMEOUT_S, clients_of, document_in, patiently
+from ringwise.cli.jobs import POLL_S, TIMEOUT_S, clients_of, document_at, patiently
 from ringwise.cli.node_options import at_node
 from ringwise.cli.options import NonEmptyPath, as_json
 from ringwise.cli.output import confirm, counted, print_result
@@ -59,7 +59,7 @@ def recover(data_dir: Path | None, force: bool, yes: bool, node: NodeClient, as_
 
 
 def _recover_cluster(node: NodeClient, yes: bool) -> tuple[str, dict[str, object]]:
-    document = document_in(node.call("RW.BACKUP", "TOPOLOGY"))
+    document = document_at(node)
     clients = clients_of(document, node)
     down = _status(node).get("down")
     if down is None:

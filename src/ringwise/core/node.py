@@ -53,6 +53,7 @@ from ringwise.core.handoff.hints import HintedHandoff
 from ringwise.core.hybrid_clock import HybridClock
 from ringwise.core.operations.table import COMMANDS, Arguments, Step
 from ringwise.core.peers import messages
+from ringwise.core.peers.backup_stages import BackupStages
 from ringwise.core.peers.clock_skew import STEP_MS, ClockSkew
 from ringwise.core.peers.handshake import Handshake
 from ringwise.core.peers.link import Link
@@ -212,6 +213,7 @@ class Node:
         self.tombstones = TombstoneCollector(shared, self._tombstones, self._barrier, chance)
 
         self.scripts = Scripts(peers, topology, self.now)
+        self.backup_stages = BackupStages(peers, topology)
         self.member_clients = MemberClients(peers, topology, partial(self.after, config.request_timeout_ms))
         self.publish, self.receivers = self.pubsub.publish, self.pubsub.receivers
         self.publishing_order = PublishingOrder(self.exclusions.enter, self.pubsub)
@@ -288,6 +290,7 @@ class Node:
             messages.Silent: self._silent_peers.receive,
             messages.Time: self._skew.receive,
             messages.ShareScripts: self.scripts.receive,
+            messages.BackupStage: self.backup_stages.receive,
             messages.AskClients: self.member_clients.receive,
             messages.FeedFrame: self.pubsub.receive,
             messages.ReadyProbe: self._receive_probe,

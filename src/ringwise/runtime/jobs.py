@@ -10,15 +10,18 @@ import math
 import secrets
 import shutil
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
 from ringwise.core.cluster.document import Document
+from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import ALL_SLOTS
 from ringwise.core.errors import Busy, Failure, Refused
 from ringwise.core.node import Node
+from ringwise.core.peers.backup_stages import CUT, PAUSED
 from ringwise.runtime import log
 from ringwise.runtime.worker import ThreadWorker
 from ringwise.server.connection.clients import Job
@@ -86,6 +89,7 @@ class NodeJobs:
         self._release()
         self._hold = backup, document, asyncio.get_running_loop().call_later(HOLD_S, self._release)
         self._node.keep_records(True)
+        self._node.backup_stages.begin(backup)
 
     def await_flush(self, done: Callable[[], None], left_s: float = PAUSE_S) -> None:
         if self._store.is_flushing and left_s > 0:
@@ -175,6 +179,7 @@ class NodeJobs:
 
     def _tell_cut(self) -> None:
         """The snapshot gets no more writes, or it will fail."""
+        self._node.backup_stages.reach(CUT)
         while self._when_cut:
             self._enter_turn()
             self._when_cut.pop()()
@@ -216,7 +221,7 @@ class NodeJobs:
             snapshot, previous = await self._run(begin)
             self._snapshot, self._is_verified, self._finished_s = snapshot, False, math.inf
             if await self._run(partial(can_link, self._data_dir / TOPOLOGY_FILE, snapshot)):
-                await self._take_snapshot(document, snapshot, previous)
+                await self._take_snapshot(backup, document, snapshot, previous)
             else:  # no flush waits for the copying
                 linked = await self._link_outgoing(backup, document)
                 for path in await self._run(partial(files_in, linked)):
@@ -253,12 +258,42 @@ class NodeJobs:
         await self._remove_outgoing()
         await self._run(partial(self._outgoing.mkdir, mode=0o700))
         snapshot, _ = await self._run(partial(begin_snapshot, self._outgoing, backup, self._node.name, self._node.id))
-        await self._take_snapshot(document, snapshot, None)
+        await self._take_snapshot(backup, document, snapshot, None)
         return snapshot
 
-    async def _take_snapshot(self, document: Document, snapshot: Path, previous: Path | None) -> None:
-        self._store.when_cut.append(partial(asyncio.get_running_loop().call_soon, self._tell_cut))
-        await self._run(partial(self._engine.snapshot, snapshot, previous), after_flush=True)
+    @asynccontextmanager
+    async def _paused(self, backup: str, document: Document) -> AsyncIterator[None]:
+        """If the command has not paused the steps, the members do it, until all have cut their snapshots. Raises Refused."""
+        if (self._pause is not None and self._pause[0] == backup) or not document.allows(Format.BACKUP_STAGES):
+            yield
+            return
+
+        async def resume() -> None:
+            await self._await_stage(CUT)
+            self.resume_steps(backup)
+
+        self._enter_turn()
+        self.pause_steps(backup, partial(self._node.backup_stages.reach, PAUSED))
+        await self._await_stage(PAUSED)
+        resuming = asyncio.create_task(resume())  # the snapshot takes longer than its cut
+        try:
+            yield
+        finally:
+            self._release()
+            await resuming
+
+    async def _await_stage(self, stage: int) -> None:
+        while self._pause is not None:
+            self._enter_turn()
+            if self._node.backup_stages.poll(stage):
+                return
+            await asyncio.sleep(POLL_S)
+        raise Refused(f"the snapshots have not all begun in {PAUSE_S:.0f} s: try again")
+
+    async def _take_snapshot(self, backup: str, document: Document, snapshot: Path, previous: Path | None) -> None:
+        async with self._paused(backup, document):
+            self._store.when_cut.append(partial(asyncio.get_running_loop().call_soon, self._tell_cut))
+            await self._run(partial(self._engine.snapshot, snapshot, previous), after_flush=True)
         self._release()
         if self._node.topology.epoch != document.epoch:
             raise Refused("buckets, members or owners have changed during the snapshots: try again")

@@ -626,14 +626,26 @@ class BusySlots(_Message, frozen=True, tag=110):
 
 
 class KeyCounts(_Message, frozen=True, tag=75):
-    """Asks an owner to count its share of the keys, or answers (core/coordinator/keyspace/key_counts.py)."""
+    """Asks an owner to count its keys, or answers (core/coordinator/keyspace/key_counts.py)."""
 
     buckets: dict[int, tuple[int, int, int]] | None = None  # None in a question, and empty in an answer
     id: int = 0
     epoch: int = 0
-    down: list[bytes] = []  # owners that the asker cannot reach
-    numbers: list[int] = []  # of the buckets to count
-    counts: dict[int, tuple[int, int, int, int, int]] = {}  # by number, as `Counts` has them
+    # Release 0.4.0 asks and answers in these three. It takes an answer without `counts` for "cannot count".
+    down: list[bytes] = []
+    numbers: list[int] = []
+    counts: dict[int, tuple[int, int, int, int, int]] = {}
+    sampled: list[int] = []  # in a question: the numbers of the buckets
+    # In an answer: a `Report` of core/coordinator/keyspace/census.py.
+    sets: list[int] = []
+    samples: dict[int, dict[int, tuple[tuple[int, int, int, int, int], int, int]]] = {}
+
+
+class BackupStage(_Message, frozen=True, tag=76):
+    """Asks how far a member has come with a backup. The answer has `stage` (core/peers/backup_stages.py)."""
+
+    backup: str
+    stage: int | None = None
 
 
 def _tagged(base: type[_Message]) -> list[type[_Message]]:

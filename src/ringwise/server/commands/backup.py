@@ -8,6 +8,7 @@ from functools import partial
 import msgspec
 
 from ringwise.core.cluster.document import Document
+from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.restoring import SavedBuckets, begin_restore, end_restore
 from ringwise.core.errors import Busy, Failure, Refused
 from ringwise.core.events.setting import normalized
@@ -21,13 +22,17 @@ from ringwise.server.execute.view import DONE, Plan
 from ringwise.server.node_interface import document_of
 from ringwise.wire.replies import Value
 
+OLDEST_COMMAND_FORMAT = 10  # that of release 0.2.0, the first whose command line asks for the topology
+
 
 @planned
 def rw_backup(call: Call, action: bytes, *words: bytes) -> Plan[Value]:
     document = document_of(call.node)
     match action.upper(), words:
         case b"TOPOLOGY", []:
-            return document.encode()
+            return _for_command_line(document)
+        case b"TOPOLOGY", [known]:
+            return _for_command_line(document, integer_of(known, least=0))
         case b"HOLD", [name, epoch]:
             if document.restoring:
                 raise Refused(f"the restore of backup {document.restoring} is not finished")
@@ -81,7 +86,18 @@ def rw_restore(call: Call, action: bytes, backup: bytes, *words: bytes) -> Plan[
             change = partial(end_restore, backup=name)
         case _:
             raise CommandError(SYNTAX)
-    return Document.encode((yield from wait(partial(node.change_buckets, change))))
+    return _for_command_line((yield from wait(partial(node.change_buckets, change))))
+
+
+def _for_command_line(document: Document, known: int = OLDEST_COMMAND_FORMAT) -> bytes:
+    """A command line refuses a format above the `known` one, although it needs only members, owners and buckets.
+
+    Later formats have added fields at the end, which it skips. But with a lower format, `ringwise backup` of 0.4.0 pauses no
+    steps. So it gets the true one until all members can pause them by themselves.
+    """
+    if not document.allows(Format.BACKUP_STAGES):
+        return document.encode()
+    return msgspec.structs.replace(document, format=min(document.format, known)).encode()
 
 
 def rw_compact(call: Call) -> None:
