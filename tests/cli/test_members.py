@@ -50,7 +50,7 @@ def run(*arguments: str) -> str:
 @pytest.mark.usefixtures("node")
 def test_plan_shows_the_moves_and_the_balance() -> None:
     shown = run("plan", "--leave", "n1")
-    assert "12,288 slots would move" in shown and "1.000 times its fair share now" in shown
+    assert "12,288 copies of slots would move" in shown and "1.000 times its fair share now" in shown
     assert json.loads(run("plan", "--leave", "n1", "--json"))["slots"] == 12288
     assert "no slot would move" in run("plan")
     with pytest.raises(NodeError, match="only 2 members would be left"):
@@ -62,7 +62,7 @@ def test_status_shows_a_change_until_it_is_over(node: FakeNode, monkeypatch: pyt
     assert "n1 hands its data over" in run("leave", "n1")
     assert "change under way: n1 leaves: the moves of slots are not planned yet" in run("status")
     advance(node, plan_all)
-    assert "change under way: n1 leaves: 0 of 12,288 slots moved (0%)" in run("status")
+    assert "change under way: n1 leaves: 0 of 12,288 copies of slots moved (0%)" in run("status")
     status = json.loads(run("status", "--json"))
     assert status["change"]["leaving"] == ["n1"] and status["change"]["moves_left"] == 12288
     member = next(each for each in status["members"] if each["name"] == "n0")

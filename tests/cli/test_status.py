@@ -14,6 +14,7 @@ from msgspec import structs
 from tests.core.cluster import documents
 from tests.server.fake import MEMBERS, Connection, FakeNode
 from tests.server.member_plans import advance
+from tests.server.racing import Racing
 
 from ringwise import __version__
 from ringwise.admin.cluster_status import ChangeStatus, ClusterStatus, MemberStatus, _add_slots
@@ -23,7 +24,8 @@ from ringwise.cli.status import ATTENTION, _background, status
 from ringwise.core.cluster.document_changes import make_table
 from ringwise.core.cluster.placement import plan
 from ringwise.core.cluster.regrouping import regroup
-from ringwise.core.cluster.ring import SLOTS
+from ringwise.core.cluster.ring import ALL_SLOTS, SLOTS
+from ringwise.core.replica.store_interface import Backlog
 
 ONE_AT_A_TIME = Lock()  # `status` asks the members in threads
 
@@ -77,7 +79,7 @@ def test_status_advises_a_grown_cluster_to_regroup_and_the_plan_tells_what_that_
     advance(node, lambda document: document.successor(members=members, table=table))
     assert re.search(r"\d{3} sets of owners: .* 'ringwise plan --regroup'", CliRunner().invoke(status).output)
     told = CliRunner().invoke(cli, ["plan", "--regroup"]).output
-    assert re.search(r"^1\d,\d{3} slots would move.*\nn\d+ would get the most", told)
+    assert re.search(r"^1\d,\d{3} copies of slots would move.*\nn\d+ would get the most", told)
     assert re.search(r"sets of owners: \d{3} now, and 3\d then\nchance .*: \d\d\.?\d?% now, and \d\.?\d*% then", told)
     advance(node, regroup)
     assert "regroup" not in CliRunner().invoke(status).output
@@ -137,7 +139,7 @@ def test_members_of_one_host_stand_together(
 
 def test_a_change_tells_its_bytes() -> None:
     change = ChangeStatus(["n4"], [], [], [], planning=False, moves=4_000, moves_left=3_000, slot_bytes=2_000.0)
-    assert str(change) == "n4 joins: 1,000 of 4,000 slots moved (25%), about 2 MB of 8 MB"
+    assert str(change) == "n4 joins: 1,000 of 4,000 copies of slots moved (25%), about 2 MB of 8 MB"
 
 
 def test_versions_are_told_apart(monkeypatch):
@@ -163,7 +165,7 @@ def test_slots_that_are_being_copied_count_as_far_as_they_are():
         "members": [],
     }
     _add_slots(cluster, {**reply, "moves": 4_000, "moves_left": 4_000, "arriving": {"n4": 2_000}, "switched": 700})
-    assert str(cluster.change) == "n4 joins: 2,000 of 4,000 slots moved (50%)"
+    assert str(cluster.change) == "n4 joins: 2,000 of 4,000 copies of slots moved (50%)"
 
 
 def test_no_address_is_cut_off_in_a_pipe(monkeypatch):
@@ -189,3 +191,9 @@ def test_background_work_that_is_behind_says_so():
         "n2 is 10 min behind with deleted and expired keys",
         "n2 reads 7 slots to make their trees and counts",
     ]
+
+
+def test_only_slots_that_the_cluster_has_lack_a_summary(monkeypatch):
+    cluster = Racing(3)
+    monkeypatch.setattr(cluster.stores[0], "backlog", Backlog(unknown=bytes(814) + b"\1" * (ALL_SLOTS - 814)))
+    assert "slots_without_summary:15570" in str(cluster.client(cluster.nodes[0])("INFO ringwise"))

@@ -205,8 +205,13 @@ class DictStore:
 
     expired_keys = 0
 
-    def expired(self, _bucket, _wanted):
-        return 0
+    def counts_by_slot(self, bucket):
+        packed = {}
+        for rkey, record in self.records.items():
+            if rkey.startswith(bucket):
+                slot = slot_of_row(rkey)
+                packed[slot] = packed.get(slot, 0) + counts.pack(record, lifetime(record))
+        return packed, {}
 
     def due(self, question, then):
         """It has no index, and searches."""

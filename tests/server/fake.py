@@ -136,7 +136,7 @@ class FakeKeyCounter:
     def update(self, done: Callable[[], None]) -> None:
         done()
 
-    def count(self, bucket, done):
+    def count(self, bucket, level, done):
         """DBSIZE has to read the keys."""
         done(None)
 

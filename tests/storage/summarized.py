@@ -135,7 +135,7 @@ class Machine(StoreMachine):
         for prefix in self.live:
             own = [counts.pack(record, lifetime(record)) for rkey, record in records.items() if rkey[:6] == prefix]
             assert self.store.counts(prefix, bytes(tree.ready)) == counts.unpack(sum(own))
-            assert self.store.expired(prefix, EVERY) == self.expired(prefix)
+            assert sum(self.store.counts_by_slot(prefix)[1].values()) == self.expired(prefix)
 
     def expired(self, prefix: bytes) -> int:
         """The records of a bucket that have a mark. Each of them has expired."""

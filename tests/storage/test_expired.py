@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from tests.storage.summarized import EVERY, KEYS, NOW_MS, SMALL, VALUE, Machine
+from tests.storage.summarized import KEYS, NOW_MS, SMALL, VALUE, Machine
 
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.lifetime import lifetime
@@ -25,7 +25,7 @@ def expiring(config=ROOMY) -> Machine:
 def marked(machine: Machine) -> int:
     machine.work()
     machine.check()
-    return machine.store.expired(machine.bucket.prefix, EVERY)
+    return sum(machine.store.counts_by_slot(machine.bucket.prefix)[1].values())
 
 
 def test_a_key_is_marked_once_and_until_it_is_written_also_over_restarts() -> None:

@@ -100,7 +100,7 @@ class ChangeStatus:
         if self.planning:
             return f"{what}: the moves of slots are not planned yet"
         moved = self.moved
-        text = f"{what}: {moved:,} of {self.moves:,} slots moved ({100 * moved // max(1, self.moves)}%)"
+        text = f"{what}: {moved:,} of {self.moves:,} copies of slots moved ({100 * moved // max(1, self.moves)}%)"
         done, total = (size_text(round(slots * self.slot_bytes)) for slots in (moved, self.moves))
         return f"{text}, about {done} of {total}" if self.slot_bytes else text
 

@@ -136,7 +136,7 @@ def _change(node: NodeClient, as_json: bool, text: str, *arguments: str, timeout
 
 
 def _print(reply: dict[str, Any]) -> None:
-    amount = f"{reply['slots']:,} slots would move, with about {reply['keys']:,} keys and {size_text(reply['bytes'])}"
+    amount = f"{reply['slots']:,} copies of slots would move, with about {reply['keys']:,} keys and {size_text(reply['bytes'])}"
     click.echo(amount if reply["slots"] else "no slot would move")
     if len(reply["moves"]) > MOVES_SHOWN_MAX:
         received: Counter[str] = Counter()

@@ -88,7 +88,7 @@ def _pace(moved: int, seconds: float, left: int) -> str:
         return ""
     rate = moved / seconds
     minutes, rest_s = divmod(round(left / rate), 60)
-    return f", {rate:,.0f} slots a second, {minutes}:{rest_s:02} left"
+    return f", {rate:,.0f} a second, {minutes}:{rest_s:02} left"
 
 
 def _print(cluster: ClusterStatus) -> None:

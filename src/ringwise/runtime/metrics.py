@@ -274,7 +274,7 @@ class NodeMetrics(Collector):
             "ringwise_compaction_backlog_bytes": backlog.compaction_bytes,
             "ringwise_scrub_ended_timestamp_seconds": backlog.scrubbed_ms / 1000,
             "ringwise_scrub_progress_ratio": backlog.scrub_share,
-            "ringwise_slots_without_tree": backlog.unknown_slots,
+            "ringwise_slots_without_tree": backlog.unknown.count(1, 0, self.node.topology.slots),
             "ringwise_flush_pressure_ratio": store.pressure,
             "ringwise_disk_bytes": By(("kind",), {"log": store.log_bytes, "tables": engine.table_bytes}),
             "ringwise_disk_free_bytes": disk.free,

@@ -237,9 +237,10 @@ class Records:
         """Leaves of the tree, and summaries of slots, that were found wrong."""
         return self._summaries.mended
 
-    def expired(self, bucket: bytes, wanted: bytes) -> int:
-        """The counted keys in the `wanted` slots that are marked as expired."""
-        return self._summaries.expired.count_in(bucket, wanted)
+    def counts_by_slot(self, bucket: bytes) -> tuple[dict[int, int], dict[int, int]]:
+        """The packed counts, and the numbers of counted keys that are marked as expired."""
+        summary = self._summaries.buckets.get(bucket)
+        return summary.counts if summary else {}, self._summaries.expired.by_slot(bucket)
 
     @property
     def expired_keys(self) -> int:

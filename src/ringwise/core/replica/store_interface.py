@@ -43,8 +43,13 @@ class Backlog(NamedTuple):
 
     scrubbed_ms: int = 0  # by the wall clock, when the last pass of the scrub ended; 0 if none has
     scrub_share: float = 0.0  # of the pass that is under way
-    unknown_slots: int = 0  # whose summaries the scrub has to make anew
+    unknown: bytes = b""  # by slot: 1 if the scrub has to make its summary anew. The last slots exist in few clusters
     compaction_bytes: int = 0
+
+    @property
+    def unknown_slots(self) -> int:
+        """With those that the cluster does not have."""
+        return self.unknown.count(1)
 
 
 class LogFailed(Exception):
@@ -210,12 +215,12 @@ class Store(Protocol):
         That takes up to two milliseconds. If `wanted` is empty, it returns the counts of all slots at once, ready or not.
         """
 
-    def expired(self, bucket: bytes, wanted: bytes) -> int:
-        """How many of the counted keys in the `wanted` slots `due` has found expired, with records that stay for now."""
+    def counts_by_slot(self, bucket: bytes) -> tuple[Mapping[int, int], Mapping[int, int]]:
+        """The packed counts of a bucket, and how many of these keys `due` has found expired, with records that stay for now."""
 
     @property
     def expired_keys(self) -> int:
-        """The same for all buckets and slots."""
+        """The number of such keys in all buckets and slots."""
 
     def due(self, question: DueQuestion, then: DueCallback) -> None:
         """Finds records in the index of deaths (S9). They may have been replaced meanwhile. Ask one question at a time."""

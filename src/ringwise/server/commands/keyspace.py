@@ -103,13 +103,13 @@ def keys(call: Call, pattern: bytes) -> Plan[Value]:
 
 
 def dbsize(call: Call) -> Plan[Value]:
-    """The owners' counts include keys that have just expired. So a small bucket is read, as is one that the
-    owners cannot count. The first page may have all keys, and fails if the level cannot be reached."""
+    """The owners' counts include keys that have just expired. So a small bucket is read, as is one on whose
+    count too few owners agree. The first page may have all keys, and fails if the level cannot be reached."""
     node, walk, count, is_first = call.node, _Walk(call), 0, True
     while page := (yield from walk.page()):
         count += len(page.found)
         if is_first and not walk.is_over:
-            counts: Counts | None = yield from wait(partial(node.key_counts.count, node.bucket))
+            counts: Counts | None = yield from wait(partial(node.key_counts.count, node.bucket, call.level))
             if counts is not None and (counts.keys > READ_KEYS_MAX or counts.records > READ_RECORDS_MAX):
                 return counts.keys
         is_first = False

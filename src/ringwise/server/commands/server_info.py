@@ -335,12 +335,12 @@ def _keyspace(call: Call) -> dict[str, object]:
     }
 
 
-def _backlog(backlog: Backlog, wall_ms: int) -> dict[str, object]:
+def _backlog(backlog: Backlog, slots: int, wall_ms: int) -> dict[str, object]:
     return {
         "compaction_bytes": backlog.compaction_bytes,
         "scrubbed_s_ago": max(0, wall_ms - backlog.scrubbed_ms) // 1000 if backlog.scrubbed_ms else "",
         "scrub_percent": int(100 * backlog.scrub_share),
-        "slots_without_summary": backlog.unknown_slots,
+        "slots_without_summary": backlog.unknown.count(1, 0, slots),
     }
 
 
@@ -483,7 +483,7 @@ def _sections(call: Call) -> dict[str, dict[str, object]]:
             "reap_waiting": node.tombstones.waiting,
             "reap_waits_for": ",".join(topology.name_of(each) for each in node.tombstones.waits_for),
             "reap_behind_s": node.tombstones.behind_ms // 1000,
-            **_backlog(node.store.backlog, node.now.wall_ms),
+            **_backlog(node.store.backlog, topology.slots, node.now.wall_ms),
             "reap_rounds": node.tombstones.rounds,
             "reap_failed": node.tombstones.failed,
             "reaped": node.tombstones.collected,

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator
-from itertools import compress
 from struct import iter_unpack
 
 from xxhash import xxh3_64_digest
@@ -35,10 +34,9 @@ class ExpiredKeys:
         self._by_slot: dict[bytes, Counter[int]] = {}  # by bucket
         self._changed: set[bytes] = set()  # groups, since the last flush began
 
-    def count_in(self, prefix: bytes, wanted: bytes) -> int:
-        """The marks of a bucket in the `wanted` slots."""
-        by_slot = self._by_slot.get(prefix, Counter())
-        return sum(compress(by_slot.values(), map(wanted.__getitem__, by_slot)))
+    def by_slot(self, prefix: bytes) -> Counter[int]:
+        """How many marks a bucket has in each slot."""
+        return self._by_slot.get(prefix, Counter())
 
     def mark(self, slot: int, rkey: bytes, is_expired: bool) -> None:
         """Sets the mark, or takes it away."""

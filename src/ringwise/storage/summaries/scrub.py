@@ -61,7 +61,7 @@ class Scrub:
 
     @property
     def backlog(self) -> Backlog:
-        return Backlog(self._ended_ms, self._slot / ALL_SLOTS, self._summaries.unknown.count(1))
+        return Backlog(self._ended_ms, self._slot / ALL_SLOTS, bytes(self._summaries.unknown))
 
     @property
     def needs_flush(self) -> bool:
