@@ -48,7 +48,7 @@ from .conftest import free_base, until
 # Linearizable keys need only a majority (R7), and a hint of a `memory` bucket may evict the old copy instead (S7).
 # A condition makes a key linearizable, except in the buckets whose conditions are ordered. KEYS lists such keys, too.
 NOT_BY_HINTS = re.compile(r"^(exact|cache) |^(?!(1|tasks|sessions) ).*(:(lock|released|agreed|added)| KEYS \*)$")
-# An export has no contexts, no numbers of buckets and no functions. Its siblings and rules are in the second export.
+# These exports have no contexts, no numbers of buckets and no functions. Their siblings and rules are in the second export.
 NOT_EXPORTED = re.compile(r" (RW\.|FUNCTION |FCALL_RO )")
 FIRST_FORMS = {record.PLAIN, record.GENERAL, record.ROWS, record.DELTA}
 LATER_FORMS = FIRST_FORMS | {record.SUPPLEMENT, record.REGISTER, record.REGISTER_CHANGE}
