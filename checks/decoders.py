@@ -425,7 +425,7 @@ def sstable_file() -> Decoder:
     return _engine_file("*.sst", 1)
 
 
-@covers("storage/lsm.py")
+@covers("storage/lsm.py", "storage/integrity/manifest.py")
 def manifest_file() -> Decoder:
     return _engine_file("MANIFEST-*", 1)
 
