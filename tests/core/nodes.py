@@ -239,7 +239,9 @@ class DictStore:
             then([each for each in ends if 0 < each[0] <= until_ms], until_ms)
 
     backlog = Backlog()
-    losses = SimpleNamespace(number=0, to_refill=(), is_salvaging=False, covers=lambda _slot, _rkey: False)
+    losses = SimpleNamespace(
+        number=0, to_refill=(), is_salvaging=False, is_healing=False, covers=lambda _slot, _rkey: False
+    )
 
     def scrub(self, _wall_ms):
         return []

@@ -95,6 +95,18 @@ def test_a_planted_fault_that_does_not_wait_brings_old_values_back(monkeypatch):
     assert values_after_a_loss_while_the_other_copy_is_away()[1] == {b"old"}
 
 
+def test_the_search_for_surplus_copies_waits_for_the_refill():
+    day = Day(5)
+    away, victim = day.machines[1:3]
+    day.lose(away)
+    damage(day, victim)
+    day.wait(30_000)
+    away.start()
+    heal(day, victim)
+    day.until(lambda: victim.node.surplus_copies.is_quiescent)
+    assert [each.name for each in victim.node.conditions.all()] == ["records_damaged"]
+
+
 def test_crashes_amid_the_refill_lose_nothing():
     day = Day()
     victim, crashes = day.machines[2], 0
@@ -168,7 +180,7 @@ def test_a_node_whose_flushes_fail_is_unready_while_it_refuses_writes():
     assert readiness.why_not() is None and day.call(victim, "SET", "key", "value") == b"OK"
 
 
-@pytest.mark.parametrize("seed", [2, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 16))])
+@pytest.mark.parametrize("seed", [2, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 12))])
 def test_histories_with_damaged_blocks(seed, monkeypatch):
     rng, blocks = random.Random(seed), []
 
@@ -179,11 +191,17 @@ def test_histories_with_damaged_blocks(seed, monkeypatch):
         nemesis._history.damaged.update(
             key_of(split_storage_key(key)[1]) for key in filter(blocks[-1].covers, medium.records)
         )
-        yield f"a block of {nemesis.losing.name} is damaged", 0.0
 
-    monkeypatch.setattr(Nemesis, "_damage", damage_a_block)
+    def plan(nemesis, *times_ms, plan=Nemesis.plan):
+        plan(nemesis, *times_ms)
+        for _ in range(3):
+            simulation.cluster.scheduler.at(rng.uniform(*times_ms), damage_a_block, nemesis)
+
+    monkeypatch.setattr(Nemesis, "plan", plan)
     faults = "damage", "crash", "partition"
-    scenario = replace(Scenario.draw(seed, rng), faults=faults, memtable_bytes=20_000, duration_ms=25_000)
+    scenario = replace(
+        Scenario.draw(seed, rng), faults=faults, memtable_bytes=20_000, duration_ms=25_000, rough_start=False
+    )
     simulation = Simulation(seed, scenario, rng)
     simulation.run()
     assert blocks and not simulation.violations

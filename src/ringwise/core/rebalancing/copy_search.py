@@ -116,7 +116,7 @@ class CopySearch(NodeProtocol):
             return
         if page is None:
             _, end = self._next_range()
-            if not self._unreadable():
+            if self._store.losses.is_healing or not self._unreadable():
                 self._next_ms = self._now.now_ms + RETRY_MS
                 return
         self._by_slot = False

@@ -37,6 +37,10 @@ class Losses(Protocol):
     def is_salvaging(self) -> bool:
         """A damaged file is about to be removed, so a listing that has failed may soon succeed."""
 
+    @property
+    def is_healing(self) -> bool:
+        """It is salvaging, or has a lost range."""
+
     def covers(self, slot: int, rkey: bytes) -> bool:
         """Whether the row is in a lost range."""
 

@@ -65,6 +65,10 @@ class Healing:
     def is_salvaging(self) -> bool:
         return bool(self._damage.tables) and not self._retry_ms
 
+    @property
+    def is_healing(self) -> bool:
+        return self.is_salvaging or bool(self._damage.lost)
+
     def covers(self, slot: int, rkey: bytes) -> bool:
         return self._damage.is_lost(storage_key(slot, rkey))
 
