@@ -27,8 +27,9 @@ LEASES = 30  # keys that expire around one restart
 RESTARTS, RESTART_MS = 2, 2_500.0
 COMMANDS = {  # by the kind of key; ? is the message, or the name of a command and of its event
     "channel": ("PUBLISH ?", "MULTI; INCR @; PUBLISH @ ?; EXEC", "EVAL announce 1 @ ?"),
-    "watched": ("? x", "MULTI; ? @ x; LLEN @; EXEC", "EVAL push 1 @ ?"),
+    "watched": ("? x", "? x", "MULTI; ? @ x; EXISTS @; EXEC", "EVAL change 1 @ ?"),
 }
+CHANGES = ("lpush", "rpush"), ("set", "append", "append")  # each watched key has one of these
 
 
 class Subscriber:
@@ -107,17 +108,17 @@ class Messages:
     def _plan_commands(self, machines: Sequence[Machine], until_ms: float) -> None:
         for kind in COMMANDS:
             for form, level in (("%d", "default"), ("{%d}x", "default"), ("%d", "linearizable")):
-                key = self._key(kind, form)
+                key, changes = self._key(kind, form), self._rng.choice(CHANGES)
                 for _ in range(CLIENTS):
                     at_ms = self._rng.uniform(self._scheduler.now_ms, until_ms)
-                    self._scheduler.at(at_ms, self._send, self._rng.choice(machines), kind, key, level)
+                    self._scheduler.at(at_ms, self._send, self._rng.choice(machines), kind, key, level, changes)
 
-    def _send(self, machine: Machine, kind: str, key: bytes, level: str) -> None:
+    def _send(self, machine: Machine, kind: str, key: bytes, level: str, changes: Sequence[str]) -> None:
         if not machine.up:
             return
         rng = self._rng
         values = [
-            f"m{next(self._numbers)}" if kind == "channel" else rng.choice(("lpush", "rpush"))
+            f"m{next(self._numbers)}" if kind == "channel" else rng.choice(changes)
             for _ in range(rng.randint(1, 3))
         ]
         commands = [(key, rng.choice(COMMANDS[kind]).replace("?", value), level) for value in values]
@@ -147,10 +148,13 @@ class Messages:
         ports = [Subscriber(each, ClusterSession) for each in self._members_of_a_datacenter()]
         subscribers, history = self._listening(), self._cluster.history.operations
         self._scheduler.run_until(lambda: all(each.is_confirmed for each in subscribers + ports), ASK_TIMEOUT_MS)
-        self._plan_commands(self._members_of_a_datacenter(), self._scheduler.now_ms + CALM_MS)
+        machines, network = self._members_of_a_datacenter(), self._cluster.network
+        network.remote = self._rng.choice(machines).name  # so messages overtake each other
+        self._plan_commands(machines, self._scheduler.now_ms + CALM_MS)
         self._wait(CALM_MS)
         self._scheduler.run_until(lambda: all(each.outcome != "open" for each in history), 6 * ASK_TIMEOUT_MS)
         self._wait(DELIVERY_MS / 5)
+        network.remote = ""
         violations = self._check(by_key := self._take_operations(), subscribers, is_calm=True)
         for operations in by_key:
             if operations[0].kind == "watched":

@@ -51,7 +51,7 @@ SCRIPTS = {  # in a command, the name stands for the text. checks/serial_order.p
         redis.call('MSET', KEYS[1], text, KEYS[2], text)
         return text""",
     b"announce": b"local sum = redis.call('INCR', KEYS[1]) redis.call('PUBLISH', KEYS[1], ARGV[1]) return sum",
-    b"push": b"redis.call(ARGV[1], KEYS[1], 'x') return redis.call('LLEN', KEYS[1])",
+    b"change": b"local reply = redis.call(ARGV[1], KEYS[1], 'x') redis.call('EXISTS', KEYS[1]) return reply",
 }
 
 

@@ -8,6 +8,7 @@ expired    while nodes restart one by one, a key that expires has one such event
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from itertools import accumulate
 
 from ringwise.sim.history import Operation, Violation
 
@@ -34,14 +35,17 @@ def check_published(
 
 
 def check_events(operations: Sequence[Operation], got: list[bytes], where: str, is_calm: bool) -> Iterator[Violation]:
-    """Each operation pushes one element, so the length in its reply tells its place. Its `value` is its event."""
+    """Each operation is a SET of one byte, or adds one byte or element and replies with the length. Its `value` is its event."""
     key, changes = operations[0].key, [each for each in operations if each.outcome != "refused"]
     if surplus := Counter(got) - Counter(each.value for each in changes):
         yield Violation("events", key, f"{where} has events without a change: {dict(surplus)}")
     elif is_calm and (unknown := [each for each in changes if each.outcome != "ok"]):
         yield Violation("events", key, f"{unknown[0]} fails, although no fault is active", (unknown[0],))
-    elif is_calm and got != (expected := [each.value for each in sorted(changes, key=_count)]):
-        yield Violation("events", key, f"{where} has {got}, and not {expected}")
+    elif is_calm:
+        lengths = accumulate(got, lambda length, event: 1 if event == b"set" else length + 1, initial=0)
+        replied = [(each.value, 1 if each.value == b"set" else _count(each)) for each in changes]
+        if sorted(zip(got, list(lengths)[1:], strict=True)) != sorted(replied):
+            yield Violation("events", key, f"{where} has {got}, which would give other replies")
 
 
 def check_expired(operations: Sequence[Operation], got: list[bytes], where: str) -> Iterator[Violation]:

@@ -1,0 +1,150 @@
+"""Mixed histories with slices, messages and patches can be repeated, and find a planted fault in each of these."""
+
+import threading
+from copy import copy
+from functools import cache
+from itertools import count, islice
+
+import pytest
+from tests.sim.planted import planting_test
+
+from ringwise.core.coordinator.updates.group_hold import GroupHold
+from ringwise.core.data import patches
+from ringwise.core.data.pages import Pages
+from ringwise.core.events.expiries import ExpiryEvents
+from ringwise.core.events.publisher import Announcement, KeyEvents
+from ringwise.core.events.routes import EventRoutes
+from ringwise.core.pubsub.delivered_expiries import DeliveredExpiries
+from ringwise.core.pubsub.feed import Feed
+from ringwise.core.pubsub.publishing_order import PublishingOrder
+from ringwise.core.replica.long_steps import LongSteps
+from ringwise.sim.mixed import MixedSimulation, extras_of, run_mixed
+from ringwise.sim.patches import PAGE_BYTES
+
+
+def deadlines_run_during_a_long_step(patch):
+    patch.setattr(LongSteps, "keep_busy", lambda *_: lambda: None)
+
+
+def a_long_step_keeps_the_changes_of_its_first_try(patch):
+    def run_long(self):
+        tried, draft_of = self._drafts, self._held.draft_of
+        self._held = copy(self._held)
+        self._held.draft_of = lambda held, *more: tried.pop(held.key, None) or draft_of(held, *more)
+        self._run_steps()
+
+    patch.setattr(GroupHold, "_run_long", run_long)
+
+
+def steps_publish_without_an_exclusion(patch):
+    patch.setattr(PublishingOrder, "enter", lambda _self, _key, _level, _bucket, start: start(lambda _: None))
+
+
+def a_repeated_batch_is_delivered(patch):
+    receive = Feed.receive
+
+    def again(self, frame, deliver):
+        for message in frame.batch.messages if frame.batch and frame.batch.number < self._received else ():
+            deliver(message, 0.0)
+        receive(self, frame, deliver)
+
+    patch.setattr(Feed, "receive", again)
+
+
+def the_events_of_a_turn_leave_in_reverse(patch):
+    send_ready = KeyEvents._send_ready
+
+    def in_reverse(self):
+        self._queue = dict.fromkeys(reversed(self._queue))
+        send_ready(self)
+
+    patch.setattr(KeyEvents, "_send_ready", in_reverse)
+
+
+def each_run_of_a_step_has_events(patch):
+    patch.setattr(Announcement, "begin", lambda self: self._publisher.enqueue(self))
+
+
+def each_cluster_port_has_all_events(patch):
+    patch.setattr(KeyEvents, "primaries", lambda self, *_: list(self._topology.members))
+
+
+def only_the_first_owner_publishes_an_expiry(patch):
+    patch.setattr(ExpiryEvents, "_may_repeat", False)
+
+
+def a_repeated_expiry_is_delivered(patch):
+    patch.setattr(DeliveredExpiries, "add", lambda *_: True)
+
+
+def an_expiry_is_not_confirmed(patch):
+    patch.setattr(ExpiryEvents, "_confirm", lambda self, expiry: self._judge(expiry, b""))
+
+
+def an_edit_ends_with_its_page(patch):
+    edited = Pages.edited
+
+    def cut(self, edits):
+        return edited(self, [(at, part[: PAGE_BYTES - at % PAGE_BYTES] if at else part) for at, part in edits])
+
+    patch.setattr(Pages, "edited", cut)
+
+
+def a_reader_ignores_a_patch(patch):
+    patch.setattr(patches, "expanded", lambda record, answer: record if patches.is_patch(answer) else answer)
+
+
+# The fault, what a history needs for it, and the checks that may find it.
+FAULTS = [
+    (deadlines_run_during_a_long_step, "slices", "serial"),
+    (a_long_step_keeps_the_changes_of_its_first_try, "slices", "serial"),
+    (steps_publish_without_an_exclusion, "messages", "published"),
+    (a_repeated_batch_is_delivered, "messages", "published events"),
+    (the_events_of_a_turn_leave_in_reverse, "messages", "events"),
+    (each_run_of_a_step_has_events, "messages", "events"),
+    (each_cluster_port_has_all_events, "messages", "events"),
+    (only_the_first_owner_publishes_an_expiry, "messages", "expired"),
+    (a_repeated_expiry_is_delivered, "messages", "expired"),
+    (an_expiry_is_not_confirmed, "messages", "expired"),
+    (an_edit_ends_with_its_page, "patches", "patched"),
+    (a_reader_ignores_a_patch, "patches", "appended serial"),
+]
+SEEDS_MAX = 12
+
+
+def small_seeds(*extras):
+    """Those with few nodes, which run quickly."""
+    seeds = (seed for seed in count(1) if {*extras} <= {*extras_of(seed)})
+    return (seed for seed in seeds if MixedSimulation(seed).scenario.nodes <= 4)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("fault", "extra", "checks"), FAULTS, ids=[each[0].__name__ for each in FAULTS])
+def test_random_seeds_find_a_planted_fault(fault, extra, checks, monkeypatch):
+    def finds_it(seed):
+        found = {each.partition(":")[0] for each in run_mixed(seed).violations}
+        return "exception" not in found and not found.isdisjoint(checks.split())
+
+    with monkeypatch.context() as patch:
+        fault(patch)
+        seed = next(filter(finds_it, islice(small_seeds(extra), SEEDS_MAX)), 0)
+    assert seed, "no seed finds it"
+    assert not violations_of(seed), "the seed fails without the fault, too"
+
+
+@cache
+def violations_of(seed):
+    return run_mixed(seed).violations
+
+
+test_each_fault_fits_the_code = planting_test(FAULTS)
+
+
+def test_a_history_with_all_of_them_passes_is_the_same_each_time_and_leaves_no_thread():
+    before, seed = set(threading.enumerate()), next(small_seeds("slices", "messages", "patches"))
+    first, again = run_mixed(seed), run_mixed(seed)
+    assert not first.violations and first.digest == again.digest, str(first)
+    for thread in set(threading.enumerate()) - before:
+        if thread.name == "long-step":
+            thread.join(30)
+            assert not thread.is_alive()
