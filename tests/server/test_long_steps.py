@@ -7,6 +7,7 @@ from urllib.parse import quote
 
 import pytest
 from tests.core.nodes import DictStore
+from tests.server.key_events import Listener, rest
 from tests.server.racing import Grouped, says
 
 from ringwise.core import slices
@@ -237,6 +238,20 @@ def test_a_long_step_does_not_bring_back_a_key_that_has_expired_meanwhile(key):
     cluster.wall_ms += 5_000
     assert other(f"GET {key}") is None and long in cluster.busy
     assert (cluster.finish([long])[0].reply[0], other(f"GET {key}")) == (0, None)
+
+
+@pytest.mark.parametrize(("kind", "condition"), [("grouped", ""), ("tagged", ""), ("tagged", "NX")])
+@pytest.mark.parametrize("first", ["PERSIST k", "APPEND k x"])
+def test_an_expiry_during_a_long_step_has_an_event_only_if_the_key_is_gone(kind, condition, first):
+    cluster = Sliced(kind, 3)
+    listener = Listener(cluster, cluster.nodes[0])
+    client, long = cluster.client(), transaction(first, *["TYPE k"] * 160)
+    client(f"CONFIG SET notify-keyspace-events Kx; SET k 0 {condition}; {long}")
+    takes_ms = int(client.history[-1].ended - client.history[-1].began)
+    client(f"SET k 1 PX {takes_ms - 1_400}; {long}")  # it ends while the commands run, and not while they are queued
+    rest(cluster, 1500)
+    has_expired = not (cluster.ask("GET k") or "").startswith("1")
+    assert listener.events() == ["k expired"] * has_expired
 
 
 def test_a_script_moves_2000_due_jobs():

@@ -13,7 +13,6 @@ from ringwise.core.data import patches
 from ringwise.core.data.pages import Pages
 from ringwise.core.events.expiries import ExpiryEvents
 from ringwise.core.events.publisher import Announcement, KeyEvents
-from ringwise.core.events.routes import EventRoutes
 from ringwise.core.pubsub.delivered_expiries import DeliveredExpiries
 from ringwise.core.pubsub.feed import Feed
 from ringwise.core.pubsub.publishing_order import PublishingOrder

@@ -42,6 +42,7 @@ from ringwise.core.coordinator.writes.write import Put, WriteCoordinator
 from ringwise.core.data.dots import DotSource
 from ringwise.core.data.record import alarms
 from ringwise.core.data.versions import Write
+from ringwise.core.events.expiry_reads import ExpiryReads
 from ringwise.core.events.publisher import KeyEvents
 from ringwise.core.events.routes import EventRoutes
 from ringwise.core.gossip.liveness import Liveness
@@ -191,7 +192,7 @@ class Node:
         self.reserving = self.updates.reserving
         self.exclusions = Exclusions(self.id, self.reserving)
         self.pubsub = Broker(peers, topology, self.now, config, started_ms)
-        self.events = KeyEvents(shared, self.pubsub, reads, started_ms)
+        self.events = KeyEvents(shared, self.pubsub, ExpiryReads(shared, reads, self.updates, reservations), started_ms)
         self._event_routes = EventRoutes(shared, self.events, forwarding, self.writes, self.updates, registers)
         self.routes = self._event_routes.routes
         steps = partial(commands, self)

@@ -103,6 +103,15 @@ class Messages:
     def _wait(self, duration_ms: float) -> None:
         self._scheduler.run(self._scheduler.now_ms + duration_ms)
 
+    def _wait_for_steps(self) -> None:
+        """Those of clients, and those that confirm an expiry. In slices, they may take seconds."""
+
+        def have_ended() -> bool:
+            is_answered = all(each.outcome != "open" for each in self._cluster.history.operations)
+            return is_answered and not any(node.reservations.names for node in self._cluster.nodes)
+
+        self._scheduler.run_until(have_ended, 6 * ASK_TIMEOUT_MS)
+
     # -- messages and changes
 
     def _plan_commands(self, machines: Sequence[Machine], until_ms: float) -> None:
@@ -118,8 +127,7 @@ class Messages:
             return
         rng = self._rng
         values = [
-            f"m{next(self._numbers)}" if kind == "channel" else rng.choice(changes)
-            for _ in range(rng.randint(1, 3))
+            f"m{next(self._numbers)}" if kind == "channel" else rng.choice(changes) for _ in range(rng.randint(1, 3))
         ]
         commands = [(key, rng.choice(COMMANDS[kind]).replace("?", value), level) for value in values]
         for operation, value in zip(Pipeline(self._cluster, machine, commands).operations, values, strict=True):
@@ -146,13 +154,13 @@ class Messages:
         """Only the changes of one data centre have an order. A client in cluster mode listens in any."""
         self._subscribe()
         ports = [Subscriber(each, ClusterSession) for each in self._members_of_a_datacenter()]
-        subscribers, history = self._listening(), self._cluster.history.operations
+        subscribers = self._listening()
         self._scheduler.run_until(lambda: all(each.is_confirmed for each in subscribers + ports), ASK_TIMEOUT_MS)
         machines, network = self._members_of_a_datacenter(), self._cluster.network
         network.remote = self._rng.choice(machines).name  # so messages overtake each other
         self._plan_commands(machines, self._scheduler.now_ms + CALM_MS)
         self._wait(CALM_MS)
-        self._scheduler.run_until(lambda: all(each.outcome != "open" for each in history), 6 * ASK_TIMEOUT_MS)
+        self._wait_for_steps()
         self._wait(DELIVERY_MS / 5)
         network.remote = ""
         violations = self._check(by_key := self._take_operations(), subscribers, is_calm=True)
@@ -176,7 +184,10 @@ class Messages:
                 self._wait(10.0)
             machine.start()
             self._wait(RESTART_MS)
+        self._wait_for_steps()
         self._wait(RESTART_MS + DELIVERY_MS)
+        self._wait_for_steps()
+        self._wait(DELIVERY_MS / 5)
         return [
             violation
             for operations in self._take_operations()

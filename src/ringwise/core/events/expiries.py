@@ -11,22 +11,18 @@ from __future__ import annotations
 
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple, TypeAlias
 
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.formats import Format
 from ringwise.core.cluster.ring import slot_of_row
-from ringwise.core.consistency import STRONG
-from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.data.keys import BUCKET_BYTES, BUCKET_NUMBER_BYTES, is_memory_row, key_of
 from ringwise.core.data.lifetime import lifetime
-from ringwise.core.errors import Failure
+from ringwise.core.events.expiry_reads import ExpiryReads
 from ringwise.core.events.known_expiries import KnownExpiries
 from ringwise.core.peers.messages import NodeId
 from ringwise.core.replica.shared_state import NodeProtocol, SharedState
-from ringwise.core.sink import Sink
 
 KEPT_MS = 15_000  # longer than it takes to notice that an owner is gone
 CATCH_UP_MS = 60_000  # an owner that is back has got its hints by then
@@ -50,21 +46,10 @@ def bucket_of(shared: SharedState, rkey: bytes) -> Bucket | None:
     return buckets.get(int.from_bytes(rkey[:BUCKET_NUMBER_BYTES])) if rkey[:BUCKET_BYTES] in buckets.live else None
 
 
-@dataclass(slots=True)
-class _Confirmation(Sink):
-    then: Callable[[bytes | None], None]  # gets the record; None if the read has failed
-
-    def found(self, index: int, record: bytes) -> None:
-        self.then(record)
-
-    def failed(self, index: int, error: Failure) -> None:
-        self.then(None)
-
-
 class ExpiryEvents(NodeProtocol):
     """Exists while `expired` is published. `restarted_ms`: when this node started, if that was so before; else 0."""
 
-    def __init__(self, shared: SharedState, reads: ReadCoordinator, publish: Publish, restarted_ms: int) -> None:
+    def __init__(self, shared: SharedState, reads: ExpiryReads, publish: Publish, restarted_ms: int) -> None:
         super().__init__(shared)
         self.known = KnownExpiries()
         # When each member was last seen to be down, by the wall clock.
@@ -105,11 +90,14 @@ class ExpiryEvents(NodeProtocol):
         if not (bucket := bucket_of(self._shared, expiry.rkey)) or not self.known.add(*expiry) or me not in owners:
             return
         first = next(filter(self._peers.is_up, owners))
-        if first == me and not (self._was_away(me) and self._may_repeat):
+        if first == me and not (self._may_repeat and self._has_doubt(bucket, expiry)):
             self._publish(bucket, expiry, False)
         elif self._may_repeat:
             may_never_have_it = is_memory_row(expiry.rkey) and not bucket.rules.log and first in self.away_ms
             self._kept[me if may_never_have_it else first][expiry] = self._now.now_ms
+
+    def _has_doubt(self, bucket: Bucket, expiry: Expiry) -> bool:
+        return self._was_away(self._peers.me) or self._reads.may_be_in_step(bucket, key_of(expiry.rkey))
 
     def note_before_change(self, expiry: Expiry) -> None:
         """This node is about to replace the expired record. Afterwards no owner could find or confirm its expiry."""
@@ -142,7 +130,7 @@ class ExpiryEvents(NodeProtocol):
 
     def _confirm(self, expiry: Expiry) -> None:
         if bucket := bucket_of(self._shared, expiry.rkey):
-            self._reads.get(key_of(expiry.rkey), STRONG, _Confirmation(partial(self._judge, expiry)), 0, bucket)
+            self._reads.read(bucket, key_of(expiry.rkey), partial(self._judge, expiry))
         else:
             self._reading.pop(expiry, None)
 

@@ -15,11 +15,11 @@ from collections.abc import Callable, Container, Iterable
 from ringwise.core.cluster.bucket_catalog import Bucket
 from ringwise.core.cluster.first_live_owner import is_first
 from ringwise.core.cluster.ring import slot_of_row
-from ringwise.core.coordinator.reads.read import ReadCoordinator
 from ringwise.core.data.keys import key_of
 from ringwise.core.data.lifetime import lifetime
 from ringwise.core.errors import Failure
 from ringwise.core.events.expiries import Expiry, ExpiryEvents, bucket_of
+from ringwise.core.events.expiry_reads import ExpiryReads
 from ringwise.core.events.kinds import EVICTED, EXPIRED, KEY_MISS, MOVE_FROM, MOVE_TO, Event, Look
 from ringwise.core.events.setting import BY_EVENT, BY_KEY, published_by
 from ringwise.core.peers.messages import KeyEvent, NodeId
@@ -102,7 +102,7 @@ class Announcement(Sink):
 class KeyEvents(NodeProtocol):
     """The node calls `tick` and `end_turn` only while `letters` has some."""
 
-    def __init__(self, shared: SharedState, broker: Broker, reads: ReadCoordinator, started_ms: int) -> None:
+    def __init__(self, shared: SharedState, broker: Broker, reads: ExpiryReads, started_ms: int) -> None:
         super().__init__(shared)
         self.letters: frozenset[str] = frozenset()  # of the setting
         self.tells_misses = False

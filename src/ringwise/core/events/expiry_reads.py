@@ -1,0 +1,57 @@
+"""The reads that confirm an expiry before it is published (expiries.py).
+
+A step judges expiry by the time at which it begins. So one that is under way may still keep the key alive, and the read has to
+wait for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from math import inf
+from typing import TypeAlias
+
+from ringwise.core.cluster.bucket_catalog import Bucket
+from ringwise.core.consistency import STRONG
+from ringwise.core.coordinator.reads.read import ReadCoordinator
+from ringwise.core.coordinator.updates.updates import Updates
+from ringwise.core.errors import Failure
+from ringwise.core.operations.table import READ_LATEST, Step
+from ringwise.core.replica.reservations import Reservations
+from ringwise.core.replica.shared_state import NodeProtocol, SharedState
+from ringwise.core.sink import Sink
+
+Then: TypeAlias = Callable[[bytes | None], None]  # gets the record; None if the read has failed
+
+
+@dataclass(slots=True)
+class _Reader(Sink):
+    then: Then
+
+    def found(self, index: int, record: bytes) -> None:
+        self.then(record)
+
+    def updated(self, index: int, before: bytes, after: bytes) -> None:
+        self.then(before)
+
+    def failed(self, index: int, error: Failure) -> None:
+        self.then(None)
+
+
+class ExpiryReads(NodeProtocol):
+    def __init__(
+        self, shared: SharedState, reads: ReadCoordinator, updates: Updates, reservations: Reservations
+    ) -> None:
+        super().__init__(shared)
+        self._reads, self._updates, self._reserved = reads, updates, reservations.names
+
+    def may_be_in_step(self, bucket: Bucket, key: bytes) -> bool:
+        """Whether its group is reserved at this node, or any node has just told of a long step in its slot (B6)."""
+        busy_ms = self._shared.long_steps.busy_ms.get(bucket.slot_of(key), -inf)
+        return busy_ms > self._now.now_ms - self._timeout_ms or bucket.row_key(bucket.group_of(key)) in self._reserved
+
+    def read(self, bucket: Bucket, key: bytes, then: Then) -> None:
+        if self.may_be_in_step(bucket, key):
+            self._updates.run(key, Step(READ_LATEST), STRONG, _Reader(then), 0, bucket)
+        else:
+            self._reads.get(key, STRONG, _Reader(then), 0, bucket)
