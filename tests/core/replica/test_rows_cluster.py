@@ -8,7 +8,7 @@ from tests.core.outages import isolate, rejoin, settle
 from tests.core.roles import parts
 
 from ringwise.core.cluster.ring import slot_of
-from ringwise.core.consistency import QUORUM, STRONG, Level
+from ringwise.core.consistency import ONE, QUORUM, STRONG, Level
 from ringwise.core.coordinator.reads.explain import Explanation
 from ringwise.core.data import collection_excerpts, collection_sync, versions
 from ringwise.core.data import indexed_collection as rows
@@ -154,12 +154,14 @@ def test_a_part_at_a_stand_in_is_no_copy(scene: Scene) -> None:
     assert scene.heard.outcomes[at][0] == "updated"
     assert versions.is_partial(scene.stores[scene.nodes.index(d)].records[ROW])
     isolate(scene, b)
-    a.get(b"k", QUORUM, scene.heard, 20_000)
+    d.get(b"k", QUORUM, scene.heard, 20_000)
     for _ in range(30):
         scene.pass_time(100)
-    assert isinstance(scene.heard.outcomes[20_000][1], QuorumNotReached), (
-        "one owner, and no stand-in that knows the key"
-    )
+    assert scene.heard.outcomes[20_000][1][:8] == a.store.records[ROW][:8], "the whole state of the last owner"
+    isolate(scene, a)
+    d.get(b"k", ONE, scene.heard, 20_001)
+    scene.run()
+    assert isinstance(scene.heard.outcomes[20_001][1], QuorumNotReached)
 
 
 def test_what_a_write_sends_once_more_is_not_stored(scene: Scene) -> None:
